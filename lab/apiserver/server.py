@@ -159,6 +159,7 @@ def _encrypted(authority: Authority, listen: Sequence[Listen]) -> ssl.SSLContext
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=str(authority.certificate_path))
     context.load_cert_chain(pair.certificate, pair.key)
     context.verify_mode = ssl.CERT_OPTIONAL
+    context.set_ecdh_curve("prime256v1")  # Some machines prefer P-384, with which a handshake costs four times as much.
     return context
 
 
@@ -196,14 +197,13 @@ async def start(listen: Sequence[Listen], state: Path) -> Running:
     token = remembered(state / "token", secrets.token_hex(24))
     signing = bytes.fromhex(remembered(state / "pki" / "sa.secret", secrets.token_hex(32)))
     handlers = Handlers(api, Authorizer(store), Tokens(signing, store, token), dialler(listen))
-    answering = Server(handlers, Streams(handlers, hub, rng))
     kubeconfig = write_kubeconfig(state, url, authority.certificate_path.read_bytes(), token)
     stack = contextlib.AsyncExitStack()
     stack.callback(store.close)
     group = await stack.enter_async_context(asyncio.TaskGroup())  # An error in the controllers ends the server, visibly.
     stack.callback(group.create_task(controllers.run(), name="apiserver-controllers").cancel)
     stack.push_async_callback(handlers.webhooks.close)
-    http = http1.Server(answering.handle)
+    http = http1.Server(Server(handlers, Streams(handlers, hub, rng)).handle)
     stack.push_async_callback(http.aclose)
     stack.callback(hub.end_all)
     for sock in sockets:
