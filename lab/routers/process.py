@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import signal
+import socket
 import subprocess
 import time
 from abc import ABC, abstractmethod
@@ -24,8 +25,11 @@ from lab.routers.model import Kind, Router, RouterError, Routes, check
 
 START_S: Final = 20.0
 END_S: Final = 10.0
+ANSWER_S: Final = 60.0
 LOOK_EVERY_S: Final = 0.02
 _FRR: Final = Path("/usr/lib/frr")
+_FRR_WARNING: Final = 1
+"""The status of a command that has nothing to show yet. Higher ones say that it was not understood."""
 
 
 class Daemon(ABC):
@@ -126,10 +130,10 @@ class Bird(Daemon):
     _protocol = "bird"
 
     def _start(self) -> None:
-        file, socket = self.folder / "bird.conf", self.folder / "bird.ctl"
+        file, control = self.folder / "bird.conf", self.folder / "bird.ctl"
         file.write_text(bird.configuration(self.router), encoding="utf-8")
-        socket.unlink(missing_ok=True)
-        words = ("bird", "-f", "-c", str(file), "-s", str(socket), "-P", str(self.folder / "bird.pid"))
+        control.unlink(missing_ok=True)
+        words = ("bird", "-f", "-c", str(file), "-s", str(control), "-P", str(self.folder / "bird.pid"))
         self._spawn("bird", *words, ready=lambda: _answer(self, "show status"))
 
     def ask(self, command: str) -> str:
@@ -157,13 +161,13 @@ class Frr(Daemon):
 
     def _start(self) -> None:
         for name in ("zebra", "bfdd", "bgpd"):
-            socket = self.folder / f"{name}.vty"
-            socket.unlink(missing_ok=True)
+            control = self.folder / f"{name}.vty"
+            control.unlink(missing_ok=True)
             more = {"bgpd": ["-p", str(self.router.port)], "bfdd": ["--bfdctl", str(self.folder / "bfdd.sock")]}.get(name, [])
             files = ("--vty_socket", str(self.folder), "-i", str(self.folder / f"{name}.pid"), "-z", str(self.folder / "zserv"))
             # As root, so that the folder may be anywhere; without a port for people.
             words = (str(_FRR / name), "-u", "root", "-g", "frrvty", "-P", "0", *files, "-f", "/dev/null", *more)
-            self._spawn(name, *words, ready=socket.exists)
+            self._spawn(name, *words, ready=control.exists)
         file = self.folder / "frr.conf"
         file.write_text(frr.configuration(self.router), encoding="utf-8")
         done = subprocess.run([*self._vtysh(), "-f", str(file)], capture_output=True, text=True, check=False)
@@ -179,19 +183,33 @@ class Frr(Daemon):
         words = [word for line in command.splitlines() for word in ("-c", line)]
         return _said([*self._vtysh(), *words])
 
+    def _shown(self, name: str, what: str) -> str:
+        """Return what one daemon answers to `show`, or nothing when it is starting or dead.
+
+        It asks at the socket that vtysh uses, because vtysh takes a tenth of a second to start.
+        """
+        try:
+            with socket.socket(socket.AF_UNIX) as vty:
+                vty.settimeout(ANSWER_S)
+                vty.connect(str(self.folder / f"{name}.vty"))
+                _said_by_frr(vty, "enable")
+                return _said_by_frr(vty, f"show {what}")
+        except OSError:
+            return ""
+
     def routes(self) -> Routes:
         """As above."""
         return frr.routes(
-            self.router, *(_answer(self, f"show bgp {one} unicast json detail") or "{}" for one in ("ipv4", "ipv6"))
+            self.router, *(self._shown("bgpd", f"bgp {one} unicast json detail") or "{}" for one in ("ipv4", "ipv6"))
         )
 
     def sessions(self) -> dict[str, bool]:
         """As above."""
-        return frr.sessions(self.router, _answer(self, "show bgp neighbors json") or "{}")
+        return frr.sessions(self.router, self._shown("bgpd", "bgp neighbors json") or "{}")
 
     def watched(self) -> dict[str, bool]:
         """As above."""
-        return frr.watched(self.router, _answer(self, "show bfd peers json") or "[]")
+        return frr.watched(self.router, self._shown("bfdd", "bfd peers json") or "[]")
 
 
 class GoBgp(Daemon):
@@ -200,11 +218,11 @@ class GoBgp(Daemon):
     _protocol = "zebra"
 
     def _start(self) -> None:
-        file, socket = self.folder / "gobgpd.json", self.folder / "gobgpd.sock"
+        file, control = self.folder / "gobgpd.json", self.folder / "gobgpd.sock"
         file.write_text(gobgp.configuration(self.router), encoding="utf-8")
-        socket.unlink(missing_ok=True)
-        words = ("gobgpd", "-t", "json", "-f", str(file), "--api-hosts", f"unix://{socket}", "--pprof-disable")
-        self._spawn("gobgpd", *words, ready=socket.exists)
+        control.unlink(missing_ok=True)
+        words = ("gobgpd", "-t", "json", "-f", str(file), "--api-hosts", f"unix://{control}", "--pprof-disable")
+        self._spawn("gobgpd", *words, ready=control.exists)
 
     def ask(self, command: str) -> str:
         """What gobgp prints."""
@@ -256,3 +274,17 @@ def _said(words: Sequence[str]) -> str:
     if done.returncode:
         raise RouterError(f"{' '.join(words)}: {(done.stderr or done.stdout).strip()}")
     return done.stdout
+
+
+def _said_by_frr(vty: socket.socket, command: str) -> str:
+    """Return a daemon's answer. A command ends with a zero byte; an answer with three, and a byte for its status."""
+    vty.sendall(command.encode() + bytes(1))
+    answer = bytearray()
+    while answer[-4:-1] != bytes(3):
+        if not (more := vty.recv(1 << 16)):
+            raise ConnectionResetError
+        answer += more
+    text, status = answer[:-4].decode(), answer[-1]
+    if status > _FRR_WARNING:
+        raise RouterError(f"{command}: {text.strip()}")
+    return "" if status else text
