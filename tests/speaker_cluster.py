@@ -10,8 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import yaml
-
+from config import yaml_text
 from kube.client import KubeClient
 from kube.errors import NotFound
 from kube.objects import RawObject
@@ -119,7 +118,7 @@ async def prepared(kubeconfig: Path) -> AsyncIterator[Cluster]:
     client = await KubeClient.connect(administrator(kubeconfig))
     try:
         for path in sorted(CRDS.glob("*.yaml")):
-            await client.create(CUSTOM_RESOURCES, yaml.safe_load(path.read_text(encoding="utf-8")))
+            await client.create(CUSTOM_RESOURCES, yaml_text.load(path.read_text(encoding="utf-8")))
         for resource in (IP_ADDRESS_POOLS, L2_ADVERTISEMENTS, SERVICE_L2_STATUSES):
             await served(client, resource)
         await client.create(NAMESPACES, {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}})

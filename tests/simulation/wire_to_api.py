@@ -19,10 +19,10 @@ from urllib.parse import parse_qs
 
 import aiohttp
 import msgspec
-import yaml
 from yarl import URL
 
 from config import crd
+from config.kinds import KINDS
 from kube.auth import Access, Credentials
 from kube.client import KubeClient
 from lab.apiserver import codec
@@ -60,8 +60,8 @@ class Cluster:
         self.hub = Hub(self.store)
         controllers = Controllers(self.api, self.hub)
         controllers.start()
-        for text in crd.files().values():
-            self.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", yaml.safe_load(text))
+        for kind in KINDS.values():
+            self.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", crd.definition(kind))
         controllers.work()
 
     def target(self, path: str) -> tuple[Resource, str | None, str, str]:

@@ -10,9 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
-import yaml
-
 from config import crd
+from config.kinds import KINDS
 from config.model import PoolName
 from controller.run import serve
 from controller.settings import Settings, settings
@@ -190,7 +189,7 @@ async def a_cluster(
 ) -> AsyncIterator[Cluster]:
     """An API server on loopback with our CRDs and namespace."""
     async with serve(tmp_path / "api") as server, client_of(server) as client:
-        await define(client, *(yaml.safe_load(text) for text in crd.files().values()))
+        await define(client, *map(crd.definition, KINDS.values()))
         await client.create(NAMESPACES, {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}})
         yield Cluster(server, client, tmp_path)
 
