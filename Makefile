@@ -2,8 +2,9 @@
 .PHONY: demo demo-bgp test test-code test-units test-parts test-lab lint lab down clean set-up bench generate docs parity image release
 
 PYTHON := .venv/bin/python
-# Tests run side by side; those of a file that share a lab or routers stay together, and mostly wait.
+# Tests run side by side, in more processes than processors where many of them wait. Those of a file that share a lab stay together.
 TWO_BY_TWO := --numprocesses 2 --dist worksteal
+FOUR_BY_FOUR := --numprocesses 4 --dist worksteal
 FILE_BY_FILE := --numprocesses 4 --dist loadfile --no-loadscope-reorder
 # Tests are compiled once, not by each of the processes that run them.
 unexport PYTHONDONTWRITEBYTECODE
@@ -36,7 +37,7 @@ test-units: set-up
 	@nice $(PYTHON) tools/covered.py $(TWO_BY_TWO) tests/house tests/unit
 
 test-parts: set-up
-	@nice $(PYTHON) -m pytest $(TWO_BY_TWO) tests/integration tests/properties tests/simulation tests/fuzz
+	@nice $(PYTHON) -m pytest $(FOUR_BY_FOUR) tests/integration tests/properties tests/simulation tests/fuzz
 
 test-lab: set-up
 	@$(PYTHON) -m pytest $(FILE_BY_FILE) $(IN_THE_LAB)
