@@ -10,6 +10,7 @@ from typing import Any, Final
 from kube.errors import NotFound
 from kube.resources import resource_of
 from lab import control
+from lab.paths import LabError
 from lab.routers import fabric
 from lab.routers.model import Bfd
 from lab.routers.process import Daemon
@@ -40,12 +41,20 @@ class Peered:
 
     async def established(self) -> None:
         """Wait until every speaker has a session with every router, and BFD beside it."""
-        await until(
-            lambda: all(all((*one.sessions().values(), *one.watched().values())) for one in self.routers.values()) or None,
-            limit_s=READY_S,
-            what="a session of every speaker with every router",
-            logs=self.stage.where.logs,
-        )
+        what = "a session of every speaker with every router"
+        try:
+            await until(lambda: not self._missing() or None, limit_s=READY_S, what=what, logs=self.stage.where.logs)
+        except LabError as error:
+            raise LabError(f"{error}; missing: {', '.join(self._missing())}") from None
+
+    def _missing(self) -> list[str]:
+        return [
+            f"{protocol} of {name} with {neighbor}"
+            for name, router in self.routers.items()
+            for protocol, sessions in (("BGP", router.sessions()), ("BFD", router.watched()))
+            for neighbor, up in sessions.items()
+            if not up
+        ]
 
     def by_all(self, address: str) -> bool:
         """Return whether every router forwards an address to all nodes now."""
