@@ -102,7 +102,7 @@ class Reflector(Generic[T]):
         self._certain = certain
         self._patient = patient
         self._lister = Lister(client, resource, self._scope, certain=certain)
-        self._rng = rng or random.Random()  # noqa: S311 - spreads load, keeps no secret
+        self._rng = rng or random
         self._pace = pace or Pace()
         self._version = ""
         self._opened = False

@@ -104,7 +104,7 @@ class Hub:
     """All open watches, by shelf of the store."""
 
     def __init__(self, store: Store) -> None:
-        self._watchers: dict[str, set[Watcher]] = {}
+        self._watchers: dict[str, dict[Watcher, None]] = {}  # In the order of their arrival, which simulations can repeat.
         store.listeners.append(self._changed)
 
     def _changed(self, storage: str, change: Change) -> None:
@@ -113,11 +113,11 @@ class Hub:
 
     def add(self, watcher: Watcher) -> None:
         """Begin to feed a watcher."""
-        self._watchers.setdefault(watcher.resource.storage, set()).add(watcher)
+        self._watchers.setdefault(watcher.resource.storage, {})[watcher] = None
 
     def remove(self, watcher: Watcher) -> None:
         """Stop feeding a watcher."""
-        self._watchers.get(watcher.resource.storage, set()).discard(watcher)
+        self._watchers.get(watcher.resource.storage, {}).pop(watcher, None)
 
     def end_all(self, storage: str | None = None) -> None:
         """End the watches of one shelf, or all."""

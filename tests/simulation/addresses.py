@@ -106,6 +106,7 @@ class History:
     def __init__(self, cluster: Cluster, seed: int) -> None:
         self.cluster = cluster
         self.rng = random.Random(seed)  # noqa: S311 - a history is its seed
+        random.seed(seed)  # The controller spreads its retries by the chance of the whole process.
         self.reference = Reference()
         self.controller: Controller | None = None
         self.calm = False

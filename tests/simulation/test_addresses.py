@@ -11,18 +11,18 @@ from tests.simulation.addresses import Handover, Script, play
 from tests.simulation.virtual_time import run
 from tests.simulation.wire_to_api import Cluster
 
-HISTORIES = int(os.environ.get("HISTORIES", "300"))
+HISTORIES = int(os.environ.get("HISTORIES", "330"))
 
 
 def test_no_history_breaks_a_promise(tmp_path: Path) -> None:
     """Random users, crashes at random awaits, and failing requests; see tests/simulation/addresses.py.
 
-    It can fail. Each of these changes of the product was made once, and this seed was the first to find it:
+    It can fail. Each of these changes of the product was made once, and found:
 
-    - a start does not take addresses from the statuses into the ledger (8)
-    - an address is written to its new holder before the old one's status has lost it (9)
-    - a status is written without the resource version that was decided about (254)
-    - after a 410 a reflector goes on watching and does not list (21)
+    - a start does not take addresses from the statuses into the ledger
+    - an address is written to its new holder before the old one's status has lost it
+    - a status is written without the resource version that was decided about (rarely: first by seed 322)
+    - after a 410 a reflector goes on watching and does not list
 
     Not found in 2,000: a write whose answer was lost is taken for refused (tests/properties/test_controller_writes.py).
     """
@@ -34,6 +34,15 @@ def test_no_history_breaks_a_promise(tmp_path: Path) -> None:
         handovers += history.reference.handovers
     assert crashes > HISTORIES / 4, "hardly anything died"
     assert handovers > HISTORIES / 20, "hardly any address went to another Service"
+
+
+def test_a_history_follows_from_its_seed_whatever_was_played_before(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path)
+
+    def ends(seeds: range) -> dict[int, float]:
+        return {seed: play(cluster, seed).rng.random() for seed in seeds}  # Each message on the wire has drawn from it.
+
+    assert ends(range(10)) == ends(range(10)[::-1])
 
 
 @pytest.mark.parametrize(("script", "awaits"), [(Script, 80), (Handover, 40)])
