@@ -6,6 +6,7 @@ can install, because nobody offers it for this kernel or processor, is left out 
 
 from __future__ import annotations
 
+import gc
 import os
 import platform
 import shutil
@@ -25,6 +26,8 @@ from tests.programs import METALLB, has_history
 # The machine is shared: how long an example takes says nothing.
 settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("untimed")
+# Among thousands of collected tests, looking for garbage as often as usual takes a tenth of a run.
+gc.set_threshold(50_000, 20, 50)
 
 PATH: Final = f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"
 PACKAGES: Final = {
@@ -89,6 +92,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if dropped:
         config.hook.pytest_deselected(items=dropped)
         items[:] = kept
+
+
+def pytest_collection_finish() -> None:
+    """Modules and tests stay to the end, so the garbage collector need not look at them again."""
+    gc.freeze()
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:
