@@ -16,6 +16,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
+from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any
 
@@ -97,8 +98,8 @@ class Stage:
     api: asyncio.subprocess.Process = field(init=False)
     speakers: dict[str, Speaker] = field(default_factory=dict)
 
-    async def begin(self, node: str) -> Speaker:
-        """Start the speaker of a node."""
+    async def begin(self, node: str, *through: str) -> Speaker:
+        """Start the speaker of a node, perhaps through another command."""
         log = self.state / f"{node}-{time.monotonic_ns()}.log"
         arguments = [
             *("--node-name", node, "--namespace", NAMESPACE, "--pod-name", f"speaker-{node}", "--port", "0"),
@@ -108,7 +109,7 @@ class Stage:
         ]
         with log.open("wb") as out:
             process = await asyncio.create_subprocess_exec(
-                *("ip", "netns", "exec", self.namespace, sys.executable, "-m", "speaker", *arguments),
+                *("ip", "netns", "exec", self.namespace, *through, sys.executable, "-m", "speaker", *arguments),
                 cwd=ROOT,
                 env={**os.environ, "KUBECONFIG": str(self.cluster.kubeconfig)},
                 stdout=out,
@@ -293,10 +294,18 @@ async def test_a_speaker_that_starts_without_an_api_server_waits_and_says_so(sta
 
 
 async def test_listed_speakers_that_do_not_answer_hold_it_back_for_fifteen_seconds(stage: Stage) -> None:
+    """They are more than the descriptors that it may have."""
+    listed, descriptors = (1500, 1024) if os.environ.get("METALLB_LONG_TESTS") == "1" else (500, 400)
+    for number in range(listed - len(ADDRESS)):
+        await stage.cluster.speaker_pod(f"n{number}", str(IPv4Address("127.1.0.1") + number))
     await stage.cluster.service("web", VIP)
-    alone = await stage.begin("a")
+    began = time.monotonic()
+    alone = await stage.begin("a", "prlimit", f"--nofile={descriptors}")
     await until(lambda: alone.said("gossip_started"), "it has started")
     await until(lambda: alone.said("first_garp_sent", address=VIP), "it announces")
+    took_s = alone.said("first_garp_sent")[0]["mono"] - began
+    sys.stdout.write(f"{listed} Pods, {descriptors} descriptors: announced {took_s:.1f} s after its start\n")
+    assert not alone.said("task_failed")
     (allowed,) = alone.said("announcing_allowed")
     assert allowed["cause"] == "nobodyAnswered"
     assert allowed["level"] == "warn"
