@@ -10,18 +10,26 @@ own server use own_server().
 from __future__ import annotations
 
 import contextlib
+import functools
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 from kube.auth import Access
 from lab import realapi
 from lab.apiserver.server import Listen, Running, Served, start
+from tests.ports import free_port
+
+
+@functools.cache
+def _listen(_state: Path) -> list[Listen]:
+    """Where the server with this state listens, also after a restart."""
+    return [Listen("127.0.0.1", free_port())]
 
 
 @contextlib.asynccontextmanager
 async def running_server(state: Path) -> AsyncIterator[Served]:
     """Run a server on a free loopback port, with its state in a directory, while the body runs."""
-    programs, listen = realapi.assets(), [Listen("127.0.0.1", 0)]
+    programs, listen = realapi.assets(), _listen(state)
     running = await (start(listen, state) if programs is None else realapi.start(programs, listen, state))
     async with contextlib.aclosing(running):
         yield running

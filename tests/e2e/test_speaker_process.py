@@ -24,8 +24,8 @@ import pytest
 
 from config.rules import ELECTION
 from kube.resources import EVENTS, L2_ADVERTISEMENTS, NODES
-from tests.interop.rings import free_port
 from tests.patience import PATIENCE_S, rest_s
+from tests.ports import free_port
 from tests.speaker_cluster import NAMESPACE, Cluster, prepared
 
 pytestmark = pytest.mark.needs("root")

@@ -26,8 +26,8 @@ from speaker.decide.reason import Reason
 from speaker.run import Speaker
 from speaker.settings import read
 from tests.builders import NAMESPACE, addresses
-from tests.integration.controller.hooked import a_free_port
 from tests.patience import PATIENCE_S
+from tests.ports import free_port
 from tests.unit.controller.cluster import Cluster, a_cluster, client_of, until
 
 MANIFEST = Path(__file__).parents[2] / "manifests/base/10-rbac.yaml"
@@ -85,7 +85,7 @@ async def test_nothing_that_the_daemons_ask_for_is_refused(tmp_path: Path, monke
         await cluster.pool()
         flags = (
             "--webhook-mode=enabled",
-            f"--webhook-port={a_free_port()}",
+            f"--webhook-port={free_port()}",
             "--ml-secret-name=memberlist",
             "--deployment=controller",
         )

@@ -10,9 +10,7 @@ import asyncio
 import base64
 import json
 import os
-import random
 import signal
-import socket
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
@@ -25,6 +23,7 @@ import msgpack
 from memberlist import Agent, Cause, Joined, Keyring, Left, MemberEvent, lan, profiles
 from memberlist.effects import MessageReceived
 from tests.patience import PATIENCE_S
+from tests.ports import free_port
 
 ROOT: Final = Path(__file__).parents[2]
 DELEGATE_VERSIONS: Final = (2, 5, 4)  # serf's own protocol on top of memberlist's; it refuses members that do not speak it.
@@ -44,20 +43,6 @@ async def eventually(claim: str, holds: Callable[[], Awaitable[bool]]) -> None:
                 await asyncio.sleep(0.2)
     except TimeoutError:
         raise NotSeenError(f"not within {PATIENCE_S:g} s: {claim}") from None
-
-
-def free_port(host: str = "127.0.0.1") -> int:
-    """Return a port that is free for UDP and TCP, and stays free while its member is away: the kernel gives it to no connection."""
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    while True:
-        port = random.SystemRandom().randrange(10_000, 32_768)  # Below ip_local_port_range (ip(7)).
-        with socket.socket(family, socket.SOCK_STREAM) as tcp, socket.socket(family, socket.SOCK_DGRAM) as udp:
-            try:
-                tcp.bind((host, port))
-                udp.bind((host, port))
-            except OSError:
-                continue
-            return port
 
 
 def written(host: str, port: int) -> str:
@@ -275,16 +260,16 @@ class Rings:
         await self._ends.aclose()
 
     def serf(self, name: str) -> Serf:
-        serf = Serf(name, self.host, free_port(self.host), f"127.0.0.1:{free_port('127.0.0.1')}", self.folder, self.key)
+        serf = Serf(name, self.host, free_port(), f"127.0.0.1:{free_port()}", self.folder, self.key)
         self._ends.push_async_callback(serf.kill)
         return serf
 
     def ours(self, name: str, profile: str = "") -> Ours:
-        ours = Ours(name, self.host, free_port(self.host), self.key, profile)
+        ours = Ours(name, self.host, free_port(), self.key, profile)
         self._ends.push_async_callback(ours.stop)
         return ours
 
     def process(self, name: str) -> Process:
-        process = Process(name, self.host, free_port(self.host), self._key_file, self.folder)
+        process = Process(name, self.host, free_port(), self._key_file, self.folder)
         self._ends.push_async_callback(process.kill)
         return process

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from memberlist import Agent, Cause, Joined, Keyring, Left, MemberEvent, Suspected, lan, metallb_key
-from tests.interop.rings import free_port
 from tests.patience import PATIENCE_S
+from tests.ports import free_port
 
 KEY = metallb_key(b"AAECAwQFBgcICQoLDA0ODw")
 OTHER_KEY = bytes(range(32))

@@ -20,7 +20,7 @@ from telemetry.server import Listeners, TelemetryServer
 from tests.builders import NAMESPACE
 from tests.integration.cli.forwarding import forwarding
 from tests.integration.cli.test_status_by_port_forward import RBAC, READER, bind, create, lbctl
-from tests.integration.controller.hooked import a_free_port
+from tests.ports import free_port
 from tests.unit.controller.cluster import Cluster, a_cluster
 
 ASKER = READER.parents[1] / "components/asking/asker.yaml"
@@ -69,7 +69,7 @@ async def test_the_right_to_have_speakers_ask_is_one_of_its_own(cluster: Cluster
         found: dict[str, Any] = next(one for one in results if one["claim"] == CLAIM)
         return found
 
-    port = a_free_port()
+    port = free_port()
     authorize = Reviewer(cluster.client, clock=asyncio.get_running_loop().time).authorize
     server = TelemetryServer(
         Listeners(metrics_port=port), registry=CollectorRegistry(), status=dict, authorize=authorize, ask=ask

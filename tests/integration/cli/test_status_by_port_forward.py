@@ -16,7 +16,7 @@ from kube.objects import RawObject
 from kube.resources import PODS, Resource
 from tests.builders import NAMESPACE
 from tests.integration.cli.forwarding import forwarding
-from tests.integration.controller.hooked import a_free_port
+from tests.ports import free_port
 from tests.unit.controller.cluster import Cluster, a_cluster
 
 READER = Path(__file__).parents[3] / "manifests/base/15-reader.yaml"
@@ -72,7 +72,7 @@ async def lbctl(*arguments: str) -> int:
 
 
 async def test_a_reader_hears_from_the_daemon_itself(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
-    port = a_free_port()
+    port = free_port()
     await bind(cluster, "somebody")
     async with cluster.controlled(f"--port={port}"), forwarding(cluster.server, {POD: port}) as url:
         await cluster.address()
@@ -94,7 +94,7 @@ async def test_a_reader_hears_from_the_daemon_itself(cluster: Cluster, capsys: p
 
 
 async def test_who_may_not_ask_the_daemons_still_has_an_answer(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
-    port = a_free_port()
+    port = free_port()
     await bind(cluster, "somebody")
     role = Resource(RBAC, "v1", "roles", "Role", RawObject)
     rules = (await cluster.client.get(role, "reader", NAMESPACE)).document["rules"]

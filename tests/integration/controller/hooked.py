@@ -22,6 +22,7 @@ from kube.objects import RawObject
 from kube.resources import ENDPOINT_SLICES, SECRETS, SERVICES, Resource
 from lab import realapi
 from tests.builders import NAMESPACE
+from tests.ports import free_port
 from tests.unit.controller.cluster import Cluster, a_cluster, until
 
 ROOT = Path(__file__).parents[3]
@@ -42,12 +43,6 @@ ADS, PROFILES, COMMUNITIES = (
     kind("BFDProfile", "bfdprofiles"),
     kind("Community", "communities"),
 )
-
-
-def a_free_port() -> int:
-    with socket.create_server(("", 0)) as listener:
-        port: int = listener.getsockname()[1]
-        return port
 
 
 def own_address() -> str:
@@ -115,7 +110,7 @@ async def hooked(tmp_path: Path, *, kinds: tuple[str, ...] = tuple(CLIENTS), as_
     unchanged.
     """
     async with a_cluster(tmp_path) as cluster:
-        port = a_free_port()
+        port = free_port()
         for document in yaml.safe_load_all(MANIFEST.read_text()):
             resource = CLIENTS[document["kind"]]
             if document["kind"] in kinds:

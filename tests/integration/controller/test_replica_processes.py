@@ -9,8 +9,9 @@ from controller.run import LEASE
 from kube.errors import NotFound
 from kube.resources import LEASES
 from tests.builders import NAMESPACE
-from tests.integration.controller.hooked import COMMUNITIES, a_free_port, hooked
+from tests.integration.controller.hooked import COMMUNITIES, hooked
 from tests.integration.controller.test_main import ended, process
+from tests.ports import free_port
 from tests.unit.controller.cluster import Cluster, ips, until
 
 TERMS = "--lease-duration=2s"
@@ -30,7 +31,7 @@ async def test_a_killed_leader_is_replaced_by_one_that_had_full_caches_and_answe
             held: str = lease.document["spec"]["holderIdentity"]
             return held
 
-        (one_path, one_flags), (two_path, two_flags) = replica("one", a_free_port()), replica("two", hooks.port)
+        (one_path, one_flags), (two_path, two_flags) = replica("one", free_port()), replica("two", hooks.port)
         async with process(one_path, *one_flags, kubeconfig=kubeconfig) as one:
 
             async def leads() -> bool:

@@ -37,12 +37,12 @@ from tests.integration.controller.hooked import (
     ROOT,
     SECRET,
     SERVICE,
-    a_free_port,
     hooked,
     kind,
     running,
 )
 from tests.patience import PATIENCE_S
+from tests.ports import free_port
 from tests.unit.controller.cluster import a_cluster, until
 
 
@@ -273,7 +273,7 @@ async def test_a_restart_and_a_second_replica_use_the_certificate_that_is_there(
             await hooks.until_served()
             served, log = Served.of(TlsOptions()), get_logger("test")
             keeper = Keeper(hooks.client, served, log, namespace=NAMESPACE, secret=SECRET, service=SERVICE)
-            async with running(keeper, WebhookServer(hooks.client, served, log, NAMESPACE, a_free_port())):
+            async with running(keeper, WebhookServer(hooks.client, served, log, NAMESPACE, free_port())):
                 async with asyncio.timeout(PATIENCE_S):
                     await served.ready.wait()
         assert (await hooks.client.get(SECRETS.raw(), SECRET, NAMESPACE)).document == first.document
@@ -362,7 +362,7 @@ async def test_what_is_no_review_is_answered_with_a_sentence(
     pair = renewed(None, Renewal.BOTH, "localhost", datetime.now(UTC))
     served.show(pair.certificate, pair.key)
     async with a_cluster(tmp_path) as cluster:
-        server = WebhookServer(cluster.client, served, get_logger("test"), NAMESPACE, a_free_port())
+        server = WebhookServer(cluster.client, served, get_logger("test"), NAMESPACE, free_port())
         async with asyncio.TaskGroup() as group:
             task = group.create_task(server.run())
             await server.listening.wait()

@@ -13,9 +13,9 @@ from kube.resources import SECRETS
 from release.files import once
 from tests.api_servers import access_to
 from tests.builders import NAMESPACE
-from tests.integration.controller.hooked import a_free_port
 from tests.integration.release.container import RUNC, running, unpacked
 from tests.integration.test_rbac import there, tokens
+from tests.ports import free_port
 from tests.unit.controller.cluster import a_cluster
 
 pytestmark = [pytest.mark.needs("root", RUNC)]
@@ -56,7 +56,7 @@ async def test_the_controller_gives_addresses_as_nobody_with_nothing_but_flags(r
         (account / "ca.crt").write_bytes(access_to(cluster.server).ca or b"")
         host, _, port = cluster.server.url.removeprefix("https://").rpartition(":")
         environment = {"KUBERNETES_SERVICE_HOST": host, "KUBERNETES_SERVICE_PORT": port, "METALLB_NAMESPACE": NAMESPACE}
-        ports = ("--port=0", "--health-probe-port=0", f"--webhook-port={a_free_port()}")
+        ports = ("--port=0", "--health-probe-port=0", f"--webhook-port={free_port()}")
         mounts = {"/run/metallb": run, "/var/run/secrets/kubernetes.io/serviceaccount": account}
         at = tmp_path / "controller"
         async with running(

@@ -17,6 +17,7 @@ from kube.resources import SERVICES
 from kube.retry import Pace
 from kube.store import Store
 from tests.patience import PATIENCE_S
+from tests.ports import free_port
 from tests.unit.kube.responder import Line, Request, connected, listing, responding, service
 
 QUICK = Pace(base_s=0.001, cap_s=0.002, away_cap_s=0.002, quick_s=30.0)
@@ -280,10 +281,7 @@ async def test_a_server_that_is_away_at_the_start_is_waited_for() -> None:
     async def answer(request: Request, line: Line) -> None:
         await (forever(request, line) if request.is_watch else line.answer(200, listing(1, service("a", 1))))
 
-    probe = await asyncio.start_server(lambda _reader, writer: writer.close(), "127.0.0.1", 0)
-    port = probe.sockets[0].getsockname()[1]
-    probe.close()
-    await probe.wait_closed()
+    port = free_port()
     async with mirroring(f"http://127.0.0.1:{port}") as mirror:
         await mirror.until(lambda: mirror.reflector.tally.failures >= 3)
         assert not mirror.store.synced
@@ -318,10 +316,7 @@ async def test_who_waits_for_a_lost_server_is_woken_when_it_answers_another() ->
     async def answer(_: Request, line: Line) -> None:
         await line.answer(200, listing(1))
 
-    probe = await asyncio.start_server(lambda _reader, writer: writer.close(), "127.0.0.1", 0)
-    port = probe.sockets[0].getsockname()[1]
-    probe.close()
-    await probe.wait_closed()
+    port = free_port()
     slow = Pace(base_s=3600.0, cap_s=3600.0, away_cap_s=3600.0)
     async with mirroring(f"http://127.0.0.1:{port}", slow) as mirror:
         await mirror.until(lambda: mirror.reflector.tally.failures == 1)

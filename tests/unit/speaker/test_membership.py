@@ -23,19 +23,12 @@ from speaker.gossip.tenure import Tenures
 from speaker.settings import Gossip
 from telemetry.flags import FlagError
 from tests.builders_speaker import nodes
+from tests.ports import free_port
 from tests.wires import Lines, until
 
 
 def a_gossip(index: int, port: int, *, secret: bytes = b"geheim", overrides: bytes | None = None, wan: bool = False) -> Gossip:
     return Gossip(ip_address(f"127.0.0.{index}"), port, "app=metallb", secret, wan, overrides)
-
-
-def a_free_port() -> int:
-    """A port that is free for UDP on the addresses of the test at this moment."""
-    with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
 
 
 class Node:
@@ -87,7 +80,7 @@ async def running(*members: Node) -> AsyncIterator[None]:
 
 
 async def test_nothing_is_bound_before_the_caches_are_complete() -> None:
-    one = Node("a", 1, a_free_port())
+    one = Node("a", 1, free_port())
     async with asyncio.TaskGroup() as group:
         task = group.create_task(one.member.run(one.complete), name="gossip")
         await asyncio.sleep(0)
@@ -108,7 +101,7 @@ async def test_nothing_is_bound_before_the_caches_are_complete() -> None:
 
 
 async def test_two_speakers_meet_and_may_announce() -> None:
-    port = a_free_port()
+    port = free_port()
     a, b = Node("a", 1, port), Node("b", 2, port)
     a.list_pods(b=b)
     b.list_pods(a=a)
@@ -128,7 +121,7 @@ async def test_two_speakers_meet_and_may_announce() -> None:
 
 
 async def test_a_member_that_leaves_is_gone_at_once() -> None:
-    port = a_free_port()
+    port = free_port()
     a, b = Node("a", 1, port), Node("b", 2, port)
     a.list_pods(b=b)
     b.list_pods(a=a)
@@ -142,7 +135,7 @@ async def test_a_member_that_leaves_is_gone_at_once() -> None:
 
 
 async def test_a_speaker_with_another_key_is_not_met_and_told_from_a_dead_one() -> None:
-    port = a_free_port()
+    port = free_port()
     a, b, c = Node("a", 1, port), Node("b", 2, port, secret=b"other"), Node("c", 3, port)
     a.list_pods(b=b)
     async with running(a, b):
@@ -162,7 +155,7 @@ async def test_a_speaker_with_another_key_is_not_met_and_told_from_a_dead_one() 
 
 
 async def test_both_sides_name_the_speaker_that_is_alone_with_its_key() -> None:
-    port = a_free_port()
+    port = free_port()
     a, b, c = Node("a", 1, port, secret=b"other"), Node("b", 2, port), Node("c", 3, port)
     a.list_pods(b=b, c=c)
     b.list_pods(a=a, c=c)
@@ -175,7 +168,7 @@ async def test_both_sides_name_the_speaker_that_is_alone_with_its_key() -> None:
 
 
 async def test_a_gossip_that_breaks_and_begins_anew_forgets_nobody_meanwhile() -> None:
-    port = a_free_port()
+    port = free_port()
     a, b = Node("a", 1, port), Node("b", 2, port)
     a.list_pods(b=b)
     b.list_pods(a=a)
@@ -233,7 +226,7 @@ async def test_new_metadata_of_a_member_is_not_worth_a_line() -> None:
 
 
 async def test_an_address_that_cannot_be_bound_is_named_and_tried_again() -> None:
-    port = a_free_port()
+    port = free_port()
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as squatter:
         squatter.bind(("127.0.0.1", port))
         one = Node("a", 1, port)
@@ -250,7 +243,7 @@ async def test_plain_text_gossip_is_warned_about() -> None:
 
 
 async def test_beside_a_foreign_member_a_speaker_is_balanced_until_that_one_leaves() -> None:
-    port = a_free_port()
+    port = free_port()
     a = Node("a", 1, port)
     foreign = Agent(lan("go", "127.0.0.2", port), keyring=Keyring(metallb_key(b"geheim")), on_event=lambda _: None)
     a.list_pods(go=Node("go", 2, port))
@@ -306,7 +299,7 @@ def test_the_profile_the_presets_and_the_file_of_overrides_set_the_numbers() -> 
 
 
 async def test_an_isolated_speaker_reads_its_node_until_it_is_answered() -> None:
-    one = Node("a", 1, a_free_port())
+    one = Node("a", 1, free_port())
     one.api_error = "connection refused"
     async with running(one):
         await until(lambda: "gossip_started" in one.log.events(), "it runs")
@@ -324,7 +317,7 @@ async def test_an_isolated_speaker_reads_its_node_until_it_is_answered() -> None
 
 
 async def test_a_read_of_the_node_that_ended_with_the_gossip_is_made_again() -> None:
-    one = Node("a", 1, a_free_port())
+    one = Node("a", 1, free_port())
     one.api_answers.clear()
     async with running(one):
         await until(lambda: "gossip_started" in one.log.events(), "it runs")
@@ -359,7 +352,7 @@ async def test_the_return_of_a_member_that_was_cut_off_is_passed_on() -> None:
 
 
 async def test_who_keeps_which_address_is_known_to_all_and_to_whoever_joins_before_it_may_announce() -> None:
-    port = a_free_port()
+    port = free_port()
     a, b, late = (Node(name, index, port) for index, name in enumerate(("a", "b", "late"), start=1))
     many = [ip_address(0xC0000200 + last) for last in range(100)]
     async with running(a, b):

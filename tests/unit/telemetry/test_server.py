@@ -25,6 +25,7 @@ from telemetry import door, log
 from telemetry.server import Ask, Listeners, TelemetryServer
 from telemetry.tls import TlsOptions, self_signed
 from tests.patience import PATIENCE_S
+from tests.ports import free_port
 
 VERDICTS: Mapping[str, HTTPStatus] = {
     "good": HTTPStatus.OK,
@@ -40,11 +41,6 @@ async def authorize(token: str, path: str, verb: str) -> HTTPStatus:
     if path == "/ask":
         return HTTPStatus.OK if (token, verb) == ("asker", "post") else HTTPStatus.FORBIDDEN
     return VERDICTS.get(token, HTTPStatus.UNAUTHORIZED)
-
-
-def free_port() -> int:
-    with socket.create_server(("", 0), family=socket.AF_INET6, dualstack_ipv6=True) as probe:
-        return int(probe.getsockname()[1])
 
 
 @dataclass
