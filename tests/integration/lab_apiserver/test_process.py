@@ -167,14 +167,11 @@ async def test_kill_9_amid_500_writes_loses_nothing_acknowledged_and_the_watch_g
 
 
 async def test_every_watch_ends_after_the_time_it_asked_for(tmp_path: Path) -> None:
-    async with process(tmp_path) as server, server.session() as session:
-
-        async def watch() -> bytes:
-            async with session.get(MAPS, params={"watch": "1", "timeoutSeconds": "1"}) as answer:
-                return await answer.read()
-
-        async with asyncio.timeout(PATIENCE_S):
-            assert len(set(await asyncio.gather(*(watch() for _ in range(200))))) == 1
+    """One after the other: how uvloop rounds a timer depends on its millisecond, and watches that begin together share one."""
+    async with process(tmp_path) as server, server.session() as session, asyncio.timeout(PATIENCE_S):
+        watches = [await session.get(MAPS, params={"watch": "1", "timeoutSeconds": "1"}) for _ in range(200)]
+        assert {watch.status for watch in watches} == {200}
+        assert len({await watch.read() for watch in watches}) == 1
 
 
 async def test_sigterm_ends_open_watches_and_the_process_with_exit_0(tmp_path: Path) -> None:
