@@ -32,6 +32,7 @@ pytestmark = pytest.mark.needs("root", "tshark")
 
 VIP = IPv4Address("198.18.0.10")
 OTHER = IPv4Address("198.18.0.11")
+BOTH_FAMILIES = pytest.mark.parametrize("target", [VIP, IPv6Address("2001:db8:20::10")], ids=["ARP", "NDP"])
 
 
 @pytest.fixture
@@ -60,17 +61,20 @@ async def test_the_kernel_changes_a_young_reachable_entry_by_a_repeated_announce
     await until(lambda: wire.neighbour(VIP) == SPEAKER_MAC, f"not even the round after {ANNOUNCE_GAP_S} s was believed")
 
 
-async def test_a_link_that_comes_back_announces_again(wire: Wire) -> None:
-    wire.engine.own({VIP: HERE})
+@BOTH_FAMILIES
+async def test_a_link_that_comes_back_announces_again(wire: Wire, target: IPAddress) -> None:
+    wire.engine.own({target: HERE})
     ip("-n", wire.speaker, "link", "set", PORT, "down")
     await until(lambda: not any(link.name == PORT and link.up for link in wire.links.links), "netlink did not say down")
     wire.engine.show(wire.links.links)
     ip("-n", wire.speaker, "link", "set", PORT, "up")
     await until(lambda: any(link.name == PORT and link.carrier for link in wire.links.links), "netlink did not say up")
+    if target.version == 6:  # Only now: the kernel takes the address of before away after it has said that the link is down.
+        await until(lambda: any(link.name == PORT and link.link_local for link in wire.links.links), "no link-local address")
     # Not earlier: the client's kernel empties its table when it notices the loss of its carrier, which may take it a second.
-    ip("-n", wire.client, "neigh", "replace", str(VIP), "lladdr", STRANGER_MAC, "dev", "eth0", "nud", "stale")
+    ip("-n", wire.client, "neigh", "replace", str(target), "lladdr", STRANGER_MAC, "dev", "eth0", "nud", "stale")
     wire.engine.show(wire.links.links)
-    await until(lambda: wire.neighbour(VIP) == SPEAKER_MAC, "the returned link was not announced")
+    await until(lambda: wire.neighbour(target) == SPEAKER_MAC, "the returned link was not announced")
 
 
 async def test_a_link_with_a_new_mac_address_announces_it(wire: Wire) -> None:
@@ -125,7 +129,7 @@ def question(sender: bytes, target: bytes, *, tag: str = "", to: bytes = b"\xff"
     return to + sender + bytes.fromhex(tag) + asked
 
 
-@pytest.mark.parametrize("target", [VIP, IPv6Address("2001:db8:20::10")], ids=["ARP", "NDP"])
+@BOTH_FAMILIES
 @pytest.mark.parametrize("roughly", [False, True], ids=["precise", "rough"])
 async def test_questions_of_another_link_never_reach_the_process(wire: Wire, target: IPAddress, *, roughly: bool) -> None:
     """Of a VLAN that has no interface here, and of an interface on top of this one: both are heard here, too."""

@@ -91,19 +91,3 @@ async def test_thousands_of_groups_are_joined_although_one_socket_holds_only_hun
     wire.engine.own(dict.fromkeys(many, NOWHERE))
     said = ip("-n", wire.speaker, "-6", "maddress", "show", "dev", PORT)
     assert said.count("ff02::1:ff00:") <= 2
-
-
-async def test_a_link_that_comes_back_announces_again(wire: Wire) -> None:
-    wire.engine.own({VIP: HERE})
-    ip("-n", wire.speaker, "link", "set", PORT, "down")
-    await until(lambda: not any(link.name == PORT and link.up for link in wire.links.links), "netlink did not say down")
-    wire.engine.show(wire.links.links)
-    ip("-n", wire.speaker, "link", "set", PORT, "up")
-    # It may still have the address of before, which the kernel takes away after it has said that the link is down.
-    await until(
-        lambda: any(one.name == PORT and one.carrier and one.link_local for one in wire.links.links), "no link-local address"
-    )
-    # Not earlier: the client's kernel empties its table when it notices the loss of its carrier, which may take it a second.
-    ip("-n", wire.client, "neigh", "replace", str(VIP), "lladdr", STRANGER_MAC, "dev", "eth0", "nud", "stale")
-    wire.engine.show(wire.links.links)
-    await until(lambda: wire.neighbour(VIP) == SPEAKER_MAC, "the returned link was not announced")
