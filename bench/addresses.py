@@ -14,8 +14,8 @@ from ipaddress import IPv4Address
 
 from bench.host_load import HostLoad
 from config.model import InterfaceName
-from lab.apiserver.setns import inside
 from lab.network import namespaces
+from lab.network.setns import inside
 from speaker.layer2.host.links import LinkWatch
 from telemetry.log import get_logger
 

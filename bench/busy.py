@@ -25,8 +25,8 @@ from bench.fresh_lab import fresh_lab
 from bench.host_load import HostLoad
 from kube.objects import SERVICE_NAME_LABEL
 from kube.resources import ENDPOINT_SLICES, SERVICES
-from lab.embedded.cache import OTHER_PROXY_LABEL
 from lab.paths import Paths
+from lab.pods.cache import OTHER_PROXY_LABEL
 from lab.scenarios import many_services
 from lab.scenarios.stage import NAMESPACE, Stage
 

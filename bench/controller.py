@@ -34,7 +34,7 @@ from controller.decide.world import Service
 from kube import objects
 from kube.client import EventKind, KubeClient
 from kube.resources import EVENTS, LEASES, NAMESPACES, SERVICES, Resource
-from lab.embedded.client import admin_credentials
+from lab.clients.kubeconfig import admin_credentials
 
 NAMESPACE: Final = "metallb-system"
 USERS: Final = 16

@@ -23,7 +23,7 @@ from kube.transport import CALL_LIMIT_S, Request
 from lab.apiserver import codec
 from lab.apiserver.call import Call
 from lab.apiserver.server import Running
-from lab.embedded.client import admin_credentials
+from lab.clients.kubeconfig import admin_credentials
 from speaker import settings
 from speaker.run import Speaker
 from tests.speaker_cluster import LABELS, NAMESPACE, a_cluster

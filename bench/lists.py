@@ -18,7 +18,7 @@ from typing import Any, Final
 from bench.controller import api_server
 from kube.client import KubeClient
 from kube.informer import Reflector
-from lab.embedded.client import admin_credentials
+from lab.clients.kubeconfig import admin_credentials
 from speaker.cache_transform import NODES
 from speaker.stores import Stores, node_fingerprint
 from telemetry.log import get_logger

@@ -26,7 +26,7 @@ from kube.resources import (
     Resource,
 )
 from lab.apiserver.server import Listen, Running, start
-from lab.embedded.client import admin_credentials
+from lab.clients.kubeconfig import admin_credentials
 from tests.patience import PATIENCE_S, rest_s
 
 NAMESPACE = "metallb-system"

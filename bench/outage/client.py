@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from threading import Event
 from typing import Final, Self
 
-from lab.apiserver.setns import inside
+from lab.network.setns import inside
 from lab.traffic import Attempt, new_socket, request_once
 
 RATE: Final = 20

@@ -20,10 +20,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from bench.outage.client import TIMEOUT_S, Client, Traffic, clean_for_s
-from lab.apiserver.setns import inside
 from lab.clients import kubectl
 from lab.cluster import images
 from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster, wait_for
+from lab.network.setns import inside
 from lab.network.topology import CLIENT, SWITCH
 from lab.routers.fabric import ROUTER_AS, SPEAKER_AS
 

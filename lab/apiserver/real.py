@@ -22,8 +22,9 @@ import aiohttp
 import msgspec
 
 from lab.apiserver.pki import DNS_NAMES, CertificateAuthority
-from lab.apiserver.server import Listen, Served, bind, read_or_create, webhook_dialer, write_kubeconfig
+from lab.apiserver.server import Listen, Served, bind, read_or_create, webhook_dialer
 from lab.apiserver.services import API_SERVICE_ADDRESS, RANGES
+from lab.clients.kubeconfig import write_kubeconfig
 
 ASSETS_ENV: Final = "KUBEBUILDER_ASSETS"
 READY_S: Final = 180.0

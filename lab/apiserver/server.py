@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import base64
 import contextlib
 import gc
 import ipaddress
@@ -27,7 +26,6 @@ from pathlib import Path
 from typing import Any
 
 import uvloop
-import yaml
 
 from lab.apiserver import http1
 from lab.apiserver.admission import Dial
@@ -39,10 +37,11 @@ from lab.apiserver.pki import DNS_NAMES, CertificateAuthority
 from lab.apiserver.resources import Registry
 from lab.apiserver.router import Router
 from lab.apiserver.services import API_SERVICE_ADDRESS
-from lab.apiserver.setns import inside
 from lab.apiserver.store import Store
 from lab.apiserver.streams import Streams
 from lab.apiserver.watchers import Broadcaster
+from lab.clients.kubeconfig import write_kubeconfig
+from lab.network.setns import inside
 
 Json = dict[str, Any]
 
@@ -161,20 +160,6 @@ def _tls_context(authority: CertificateAuthority, listen: Sequence[Listen]) -> s
     context.verify_mode = ssl.CERT_OPTIONAL
     context.set_ecdh_curve("prime256v1")  # Some machines prefer P-384, with which a handshake costs four times as much.
     return context
-
-
-def write_kubeconfig(state: Path, url: str, ca: bytes, token: str) -> Path:
-    """Write a kubeconfig with one context, which only its owner may read."""
-    path = state / "kubeconfig"
-    path.touch(mode=0o600)
-    cluster = {"server": url, "certificate-authority-data": base64.b64encode(ca).decode()}
-    document = {
-        "apiVersion": "v1", "kind": "Config", "current-context": "lab", "preferences": {},
-        "clusters": [{"name": "lab", "cluster": cluster}], "users": [{"name": "lab", "user": {"token": token}}],
-        "contexts": [{"name": "lab", "context": {"cluster": "lab", "user": "lab", "namespace": "default"}}],
-    }  # fmt: skip
-    path.write_text(yaml.safe_dump(document, sort_keys=False), encoding="utf-8")
-    return path
 
 
 async def start(listen: Sequence[Listen], state: Path) -> Running:

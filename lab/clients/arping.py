@@ -10,8 +10,8 @@ import struct
 from collections.abc import Callable, Iterable, Iterator
 from ipaddress import IPv4Address, IPv4Network
 
-from lab.apiserver.setns import inside
 from lab.network import netns
+from lab.network.setns import inside
 from lab.network.topology import Machine, Topology
 
 SENDER_NETWORK = IPv4Network("198.18.0.0/15")

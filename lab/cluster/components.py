@@ -15,7 +15,7 @@ from typing import Final
 
 from lab.apiserver import real
 from lab.apiserver.pki import DNS_NAMES, CertificateAuthority
-from lab.apiserver.server import write_kubeconfig
+from lab.clients.kubeconfig import write_kubeconfig
 from lab.cluster.host import Host
 from lab.network.netns import POD_BRIDGE
 from lab.network.topology import (

@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from lab.apiserver import real
-from lab.apiserver.server import Listen, bind, write_kubeconfig
+from lab.apiserver.server import Listen, bind
+from lab.clients.kubeconfig import write_kubeconfig
 from lab.cluster import components
 from lab.cluster.host import Host, Service
 from lab.faults.injector import Injector

@@ -16,17 +16,18 @@ from pathlib import Path
 from typing import Any, Final
 
 from kube.errors import KubeError
+from lab.clients.kubeconfig import admin_credentials
 from lab.embedded.api_process import ApiServer
-from lab.embedded.cache import Cache
-from lab.embedded.client import LabClient, admin_credentials
 from lab.embedded.controllers.manager import Manager
-from lab.embedded.controllers.workloads import is_ready, node_is_ready
 from lab.embedded.kube_proxy.proxier import Proxier
-from lab.embedded.kubelet.kubelet import Kubelet, KubeletConfig
-from lab.embedded.kubelet.node_status import NodeStatusReporter
 from lab.faults.injector import Injector
 from lab.network.topology import Topology
 from lab.paths import LabError, Paths
+from lab.pods.cache import Cache
+from lab.pods.client import LabClient
+from lab.pods.kinds import is_ready, node_is_ready
+from lab.pods.kubelet import Kubelet, KubeletConfig
+from lab.pods.node_status import NodeStatusReporter
 from lab.supervision import control
 from lab.supervision.base_supervisor import BaseSupervisor
 from telemetry.log import get_logger

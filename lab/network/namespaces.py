@@ -15,7 +15,7 @@ from typing import Final
 
 from pyroute2.iproute.linux import AsyncIPRoute
 
-from lab.apiserver.setns import CLONE_NEWNET, RUN_DIR, check, inside, libc, restoring_namespace
+from lab.network.setns import CLONE_NEWNET, RUN_DIR, check, inside, libc, restoring_namespace
 
 _MS_BIND: Final = 4096
 _MS_REC: Final = 16384

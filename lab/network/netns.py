@@ -16,8 +16,8 @@ from typing import Any, Final
 
 from pyroute2.netlink.exceptions import NetlinkError
 
-from lab.apiserver.setns import RUN_DIR, opened
 from lab.network import namespaces
+from lab.network.setns import RUN_DIR, opened
 from lab.network.topology import (
     HOST_TAP,
     SERVICE_NETWORK,

@@ -11,7 +11,7 @@ import ctypes
 import functools
 from typing import Final
 
-from lab.apiserver.setns import inside
+from lab.network.setns import inside
 
 _LIBRARY: Final = "libnftables.so.1"
 

@@ -17,8 +17,8 @@ from typing import Final
 
 import msgspec
 
-from lab.apiserver.setns import RUN_DIR
 from lab.container import Mount, Spec
+from lab.network.setns import RUN_DIR
 
 _CONTAINER: Final = str(Path(__file__).parent.with_name("container.py"))
 BASE_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"

@@ -17,11 +17,11 @@ from typing import Final
 
 import msgspec
 
-from lab.embedded.kinds import DEPLOYMENTS, PODS
 from lab.faults.model import Kill
 from lab.observation import capture, daemons
 from lab.observation.connections import Connection, forwarded
 from lab.observation.timeline import TimelineEvent
+from lab.pods.kinds import DEPLOYMENTS, PODS
 from lab.routers.model import Bfd
 from lab.scenarios.bgp_stage import FAST_BFD, FROM_POOL, BgpStage, peered
 from lab.scenarios.planned_moves import EVERY_S, GRACEFUL, LIMIT_S, SLOW_S, add_graceful, remove_graceful

@@ -25,12 +25,12 @@ from config.rules import ELECTION
 from kube.errors import NotFound
 from kube.resources import L2_ADVERTISEMENTS, NODES
 from lab.clients import arping
-from lab.embedded.kinds import DEPLOYMENTS, PODS
 from lab.faults.model import Kill
 from lab.observation import capture, handovers
 from lab.observation.frames import Arp, Frame
 from lab.observation.timeline import TimelineEvent
 from lab.paths import LabError
+from lab.pods.kinds import DEPLOYMENTS, PODS
 from lab.scenarios.stage import BACKENDS, NAMESPACE, READY_S, SYSTEM, Stage, until, until_async
 from lab.traffic import Attempt
 

@@ -17,9 +17,9 @@ from kube.client import KubeClient
 from kube.errors import AlreadyExists, KubeError, NotFound
 from kube.objects import SERVICE_NAME_LABEL
 from kube.resources import ENDPOINT_SLICES, IP_ADDRESS_POOLS, L2_ADVERTISEMENTS, NAMESPACES, SERVICES
+from lab.clients.kubeconfig import admin_credentials
 from lab.clients.kubectl import MANIFESTS, Kubectl
 from lab.clients.traffic_runner import TrafficClient, on_client
-from lab.embedded.client import admin_credentials
 from lab.faults.model import AnyFault
 from lab.network import netns
 from lab.network.topology import FIRST_POOL_OFFSET, Topology

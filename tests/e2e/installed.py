@@ -18,7 +18,7 @@ from kube.client import KubeClient
 from kube.errors import AlreadyExists, KubeError, NotFound
 from kube.objects import RawObject, Service
 from kube.resources import EVENTS, IP_ADDRESS_POOLS, NAMESPACES, SERVICES, Resource, resource_of
-from lab.embedded.client import admin_credentials
+from lab.clients.kubeconfig import admin_credentials
 from lab.observation import daemons
 from lab.scenarios.stage import SYSTEM, Stage, configurable
 from tests.e2e.conftest import Lab

@@ -20,9 +20,9 @@ import pytest
 from kube.errors import NotFound
 from kube.objects import RawObject
 from kube.resources import NAMESPACES, NODES, PODS, SECRETS, SERVICE_BGP_STATUSES, SERVICE_L2_STATUSES, SERVICES, resource_of
-from lab.apiserver.setns import RUN_DIR
-from lab.embedded.kubelet.kubelet import SERVICE_ACCOUNT_DIRECTORY
+from lab.network.setns import RUN_DIR
 from lab.observation import daemons
+from lab.pods.kubelet import SERVICE_ACCOUNT_DIRECTORY
 from lab.routers import fabric as routers
 from lab.routers.model import Bfd
 from lab.scenarios import bgp

@@ -18,10 +18,10 @@ from scapy.utils import rdpcap
 
 from kube.auth import Credentials
 from kube.client import KubeClient
-from lab.embedded.kinds import PODS
 from lab.main import main
 from lab.network import netns
 from lab.network.topology import SWITCH
+from lab.pods.kinds import PODS
 from lab.supervision import control
 from tests.e2e.conftest import ROOT, Lab
 from tests.e2e.test_lab import a_deployment, a_service, clean, curl, eventually, page, until_ready, until_welcome

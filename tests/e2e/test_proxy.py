@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from lab.apiserver.setns import inside
 from lab.clients.kubectl import MANIFESTS, CommandError
+from lab.network.setns import inside
 from lab.network.topology import Node
 from tests.e2e.conftest import Lab
 from tests.e2e.test_lab import a_deployment, a_service, curl, eventually, page, ready_pods

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 
-from lab.apiserver.setns import inside
+from lab.network.setns import inside
 from lab.network.topology import Machine, Topology
 from lab.traffic import ETH_P_ARP, read_arp
 from tests.patience import PATIENCE_S

@@ -13,8 +13,8 @@ from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 
 from config.model import IPAddress
-from lab.apiserver.setns import inside
 from lab.network import namespaces
+from lab.network.setns import inside
 from speaker.layer2.host.links import LinkWatch
 from speaker.layer2.packets import arp, ndp
 from speaker.layer2.responder.engine import Engine

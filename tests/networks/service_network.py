@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from lab.apiserver.setns import inside
+from lab.network.setns import inside
 from lab.network.topology import Topology
 from tests.networks.rack import ip, sysctl
 

@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from kube.resources import ENDPOINT_SLICES, L2_ADVERTISEMENTS, NODES
-from lab.apiserver.setns import inside
 from lab.cluster import binaries
+from lab.network.setns import inside
 from speaker.layer2.host import strict_arp
 from tests.networks import rack
 from tests.networks.rack import CLIENT, MAC1, NODE, POD, SWITCH, VIP4, ip

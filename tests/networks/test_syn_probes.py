@@ -9,7 +9,7 @@ from contextlib import closing
 import pytest
 
 from config.model import IPAddress
-from lab.apiserver.setns import inside
+from lab.network.setns import inside
 from speaker.health.probe_sockets import ProbeSockets
 from speaker.health.probes import LATE_ROUNDS, Syn
 from speaker.health.targets import Ring

@@ -22,7 +22,7 @@ from lab.embedded.controllers.workloads import (
     owner_reference,
     template_hash,
 )
-from lab.embedded.kinds import Deployment, Pod, ReplicaSet
+from lab.pods.kinds import Deployment, Pod, ReplicaSet
 
 TEMPLATE_HASH_LABEL: Final = "pod-template-hash"
 REVISION: Final = "deployment.kubernetes.io/revision"

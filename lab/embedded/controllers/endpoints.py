@@ -10,7 +10,7 @@ import msgspec
 
 from kube.objects import SERVICE_NAME_LABEL, EndpointSlice, Service, ServicePort
 from lab.embedded.controllers.workloads import is_ready, is_terminating, owner_reference
-from lab.embedded.kinds import Pod
+from lab.pods.kinds import Pod
 
 MANAGED_BY_LABEL: Final = "endpointslice.kubernetes.io/managed-by"
 MANAGED_BY: Final = "endpointslice-controller.k8s.io"

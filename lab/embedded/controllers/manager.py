@@ -17,11 +17,11 @@ import msgspec
 from kube.errors import Conflict, KubeError, NotFound
 from kube.objects import EndpointSlice, ObjectKey, View
 from kube.resources import ENDPOINT_SLICES, Resource
-from lab.embedded.cache import Cache
-from lab.embedded.client import LabClient, timestamp
 from lab.embedded.controllers import endpoints, taints, workloads
 from lab.embedded.controllers.deployments import sync_deployment
-from lab.embedded.kinds import DAEMON_SETS, DEPLOYMENTS, NODES, PODS, REPLICA_SETS, DaemonSet, Deployment, Node, Pod, ReplicaSet
+from lab.pods.cache import Cache
+from lab.pods.client import LabClient, timestamp
+from lab.pods.kinds import DAEMON_SETS, DEPLOYMENTS, NODES, PODS, REPLICA_SETS, DaemonSet, Deployment, Node, Pod, ReplicaSet
 from telemetry.log import get_logger
 
 RETRY_S: Final = 0.5

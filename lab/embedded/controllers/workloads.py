@@ -9,10 +9,13 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from config.kinds.meta import Condition, OwnerReference
+from config.kinds.meta import OwnerReference
 from kube.objects import View
 from lab.embedded.controllers import taints
-from lab.embedded.kinds import DaemonSet, Node, Pod, ReplicaSet, Toleration
+from lab.pods.kinds import DaemonSet, Node, Pod, ReplicaSet, Toleration
+from lab.pods.kinds import condition as condition  # noqa: PLC0414
+from lab.pods.kinds import is_ready as is_ready  # noqa: PLC0414
+from lab.pods.kinds import node_is_ready as node_is_ready  # noqa: PLC0414
 
 AnyView = TypeVar("AnyView", bound=View)
 
@@ -21,24 +24,9 @@ NODE_GRACE_S: Final = 40.0
 """A node whose lease is older than this is not ready (kube-controller-manager, node-monitor-grace-period)."""
 
 
-def condition(conditions: Iterable[Condition] | None, type_: str) -> str:
-    """Return the status of a condition: True, False or Unknown; a missing one is Unknown."""
-    return next((each.status for each in conditions or () if each.type == type_), "Unknown")
-
-
-def is_ready(pod: Pod) -> bool:
-    """Return whether a Pod reports that it is ready."""
-    return condition(pod.status.conditions, "Ready") == "True"
-
-
 def is_terminating(view: View) -> bool:
     """Return whether an object is being deleted."""
     return view.metadata.deletion_timestamp is not None
-
-
-def node_is_ready(node: Node) -> bool:
-    """Return whether a node reports that it is ready."""
-    return condition(node.status.conditions, "Ready") == "True"
 
 
 def template_hash(template: Mapping[str, Any]) -> str:

@@ -21,9 +21,9 @@ from typing import Final
 import msgspec
 
 from kube.objects import EndpointPort, EndpointSlice, ServicePort
-from lab.embedded.kinds import ProxiedService as Service
 from lab.embedded.kube_proxy.ruleset import Ruleset
 from lab.network.topology import API_PORT, KUBERNETES_SERVICE, POD_NETWORK, POD_NETWORK6, Node, Topology
+from lab.pods.kinds import ProxiedService as Service
 
 MASQUERADE_MARK: Final = "0x4000"
 AFFINITY_S: Final = 10800

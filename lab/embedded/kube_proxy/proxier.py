@@ -18,12 +18,12 @@ import msgspec
 
 from kube.objects import EndpointSlice
 from lab.apiserver.http1 import Handler, Request, Response, Server
-from lab.embedded.kinds import ProxiedService
 from lab.embedded.kube_proxy import dataplane
 from lab.embedded.kube_proxy.dataplane import FAMILIES, Health
 from lab.embedded.kube_proxy.ruleset import Ruleset, changes
 from lab.network import namespaces, netns, nft
 from lab.network.topology import IPVS_STRICT_ARP, NFTABLES, Topology
+from lab.pods.kinds import ProxiedService
 
 SYN_SENT_TIMEOUT_S = "5"
 """The conntrack timeout for unanswered SYNs, normally 120 s. The lab's client can reuse a port within 20 s, and a stale entry would send the new connection to an endpoint that no longer exists.

@@ -12,10 +12,10 @@ from kube.objects import (
     ServicePort,
     ServiceStatus,
 )
-from lab.embedded.kinds import AffinityConfig, ClientIPAffinity, ProxiedService, ProxiedServiceSpec
 from lab.embedded.kube_proxy.dataplane import IPV4, IPV6, Family, by_service, health, local_addresses, render
 from lab.embedded.kube_proxy.ruleset import Ruleset, changes
 from lab.network import topology
+from lab.pods.kinds import AffinityConfig, ClientIPAffinity, ProxiedService, ProxiedServiceSpec
 
 LAB = topology.plan("labx")
 N1, N2, N3 = LAB.nodes

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from config.kinds.meta import ObjectMeta
 from lab.embedded.controllers import workloads
 from lab.embedded.controllers.deployments import REVISION, TEMPLATE_HASH_LABEL, sync_deployment
-from lab.embedded.kinds import Deployment, DeploymentSpec, Pod, ReplicaSet, RollingUpdate, Strategy
+from lab.pods.kinds import Deployment, DeploymentSpec, Pod, ReplicaSet, RollingUpdate, Strategy
 from tests.unit.lab.test_workloads import TEMPLATE, a_pod
 
 NOW = "2026-01-01T00:00:00Z"

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from config.kinds.meta import ObjectMeta
 from kube.objects import EndpointSlice, Service, ServicePort, ServiceSpec
 from lab.embedded.controllers import endpoints
-from lab.embedded.kinds import Container, ContainerPort, PodIP
+from lab.pods.kinds import Container, ContainerPort, PodIP
 from tests.unit.lab.test_workloads import a_pod
 
 

@@ -7,10 +7,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from lab.embedded.kinds import Container, Pod, Volume
-from lab.embedded.kubelet import podspec
-from lab.embedded.kubelet.podspec import MissingReferenceError, PodError
 from lab.paths import REPO_ROOT
+from lab.pods import podspec
+from lab.pods.kinds import Container, Pod, Volume
+from lab.pods.podspec import MissingReferenceError, PodError
 from lab.runtime import images
 
 HERE = Path("/work/pod/web")

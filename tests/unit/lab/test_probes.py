@@ -1,7 +1,7 @@
 """Probe success and failure thresholds."""
 
-from lab.embedded.kinds import Probe
-from lab.embedded.kubelet.probes import Streak
+from lab.pods.kinds import Probe
+from lab.pods.probes import Streak
 
 
 def test_as_many_bad_answers_as_the_threshold_says_settle_that_it_is_bad() -> None:

@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 from config.kinds.meta import Condition, ObjectMeta, OwnerReference
 from kube.objects import NodeStatus
 from lab.embedded.controllers import taints
-from lab.embedded.kinds import Node, NodeSpec, Pod, PodSpec, Taint, Toleration
+from lab.pods.kinds import Node, NodeSpec, Pod, PodSpec, Taint, Toleration
 
 NOW = "2026-01-01T00:00:00Z"
 LATER = datetime(2026, 1, 1, tzinfo=UTC) + timedelta(seconds=taints.DEFAULT_TOLERATION_S)

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from config.kinds.meta import Condition, ObjectMeta, OwnerReference
 from kube.objects import NodeStatus, View
 from lab.embedded.controllers import workloads
-from lab.embedded.kinds import (
+from lab.pods.kinds import (
     Container,
     ContainerPort,
     DaemonSet,

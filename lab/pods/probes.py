@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from lab.embedded.kinds import HttpGet, Probe
 from lab.network import namespaces
+from lab.pods.kinds import HttpGet, Probe
 from lab.runtime import processes
 
 _UNVERIFIED: Final = ssl._create_unverified_context()  # noqa: S323, SLF001 - A kubelet does not verify what it probes either.

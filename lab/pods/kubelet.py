@@ -29,16 +29,15 @@ from pyroute2.netlink.exceptions import NetlinkError
 from kube.errors import KubeError, NotFound
 from kube.objects import ObjectKey
 from lab.container import Mount
-from lab.embedded.client import LabClient, timestamp
-from lab.embedded.controllers.workloads import is_ready
-from lab.embedded.kinds import PODS, Capabilities, Container, Pod, Probe, SecurityContext
-from lab.embedded.kubelet import podspec, probes
-from lab.embedded.kubelet.pod_state import ContainerState, PodState, ip_of, reported_ready, status_of, terminated
-from lab.embedded.kubelet.pod_volumes import Volumes
-from lab.embedded.kubelet.podspec import MissingReferenceError, PodError
 from lab.network import netns
 from lab.network.topology import API_PORT, Node, Topology
 from lab.paths import REPO_ROOT
+from lab.pods import podspec, probes
+from lab.pods.client import LabClient, timestamp
+from lab.pods.kinds import PODS, Capabilities, Container, Pod, Probe, SecurityContext, is_ready
+from lab.pods.pod_state import ContainerState, PodState, ip_of, reported_ready, status_of, terminated
+from lab.pods.pod_volumes import Volumes
+from lab.pods.podspec import MissingReferenceError, PodError
 from lab.runtime import images, processes
 from telemetry.log import get_logger
 

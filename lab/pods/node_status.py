@@ -12,11 +12,10 @@ from kube import resources
 from kube.errors import AlreadyExists, KubeError
 from kube.objects import ObjectKey
 from kube.store import Store
-from lab.embedded.client import LabClient, micro_timestamp, timestamp
-from lab.embedded.controllers.workloads import node_is_ready
-from lab.embedded.kinds import LEASES, NODES
-from lab.embedded.kinds import Node as NodeObject
 from lab.network.topology import Node, Topology
+from lab.pods.client import LabClient, micro_timestamp, timestamp
+from lab.pods.kinds import LEASES, NODES, node_is_ready
+from lab.pods.kinds import Node as NodeObject
 from telemetry.log import get_logger
 
 SYNC_INTERVAL_S: Final = 1.0

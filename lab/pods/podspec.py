@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from lab.embedded.kinds import Container, EnvVar, KeyToPath, Pod, Probe, SecurityContext
+from lab.pods.kinds import Container, EnvVar, KeyToPath, Pod, Probe, SecurityContext
 
 CONTENTS = Mapping[str, bytes]
 """The content of a Secret or ConfigMap, by key."""

@@ -6,6 +6,7 @@ ignored. Pod templates are kept verbatim, so that Pods get all their fields.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any, Final
 
 import msgspec
@@ -361,3 +362,18 @@ DEPLOYMENTS: Final = Resource("apps", "v1", "deployments", "Deployment", Deploym
 REPLICA_SETS: Final = Resource("apps", "v1", "replicasets", "ReplicaSet", ReplicaSet)
 DAEMON_SETS: Final = Resource("apps", "v1", "daemonsets", "DaemonSet", DaemonSet)
 LEASES: Final = Resource("coordination.k8s.io", "v1", "leases", "Lease", Lease)
+
+
+def is_ready(pod: Pod) -> bool:
+    """Return whether a Pod reports that it is ready."""
+    return condition(pod.status.conditions, "Ready") == "True"
+
+
+def node_is_ready(node: Node) -> bool:
+    """Return whether a node reports that it is ready."""
+    return condition(node.status.conditions, "Ready") == "True"
+
+
+def condition(conditions: Iterable[Condition] | None, type_: str) -> str:
+    """Return the status of a condition: True, False or Unknown; a missing one is Unknown."""
+    return next((each.status for each in conditions or () if each.type == type_), "Unknown")

@@ -12,10 +12,10 @@ from typing import Final
 
 from kube import resources
 from kube.errors import NotFound
-from lab.embedded.client import LabClient
-from lab.embedded.kinds import Pod
-from lab.embedded.kubelet import podspec
-from lab.embedded.kubelet.podspec import MissingReferenceError
+from lab.pods import podspec
+from lab.pods.client import LabClient
+from lab.pods.kinds import Pod
+from lab.pods.podspec import MissingReferenceError
 
 TOKEN_VALID_S: Final = 86400 * 30
 

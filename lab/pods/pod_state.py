@@ -8,8 +8,8 @@ from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 from typing import Any
 
-from lab.embedded.client import timestamp
-from lab.embedded.kinds import Container, Pod
+from lab.pods.client import timestamp
+from lab.pods.kinds import Container, Pod
 from lab.runtime import images, processes
 
 

@@ -11,7 +11,7 @@ from kube.client import KubeClient
 from kube.informer import Reflector
 from kube.objects import EndpointSlice
 from kube.store import Store, full_fingerprint
-from lab.embedded import kinds
+from lab.pods import kinds
 from telemetry.log import get_logger
 
 log: Final = get_logger(__name__)

@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-import base64
 from datetime import UTC, datetime
-from pathlib import Path
 
-import yaml
-
-from kube.auth import Access, Credentials
 from kube.client import KubeClient
-from lab.embedded.kinds import PODS, Pod
+from lab.pods.kinds import PODS, Pod
 
 
 def timestamp() -> str:
@@ -21,18 +16,6 @@ def timestamp() -> str:
 def micro_timestamp() -> str:
     """Return the current time as leases have it: microseconds, UTC."""
     return datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
-
-
-def admin_credentials(kubeconfig: str | Path) -> Credentials:
-    """Return the credentials in a kubeconfig that the lab wrote. Its form is known, so this needs no official client."""
-
-    def read() -> Access:
-        document = yaml.safe_load(Path(kubeconfig).read_text(encoding="utf-8"))
-        cluster, user = document["clusters"][0]["cluster"], document["users"][0]["user"]
-        ca = base64.b64decode(cluster["certificate-authority-data"])
-        return Access(cluster["server"], f"Bearer {user['token']}", ca=ca)
-
-    return Credentials(read)
 
 
 class LabClient(KubeClient):
