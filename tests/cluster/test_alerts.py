@@ -15,7 +15,9 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
 from bench.outage.testbed import install_metallb
-from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster, wait_for
+from lab.clients.kubectl import CommandError
+from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster
+from lab.waiting import wait_for
 from release.chart import CHART
 from speaker.layer2.defense import FOREIGN_AFTER_S
 
@@ -65,9 +67,13 @@ def test_with_two_controllers_only_an_unannounced_service_fires_an_alert(cluster
     cluster.kubectl(*scale, "--replicas=2")
     cluster.kubectl("create", "service", "loadbalancer", "without-pods", "--tcp=80")
     cluster.kubectl("rollout", "status", *scale[1:])
-    wait_for(lambda: firing(cluster, tmp_path) == {"MetalLBAddressNotAnnounced"}, "only the Service without Pods to fire")
+    wait_for(
+        lambda: firing(cluster, tmp_path) == {"MetalLBAddressNotAnnounced"},
+        "only the Service without Pods to fire",
+        retry=CommandError,
+    )
     cluster.kubectl("delete", "service/without-pods")
-    wait_for(lambda: not firing(cluster, tmp_path), "no alert")
+    wait_for(lambda: not firing(cluster, tmp_path), "no alert", retry=CommandError)
     cluster.kubectl(*scale, "--replicas=1")
     cluster.kubectl("delete", "--ignore-not-found", "-f", MONITORING / "access.yaml")
 
@@ -83,7 +89,7 @@ def test_no_chart_option_fires_an_alert(empty_cluster: Cluster, tmp_path: Path) 
         cluster.wait_installed()
         only_rules = ("--set=prometheus.prometheusRule.enabled=true", "--show-only=templates/monitoring/prometheusrule.yaml")
         rules = yaml.safe_load(cluster.helm("template", *release, f"--set={options}", *only_rules))
-        wait_for(lambda rules=rules: not firing(cluster, tmp_path, rules), f"no alert with {options}")
+        wait_for(lambda rules=rules: not firing(cluster, tmp_path, rules), f"no alert with {options}", retry=CommandError)
     cluster.kubectl("delete", "--ignore-not-found", "-f", MONITORING / "access.yaml")
 
 
@@ -101,7 +107,7 @@ def test_a_migration_from_metallb_leaves_no_alert(empty_cluster: Cluster, tmp_pa
     cluster.kubectl("apply", "-f", MONITORING / "access.yaml")
     with cluster.traffic(ip) as attempts:
         wait_for(lambda: attempts[-1].start > attempts[0].start + 2 * FOREIGN_AFTER_S, "the verdict on the last claims")
-    wait_for(lambda: not firing(cluster, tmp_path), "no lasting alert")
+    wait_for(lambda: not firing(cluster, tmp_path), "no lasting alert", retry=CommandError)
     assert firing(cluster, tmp_path, after="5m") == set()  # A counter that the migration created would fire now.
     assert "addressConflict" not in cluster.kubectl("get", "events")
     cluster.kubectl("delete", "clusterrolebinding/metallb")

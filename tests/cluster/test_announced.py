@@ -6,9 +6,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from lab.cluster.handle import NAMESPACE, Cluster, wait_for
+from lab.clients.kubectl import CommandError
+from lab.cluster.handle import NAMESPACE, Cluster
 from lab.faults import model as faults
-from tests.cluster.test_load_balancer import create_service
+from lab.waiting import wait_for
+from tests.cluster.services import create_service
 
 
 @pytest.fixture(autouse=True)
@@ -23,7 +25,9 @@ def _viewer(cluster: Cluster) -> Iterator[None]:
 def expect(cluster: Cluster, service: str, reason: str) -> None:
     """Wait for the condition's reason, then compare lbctl and curl with it."""
     path = 'jsonpath={.status.conditions[?(@.type=="lb.metallb-py.io/Announced")].reason}'
-    wait_for(lambda: cluster.kubectl("get", "service", service, "-o", path) == reason, f"the reason {reason}")
+    wait_for(
+        lambda: cluster.kubectl("get", "service", service, "-o", path) == reason, f"the reason {reason}", retry=CommandError
+    )
     announced, ip = reason == "Announced", cluster.external_ip(service)
     wait_for(lambda: bool(cluster.curl(ip)) == announced, "the client to agree")
     for flags in ((), ("--as", "viewer")):

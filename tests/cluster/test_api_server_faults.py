@@ -10,8 +10,10 @@ from contextlib import contextmanager
 import pytest
 from kubernetes import client
 
-from lab.cluster.handle import NAMESPACE, Cluster, wait_for
+from lab.clients.kubectl import CommandError
+from lab.cluster.handle import NAMESPACE, Cluster
 from lab.network.topology import API_PORT, CONTROL_PLANE
+from lab.waiting import wait_for
 
 pytestmark = pytest.mark.skipif(os.environ.get("METALLB_LONG_TESTS") != "1", reason="long test: set METALLB_LONG_TESTS=1")
 SECOND_PORT = API_PORT + 1
@@ -24,7 +26,9 @@ def expose_and_reach(cluster: Cluster, fault: str, since: float) -> None:
     ip = cluster.external_ip("fresh")
     assigned = time.monotonic()
     wait_for(
-        lambda: cluster.kubectl("get", "servicel2statuses", "-n", NAMESPACE, "-l", "metallb.io/service-name=fresh"), "a speaker"
+        lambda: cluster.kubectl("get", "servicel2statuses", "-n", NAMESPACE, "-l", "metallb.io/service-name=fresh"),
+        "a speaker",
+        retry=CommandError,
     )
     announced = time.monotonic()
     wait_for(lambda: cluster.curl(ip), f"an answer from {ip}")
@@ -57,7 +61,7 @@ def test_a_new_service_answers_after_etcd_was_restored(cluster: Cluster) -> None
     snapshot.rename(data)
     etcd.start()
     api_server.start()
-    wait_for(lambda: cluster.kubectl("get", "--raw=/readyz"), "the API server")
+    wait_for(lambda: cluster.kubectl("get", "--raw=/readyz"), "the API server", retry=CommandError)
     ready = time.monotonic()
     # The Kubernetes manual asks for a restart of its own components.
     components = [cluster.service(CONTROL_PLANE, name) for name in ("kube-controller-manager", "kube-scheduler")]
@@ -89,7 +93,7 @@ def second_api_server(cluster: Cluster) -> Iterator[None]:
     ready = ("curl", "-sSf", "--noproxy", "*", "--cacert", "/run/disk/ca.crt", f"https://{address}:{SECOND_PORT}/readyz")
     with subprocess.Popen(host.enter(["sh", "-c", script])):
         try:
-            wait_for(lambda: cluster.run(CONTROL_PLANE, *ready), "the second API server")
+            wait_for(lambda: cluster.run(CONTROL_PLANE, *ready), "the second API server", retry=CommandError)
             cluster.run(CONTROL_PLANE, "nft", f"table ip second {{ {' '.join(chains)} }}")
             yield
         finally:

@@ -14,13 +14,16 @@ import pytest
 from kubernetes.client import ApiException, CoreV1Api
 
 from bench.outage.testbed import Testbed, clean_for_s, install, install_fast_failover
+from lab.clients.kubectl import CommandError
 from lab.cluster import binaries, images
-from lab.cluster.handle import INGRESS_MANIFEST, MANIFESTS, NAMESPACE, Cluster, wait_for
+from lab.cluster.handle import INGRESS_MANIFEST, MANIFESTS, NAMESPACE, Cluster
 from lab.faults import model as faults
 from lab.network import netns
+from lab.waiting import wait_for
 from speaker.failover.marker import CONDITION_REASON
 from speaker.failover.selection import ANNOTATION
-from tests.cluster.test_node_health import long, owner_of
+from tests.cluster.marks import long
+from tests.cluster.services import owner_of
 from tests.programs import skip_if_missing
 
 FILES = [f"--filename={MANIFESTS}/components/fast-failover/{name}.yaml" for name in ("role", "policy")]
@@ -72,7 +75,7 @@ def test_only_a_dead_hosts_pods_leave_their_services_even_if_the_controller_died
     with bed.traffic(["l2-cluster"], clean_s=0.5):
         cluster.run(bed.victim, "nft", BLOCK_MEMBERLIST)
         logs = ("logs", "-n", NAMESPACE, "--selector=component=speaker", "--container=speaker", "--tail=-1")
-        wait_for(lambda: cluster.kubectl(*logs).count("member_dead") >= 4, "both sides to lose each other")
+        wait_for(lambda: cluster.kubectl(*logs).count("member_dead") >= 4, "both sides to lose each other", retry=CommandError)
         cluster.run(bed.victim, "nft", "delete table inet fault")
 
     with bed.traffic(bed.ips, clean_s=0.5) as traffic:
@@ -82,14 +85,14 @@ def test_only_a_dead_hosts_pods_leave_their_services_even_if_the_controller_died
         wait_for(lambda: clean_for_s(traffic, cut_at) >= 2, "all connections to succeed")
     cluster.kubectl("wait", f"node/{bed.victim}", "--for=condition=Ready", "--timeout=0")  # Kubernetes has not noticed yet.
     assert marked(cluster) == [("web", bed.victim)]
-    assert "2 of 3 speakers" in wait_for(lambda: events(cluster, "PodsMarkedNotReady"), "the Event")[0]
-    skipped = wait_for(lambda: events(cluster, "FastFailoverSkipped"), "the Event")[0]
+    assert "2 of 3 speakers" in wait_for(lambda: events(cluster, "PodsMarkedNotReady"), "the Event", retry=CommandError)[0]
+    skipped = wait_for(lambda: events(cluster, "FastFailoverSkipped"), "the Event", retry=CommandError)[0]
     assert "Service default/excluded opts out" in skipped
     assert "Service default/single has no ready endpoint on a live node" in skipped
 
     cluster.kubectl("delete", "pod/single", "pod/excluded")
     cluster.heal()
-    wait_for(lambda: not marked(cluster), "the kubelet to take the condition back")
+    wait_for(lambda: not marked(cluster), "the kubelet to take the condition back", retry=CommandError)
     cluster.install()
 
 
@@ -104,15 +107,15 @@ def self_check(cluster: Cluster) -> list[str]:
 @long
 def test_doctor_notices_a_firewall_and_a_revoked_permission_before_an_incident(permitted: Cluster) -> None:
     install_fast_failover(permitted)
-    wait_for(lambda: self_check(permitted) == ["OK"], "the self-checks to pass")
+    wait_for(lambda: self_check(permitted) == ["OK"], "the self-checks to pass", retry=CommandError)
     permitted.run("n2", "nft", BLOCK_HOST_PROBES.replace("CONTROL_PLANE", str(permitted.topology.control_plane.ip)))
     permitted.kubectl("delete", FILES[0])
     try:
-        wait_for(lambda: self_check(permitted) == ["WARN", "LB083", "LB084"], "both warnings")
+        wait_for(lambda: self_check(permitted) == ["WARN", "LB083", "LB084"], "both warnings", retry=CommandError)
     finally:
         permitted.run("n2", "nft", "delete table inet fault")
         permitted.kubectl("apply", FILES[0])
-    wait_for(lambda: self_check(permitted) == ["OK"], "the warnings to end")
+    wait_for(lambda: self_check(permitted) == ["OK"], "the warnings to end", retry=CommandError)
     permitted.install()
 
 
@@ -130,9 +133,9 @@ def test_a_pause_of_one_node_breaks_no_connection_that_enters_through_another(pe
         assert client.stdout.readline() == b"open\n"
         for node in sorted({*permitted.nodes} - {owner}):
             permitted.inject(faults.Loss(100, node))
-            wait_for(lambda: ("web", node) in marked(permitted), "the false alarm")  # noqa: B023
+            wait_for(lambda: ("web", node) in marked(permitted), "the false alarm", retry=CommandError)  # noqa: B023
             permitted.heal()
-            wait_for(lambda: not marked(permitted), "the kubelet to take the condition back")
+            wait_for(lambda: not marked(permitted), "the kubelet to take the condition back", retry=CommandError)
             assert owner_of(permitted, ip) == owner
     assert client.returncode == 0
     permitted.install()
@@ -176,7 +179,7 @@ def test_the_admission_policy_allows_the_speaker_one_change_to_a_pod(permitted: 
             return "allowed"
 
         CoreV1Api(admin).patch_namespaced_pod_status("subject", "default", status(ready, other, message="text"))
-        wait_for(lambda: verdict(status(message="new")) == "denied", "the policy to take effect")
+        wait_for(lambda: verdict(status(message="new")) == "denied", "the policy to take effect", retry=CommandError)
         assert verdict(status(MARK)) == "allowed"
         for patch in (
             status(MARK) | {"metadata": {"labels": {"app": "b"}}},

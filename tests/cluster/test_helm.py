@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import shutil
 import subprocess
 import time
 from collections.abc import Iterator
@@ -17,11 +16,13 @@ import pytest
 
 from lab.clients.kubectl import CommandError
 from lab.cluster import images
-from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster, wait_for
+from lab.cluster.handle import NAMESPACE, Cluster
 from lab.network import netns
 from lab.network.topology import CLIENT
+from lab.waiting import wait_for
 from release.chart import CHART
 from release.product import product
+from tests.cluster.metallb_chart import stand_in
 
 pytestmark = pytest.mark.timeout(1800)
 LONG = os.environ.get("METALLB_LONG_TESTS") == "1"
@@ -32,12 +33,6 @@ FAILURES_MAX = RATE // 2
 
 def helm(cluster: Cluster, verb: str, *arguments: str | Path) -> str:
     return cluster.helm(verb, "metallb", *arguments, f"--namespace={NAMESPACE}")
-
-
-def stand_in(directory: Path) -> Path:
-    chart = shutil.copytree(Path(__file__).with_name("metallb-chart"), directory / "metallb")
-    shutil.copytree(MANIFESTS / "crds", chart / "templates" / "crds")
-    return chart
 
 
 def pod_images(cluster: Cluster) -> list[str]:
@@ -80,7 +75,11 @@ def upgrade_and_roll_back(cluster: Cluster, *flags: str) -> None:
 
     with stays_up(cluster, ip, "missing image"):
         helm(cluster, "upgrade", CHART, *flags, "--set=image.tag=absent")
-        wait_for(lambda: cluster.kubectl("get", "pods", "-n", NAMESPACE).count("ImagePull") == 2, "the rollouts to stall")
+        wait_for(
+            lambda: cluster.kubectl("get", "pods", "-n", NAMESPACE).count("ImagePull") == 2,
+            "the rollouts to stall",
+            retry=CommandError,
+        )
         assert sum(image in old_images for image in pod_images(cluster)) == len(old_images) - 1
         cluster.kubectl("expose", "deployment/web", "--name=second", "--type=LoadBalancer", "--port=80")
         second = cluster.external_ip("second")
@@ -135,7 +134,7 @@ def test_harm_is_rejected_beforehand_and_no_upgrade_deletes_users_objects(empty_
             ("metallb.io/v1beta2", "BGPPeer", "tor", {"spec": {"myASN": 64512, "peerASN": 64513, "peerAddress": "192.0.2.1"}}),
         )
     ]
-    wait_for(lambda: cluster.apply(*resources), "the CRDs")
+    wait_for(lambda: cluster.apply(*resources), "the CRDs", retry=CommandError)
     cluster.helm("package", CHART, "--version=1.0.0+0a1b2c", "--destination", tmp_path)  # As Flux versions a chart from Git.
 
     def upgrade(values: str) -> str:

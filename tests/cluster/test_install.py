@@ -6,8 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from lab.clients.kubectl import CommandError
 from lab.cluster import images
-from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster, wait_for
+from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster
+from lab.waiting import wait_for
 from release.product import product
 
 
@@ -18,7 +20,7 @@ def test_the_manifests_serve_a_client_and_uninstall_leaves_nothing(empty_cluster
     cluster.kubectl("create", "deployment", "web", "--image", images.WEB)
 
     cluster.kubectl("apply", "-k", "manifests/")
-    wait_for(lambda: cluster.kubectl("apply", "-f", "docs/tutorial/iptool.yaml"), "the webhook")
+    wait_for(lambda: cluster.kubectl("apply", "-f", "docs/tutorial/iptool.yaml"), "the webhook", retry=CommandError)
     cluster.kubectl("expose", "deployment", "web", "--port", "80", "--type", "LoadBalancer")
     ip = cluster.external_ip("web")
     assert ip == "192.168.20.20"
@@ -60,7 +62,7 @@ def test_upgrade_and_rollback_keep_every_ip_and_the_traffic(
         with cluster.traffic(ips["web"], timeout_s=5) as attempts:
             cluster.install(manifests)
             ips[step] = expose(step)
-            wait_for(lambda: all(map(cluster.curl, ips.values())), f"every Service after the {step}")
+            wait_for(lambda: all(map(cluster.curl, ips.values())), f"every Service after the {step}", retry=CommandError)
         running = cluster.kubectl("get", "pods", "-n", NAMESPACE, "-o", "jsonpath={.items[*].spec.containers[*].image}")
         assert set(running.split()) == {image}
         assert {name: cluster.external_ip(name) for name in ips} == ips

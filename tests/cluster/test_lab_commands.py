@@ -2,8 +2,10 @@
 
 from pathlib import Path
 
-from lab.cluster.handle import Cluster, wait_for
+from lab.clients.kubectl import CommandError
+from lab.cluster.handle import Cluster
 from lab.faults import model as faults
+from lab.waiting import wait_for
 from tests.e2e.conftest import Lab
 
 
@@ -17,7 +19,7 @@ def test_kube_proxy_can_be_paused_and_stopped(cluster: Cluster) -> None:
         fault()
         assert not healthy()
         repair()
-        wait_for(healthy, "kube-proxy")
+        wait_for(healthy, "kube-proxy", retry=CommandError)
 
 
 def test_the_commands_of_the_lab_freeze_a_node_and_kill_a_container(cluster: Cluster) -> None:

@@ -4,35 +4,12 @@ import json
 from ipaddress import ip_address
 
 import pytest
-from kubernetes import client
 
-from lab.cluster.handle import NAMESPACE, Cluster, wait_for
+from lab.clients.kubectl import CommandError
+from lab.cluster.handle import NAMESPACE, Cluster
 from lab.faults import model as faults
-
-DUAL_STACK_POOL = """
-apiVersion: metallb.io/v1beta1
-kind: IPAddressPool
-metadata: {name: dual-stack, namespace: metallb-system}
-spec: {addresses: [192.168.20.200/32, "2001:db8:20::1000/128"], autoAssign: false}
----
-apiVersion: metallb.io/v1beta1
-kind: L2Advertisement
-metadata: {name: dual-stack, namespace: metallb-system}
-spec: {ipAddressPools: [dual-stack]}
-"""
-
-
-def create_service(cluster: Cluster, name: str, pool: str, **spec: str) -> list[str]:
-    """Create a Service for the web Pods; return its external IPs."""
-    body = {
-        "metadata": {"name": name, "annotations": {"metallb.io/address-pool": pool}},
-        "spec": {"type": "LoadBalancer", "selector": {"app": "web"}, "ports": [{"port": 80}], **spec},
-    }
-    with cluster.api() as api:
-        core = client.CoreV1Api(api)
-        core.create_namespaced_service("default", body)
-        ingress = wait_for(lambda: core.read_namespaced_service(name, "default").status.load_balancer.ingress, "an IP")
-    return [each.ip for each in ingress]
+from lab.waiting import wait_for
+from tests.cluster.services import DUAL_STACK_POOL, create_service
 
 
 @pytest.mark.parity("L2 > type=Loadbalancer > should work for ExternalTrafficPolicy=Cluster")
@@ -74,16 +51,16 @@ def test_layer2_and_bgp_survive_a_power_cut_and_the_node_returns(cluster: Cluste
 
     def wait_for_next_hops(nodes: set[str]) -> None:
         expected = sorted(str(cluster.topology.node(name).ip) for name in nodes)
-        wait_for(lambda: bird.kernel().get(f"{routed}/32") == expected, f"a route through {nodes}")
+        wait_for(lambda: bird.kernel().get(f"{routed}/32") == expected, f"a route through {nodes}", retry=CommandError)
         wait_for(lambda: cluster.curl(routed), f"an answer from {routed}")
 
     wait_for_next_hops({*cluster.nodes})
-    wait_for(lambda: all(bird.bfd_sessions().values()), "the BFD sessions")
-    victim = wait_for(lambda: cluster.curl(layer2) and cluster.announcer(layer2), "the announcing node")
+    wait_for(lambda: all(bird.bfd_sessions().values()), "the BFD sessions", retry=CommandError)
+    victim = wait_for(lambda: cluster.curl(layer2) and cluster.announcer(layer2), "the announcing node", retry=CommandError)
     survivors = {*cluster.nodes} - {victim}
 
     cluster.inject(faults.Kill(victim))
-    wait_for(lambda: cluster.announcer(layer2) in survivors, "a gratuitous ARP from another node")
+    wait_for(lambda: cluster.announcer(layer2) in survivors, "a gratuitous ARP from another node", retry=CommandError)
     wait_for(lambda: cluster.curl(layer2), f"an answer from {layer2}")
     wait_for_next_hops(survivors)
 

@@ -1,45 +1,25 @@
 """Node health and speaker restarts, with a real kubelet and kube-proxy."""
 
 import json
-import os
 import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import pytest
-
-from lab.cluster.handle import NAMESPACE, Cluster, wait_for
+from lab.clients.kubectl import CommandError
+from lab.cluster.handle import NAMESPACE, Cluster
 from lab.faults import model as faults
 from lab.network import netns
-from tests.cluster.test_load_balancer import DUAL_STACK_POOL, create_service
+from lab.waiting import wait_for
+from tests.cluster.marks import long
+from tests.cluster.services import DUAL_STACK_POOL, create_service, health, owner_of, resolve
 
-long = pytest.mark.skipif(os.environ.get("METALLB_LONG_TESTS") != "1", reason="long test: set METALLB_LONG_TESTS=1")
 DROP_FORWARDING = "add table inet fault; add chain inet fault f { type filter hook forward priority -10; policy drop; }"
 
 
-def health(cluster: Cluster) -> dict[str, str]:
-    return {one["node"]: one["health"] for one in json.loads(cluster.lbctl("members", "-o", "json").stdout)}
-
-
-def wait_healthy(cluster: Cluster) -> None:
-    wait_for(lambda: health(cluster) == dict.fromkeys(cluster.nodes, "OK"), "all nodes to be healthy")
-
-
-def resolve(cluster: Cluster, ip: str) -> str | None:
-    """Return the node through which a client with an empty neighbor cache connects."""
-    cluster.run("client", "ip", "neighbour", "flush", "to", ip)
-    return cluster.curl(ip) and cluster.announcer(ip)
-
-
-def owner_of(cluster: Cluster, ip: str) -> str:
-    wait_healthy(cluster)
-    return wait_for(lambda: resolve(cluster, ip), "the announcing node")
-
-
 def wait_moved(cluster: Cluster, ip: str, owner: str) -> None:
-    wait_for(lambda: resolve(cluster, ip) not in {None, owner}, f"{ip} to leave {owner}")
+    wait_for(lambda: resolve(cluster, ip) not in {None, owner}, f"{ip} to leave {owner}", retry=CommandError)
 
 
 def logs(cluster: Cluster) -> str:
@@ -86,23 +66,25 @@ def test_ips_and_routes_leave_a_node_that_stops_forwarding_and_a_rollout_breaks_
     cluster.kubectl("apply", "-f", "docs/tutorial/bgp.yaml")
     cluster.kubectl("delete", "bgppeer/r2", "-n", NAMESPACE)
     ip, (routed,) = cluster.external_ip("web"), create_service(cluster, "forwarded", "routed")
-    wait_for(lambda: len(bird.kernel().get(f"{routed}/32", ())) == 3, "three next hops")
+    wait_for(lambda: len(bird.kernel().get(f"{routed}/32", ())) == 3, "three next hops", retry=CommandError)
     owner = owner_of(cluster, ip)
 
     with unbroken_connections(cluster, ip):
         cluster.kubectl("rollout", "restart", "ds/speaker", "-n", NAMESPACE)
         cluster.wait_installed()
-    wait_for(lambda: logs(cluster).count("data_path_probes_pass") >= 6, "probes of both pools through every node")
+    wait_for(
+        lambda: logs(cluster).count("data_path_probes_pass") >= 6, "probes of both pools through every node", retry=CommandError
+    )
 
     cluster.run(owner, "nft", DROP_FORWARDING)
     try:
         wait_moved(cluster, ip, owner)
         others = sorted(str(node.ip) for node in cluster.topology.nodes if node.name != owner)
-        wait_for(lambda: bird.kernel().get(f"{routed}/32") == others, "the route to be withdrawn")
+        wait_for(lambda: bird.kernel().get(f"{routed}/32") == others, "the route to be withdrawn", retry=CommandError)
         assert health(cluster) == dict.fromkeys(cluster.nodes, "OK") | {owner: "NotForwarding"}
         assert "NotForwarding" in cluster.lbctl("explain", "svc/web").stdout
         selector = f"--field-selector=reason=NodeUnhealthy,involvedObject.name={owner}"
-        wait_for(lambda: "NotForwarding" in cluster.kubectl("get", "events", selector), "the Event")
+        wait_for(lambda: "NotForwarding" in cluster.kubectl("get", "events", selector), "the Event", retry=CommandError)
     finally:
         cluster.run(owner, "nft", "delete table inet fault")
     assert owner_of(cluster, ip) == owner
@@ -135,7 +117,7 @@ def test_an_ip_leaves_a_node_that_the_autoscaler_removes(cluster: Cluster) -> No
     cluster.kubectl("taint", "node", owner, "ToBeDeletedByClusterAutoscaler=1:NoSchedule")
     wait_moved(cluster, ip, owner)
     cluster.kubectl("taint", "node", owner, "ToBeDeletedByClusterAutoscaler-")
-    wait_for(lambda: resolve(cluster, ip) == owner, "the IP to return")
+    wait_for(lambda: resolve(cluster, ip) == owner, "the IP to return", retry=CommandError)
 
 
 @long
@@ -171,7 +153,11 @@ def test_a_peer_answers_for_a_deleted_speaker_until_the_time_is_over_or_the_host
         for cause in ("the speaker did not return", "the host does not respond"):
             owner = owner_of(cluster, ips[0])
             cluster.kubectl("label", "node", owner, "speaker-")
-            wait_for(lambda: len(cluster.get("pods", "-n", NAMESPACE, "-l", "component=speaker")["items"]) == 2, "deletion")
+            wait_for(
+                lambda: len(cluster.get("pods", "-n", NAMESPACE, "-l", "component=speaker")["items"]) == 2,
+                "deletion",
+                retry=CommandError,
+            )
             assert [resolve(cluster, ip) for ip in ips] == [owner, owner]
             if "host" in cause:
                 cluster.inject(faults.Kill(owner))

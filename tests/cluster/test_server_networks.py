@@ -6,7 +6,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from ipaddress import IPv4Address
 
-from lab.cluster.handle import NAMESPACE, Cluster, wait_for
+from lab.clients.kubectl import CommandError
+from lab.cluster.handle import NAMESPACE, Cluster
+from lab.waiting import wait_for
 from tests.e2e.wire import questions
 from tests.networks.service_network import NIC, REMOTE_CLIENT, service_network
 from tests.programs import ROOT
@@ -47,14 +49,20 @@ def test_each_routing_recipe_lets_a_remote_client_in_despite_strict_rp_filter(cl
             }
             cluster.apply({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec})
         spread, local = cluster.external_ip("cluster"), cluster.external_ip("local")
-        wait_for(lambda: fetch(spread, "192.0.2.1") and fetch(local, "192.0.2.1"), "replies in the same subnet")
+        wait_for(
+            lambda: fetch(spread, "192.0.2.1") and fetch(local, "192.0.2.1"), "replies in the same subnet", retry=CommandError
+        )
         static_route, policy_routing = blocks("text")
         for recipe in (static_route, policy_routing):
             assert not fetch(local, REMOTE_CLIENT)
             with applied(cluster, recipe):
-                wait_for(lambda: REMOTE_CLIENT in fetch(local, REMOTE_CLIENT), "a reply with policy Local")
+                wait_for(lambda: REMOTE_CLIENT in fetch(local, REMOTE_CLIENT), "a reply with policy Local", retry=CommandError)
                 for node in cluster.topology.nodes:
-                    wait_for(lambda name=node.name: f" {name} " in fetch(spread, REMOTE_CLIENT), f"a reply from {node.name}")
+                    wait_for(
+                        lambda name=node.name: f" {name} " in fetch(spread, REMOTE_CLIENT),
+                        f"a reply from {node.name}",
+                        retry=CommandError,
+                    )
                     assert " via " not in cluster.run(node.name, "ip", "route", "get", "192.0.2.9", "mark", "20")
 
 
@@ -68,12 +76,12 @@ def test_a_deleted_memberlist_secret_returns_and_its_new_key_splits_nothing(clus
     delete, *restart = (shlex.split(line) for line in re.findall(r"^ +kubectl (.*)", ROTATION, re.MULTILINE))
     old, ip = key(), cluster.external_ip("web")
     cluster.kubectl(*delete)
-    assert wait_for(key, "a new Secret") != old
-    wait_for(lambda: logs().count("memberlist_key_added") == 3, "the new key in all running speakers")
+    assert wait_for(key, "a new Secret", retry=CommandError) != old
+    wait_for(lambda: logs().count("memberlist_key_added") == 3, "the new key in all running speakers", retry=CommandError)
     for command in restart:
         cluster.kubectl(*command)
     cluster.wait_installed()
-    wait_for(lambda: logs().count("announcing_allowed") == 3, "all speakers have started")
+    wait_for(lambda: logs().count("announcing_allowed") == 3, "all speakers have started", retry=CommandError)
     assert not re.search("speaker_with_other_key|nobodyAnswered|address_claimed_by", logs())
     with questions(cluster.topology, "client") as client:
-        wait_for(lambda: len(client.macs_of(IPv4Address(ip))) == 1 and cluster.curl(ip), "one owner")
+        wait_for(lambda: len(client.macs_of(IPv4Address(ip))) == 1 and cluster.curl(ip), "one owner", retry=CommandError)

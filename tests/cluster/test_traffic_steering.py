@@ -18,10 +18,12 @@ import yaml
 
 from bench.outage.testbed import clean_for_s
 from config.model import EXCLUDE_LABEL
-from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster, wait_for
+from lab.clients.kubectl import CommandError
+from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster
 from lab.faults import model as faults
 from lab.network import netns
 from lab.network.topology import CLIENT
+from lab.waiting import wait_for
 from speaker.steering.moves import GRACE_S
 
 COMPONENT = yaml.safe_load((MANIFESTS / "components/traffic-steering/kustomization.yaml").read_text())
@@ -85,7 +87,11 @@ def expose_ipv6(cluster: Cluster, **spec: object) -> str:
 
 
 def owner(cluster: Cluster, ip: str, *, other_than: str = "") -> str:
-    return wait_for(lambda: cluster.curl(ip) and (node := cluster.announcer(ip)) != other_than and node, f"an owner of {ip}")
+    return wait_for(
+        lambda: cluster.curl(ip) and (node := cluster.announcer(ip)) != other_than and node,
+        f"an owner of {ip}",
+        retry=CommandError,
+    )
 
 
 @contextmanager
@@ -107,7 +113,7 @@ def wait_until_all_succeed(cluster: Cluster, ip: str) -> None:
 
 
 def wait_until_idle(cluster: Cluster) -> None:
-    wait_for(lambda: not any(rules(cluster, node) for node in cluster.nodes), "the tables to go")
+    wait_for(lambda: not any(rules(cluster, node) for node in cluster.nodes), "the tables to go", retry=CommandError)
 
 
 def test_moves_keep_connections_and_a_silent_nodes_endpoints_are_avoided_without_opening_source_ranges(
@@ -122,17 +128,19 @@ def test_moves_keep_connections_and_a_silent_nodes_endpoints_are_avoided_without
         with unbroken_connections(cluster, ip):
             cluster.lbctl("maintenance", "stop", first)
             assert owner(cluster, ip, other_than=interim) == first
-    assert "forwards 20 open connections" in wait_for(lambda: events(cluster, "ConnectionsForwarded"), "the Event")
+    assert "forwards 20 open connections" in wait_for(
+        lambda: events(cluster, "ConnectionsForwarded"), "the Event", retry=CommandError
+    )
 
     cluster.inject(faults.Loss(100, interim))
     wait_until_all_succeed(cluster, ip)
     assert "dnat" in rules(cluster, first)
     assert cluster.curl(closed) is None
     assert "default/closed: it has loadBalancerSourceRanges" in wait_for(
-        lambda: events(cluster, "EndpointsAvoided"), "the Event"
+        lambda: events(cluster, "EndpointsAvoided"), "the Event", retry=CommandError
     )
     cluster.kill_container(first, "speaker")
-    wait_for(lambda: "dnat" not in rules(cluster, first), "the killed speaker's rules to go")
+    wait_for(lambda: "dnat" not in rules(cluster, first), "the killed speaker's rules to go", retry=CommandError)
 
 
 @long
@@ -174,7 +182,7 @@ def test_a_false_alarm_keeps_the_connections_through_both_owners(steering: Clust
             cluster.kill_container(first, "speaker")
         else:
             cluster.inject(faults.Loss(100, first) if kind == "silence" else faults.LinkDown(first))
-        wait_for(lambda: cluster.announcer(ip) not in {first, None}, "another node to announce")
+        wait_for(lambda: cluster.announcer(ip) not in {first, None}, "another node to announce", retry=CommandError)
         interim = cluster.announcer(ip) or ""
         with unbroken_connections(cluster, ip):
             cluster.heal()
@@ -211,7 +219,11 @@ def test_after_a_power_cut_without_an_api_server_clients_get_a_reset_and_new_con
         cluster.inject(faults.Kill(victim))
         for ip in ips:
             wait_until_all_succeed(cluster, ip)
-        wait_for(lambda: "dup to" not in rules(cluster, owner(cluster, ips[0])), "forwarding to the dead node to end")
+        wait_for(
+            lambda: "dup to" not in rules(cluster, owner(cluster, ips[0])),
+            "forwarding to the dead node to end",
+            retry=CommandError,
+        )
     cluster.heal()
     cluster.wait_nodes()
     cluster.wait_installed()
@@ -229,7 +241,7 @@ def test_a_node_that_does_not_forward_is_avoided_until_the_speaker_hangs(steerin
     assert f"avoids the endpoints on {first}" in cluster.lbctl("explain", "svc/web").stdout
     (speaker,) = (pod["speaker"] for pod in cluster.hosts[second].pids().values() if "speaker" in pod)
     os.kill(speaker, signal.SIGSTOP)
-    wait_for(lambda: "expires" not in rules(cluster, second), "the lease to expire")
+    wait_for(lambda: "expires" not in rules(cluster, second), "the lease to expire", retry=CommandError)
     os.kill(speaker, signal.SIGCONT)
     cluster.run(first, "nft", "delete table inet fault")
 
@@ -239,4 +251,4 @@ def test_without_the_capability_it_is_off_and_doctor_says_why(cluster: Cluster) 
     with patched(cluster, PATCH[:1]):
         owner(cluster, cluster.external_ip("web"))
         assert "NET_ADMIN" in cluster.lbctl("doctor").stdout
-        assert "NET_ADMIN" in wait_for(lambda: events(cluster, "TrafficSteeringUnavailable"), "the Event")
+        assert "NET_ADMIN" in wait_for(lambda: events(cluster, "TrafficSteeringUnavailable"), "the Event", retry=CommandError)

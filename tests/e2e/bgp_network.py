@@ -20,8 +20,9 @@ from lab.routers import fabric
 from lab.routers.model import EXTERNAL, Bfd, Kind, Neighbor, Router
 from lab.scenarios.stage import BACKENDS, NAMESPACE, SYSTEM, Stage
 from lab.supervision import control
+from lab.waiting import WaitTimeoutError, until
 from tests.e2e.conftest import Lab
-from tests.e2e.installed import Installed, opened, until
+from tests.e2e.installed import Installed, opened
 
 Spec = Mapping[str, Any]
 NODES: Final = ("n1", "n2", "n3")
@@ -108,7 +109,7 @@ class Network:
         await self.has()
         if peers != self._written["BGPPeer"]:
             await self._delete("BGPPeer")
-            await self.until(lambda: not self.sessions(), "no sessions")
+            await until(lambda: not self.sessions(), "no sessions")
             await self.add("BGPPeer", peers)
         await self.add("BGPAdvertisement", advertisements)
 
@@ -146,12 +147,6 @@ class Network:
         for kind in ("4", "6", "dual"):
             await self.user.kube.delete(SERVICES, f"{name}-{kind}", namespace=NAMESPACE)
 
-    async def until(self, holds: Callable[[], object], what: str) -> None:
-        async def look() -> object:
-            return holds()
-
-        await until(look, what)
-
     def sessions(self) -> set[tuple[str, str]]:
         """The established sessions, as router and neighbor."""
         return {(name, one) for name, router in self.routers.items() for one, up in router.sessions().items() if up}
@@ -175,8 +170,8 @@ class Network:
             return self.paths() == expected and all(reached) and (not routes or self.paths() == expected)
 
         try:
-            await self.until(so, "the routes and their traffic")
-        except AssertionError:
+            await until(so, "the routes and their traffic")
+        except WaitTimeoutError:
             assert self.paths() == expected  # Shows the difference.
             raise
 

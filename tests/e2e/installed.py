@@ -6,11 +6,10 @@ The controller is the process that the manifests start, under the Roles written 
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import yaml
 
@@ -21,25 +20,14 @@ from kube.resources import EVENTS, IP_ADDRESS_POOLS, NAMESPACES, SERVICES, Resou
 from lab.clients.kubeconfig import admin_credentials
 from lab.observation import daemons
 from lab.scenarios.stage import SYSTEM, Stage, configurable
+from lab.waiting import until
 from tests.e2e.conftest import Lab
-from tests.patience import PATIENCE_S, rest_s
 
-T = TypeVar("T")
 HOME: Final = "parity"
 CONDITION: Final = "lb.metallb-py.io/AddressAssigned"
 OLD_PEERS: Final = Resource("metallb.io", "v1beta1", "bgppeers", "BGPPeer", RawObject)
 WRITTEN: Final = ("BGPAdvertisement", "BGPPeer", "BFDProfile", "Community", "L2Advertisement", "IPAddressPool")
 """The kinds that users write; those that others refer to come last."""
-
-
-async def until(found: Callable[[], Awaitable[T | None]], what: str) -> T:
-    """What the look returns once that is something."""
-    deadline = (began := time.monotonic()) + PATIENCE_S
-    while not (result := await found()):
-        assert time.monotonic() < deadline, f"not seen within {PATIENCE_S:g} s: {what}"
-        await asyncio.sleep(rest_s(began))
-        began = time.monotonic()
-    return result
 
 
 def install(lab: Lab) -> None:

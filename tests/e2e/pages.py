@@ -8,13 +8,13 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from lab.clients.kubectl import GO_ENV
-from tests.patience import PATIENCE_S, rest_s
+from lab.waiting import WaitTimeoutError, wait_for
 
 ROOT = Path(__file__).parents[2]
 MARK = "----8<----"
@@ -79,17 +79,26 @@ def run(todo: Sequence[Step], home: Path, *, limit_s: float) -> None:
         with shell:
             _typed(shell, f'kubectl() {{ timeout {COMMAND_LIMIT_S} env kubectl "$@"; }}')
             for step in todo:
-                deadline = (began := time.monotonic()) + PATIENCE_S
-                text, status = _typed(shell, step.command)
-                while LOOKS.search(step.command) and not step.kept_by(text) and time.monotonic() < deadline:
-                    time.sleep(rest_s(began))
-                    began = time.monotonic()
-                    text, status = _typed(shell, step.command)
+                text, status = _outcome(shell, step)
                 assert status == step.status, f"$ {step.command}\nstatus {status}\n{text}"
                 assert step.kept_by(text), f"$ {step.command}\npromised: {step.promised}\nprinted: {text}"
     finally:
         limit.cancel()
         subprocess.run([sys.executable, "-m", "lab", "down"], cwd=ROOT, env=environment, check=False)
+
+
+def _outcome(shell: subprocess.Popen[str], step: Step) -> tuple[str, str]:
+    """What a step printed, and its exit status. A command that only looks is repeated until it prints what is promised."""
+    text = status = ""
+
+    def done() -> bool:
+        nonlocal text, status
+        text, status = _typed(shell, step.command)
+        return not LOOKS.search(step.command) or bool(step.kept_by(text))
+
+    with suppress(WaitTimeoutError):  # The caller shows the difference.
+        wait_for(done)
+    return text, status
 
 
 def _typed(shell: subprocess.Popen[str], command: str) -> tuple[str, str]:

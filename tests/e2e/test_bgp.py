@@ -12,7 +12,6 @@ import signal
 import subprocess
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -20,7 +19,6 @@ import pytest
 from kube.errors import NotFound
 from kube.objects import RawObject
 from kube.resources import NAMESPACES, NODES, PODS, SECRETS, SERVICE_BGP_STATUSES, SERVICE_L2_STATUSES, SERVICES, resource_of
-from lab.network.setns import RUN_DIR
 from lab.observation import daemons
 from lab.pods.kubelet import SERVICE_ACCOUNT_DIRECTORY
 from lab.routers import fabric as routers
@@ -29,11 +27,11 @@ from lab.scenarios import bgp
 from lab.scenarios.bgp_stage import peered
 from lab.scenarios.stage import BACKENDS, NAMESPACE, SYSTEM, Stage
 from lab.supervision import control
+from lab.waiting import until, wait_for
 from speaker.starter import CONFIGURATION
 from tests.e2e.conftest import Lab
-from tests.e2e.installed import Installed, addresses, opened, until
-from tests.e2e.test_lab import eventually
-from tests.e2e.test_workloads import of_process
+from tests.e2e.installed import Installed, addresses, opened
+from tests.e2e.processes import exabgp_of, of_process
 
 parity = pytest.mark.parity
 
@@ -122,7 +120,7 @@ def routed(lab: Lab) -> Iterator[Lab]:
     finally:
         control.call(lab.paths, "routers")
         asyncio.run(clear())
-        eventually(lambda: not [pod for pod in lab.status()["pods"] if pod["namespace"] == NAMESPACE], "its Pods are gone")
+        wait_for(lambda: not [pod for pod in lab.status()["pods"] if pod["namespace"] == NAMESPACE], "its Pods are gone")
 
 
 @pytest.fixture
@@ -174,17 +172,6 @@ async def test_a_node_that_is_excluded_withdraws_and_one_that_is_not_selected_ha
         await fabric.user.kube.patch(resource_of("BGPPeer"), peer, {"spec": {"nodeSelectors": selected}}, namespace=SYSTEM)
     await fabric.routed(prefix, "n1")
     await fabric.announced_to({"n1": PEERS})
-
-
-def exabgp_of(lab: Lab, node: str) -> int:
-    """The process id of the ExaBGP on a node, by the namespace that it is in."""
-    network = (RUN_DIR / lab.topology.netns(node)).stat().st_ino
-    for entry in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):
-            words = (entry / "cmdline").read_bytes().split(b"\0")
-            if b"speaker.bgp.exabgp_main" in words and (entry / "ns/net").stat().st_ino == network:
-                return int(entry.name)
-    raise AssertionError(f"no ExaBGP runs on {node}")
 
 
 async def another_exabgp(lab: Lab, node: str, before: int) -> int:

@@ -9,10 +9,11 @@ import pytest
 
 from config.rules import ASK_FIRST
 from lab.scenarios.stage import SYSTEM
+from lab.waiting import wait_for
 from tests.e2e.conftest import Lab
 from tests.e2e.installed import install, opened
-from tests.e2e.test_lab import a_deployment, curl, eventually
 from tests.e2e.wire import questions
+from tests.e2e.workloads import a_deployment, curl
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft")]
 
@@ -40,7 +41,7 @@ async def test_a_service_gets_another_address_than_one_that_a_machine_on_the_swi
             assert note.startswith(f"{lab.topology.machine('client').mac} has {taken}, so no node announces it")
             await user.has("asked", str(free), namespace="default")
             await user.told("asked", "nodeAssigned", namespace="default")
-            eventually(lambda: "Welcome to nginx" in curl(lab, "client", f"http://{free}"), "the client gets the page")
+            wait_for(lambda: "Welcome to nginx" in curl(lab, "client", f"http://{free}"), "the client gets the page")
         finally:
             lab.run_on("client", "ip", "address", "delete", f"{taken}/32", "dev", "eth0")
             lab.user.delete("Deployment", "asked", namespace="default")

@@ -20,10 +20,10 @@ from kube.errors import Gone, NotFound
 from kube.objects import Service
 from kube.resources import IP_ADDRESS_POOLS, NAMESPACES, SERVICES
 from lab.clients.kubectl import MANIFESTS
-from lab.scenarios.stage import SYSTEM, Stage, until
+from lab.scenarios.stage import SYSTEM, Stage
 from lab.supervision.cleanup import leftovers
+from lab.waiting import until
 from tests.e2e.conftest import Lab, a_lab
-from tests.patience import PATIENCE_S
 
 KILLS = int(os.environ.get("KILLS", "4"))
 PRESENT = 500
@@ -32,7 +32,6 @@ USERS = 4
 NAMESPACE = "churn"
 POOL = "198.18.0.0-198.18.2.255"
 SEED = int(os.environ.get("SEED", "1"))
-CALM_S = 60.0
 
 pytestmark = [pytest.mark.needs("root", "nft"), pytest.mark.timeout(600 + 10 * KILLS)]
 
@@ -124,7 +123,7 @@ async def controller_pid(stage: Stage, *, other_than: int = 0) -> int:
         pids = [pid for pod in pods for pid in pod["pids"].values() if pid != other_than]
         return pids[0] if pids else None
 
-    return await until(look, limit_s=PATIENCE_S, what="a controller", logs=stage.paths.logs)
+    return await until(look, "a controller")
 
 
 @asynccontextmanager
@@ -148,21 +147,18 @@ async def busy(lab: Lab) -> AsyncIterator[tuple[Stage, Witness, asyncio.TaskGrou
                 group.create_task(create(), name=f"creator-{number}")
         async with asyncio.TaskGroup() as group:
             following = group.create_task(witness.follow(), name="witness")
-            await everybody_has_one(stage, witness)
+            await everybody_has_one(witness)
             yield stage, witness, group
             following.cancel()
 
 
-async def everybody_has_one(stage: Stage, witness: Witness) -> None:
-    def look() -> bool | None:
-        return True if len(witness.name) == PRESENT and not witness.waiting else None
-
-    await until(look, limit_s=CALM_S, what="an address for every Service", logs=stage.paths.logs)
+async def everybody_has_one(witness: Witness) -> None:
+    await until(lambda: len(witness.name) == PRESENT and not witness.waiting, "an address for every Service")
 
 
-async def another_address(stage: Stage, witness: Witness) -> None:
+async def another_address(witness: Witness) -> None:
     given = witness.given
-    await until(lambda: witness.given > given or None, limit_s=CALM_S, what="another address", logs=stage.paths.logs)
+    await until(lambda: witness.given > given, "another address")
 
 
 async def test_a_controller_that_is_killed_under_churn_changes_no_address(small_lab: Lab) -> None:
@@ -174,14 +170,14 @@ async def test_a_controller_that_is_killed_under_churn_changes_no_address(small_
         for number in range(KILLS):
             pid = await controller_pid(stage, other_than=pid)
             if number % 2:  # In the midst of its work, and else at any moment of its start.
-                await another_address(stage, witness)
+                await another_address(witness)
                 await asyncio.sleep(rng.uniform(0.0, 0.5))
             else:
                 await asyncio.sleep(rng.uniform(0.0, 2.0))
             os.kill(pid, signal.SIGKILL)
             assert witness.faults == []
         enough.set()
-        await everybody_has_one(stage, witness)
+        await everybody_has_one(witness)
         assert witness.faults == []
         done = f"{KILLS} kills, {PRESENT} Services, {witness.given - given} addresses given meanwhile, 0 changed"
         print(done)  # noqa: T201 - the long form reports it

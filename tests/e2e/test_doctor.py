@@ -6,36 +6,25 @@ FAULTS has a row for each: how it comes and goes, the code that doctor must give
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, redirect_stderr, redirect_stdout
-from io import StringIO
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
 import pytest
 
-from cli.__main__ import main
-from cli.facts.sockets import find_sockets
 from lab.faults.model import Partition
 from lab.scenarios.stage import BACKENDS, NAMESPACE, SYSTEM, Stage
 from lab.supervision import control
 from lab.supervision.cleanup import leftovers
+from lab.waiting import WaitTimeoutError, wait_for
 from tests.e2e.conftest import Lab, a_lab
-from tests.e2e.test_lab import eventually
+from tests.e2e.doctor import an_object, configured, doctor
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft")]
 
 EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"
 CLIENT = "192.168.20.3"
 """A machine without a router."""
-
-
-def doctor(lab: Lab) -> list[dict[str, str]]:
-    """Everything that `lbctl doctor` finds. The lab's API server forwards no ports, so it asks the daemons through their sockets."""
-    asked = [f"--socket={path}" for path in find_sockets({}, lab.paths.pods)]
-    with redirect_stdout(StringIO()) as out, redirect_stderr(StringIO()):
-        main(["doctor", f"--kubeconfig={lab.paths.kubeconfig}", "--output=json", *asked])
-    return [finding for result in json.loads(out.getvalue()) for finding in result["findings"]]
 
 
 def until_well(lab: Lab) -> None:
@@ -46,8 +35,8 @@ def until_well(lab: Lab) -> None:
         return not found
 
     try:
-        eventually(is_well, "nothing wrong")
-    except AssertionError:
+        wait_for(is_well, "nothing wrong")
+    except WaitTimeoutError:
         raise AssertionError(f"a healthy lab, and doctor says {found}") from None
 
 
@@ -72,14 +61,6 @@ def small() -> Iterator[Lab]:
 
 
 Fault = Callable[[Lab], AbstractContextManager[None]]
-
-
-def an_object(kind: str, name: str, namespace: str = SYSTEM, *, api: str = "v1", **members: Any) -> dict[str, Any]:
-    return {"apiVersion": api, "kind": kind, "metadata": {"name": name, "namespace": namespace}, **members}
-
-
-def configured(kind: str, name: str, *, api: str = "v1beta1", **spec: Any) -> dict[str, Any]:
-    return an_object(kind, name, api=f"metallb.io/{api}", spec=spec)
 
 
 def a_pool(*addresses: str, **spec: Any) -> dict[str, Any]:
@@ -237,7 +218,7 @@ def test_a_fault_is_found_while_it_is_there_and_not_afterwards(small: Lab, fault
 
     with made(small):
         try:
-            eventually(is_found, fault)
-        except AssertionError:
+            wait_for(is_found, fault)
+        except WaitTimeoutError:
             raise AssertionError(f"{fault}: no {code} with {named!r} in {found}") from None
     until_well(small)

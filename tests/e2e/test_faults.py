@@ -23,10 +23,11 @@ from lab.network import netns
 from lab.network.topology import SWITCH
 from lab.pods.kinds import PODS
 from lab.supervision import control
+from lab.waiting import wait_for
 from tests.e2e.conftest import ROOT, Lab
-from tests.e2e.test_lab import a_deployment, a_service, clean, curl, eventually, page, until_ready, until_welcome
 from tests.e2e.wire import Path as Way
 from tests.e2e.wire import path, questions, transfer
+from tests.e2e.workloads import a_deployment, a_service, clean, curl, page, until_ready, until_welcome
 from tests.patience import PATIENCE_S
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft")]
@@ -253,7 +254,7 @@ def test_a_killed_process_is_started_again_and_others_live_on(clean: Lab) -> Non
     victim = next(pod for pod in pods if pod["node"] == "n2")
     before = clean.pids("web-")
     assert f"default/{victim['name']}/c" in say(clean, "kill-process", "n2", "c")
-    eventually(lambda: len(now := clean.pids("web-")) == 3 and now[victim["name"]] != before[victim["name"]], "another process")
+    wait_for(lambda: len(now := clean.pids("web-")) == 3 and now[victim["name"]] != before[victim["name"]], "another process")
     assert {n: p for n, p in clean.pids("web-").items() if n != victim["name"]} == {
         n: p for n, p in before.items() if n != victim["name"]
     }
@@ -319,7 +320,7 @@ def test_the_program_that_delays_dies_with_the_lab(sound: Lab) -> None:
     (pid,) = (int(line) for line in found.stdout.split())
     os.kill(pid, signal.SIGSTOP)  # Even if it hangs.
     say(sound, "heal")
-    eventually(lambda: not os.path.exists(f"/proc/{pid}"), "the program has ended", limit_s=PATIENCE_S)  # noqa: PTH110
+    wait_for(lambda: not os.path.exists(f"/proc/{pid}"), "the program has ended")  # noqa: PTH110
 
 
 # What is recorded
@@ -337,7 +338,7 @@ def test_a_capture_and_the_logs_make_one_timeline(sound: Lab, tmp_path: Path) ->
         say(sound, "link", "down", "n3")
         with questions(plan, "n1") as asking:
             assert asking.answers_until(plan.machine("n2")) == ["192.168.20.12"]
-        eventually(lambda: file.stat().st_size > 24 and len(rdpcap(str(file))) >= 2, "both frames are in the file")
+        wait_for(lambda: file.stat().st_size > 24 and len(rdpcap(str(file))) >= 2, "both frames are in the file")
         capturing.terminate()
     found = json.loads(say(sound, "timeline", "--last", "30", "--capture", str(file), "-o", "json"))["moments"]
     at = {(moment["where"], moment["what"]): moment["at"] for moment in found}

@@ -14,10 +14,10 @@ from collections import Counter
 import pytest
 
 from lab.scenarios import planned_moves
-from lab.scenarios.stage import NAMESPACE, Stage, until_async
+from lab.scenarios.stage import NAMESPACE, Stage
+from lab.waiting import until
 from tests.e2e.conftest import ROOT, Lab
-from tests.e2e.test_service_address import a_stage
-from tests.patience import PATIENCE_S
+from tests.e2e.stages import a_stage
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft", "tshark")]
 
@@ -73,13 +73,13 @@ async def test_lbctl_maintenance_empties_a_node_and_fills_it_again(lab: Lab) -> 
 async def test_balanced_addresses_are_spread_evenly(lab: Lab) -> None:
     names = [f"even-{number}" for number in range(6)]
 
-    async def even(stage: Stage) -> bool | None:
+    async def even(stage: Stage) -> bool:
         owners = Counter([await stage.settled_owner(f"{NAMESPACE}/{name}") for name in names])
-        return [owners[node.name] for node in stage.topology.nodes] == [2, 2, 2] or None
+        return [owners[node.name] for node in stage.topology.nodes] == [2, 2, 2]
 
     async with a_stage(lab, *names) as stage:
         await planned_moves.set_election(stage, "balanced")
         try:
-            await until_async(lambda: even(stage), limit_s=PATIENCE_S, what="two addresses on each node", logs=stage.paths.logs)
+            await until(lambda: even(stage), "two addresses on each node")
         finally:
             await planned_moves.set_election(stage, None)

@@ -16,8 +16,8 @@ from lab.apiserver.pki import CertificateAuthority, KeyPair
 from lab.clients.kubectl import INGRESS_MANIFESTS, MANIFESTS, CommandError
 from lab.network import netns
 from lab.network.topology import FIRST_POOL_OFFSET
+from lab.waiting import wait_for
 from tests.e2e.conftest import Lab
-from tests.e2e.test_lab import eventually
 from tests.patience import PATIENCE_S
 
 pytestmark = [
@@ -103,7 +103,7 @@ class Cafe:
 
     def settled(self, look: Callable[[], bool], what: str) -> None:
         """Wait for a change to be all there is: for a moment nginx's old workers answer beside the new ones."""
-        eventually(lambda: all(look() for _ in range(IN_A_ROW)), what)
+        wait_for(lambda: all(look() for _ in range(IN_A_ROW)), what)
 
     def status(self, url: str, *words: str) -> str:
         """The status code of the answer."""
@@ -150,7 +150,7 @@ def install(lab: Lab) -> None:
                 raise
             return None  # Nothing can be configured before the controller is up.
 
-    eventually(applied, "the controller lets the API server ask it")
+    wait_for(applied, "the controller lets the API server ask it")
 
 
 @pytest.fixture(scope="module")
@@ -170,7 +170,7 @@ def cafe(lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cafe]:
         return str(ingress[0]["ip"]) if ingress else None
 
     directory = tmp_path_factory.mktemp("cafe")
-    made = Cafe(lab, eventually(address, "the proxy has its address"), directory, CertificateAuthority(directory))
+    made = Cafe(lab, wait_for(address, "the proxy has its address"), directory, CertificateAuthority(directory))
     for namespace_, kind, name in (
         (NAMESPACE, "deployment", "coffee"),
         (NAMESPACE, "deployment", "tea"),
@@ -178,7 +178,7 @@ def cafe(lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cafe]:
     ):
         lab.user.run("rollout", "status", f"{kind}/{name}", f"--namespace={namespace_}", "--timeout=60s")
     try:
-        eventually(lambda: "404 Not Found" in made.curl("http://nobody.example/"), "the proxy answers at its address")
+        wait_for(lambda: "404 Not Found" in made.curl("http://nobody.example/"), "the proxy answers at its address")
         yield made
     finally:
         lab.user.run("delete", "namespace", NAMESPACE, "ingress-nginx", "--wait=false")
@@ -299,7 +299,7 @@ def test_the_ingress_says_at_which_address_it_answers(kitchen: Cafe) -> None:
         words = ("get", "ingress", "told", f"--namespace={NAMESPACE}", "--output=jsonpath={.status.loadBalancer.ingress[*].ip}")
         return kitchen.lab.user.run(*words)
 
-    eventually(lambda: shown() == kitchen.address, "the address in the Ingress' status")
+    wait_for(lambda: shown() == kitchen.address, "the address in the Ingress' status")
 
 
 def test_an_ingress_without_a_class_belongs_to_the_default_class(kitchen: Cafe) -> None:
@@ -367,7 +367,7 @@ def test_a_setting_that_nginx_refuses_leaves_what_was_in_force(kitchen: Cafe) ->
     kitchen.set_config("ingress-nginx-controller", http_snippet="no_such_directive on;")
     logs = kitchen.lab.paths.logs
     try:
-        eventually(
+        wait_for(
             lambda: any("no_such_directive" in log.read_text() for log in logs.glob("ingress-nginx_*controller*.log")),
             "the log says what nginx refuses",
         )
@@ -388,7 +388,7 @@ def test_tcp_and_udp_services_are_passed_on(kitchen: Cafe) -> None:
     words = ("patch", "service", "ingress-nginx-controller", "--namespace=ingress-nginx", f"--patch={patch}")
     kitchen.lab.user.run(*words)
     url = f"http://{kitchen.address}:9000/hostname"
-    eventually(
+    wait_for(
         lambda: kitchen.lab.run_on("client", "curl", "--silent", "--max-time", "2", url).stdout.startswith("coffee-"), "TCP"
     )
 
@@ -399,4 +399,4 @@ def test_tcp_and_udp_services_are_passed_on(kitchen: Cafe) -> None:
             netns.enter(topology.netns("client"), words), capture_output=True, text=True, check=False, timeout=30
         ).stdout
 
-    eventually(lambda: asked().startswith("tea-"), "UDP")
+    wait_for(lambda: asked().startswith("tea-"), "UDP")

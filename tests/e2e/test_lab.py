@@ -5,32 +5,24 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from lab.clients.kubectl import INGRESS_MANIFESTS, MANIFESTS, TUTORIAL, CommandError
 from lab.network import netns
 from lab.supervision.cleanup import leftovers
+from lab.waiting import wait_for
 from tests.e2e.conftest import Lab, a_lab
-from tests.patience import PATIENCE_S, rest_s
+from tests.e2e.workloads import a_deployment, a_service, clean, curl, ready_pods, until_ready, until_welcome
+from tests.patience import PATIENCE_S
+
+__all__ = ["clean"]
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft")]
 
 APP = {"app": "web"}
-
-
-def eventually(look: Callable[[], object], what: str, *, limit_s: float = PATIENCE_S) -> Any:
-    """What a look finds, once it finds something."""
-    deadline = (began := time.monotonic()) + limit_s
-    while not (found := look()):
-        assert time.monotonic() < deadline, f"not within {limit_s:g} s: {what}"
-        time.sleep(rest_s(began))
-        began = time.monotonic()
-    return found
 
 
 def the_host() -> dict[str, str]:
@@ -54,69 +46,6 @@ def small() -> Iterator[Lab]:
     finally:
         made.command("down")
         assert leftovers(made.paths) == []
-
-
-def a_deployment(name: str = "web", *, replicas: int = 1, image: str = "nginx:latest", **pod: Any) -> dict[str, Any]:
-    container = {
-        "name": "c",
-        "image": image,
-        "ports": [{"name": "http", "containerPort": 80}],
-        "readinessProbe": {"httpGet": {"port": "http"}, "periodSeconds": 1},
-    }
-    return {
-        "apiVersion": "apps/v1",
-        "kind": "Deployment",
-        "metadata": {"name": name, "namespace": "default"},
-        "spec": {
-            "replicas": replicas,
-            "selector": {"matchLabels": {"app": name}},
-            "template": {
-                "metadata": {"labels": {"app": name}},
-                "spec": {"containers": [container | pod.pop("container", {})], **pod},
-            },
-        },
-    }
-
-
-def a_service(name: str = "web", **spec: Any) -> dict[str, Any]:
-    ports = [{"name": "http", "port": 80, "targetPort": "http"}]
-    return {
-        "apiVersion": "v1",
-        "kind": "Service",
-        "metadata": {"name": name, "namespace": "default"},
-        "spec": {"selector": {"app": name}, "ports": ports, **spec},
-    }
-
-
-def pods_of(lab: Lab, name: str) -> list[dict[str, Any]]:
-    """The Pods of a workload in `default`."""
-    return [pod for pod in lab.status()["pods"] if pod["namespace"] == "default" and pod["name"].startswith(f"{name}-")]
-
-
-def ready_pods(lab: Lab, name: str) -> list[dict[str, Any]]:
-    return [pod for pod in pods_of(lab, name) if pod["ready"]]
-
-
-def until_ready(lab: Lab, count: int) -> list[dict[str, Any]]:
-    """The Pods of `web`, once so many are ready."""
-    found: list[dict[str, Any]] = eventually(
-        lambda: pods if len(pods := ready_pods(lab, "web")) == count else None, f"{count} ready web servers"
-    )
-    return found
-
-
-def curl(lab: Lab, machine: str, url: str, *, limit_s: float = 2.0) -> str:
-    """What comes back; nothing after the limit, which is short for those who ask again and again."""
-    return lab.run_on(machine, "curl", "--silent", "--show-error", "--max-time", str(limit_s), url).stdout
-
-
-def page(lab: Lab, machine: str, url: str) -> str:
-    """What comes back, for those who ask once."""
-    return curl(lab, machine, url, limit_s=PATIENCE_S)
-
-
-def until_welcome(lab: Lab, machine: str, url: str) -> None:
-    eventually(lambda: "Welcome to nginx" in curl(lab, machine, url), f"{machine} gets nginx's page from {url}")
 
 
 @pytest.mark.usefixtures("lab")
@@ -143,7 +72,7 @@ def test_a_second_lab_in_the_same_place_is_refused_and_the_first_lives_on(lab: L
 
 def test_a_killed_lab_is_cleared_by_its_guardian_and_the_next_one_starts_from_nothing(small: Lab) -> None:
     small.user.apply_documents([a_deployment()])
-    eventually(lambda: ready_pods(small, "web"), "nginx is ready")
+    wait_for(lambda: ready_pods(small, "web"), "nginx is ready")
     state = small.paths.read_state()
     assert state is not None
     os.kill(state.pid, signal.SIGKILL)
@@ -152,7 +81,7 @@ def test_a_killed_lab_is_cleared_by_its_guardian_and_the_next_one_starts_from_no
     state = small.paths.read_state()
     assert state is not None
     os.kill(state.pid, signal.SIGKILL)
-    eventually(lambda: leftovers(small.paths) == [], "nothing is left, though nobody asked for it")
+    wait_for(lambda: leftovers(small.paths) == [], "nothing is left, though nobody asked for it")
     assert "no lab is up" in small.command("status", status=1)
 
 
@@ -162,7 +91,7 @@ def test_down_clears_what_a_lab_left_that_was_killed_with_its_guardian_and_may_b
     os.kill(state.guardian, signal.SIGSTOP)  # It must not see the end of the other.
     os.kill(state.pid, signal.SIGKILL)
     os.kill(state.guardian, signal.SIGKILL)
-    eventually(lambda: not [left for left in leftovers(small.paths) if left.startswith("process")], "no process is left")
+    wait_for(lambda: not [left for left in leftovers(small.paths) if left.startswith("process")], "no process is left")
     assert netns.existing(state.lab_id)
     assert "no lab is up" in small.command("status", status=1)
     small.command("down")
@@ -202,12 +131,12 @@ def test_without_kubectl_the_same_files_are_sent_to_the_api(small: Lab) -> None:
                 raise
             return None  # Nothing can be configured before the controller is up.
 
-    eventually(applied, "the controller lets the API server ask it")
+    wait_for(applied, "the controller lets the API server ask it")
 
     def address() -> object:
         return user.get("Service", "nginx-service", namespace="metallb-system")["status"]["loadBalancer"].get("ingress")
 
-    assert eventually(address, "the Service has its address")[0]["ip"] == "192.168.20.20"
+    assert wait_for(address, "the Service has its address")[0]["ip"] == "192.168.20.20"
     assert user.apply(INGRESS_MANIFESTS)[0] == "namespace/ingress-nginx created"
     assert user.apply(INGRESS_MANIFESTS)[0] == "namespace/ingress-nginx configured"
     with pytest.raises(CommandError, match="404"):
@@ -215,15 +144,6 @@ def test_without_kubectl_the_same_files_are_sent_to_the_api(small: Lab) -> None:
 
 
 # Workloads
-
-
-@pytest.fixture
-def clean(lab: Lab) -> Iterator[Lab]:
-    """The session's lab with the objects of these tests gone afterwards."""
-    yield lab
-    for kind in ("Deployment", "Service", "Secret"):
-        lab.user.delete(kind, "web", namespace="default")
-    eventually(lambda: not pods_of(lab, "web"), "the Pods are gone")
 
 
 def test_a_service_is_reached_by_cluster_ip_and_node_port_from_everywhere(clean: Lab) -> None:
@@ -246,7 +166,7 @@ def test_a_service_without_endpoints_is_refused_at_once(clean: Lab) -> None:
     def refused() -> bool:  # Without the rule there would be silence, and curl would end with 28.
         return clean.run_on("n1", "curl", "--silent", "--max-time", "1", f"http://{address}/").returncode == 7
 
-    eventually(refused, "a refusal")
+    wait_for(refused, "a refusal")
 
 
 def test_an_image_that_the_lab_lacks_is_named_in_the_pods_status(clean: Lab) -> None:
@@ -260,14 +180,14 @@ def test_an_image_that_the_lab_lacks_is_named_in_the_pods_status(clean: Lab) -> 
                     return str(waiting["message"])
         return None
 
-    assert "the lab has no image 'redis:7'; it has " in eventually(message, "the Pod says why it waits")
+    assert "the lab has no image 'redis:7'; it has " in wait_for(message, "the Pod says why it waits")
 
 
 def test_a_pod_waits_for_its_secret(clean: Lab) -> None:
     volumes = [{"name": "s", "secret": {"secretName": "web"}}]
     mounts = {"volumeMounts": [{"name": "s", "mountPath": "/usr/share/nginx/html", "readOnly": True}]}
     clean.user.apply_documents([a_deployment(volumes=volumes, container=mounts), a_service()])
-    eventually(
+    wait_for(
         lambda: "secret default/web not found" in str(clean.user.list("Pod", namespace="default")), "it says what is missing"
     )
     secret = {
@@ -279,7 +199,7 @@ def test_a_pod_waits_for_its_secret(clean: Lab) -> None:
     clean.user.apply_documents([secret])
     until_ready(clean, 1)
     address = clean.user.get("Service", "web", namespace="default")["spec"]["clusterIP"]
-    eventually(lambda: curl(clean, "n1", f"http://{address}/") == "psst", "the secret page")
+    wait_for(lambda: curl(clean, "n1", f"http://{address}/") == "psst", "the secret page")
 
 
 def test_a_changed_template_replaces_the_pods(clean: Lab) -> None:
@@ -291,7 +211,7 @@ def test_a_changed_template_replaces_the_pods(clean: Lab) -> None:
         names = {pod["name"] for pod in clean.status()["pods"] if pod["name"].startswith("web-")}
         return len(names) == 2 and not names & old and len(ready_pods(clean, "web")) == 2
 
-    eventually(replaced, "two new ready Pods and no old one")
+    wait_for(replaced, "two new ready Pods and no old one")
     status = clean.user.get("Deployment", "web", namespace="default")["status"]
     assert (status["updatedReplicas"], status["availableReplicas"]) == (2, 2)
 
@@ -301,9 +221,7 @@ def test_a_program_that_dies_is_started_again(clean: Lab) -> None:
     until_ready(clean, 1)
     (pid,) = clean.pids("web-").values()
     os.kill(pid, signal.SIGKILL)
-    eventually(
-        lambda: [new for new in clean.pids("web-").values() if new != pid] and ready_pods(clean, "web"), "another process"
-    )
+    wait_for(lambda: [new for new in clean.pids("web-").values() if new != pid] and ready_pods(clean, "web"), "another process")
     (pod,) = clean.user.list("Pod", namespace="default")
     assert pod["status"]["containerStatuses"][0]["restartCount"] == 1
 
@@ -313,7 +231,7 @@ def test_a_node_without_power_is_not_ready_after_the_grace_period_and_again_when
     until_ready(clean, 3)
     clean.command("kill", "n3")
     try:
-        eventually(lambda: not clean.status()["nodes"]["n3"]["ready"], "n3 is not ready", limit_s=60.0)
+        wait_for(lambda: not clean.status()["nodes"]["n3"]["ready"], "n3 is not ready")
         until_ready(clean, 2)
 
         def taints() -> set[str]:
@@ -321,7 +239,7 @@ def test_a_node_without_power_is_not_ready_after_the_grace_period_and_again_when
             return {f"{taint['key']}:{taint['effect']}" for taint in spec.get("taints", ())}
 
         lost = {f"node.kubernetes.io/unreachable:{effect}" for effect in ("NoSchedule", "NoExecute")}
-        eventually(lambda: taints() == lost, "n3 has the taints of a lost node")
+        wait_for(lambda: taints() == lost, "n3 has the taints of a lost node")
 
         def endpoints() -> dict[str, bool]:
             slices = clean.user.list("EndpointSlice", namespace="default")
@@ -332,9 +250,9 @@ def test_a_node_without_power_is_not_ready_after_the_grace_period_and_again_when
                 if s["metadata"]["name"].startswith("web-")
             }
 
-        eventually(lambda: endpoints() == {"n1": True, "n2": True, "n3": False}, "its endpoint is not ready")
+        wait_for(lambda: endpoints() == {"n1": True, "n2": True, "n3": False}, "its endpoint is not ready")
     finally:
         clean.command("restore", "n3")
-    eventually(lambda: clean.status()["nodes"]["n3"]["ready"], "n3 is ready again")
-    eventually(lambda: taints() == set(), "n3 has no taint any more")
+    wait_for(lambda: clean.status()["nodes"]["n3"]["ready"], "n3 is ready again")
+    wait_for(lambda: taints() == set(), "n3 has no taint any more")
     until_ready(clean, 3)

@@ -14,13 +14,12 @@ from pathlib import Path
 import pytest
 
 from kube.resources import EVENTS, resource_of
-from lab.scenarios.stage import NAMESPACE, SYSTEM, Stage, until_async
+from lab.scenarios.stage import NAMESPACE, SYSTEM, Stage
+from lab.waiting import until
 from tests.e2e.conftest import Lab
 from tests.e2e.pages import ROOT
-from tests.e2e.test_bgp import exabgp_of
-from tests.e2e.test_service_address import a_stage, good_answers
-from tests.e2e.test_workloads import of_process
-from tests.patience import PATIENCE_S
+from tests.e2e.processes import exabgp_of, of_process
+from tests.e2e.stages import a_stage, good_answers
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft", "kubectl")]
 
@@ -56,7 +55,7 @@ def speakers(lab: Lab) -> Iterator[Lab]:
 async def until_all(stage: Stage, lab: Lab, **expected: dict[str, str]) -> None:
     """Wait until speakers have exactly these containers, of whose processes the kernel says this, and all are ready."""
 
-    async def so() -> bool | None:
+    async def so() -> bool:
         pods = [pod["pids"] for pod in lab.status()["pods"] if pod["name"].startswith("speaker-")]
         try:
             good = [
@@ -65,10 +64,10 @@ async def until_all(stage: Stage, lab: Lab, **expected: dict[str, str]) -> None:
                 for pids in pods
             ]
         except FileNotFoundError:  # It has just ended.
-            return None
-        return good == [True] * len(stage.topology.nodes) or None
+            return False
+        return good == [True] * len(stage.topology.nodes)
 
-    await until_async(so, limit_s=PATIENCE_S, what=f"speakers with {expected}", logs=lab.paths.logs)
+    await until(so, f"speakers with {expected}")
     await stage.until_speakers_ready()
 
 
@@ -107,20 +106,20 @@ async def test_without_layer_2_a_speaker_is_nobody_and_says_what_it_would_need(s
             found = [one.document["message"] for one in events if one.document["reason"] == "announceFailed"]
             return next((text for text in found if "eth0 cannot be used" in text), None)
 
-        said = await until_async(told, limit_s=PATIENCE_S, what="an Event announceFailed about web", logs=speakers.paths.logs)
+        said = await until(told, "an Event announceFailed about web")
         assert "the process lacks the capability CAP_NET_RAW" in said
         peer = {"myASN": 64512, "peerASN": 64513, "peerAddress": str(stage.topology.client.ip)}
         document = {"apiVersion": "metallb.io/v1beta2", "kind": "BGPPeer", "metadata": {"name": "router"}, "spec": peer}
         await stage.kube.create(resource_of("BGPPeer"), document, namespace=SYSTEM)
         try:
 
-            async def speak() -> bool | None:
+            async def speak() -> bool:
                 try:
                     found = [of_process(exabgp_of(speakers, node.name)) for node in stage.topology.nodes]
                 except (AssertionError, FileNotFoundError):  # Not yet.
-                    return None
-                return all(nobody.items() <= one.items() for one in found) or None
+                    return False
+                return all(nobody.items() <= one.items() for one in found)
 
-            await until_async(speak, limit_s=PATIENCE_S, what="an ExaBGP on every node, as nobody", logs=speakers.paths.logs)
+            await until(speak, "an ExaBGP on every node, as nobody")
         finally:
             await stage.kube.delete(resource_of("BGPPeer"), "router", namespace=SYSTEM)

@@ -11,8 +11,9 @@ import pytest
 
 from kube.resources import IP_ADDRESS_POOLS
 from lab.scenarios.stage import BACKENDS, NAMESPACE, SYSTEM, Stage
+from lab.waiting import until
 from tests.e2e.conftest import Lab
-from tests.e2e.installed import HOME, Installed, addresses, install, opened, until
+from tests.e2e.installed import HOME, Installed, addresses, install, opened
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft", "kubectl")]
 

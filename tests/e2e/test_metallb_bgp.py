@@ -19,9 +19,9 @@ from kube import resources
 from lab.observation import daemons
 from lab.routers.watch import watching
 from lab.scenarios.stage import BACKENDS, NAMESPACE, SYSTEM
+from lab.waiting import until
 from tests.e2e.bgp_network import EVERY_APP, FOREIGN, NODES, POOLS, Network, Routes, Spec, host_route, ips, ips_of, network, on
 from tests.e2e.conftest import Lab
-from tests.e2e.installed import until
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft", "bird", "vtysh"), pytest.mark.asyncio(loop_scope="module")]
 
@@ -184,7 +184,7 @@ async def test_routes_follow_an_updated_advertisement(net: Network) -> None:
     await net.has(Routes(IN_FIRST, communities="64512:2", local_pref=70))
     await net.change("BGPAdvertisement", "ad", **AGGREGATED)
     await net.has(Routes("", prefixes=AGGREGATES, communities="64512:2", local_pref=70))
-    await net.until(lambda: net.reaches("client", ips_of(IN_FIRST)), "traffic by the aggregates")
+    await until(lambda: net.reaches("client", ips_of(IN_FIRST)), "traffic by the aggregates")
 
 
 @titles(f"{CHANGES} > should work after subsequent configuration updates")
@@ -204,7 +204,7 @@ async def test_pools_that_are_added_one_by_one_are_all_served(net: Network) -> N
         )
         added += pair
         await net.has(Routes("", prefixes=tuple(map(host_route, added))))
-        await net.until(lambda: net.reaches("client", added), f"traffic to {added}")  # noqa: B023
+        await until(lambda: net.reaches("client", added), f"traffic to {added}")  # noqa: B023
     for host in (1, 2, 3):
         await net.user.kube.delete(resources.SERVICES, f"added-{host}", namespace=NAMESPACE)
         await net.user.drop_pool(f"added-{host}")
@@ -269,7 +269,7 @@ async def test_only_nodes_with_endpoints_advertise_a_local_service(net: Network)
     await net.serve("local", 32, labels={"app": "local"}, selector={"local": "yes"}, externalTrafficPolicy="Local")
     addresses = (*ips(32), *ips(33))
     await net.has(Routes("", "n2 n3", prefixes=tuple(map(host_route, addresses))))
-    await net.until(lambda: net.reaches("client", addresses), "traffic")
+    await until(lambda: net.reaches("client", addresses), "traffic")
     await net.delete_services("local")
 
 
@@ -284,7 +284,7 @@ async def test_services_that_share_an_ip_have_one_route_until_the_last_is_delete
         )
     while ports:
         await net.has(Routes("", prefixes=tuple(map(host_route, addresses))))
-        await net.until(lambda: all(net.reaches("client", addresses, port) for port in ports), f"traffic to {ports}")
+        await until(lambda: all(net.reaches("client", addresses, port) for port in ports), f"traffic to {ports}")
         await net.delete_services(f"port-{ports.pop()}")
     await net.has()
 
@@ -296,7 +296,7 @@ async def test_nodes_ignore_the_routes_of_a_router(net: Network) -> None:
     node = net.lab.topology.node("n1")
     for (family, prefix), ip in zip(FOREIGN.items(), (node.ip, node.ip6), strict=True):
         sent = partial(net.frr, f"bgp {family} unicast neighbors {ip} advertised-routes")
-        await net.until(lambda: prefix in sent().get("advertisedRoutes", ()), f"r1 advertises {prefix}")  # noqa: B023
+        await until(lambda: prefix in sent().get("advertisedRoutes", ()), f"r1 advertises {prefix}")  # noqa: B023
         assert not net.run("n1", f"ip -{ip.version} route show table all {prefix}")
 
 
@@ -314,7 +314,7 @@ async def test_the_manuals_rule_ends_the_routing_loop_of_an_unserved_port(net: N
     with ExitStack() as undo:
         net.run("n1", f"ip route add {gateway}")  # As a default route would; the lab's proxy prevents loops on eth0.
         undo.callback(net.run, "n1", f"ip route delete {gateway}")
-        await net.until(loops, "the loop")
+        await until(loops, "the loop")
         net.run("n1", f"ip rule add {rule}")
         undo.callback(net.run, "n1", f"ip rule delete {rule}")
         assert not loops()
@@ -366,9 +366,9 @@ async def test_a_router_sees_an_updated_hold_time(net: Network) -> None:
         return sorted((one["bgpTimerHoldTimeMsecs"], one["bgpTimerKeepAliveIntervalMsecs"]) for one in net.frr_neighbors())
 
     await net.start(ad={})
-    await net.until(lambda: timers() == [(90_000, 30_000)] * 6, "the default timers")
+    await until(lambda: timers() == [(90_000, 30_000)] * 6, "the default timers")
     await net.change("BGPPeer", "r1-4", holdTime="30s", keepaliveTime="10s")
-    await net.until(lambda: timers() == [(30_000, 10_000)] * 3 + [(90_000, 30_000)] * 3, "the new timers")
+    await until(lambda: timers() == [(30_000, 10_000)] * 3 + [(90_000, 30_000)] * 3, "the new timers")
     await net.has(Routes())
 
 
@@ -382,7 +382,7 @@ async def test_peers_with_a_router_id_and_a_dynamic_asn_are_added_one_by_one(net
         for version in (4, 6):
             await net.add("BGPPeer", net.peers(router, [version], dynamicASN=mode, routerID="192.0.2.99"))
             expected |= {(router, f"{node}-{version}") for node in NODES}
-            await net.until(lambda: net.sessions() == expected, f"the sessions {expected}")  # noqa: B023
+            await until(lambda: net.sessions() == expected, f"the sessions {expected}")  # noqa: B023
     await net.has(Routes())
     assert [one["remoteRouterId"] for one in net.frr_neighbors()] == ["192.0.2.99"] * 6
 
@@ -421,7 +421,7 @@ async def test_a_peer_has_sessions_with_its_selected_nodes_only(net: Network) ->
         for name, nodes in zip(names, selected, strict=True):
             await net.change("BGPPeer", name, nodeSelectors=on(nodes))
         expected = {(name[:2], node + name[2:]) for name, nodes in zip(names, selected, strict=True) for node in nodes.split()}
-        await net.until(lambda: net.sessions() == expected == {path[:2] for path in net.paths()}, f"only {expected}")  # noqa: B023
+        await until(lambda: net.sessions() == expected == {path[:2] for path in net.paths()}, f"only {expected}")  # noqa: B023
 
 
 MULTIPROTOCOL = "BGP Multiprotocol > Multiprotocol"
@@ -478,7 +478,7 @@ async def test_routers_see_the_bfd_profile_and_the_metrics_see_a_failure(net: Ne
     await net.start(net.peers(bfdProfile="profile"), ad={})
     for failures, (spec, expected) in enumerate(PROFILES.values(), 1):
         await net.user.kube.patch(resources.resource_of("BFDProfile"), "profile", {"spec": spec}, namespace=SYSTEM)
-        await net.until(partial(all_up, expected), f"BFD with {expected}")
+        await until(partial(all_up, expected), f"BFD with {expected}")
         await net.has(Routes())
         packets = {"control_packet_input": 1, "control_packet_output": 1, "echo_packet_input": 0, "echo_packet_output": 0}
         await net.metrics("n1", bfd(1, session_up_events=1, zebra_notifications=1, **packets), "BFD up")
@@ -494,9 +494,7 @@ async def test_an_unnumbered_session_carries_both_families(net: Network) -> None
     with_bfd, without = {**peer, "nodeSelectors": on("n1"), "bfdProfile": "unnumbered"}, {**peer, "nodeSelectors": on("n2")}
     await net.start({"with-bfd": with_bfd, "without": without}, ad={})
     await net.has(Routes(nodes="n1 n2", routers="r1", via=(0,)))
-    await net.until(
-        lambda: [one["interface"] for one in net.frr("bfd peers") if one["status"] == "up"] == ["to-n1"], "BFD with n1"
-    )
+    await until(lambda: [one["interface"] for one in net.frr("bfd peers") if one["status"] == "up"] == ["to-n1"], "BFD with n1")
 
 
 RESTART = "BGP > GracefulRestart, when speakers restart"
@@ -512,16 +510,16 @@ async def test_only_a_graceful_restart_peer_keeps_its_routes_while_all_speakers_
 
     await net.start(net.peers("r1") | net.peers("r2", dynamicASN="external", enableGracefulRestart=True), ad={})
     await net.has(Routes())
-    await net.until(lambda: [len(hops) for hops in net.routers["r2"].kernel().values()] == [3] * len(ips_of(EVERY_APP)), "ECMP")
+    await until(lambda: [len(hops) for hops in net.routers["r2"].kernel().values()] == [3] * len(ips_of(EVERY_APP)), "ECMP")
     async with watching(net.lab.topology.netns("r2")) as kernel:
         try:
             await run_speakers_on("no-node")
-            await net.until(lambda: not net.sessions() and not net.lab.pids("speaker-"), "no speaker")
+            await until(lambda: not net.sessions() and not net.lab.pids("speaker-"), "no speaker")
             await net.has(Routes(routers="r2"))
-            await net.until(lambda: not any(net.reaches("r1", [ip]) for ip in ips_of("web")), "no traffic through r1")
+            await until(lambda: not any(net.reaches("r1", [ip]) for ip in ips_of("web")), "no traffic through r1")
         finally:
             await run_speakers_on(None)
-        await net.until(lambda: len(net.sessions()) == 12, "all sessions")
+        await until(lambda: len(net.sessions()) == 12, "all sessions")
         await net.has(Routes())
         assert [one for one in kernel.changes if len(one.hops) < len(NODES)] == []
 

@@ -10,8 +10,9 @@ import pytest
 from kube.configuration_state import STATES
 from kube.resources import NODES, SECRETS, resource_of
 from lab.scenarios.stage import SYSTEM
+from lab.waiting import until
 from tests.e2e.conftest import Lab
-from tests.e2e.installed import Installed, install, opened, until
+from tests.e2e.installed import Installed, install, opened
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft", "kubectl")]
 

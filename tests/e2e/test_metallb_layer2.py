@@ -17,11 +17,11 @@ import pytest
 from kube.objects import RawObject
 from kube.resources import EVENTS, L2_ADVERTISEMENTS, NODES, SERVICE_L2_STATUSES, SERVICES
 from lab.scenarios.stage import BACKENDS, NAMESPACE, SYSTEM, Stage
+from lab.waiting import until
 from tests.e2e.conftest import Lab
-from tests.e2e.installed import Installed, addresses, opened, until
-from tests.e2e.test_lab import a_deployment, curl
-from tests.e2e.test_proxy import AGNHOST, ask_udp
+from tests.e2e.installed import Installed, addresses, opened
 from tests.e2e.wire import questions
+from tests.e2e.workloads import AGNHOST, a_deployment, ask_udp, curl
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft")]
 

@@ -27,8 +27,9 @@ from kube.resources import SECRETS, Resource
 from lab.observation import daemons
 from lab.paths import REPO_ROOT
 from lab.scenarios.stage import SYSTEM
+from lab.waiting import until
 from tests.e2e.conftest import Lab
-from tests.e2e.installed import HOME, OLD_PEERS, Installed, addresses, install, opened, refused, until
+from tests.e2e.installed import HOME, OLD_PEERS, Installed, addresses, install, opened, refused
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft", "kubectl")]
 

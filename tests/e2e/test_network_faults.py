@@ -8,11 +8,10 @@ import pytest
 
 from lab.observation import daemons
 from lab.scenarios.stage import NAMESPACE, SYSTEM, Stage
+from lab.waiting import until, wait_for
 from tests.e2e.conftest import Lab
-from tests.e2e.installed import until
-from tests.e2e.test_doctor import configured, doctor
-from tests.e2e.test_lab import eventually
-from tests.e2e.test_partition import ALL, answering, owners, split, until_answered_by
+from tests.e2e.doctor import configured, doctor
+from tests.e2e.owners import ALL, answering, owners, split, until_answered_by
 from tests.networks.rack import ip
 from tests.networks.service_network import NIC, service_network
 
@@ -52,7 +51,7 @@ async def test_a_speaker_that_restarts_behind_a_blocked_tcp_port_takes_only_ips_
 
 def test_doctor_names_rp_filter_and_lost_carrier(lab: Lab) -> None:
     def until_reported(code: str) -> None:
-        eventually(lambda: {one["code"] for one in doctor(lab) if one["code"].startswith("LB07")} == {code}, code)
+        wait_for(lambda: {one["code"] for one in doctor(lab) if one["code"].startswith("LB07")} == {code}, code)
 
     async def create_service() -> None:
         async with Stage.set(lab.paths) as stage:

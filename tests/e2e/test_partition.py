@@ -10,28 +10,24 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
-from ipaddress import IPv4Address
+from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
 
 from lab.network.topology import CONTROL_PLANE
 from lab.observation import daemons
-from lab.scenarios.stage import NAMESPACE, Stage, until_async
+from lab.scenarios.stage import NAMESPACE
+from lab.waiting import until
+from tests.e2e.arp_capture import a_capture, catch_up
 from tests.e2e.conftest import Lab
-from tests.e2e.test_service_address import a_capture, a_stage, catch_up
-from tests.e2e.wire import questions
-from tests.patience import PATIENCE_S
+from tests.e2e.owners import ALL, SERVICES, answering, owners, split, until_answered_by
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft", "tshark")]
 
-SERVICES = ("split-1", "split-2", "split-3", "split-4")
 SILENT_S = 2.0
 """By which a loser is silent: after the cut in the long form, which has the machine to itself, else once the gossip agrees."""
 LONG = os.environ.get("METALLB_LONG_TESTS") == "1"
-ALL = frozenset({"n1", "n2", "n3"})
 CUTS: Mapping[str, tuple[tuple[str, ...], tuple[frozenset[str], ...]]] = {
     "A|BC": (("partition", "n1 | n2,n3"), (frozenset({"n1"}), frozenset({"n2", "n3"}))),
     "AB|C": (("partition", "n1,n2 | n3"), (frozenset({"n1", "n2"}), frozenset({"n3"}))),
@@ -41,41 +37,6 @@ CUTS: Mapping[str, tuple[tuple[str, ...], tuple[frozenset[str], ...]]] = {
 }
 """What is cut, and the sides that can talk among themselves afterwards."""
 MATRIX = [(cut, after) for cut in CUTS for after in (1.0, 5.0, 30.0)] if LONG else [("A|BC", 5.0)]
-
-
-@asynccontextmanager
-async def split(lab: Lab) -> AsyncIterator[tuple[Stage, Mapping[str, str]]]:
-    """Some Services with their addresses; whatever is wrong is put right at the end."""
-    async with a_stage(lab, *SERVICES) as stage:
-        addresses = {name: await stage.address_of(name) for name in SERVICES}
-        for name in SERVICES:
-            await stage.settled_owner(f"{NAMESPACE}/{name}")
-        try:
-            yield stage, addresses
-        finally:
-            lab.command("heal")
-
-
-def answering(stage: Stage, address: str, asker: str = "client") -> frozenset[str]:
-    """The nodes that answer a machine's question for an address."""
-    with questions(stage.topology, asker) as asking:
-        macs = asking.macs_of(IPv4Address(address))
-    return frozenset(stage.owner_by_mac(mac) or mac for mac in macs)
-
-
-async def until_answered_by(stage: Stage, address: str, sides: tuple[frozenset[str], ...], asker: str = "client") -> None:
-    """Until one node on each of these sides answers."""
-
-    async def look() -> bool | None:
-        found = answering(stage, address, asker)
-        return all(len(found & side) == 1 for side in sides) or None
-
-    await until_async(look, limit_s=PATIENCE_S, what=f"{address} answered once on each of {sides}", logs=stage.paths.logs)
-
-
-async def owners(stage: Stage) -> dict[str, str]:
-    """Who owns each Service once the speakers agree."""
-    return {name: await stage.settled_owner(f"{NAMESPACE}/{name}") for name in SERVICES}
 
 
 @pytest.mark.parametrize(("cut", "after_s"), MATRIX, ids=[f"{cut}, healed after {after:g} s" for cut, after in MATRIX])
@@ -98,10 +59,10 @@ async def test_every_side_has_an_owner_and_afterwards_there_is_one(lab: Lab, tmp
             agreed = time.time()
             for name, address in addresses.items():
 
-                async def one(address: str = address, name: str = name) -> bool | None:
-                    return answering(stage, address) == {before[name]} or None
+                async def one(address: str = address, name: str = name) -> bool:
+                    return answering(stage, address) == {before[name]}
 
-                await until_async(one, limit_s=PATIENCE_S, what=f"only {before[name]} at {address}", logs=stage.paths.logs)
+                await until(one, f"only {before[name]} at {address}")
             catch_up(lab, capture)
             frames = capture.frames()
     nodes = {node.mac: node.name for node in stage.topology.nodes}
@@ -127,11 +88,11 @@ async def test_an_isolated_speaker_without_the_api_server_keeps_what_it_has_and_
         lab.command("api", "stop")
         lab.command("partition", "n1 | n2,n3")
 
-        async def isolated() -> bool | None:
+        async def isolated() -> bool:
             found = {status["node"]: status for status in await daemons.statuses(stage.paths) if "node" in status}
-            return (found["n1"]["gossip"]["isolated"] and found["n1"]["gossip"]["takeovers_held"] != "") or None
+            return found["n1"]["gossip"]["isolated"] and found["n1"]["gossip"]["takeovers_held"] != ""
 
-        await until_async(isolated, limit_s=PATIENCE_S, what="n1 isolated", logs=stage.paths.logs)
+        await until(isolated, "n1 isolated")
         for name, address in addresses.items():
             sides = (frozenset({"n2", "n3"}), *((frozenset({"n1"}),) if before[name] == "n1" else ()))
             await until_answered_by(stage, address, sides)
@@ -146,9 +107,9 @@ async def test_an_isolated_speaker_without_the_api_server_keeps_what_it_has_and_
             assert ("n1" in answering(stage, address)) == (name in kept)
         lab.command("api", "start")
 
-        async def allowed() -> bool | None:
-            return all("n1" in answering(stage, address) for address in addresses.values()) or None
+        async def allowed() -> bool:
+            return all("n1" in answering(stage, address) for address in addresses.values())
 
-        await until_async(allowed, limit_s=PATIENCE_S, what="n1 takes over once the API server answers", logs=stage.paths.logs)
+        await until(allowed, "n1 takes over once the API server answers")
         lab.command("heal")
         assert await owners(stage) == before

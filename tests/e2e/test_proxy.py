@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import http.client
 import json
-import socket
 from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
@@ -15,14 +14,14 @@ import pytest
 from lab.clients.kubectl import MANIFESTS, CommandError
 from lab.network.setns import inside
 from lab.network.topology import Node
+from lab.waiting import wait_for
 from tests.e2e.conftest import Lab
-from tests.e2e.test_lab import a_deployment, a_service, curl, eventually, page, ready_pods
+from tests.e2e.workloads import AGNHOST, a_deployment, a_service, ask_udp, curl, page, ready_pods
 from tests.patience import PATIENCE_S
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft")]
 
 SYSTEM = "metallb-system"
-AGNHOST = "registry.k8s.io/e2e-test-images/agnhost:2.47"
 POOL6 = "2001:db8:20::1000-2001:db8:20::10ff"
 
 
@@ -48,7 +47,7 @@ def pool6(lab: Lab) -> Iterator[None]:
                 raise
             return None  # Nothing can be configured before the controller is up.
 
-    eventually(applied, "the controller lets the API server ask it")
+    wait_for(applied, "the controller lets the API server ask it")
     yield
     lab.user.delete("IPAddressPool", "six", namespace=SYSTEM)
 
@@ -76,7 +75,7 @@ PORTS = [
 def crowd(lab: Lab) -> Iterator[Lab]:
     """The session's lab with three servers, one on every node (`crowd`), and one server alone (`lone`)."""
     lab.user.apply_documents([a_crowd("crowd", 3), a_crowd("lone", 1)])
-    eventually(lambda: len(ready_pods(lab, "crowd")) == 3 and ready_pods(lab, "lone"), "four servers")
+    wait_for(lambda: len(ready_pods(lab, "crowd")) == 3 and ready_pods(lab, "lone"), "four servers")
     yield lab
     for name in ("crowd", "lone"):
         lab.user.delete("Deployment", name, namespace="default")
@@ -115,24 +114,10 @@ def is_silent(lab: Lab, machine: str, url: str) -> bool:
     return lab.run_on(machine, "curl", "--silent", "--max-time", "1", url).returncode == 28
 
 
-def ask_udp(lab: Lab, machine: str, address: str, port: int, question: str) -> str:
-    """The answer to a datagram; nothing if there was none."""
-    with inside(lab.topology.netns(machine)):
-        asking = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM)
-    with asking:
-        asking.settimeout(1.0)
-        try:
-            asking.connect((address, port))
-            asking.send(question.encode())
-            return asking.recv(1000).decode()
-        except OSError:
-            return ""
-
-
 def test_a_connection_goes_on_while_services_change(served: Lab) -> None:
     service = serve(served, "crowd")
     node, (port, _) = served.topology.nodes[0], node_ports(service)
-    eventually(lambda: curl(served, "client", f"http://{node.ip}:{port}/hostname"), "an answer")
+    wait_for(lambda: curl(served, "client", f"http://{node.ip}:{port}/hostname"), "an answer")
     connection = http.client.HTTPConnection(str(node.ip), port, timeout=PATIENCE_S)
     with inside(served.topology.netns("client")):
         connection.connect()
@@ -146,17 +131,17 @@ def test_a_connection_goes_on_while_services_change(served: Lab) -> None:
         before = who()
         other = serve(served, "other", selector={"app": "lone"})
         until_other = f"http://{node.ip}:{node_ports(other)[0]}/hostname"
-        eventually(lambda: curl(served, "client", until_other).startswith("lone"), "the other Service is in force")
+        wait_for(lambda: curl(served, "client", until_other).startswith("lone"), "the other Service is in force")
         assert who() == before
         serve(served, "crowd", selector={"app": "lone"})
-        eventually(lambda: curl(served, "client", f"http://{node.ip}:{port}/hostname").startswith("lone"), "its own change")
+        wait_for(lambda: curl(served, "client", f"http://{node.ip}:{port}/hostname").startswith("lone"), "its own change")
         assert who() == before
 
 
 def test_local_policy_keeps_the_clients_address_and_tells_a_health_check_where_endpoints_are(served: Lab) -> None:
     service = serve(served, "lone", type="LoadBalancer", externalTrafficPolicy="Local")
     (port, _), check, there = node_ports(service), service["healthCheckNodePort"], home(served, "lone")
-    address = eventually(lambda: curl(served, "client", f"http://{there.ip}:{port}/clientip"), "an answer")
+    address = wait_for(lambda: curl(served, "client", f"http://{there.ip}:{port}/clientip"), "an answer")
     assert address.rpartition(":")[0] == str(served.topology.client.ip)
     for node in served.topology.nodes:
         answer = page(served, "client", f"http://{node.ip}:{check}/")
@@ -168,7 +153,7 @@ def test_local_policy_keeps_the_clients_address_and_tells_a_health_check_where_e
         assert status.startswith("HTTP/1.1 200" if node == there else "HTTP/1.1 503")
         assert node == there or is_silent(served, "client", f"http://{node.ip}:{port}/")
     serve(served, "lone", type="LoadBalancer", externalTrafficPolicy="Cluster")
-    eventually(
+    wait_for(
         lambda: served.run_on("client", "curl", "--silent", f"http://{there.ip}:{check}/").returncode == 7,
         "the check is closed",
     )
@@ -182,15 +167,15 @@ def test_a_health_check_follows_the_endpoints(served: Lab) -> None:
         head = served.run_on("client", "curl", "--silent", "--head", f"http://{there.ip}:{check}/").stdout
         return head.startswith(f"HTTP/1.1 {status}")
 
-    eventually(lambda: says(200), "200 beside an endpoint")
+    wait_for(lambda: says(200), "200 beside an endpoint")
     serve(served, "lone", type="LoadBalancer", externalTrafficPolicy="Local", selector={"app": "nobody"})
-    eventually(lambda: says(503), "503 without one")
+    wait_for(lambda: says(503), "503 without one")
 
 
 def test_internal_policy_local_serves_where_an_endpoint_is_and_is_silent_elsewhere(served: Lab) -> None:
     service = serve(served, "lone", internalTrafficPolicy="Local")
     url, there = f"http://{service['clusterIP']}/hostname", home(served, "lone")
-    eventually(lambda: curl(served, there.name, url).startswith("lone"), "an answer beside the endpoint")
+    wait_for(lambda: curl(served, there.name, url).startswith("lone"), "an answer beside the endpoint")
     assert all(is_silent(served, node.name, url) for node in served.topology.nodes if node != there)
 
 
@@ -202,12 +187,12 @@ def test_a_client_keeps_its_server_while_other_services_change(served: Lab, fami
     host = str(node.ip) if family == "IPv4" else f"[{node.ip6}]"
     free = f"http://{host}:{node_ports(serve(served, 'other', selector={'app': 'crowd'}, **families))[0]}/hostname"
     bound = f"http://{host}:{node_ports(serve(served, 'crowd', **affinity, **families))[0]}/hostname"
-    eventually(lambda: curl(served, "client", bound) and curl(served, "client", free), "answers")
+    wait_for(lambda: curl(served, "client", bound) and curl(served, "client", free), "answers")
     assert len({page(served, "client", free) for _ in range(20)}) > 1  # By chance it would be one in 3 ** 19 times.
     first = {page(served, "client", bound) for _ in range(10)}
     serve(served, "lone")
     served.user.delete("Service", "other", namespace="default")
-    eventually(lambda: not curl(served, "client", free), "the other Service is gone")
+    wait_for(lambda: not curl(served, "client", free), "the other Service is gone")
     assert {page(served, "client", bound) for _ in range(10)} == first
     assert len(first) == 1
 
@@ -225,8 +210,8 @@ def test_a_client_is_free_again_when_it_was_away_for_longer_than_its_affinity_la
         answer = curl(served, "client", bound)
         return answer if is_known() else ""
 
-    first = eventually(known_to, "the node knows who serves the client")
-    eventually(lambda: not is_known() and curl(served, "client", bound) != first, "another one of three serves")
+    first = wait_for(known_to, "the node knows who serves the client")
+    wait_for(lambda: not is_known() and curl(served, "client", bound) != first, "another one of three serves")
 
 
 def test_source_ranges_decide_who_is_served_at_the_load_balancers_address(served: Lab) -> None:
@@ -236,15 +221,11 @@ def test_source_ranges_decide_who_is_served_at_the_load_balancers_address(served
     served.user.run("patch", "service", "crowd", "--subresource=status", "--type=merge", f"--patch={status}")
     served.run_on("client", "ip", "neigh", "replace", outside, "lladdr", node.mac, "dev", "eth0", "nud", "permanent")
     try:
-        eventually(
-            lambda: curl(served, "client", f"http://{node.ip}:{node_ports(service)[0]}/hostname"), "the node port is open"
-        )
+        wait_for(lambda: curl(served, "client", f"http://{node.ip}:{node_ports(service)[0]}/hostname"), "the node port is open")
         assert is_silent(served, "client", f"http://{outside}/hostname")
         wider = ["192.0.2.0/24", f"{served.topology.client.ip}/32"]
         serve(served, "crowd", type="LoadBalancer", loadBalancerSourceRanges=wider)
-        eventually(
-            lambda: curl(served, "client", f"http://{outside}/hostname"), "the client is served once its address is named"
-        )
+        wait_for(lambda: curl(served, "client", f"http://{outside}/hostname"), "the client is served once its address is named")
     finally:
         served.run_on("client", "ip", "neigh", "del", outside, "dev", "eth0")
 
@@ -253,9 +234,9 @@ def test_datagrams_reach_a_server_and_its_answer_comes_back(served: Lab) -> None
     service = serve(served, "crowd", ipFamilyPolicy="RequireDualStack")
     node, (_, port) = served.topology.nodes[1], node_ports(service)
     for address in (str(node.ip), str(node.ip6)):
-        assert eventually(partial(ask_udp, served, "client", address, port, "hostname"), f"by {address}").startswith("crowd")
+        assert wait_for(partial(ask_udp, served, "client", address, port, "hostname"), f"by {address}").startswith("crowd")
     from_a_node = partial(ask_udp, served, "n3", service["clusterIP"], 81, "echo hello")
-    assert eventually(from_a_node, "by the cluster IP, from a node") == "hello"
+    assert wait_for(from_a_node, "by the cluster IP, from a node") == "hello"
 
 
 # Two families
@@ -266,9 +247,9 @@ def test_a_service_of_two_families_is_reached_by_all_its_addresses(served: Lab) 
     (six, four), (port, _) = service["clusterIPs"], node_ports(service)
     for node in served.topology.nodes:
         for machine, host in ((node.name, f"{four}"), (node.name, f"[{six}]")):
-            eventually(partial(curl, served, machine, f"http://{host}/hostname"), f"{machine} is answered by {host}")
+            wait_for(partial(curl, served, machine, f"http://{host}/hostname"), f"{machine} is answered by {host}")
         for host in (f"{node.ip}", f"[{node.ip6}]"):
-            eventually(partial(curl, served, "client", f"http://{host}:{port}/hostname"), f"the client is answered by {host}")
+            wait_for(partial(curl, served, "client", f"http://{host}:{port}/hostname"), f"the client is answered by {host}")
 
 
 @pytest.mark.usefixtures("pool6")
@@ -280,9 +261,9 @@ def test_an_ipv6_load_balancer_address_serves_whoever_sends_it_to_a_node(served:
         ingress = served.user.get("Service", "crowd", namespace="default")["status"]["loadBalancer"].get("ingress")
         return str(ingress[0]["ip"]) if ingress else None
 
-    ip = eventually(address, "an IPv6 address")
+    ip = wait_for(address, "an IPv6 address")
     assert ip.startswith("2001:db8:20::10")
     for node in served.topology.nodes:  # This test is about the nodes' rules, so it does without an announcement.
         served.run_on("client", "ip", "-6", "neigh", "replace", ip, "lladdr", node.mac, "dev", "eth0", "nud", "permanent")
-        eventually(partial(curl, served, "client", f"http://[{ip}]/hostname"), f"an answer through {node.name}")
+        wait_for(partial(curl, served, "client", f"http://[{ip}]/hostname"), f"an answer through {node.name}")
     served.run_on("client", "ip", "-6", "neigh", "del", ip, "dev", "eth0")

@@ -7,7 +7,6 @@ addresses may be without an answer for a moment; what counts is that after each 
 
 from __future__ import annotations
 
-import asyncio
 import copy
 import os
 import sys
@@ -22,16 +21,16 @@ from typing import Any, Final
 import pytest
 
 from kube.resources import DAEMON_SETS, PODS
-from lab.scenarios.stage import SYSTEM, Stage, until_async
+from lab.scenarios.stage import SYSTEM, Stage
+from lab.waiting import until
 from tests.e2e.conftest import Lab
-from tests.e2e.test_service_address import a_stage
+from tests.e2e.stages import a_stage
 from tests.e2e.wire import questions
 from tests.programs import METALLB, unpack_released
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft"), pytest.mark.timeout(900)]
 
 SERVICES: Final = tuple(f"rolled-{number}" for number in range(6))
-SETTLES_S: Final = 90.0
 LONG: Final = os.environ.get("METALLB_LONG_TESTS") == "1"
 STAYS_S: Final = 5.0 if LONG else 2.0
 NODES: Final = ("n1", "n2", "n3")
@@ -63,11 +62,11 @@ class Roll:
         (old,) = [pod.metadata.name for pod in pods if pod.spec.node_name == node]
         await self.stage.kube.delete(PODS, old, namespace=SYSTEM)
 
-        async def runs() -> bool | None:
+        def runs() -> bool:
             pods = [pod for pod in self.stage.status()["pods"] if pod["name"].startswith("speaker-") and pod["ready"]]
-            return (len(pods) == len(NODES) and old not in {pod["name"] for pod in pods}) or None
+            return len(pods) == len(NODES) and old not in {pod["name"] for pod in pods}
 
-        await until_async(runs, limit_s=SETTLES_S, what=f"a speaker of {program} on {node}", logs=self.stage.paths.logs)
+        await until(runs, f"a speaker of {program} on {node}")
 
     async def write(self, template: Mapping[str, Any]) -> None:
         spec = {"updateStrategy": {"type": "OnDelete"}, "template": template}
@@ -98,16 +97,15 @@ class Roll:
         """Until every address is answered for by one node, the same for some seconds; prints them."""
         since: tuple[float, Mapping[str, list[str]]] = (time.monotonic(), {})
 
-        async def settled() -> bool | None:
+        def settled() -> bool:
             nonlocal since
             now = self.owners()
             if now != since[1] or any(len(nodes) != 1 for nodes in now.values()):
                 since = (time.monotonic(), now)
-            await asyncio.sleep(0)
-            return time.monotonic() - since[0] >= STAYS_S or None
+            return time.monotonic() - since[0] >= STAYS_S
 
         begun = time.monotonic()
-        await until_async(settled, limit_s=SETTLES_S, what=f"one owner for each address: {step}", logs=self.stage.paths.logs)
+        await until(settled, f"one owner for each address: {step}")
         shown = " ".join(nodes[0] for nodes in since[1].values())
         sys.stdout.write(f"{step:45} owners {shown}  settled after {since[0] - begun:.1f} s\n")
 

@@ -10,138 +10,29 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager
-from dataclasses import dataclass
+from collections.abc import Sequence
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
-from kube.errors import KubeError, NotFound
-from kube.resources import CONFIG_MAPS, SERVICES
-from lab.network import netns
-from lab.scenarios.stage import NAMESPACE, SYSTEM, Stage, until, until_async
+from kube.errors import NotFound
+from kube.resources import CONFIG_MAPS
+from lab.scenarios.stage import NAMESPACE, SYSTEM, Stage
 from lab.supervision.cleanup import leftovers
+from lab.waiting import until, wait_for
+from tests.e2e.arp_capture import Frame, a_capture, ask, catch_up
 from tests.e2e.conftest import Lab, a_lab
+from tests.e2e.stages import a_stage, addresses, good_answers, once_possible
 from tests.patience import PATIENCE_S
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft")]
 
-T = TypeVar("T")
 KILLS = ("controller", "speaker", "apiserver")
 ORDERS = list(itertools.permutations(KILLS)) if os.environ.get("METALLB_LONG_TESTS") == "1" else [KILLS]
 """In the short form only one: test_chaos.py kills them in others."""
 
 
-@asynccontextmanager
-async def a_stage(lab: Lab, *services: str) -> AsyncIterator[Stage]:
-    """The lab with the product, a pool and web servers, and these Services; they are gone afterwards."""
-    async with Stage.set(lab.paths) as stage:
-        for name in services:
-            await stage.create_service(name)
-        try:
-            yield stage
-        finally:
-            stage.client.stop()
-            lab.command("heal")
-            for name in await addresses(stage):
-                await stage.delete_service(name)
-
-
-async def once_possible(stage: Stage, act: Callable[[], Awaitable[T]], what: str) -> T:
-    """Do something in the API as soon as it can be done; returns what came of it."""
-
-    async def look() -> tuple[T] | None:
-        try:
-            return (await act(),)
-        except KubeError:
-            return None
-
-    return (await until_async(look, limit_s=PATIENCE_S, what=what, logs=stage.paths.logs))[0]
-
-
-async def good_answers(stage: Stage, address: str, count: int = 20) -> None:
-    """The client gets so many good answers from an address, started from now on."""
-    since = time.monotonic()
-    stage.client.start(address)
-    good = [each for each in stage.client.attempts if each.good]
-    await stage.client.until(
-        lambda: (
-            len([a for a in stage.client.attempts if a.good and a.address == address and a.start >= since]) >= count or None
-        ),
-        limit_s=PATIENCE_S,
-        what=f"{count} good answers from {address} (before: {len(good)})",
-    )
-    stage.client.stop()
-
-
-async def addresses(stage: Stage) -> dict[str, str]:
-    """The Services of these tests with their addresses, once the API server says so."""
-    services, _ = await once_possible(stage, lambda: stage.kube.list(SERVICES, namespace=NAMESPACE), "a list of Services")
-    return {s.metadata.name: each.ip for s in services for each in s.status.load_balancer.ingress or ()}
-
-
 # Frames
-
-
-@dataclass(frozen=True, slots=True)
-class Frame:
-    """An ARP frame as tshark understands it. `at` is wall-clock time."""
-
-    at: float
-    operation: int
-    source: str
-    destination: str
-    sender: str
-    target: str
-
-
-FIELDS = ("frame.time_epoch", "arp.opcode", "eth.src", "eth.dst", "arp.src.proto_ipv4", "arp.dst.proto_ipv4")
-
-
-class Capture:
-    """ARP on the client's wire, recorded by tshark and read back by tshark."""
-
-    def __init__(self, file: Path) -> None:
-        self._file = file
-
-    def frames(self) -> list[Frame]:
-        words = ["tshark", "-n", "-r", str(self._file), "-Y", "arp", "-T", "fields", *(w for f in FIELDS for w in ("-e", f))]
-        done = subprocess.run(words, capture_output=True, text=True, check=False)  # A file that grows ends in half a frame.
-        rows = [line.split("\t") for line in done.stdout.splitlines()]
-        return [Frame(float(r[0]), int(r[1]), *r[2:]) for r in rows if len(r) == len(FIELDS)]
-
-    def about(self, address: str) -> list[Frame]:
-        """What somebody says about an address, not what is asked."""
-        return [frame for frame in self.frames() if frame.sender == address]
-
-
-@contextmanager
-def a_capture(lab: Lab, file: Path) -> Iterator[Capture]:
-    plan = lab.topology
-    words = netns.enter(plan.netns("client"), ["tshark", "-i", "eth0", "-f", "arp", "-w", str(file), "-q"])
-    with subprocess.Popen(words, stderr=subprocess.DEVNULL) as tshark:
-        try:
-            capture = Capture(file)
-            catch_up(lab, capture)
-            yield capture
-        finally:
-            tshark.terminate()
-
-
-def ask(lab: Lab, address: str) -> None:
-    """Make the client's kernel ask who has an address, whether it thinks it knows or not."""
-    lab.run_on("client", "ip", "neigh", "flush", "to", address)
-    lab.run_on("client", "curl", "--silent", "--max-time", "0.3", f"http://{address}/")
-
-
-def catch_up(lab: Lab, capture: Capture) -> None:
-    """Wait until the file has everything up to now: ask for a machine that is not there, until the question is in it."""
-    marker, since, deadline = str(lab.topology.network[9]), time.time(), time.monotonic() + PATIENCE_S
-    while not [frame for frame in capture.frames() if frame.target == marker and frame.at >= since]:
-        assert time.monotonic() < deadline, "tshark captures nothing"
-        ask(lab, marker)
 
 
 async def test_frames_announce_answer_and_fall_silent(lab: Lab, tmp_path: Path) -> None:
@@ -156,7 +47,7 @@ async def test_frames_announce_answer_and_fall_silent(lab: Lab, tmp_path: Path) 
                 found = [f for f in capture.about(address) if f.target == address]
                 return found if {f.operation for f in found} == {1, 2} else None
 
-            gratuitous = await until(announced, limit_s=PATIENCE_S, what="both forms of gratuitous ARP", logs=lab.paths.logs)
+            gratuitous = await until(announced, "both forms of gratuitous ARP")
             owners = {frame.source for frame in gratuitous}
             assert len(owners) == 1
             assert owners <= set(mac_of)
@@ -168,7 +59,7 @@ async def test_frames_announce_answer_and_fall_silent(lab: Lab, tmp_path: Path) 
                 ask(lab, address)
                 return [f for f in capture.about(address) if f.operation == 2 and f.target == client] or None
 
-            replies = await until(answered, limit_s=PATIENCE_S, what="a reply to the client", logs=lab.paths.logs)
+            replies = await until(answered, "a reply to the client")
             assert {frame.source for frame in replies} == owners
             assert {frame.destination for frame in replies} == {stage.topology.client.mac}
 
@@ -180,14 +71,14 @@ async def test_frames_announce_answer_and_fall_silent(lab: Lab, tmp_path: Path) 
 
             await stage.delete_service("frames")
 
-            def withdrawn() -> bool | None:
+            def withdrawn() -> bool:
                 lines = stage.speaker_lines(after=0.0)
                 about = [
                     line.event for line in lines if line.facts.get("address") == address and line.event.startswith("address_")
                 ]
-                return about[-1] == "address_withdrawn" or None
+                return about[-1] == "address_withdrawn"
 
-            await until(withdrawn, limit_s=PATIENCE_S, what=f"{address} withdrawn", logs=lab.paths.logs)
+            await until(withdrawn, f"{address} withdrawn")
             silent_since = time.time()
             for _ in range(3):
                 ask(lab, address)
@@ -225,7 +116,7 @@ async def converged(stage: Stage, before: dict[str, str]) -> None:
     assert await addresses(stage) == before
     for address in before.values():
         await good_answers(stage, address)
-    await once_possible(stage, lambda: stage.create_service("afterwards"), "a new Service")
+    await once_possible(lambda: stage.create_service("afterwards"), "a new Service")
     try:
         new = await stage.address_of("afterwards")
         assert new not in before.values()
@@ -261,7 +152,7 @@ async def test_a_deleted_service_that_returns_has_its_address_back_although_the_
         await stage.create_service("sticky", {"lb.metallb-py.io/keep-address-for": "24h"})
         address = await stage.address_of("sticky")
         await good_answers(stage, address)
-        await until_async(lambda: noted(stage, "sticky"), limit_s=PATIENCE_S, what="a note", logs=stage.paths.logs)
+        await until(lambda: noted(stage, "sticky"), "a note")
         kill(stage, "controller", "")
         await stage.delete_service("sticky")
         await stage.create_service("other")
@@ -338,11 +229,8 @@ def test_a_demo_that_is_interrupted_leaves_nothing(tmp_path: Path) -> None:
     heeds = ("env", "--default-signal=INT")  # Which a shell lets its background jobs ignore, and what they start.
     words = [*heeds, sys.executable, "-m", "lab", "--state", str(demo.paths.root), "demo"]
     with (tmp_path / "out").open("wb") as out, subprocess.Popen(words, stdout=out, stderr=out) as process:
-        deadline = time.monotonic() + PATIENCE_S
-        while b"[2/6" not in (tmp_path / "out").read_bytes():
-            assert time.monotonic() < deadline
-            assert process.poll() is None
-            time.sleep(0.05)
+        wait_for(lambda: b"[2/6" in (tmp_path / "out").read_bytes() or process.poll() is not None, "the second step")
+        assert process.poll() is None
         process.send_signal(signal.SIGINT)
         assert process.wait(timeout=PATIENCE_S) == 1
     assert re.search(r"^demo: failed in step \d .*KeyboardInterrupt$", (tmp_path / "out").read_text(), re.MULTILINE)

@@ -5,11 +5,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from lab.scenarios.stage import NAMESPACE, SYSTEM, until
+from lab.scenarios.stage import NAMESPACE, SYSTEM
+from lab.waiting import until
 from tests.e2e.conftest import Lab
-from tests.e2e.test_service_address import a_stage
-from tests.e2e.test_speaker_process import ip
-from tests.patience import PATIENCE_S
+from tests.e2e.processes import ip
+from tests.e2e.stages import a_stage
 
 pytestmark = pytest.mark.needs("root", "nginx", "nft")
 
@@ -48,7 +48,7 @@ async def test_an_ip_leaves_a_silent_switch_port_and_then_a_nic_without_carrier(
             entry = lab.run_on("client", "ip", "neighbour", "show", VIP).stdout
             return next((node for node in nodes if works and f":01:{HOSTS[node]}" in entry), None)
 
-        return await until(look, limit_s=PATIENCE_S, what=f"an answer through one of {nodes}", logs=lab.paths.logs)
+        return await until(look, f"an answer through one of {nodes}")
 
     others = [f"management-{number}" for number in range(4)]
     async with a_stage(lab, *others) as stage:

@@ -13,7 +13,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address
@@ -24,7 +24,8 @@ import pytest
 
 from config.rules import ELECTION
 from kube.resources import EVENTS, L2_ADVERTISEMENTS, NODES
-from tests.patience import PATIENCE_S, rest_s
+from lab.waiting import until
+from tests.e2e.processes import ip
 from tests.ports import free_port
 from tests.speaker_cluster import NAMESPACE, Cluster, prepared
 
@@ -35,10 +36,6 @@ ADDRESS = {"a": "127.0.0.1", "b": "127.0.0.2"}
 HEALTH_PORT = {"a": "17472", "b": "17473"}
 GOSSIP_PORT = 7946
 VIP = "192.0.2.10"
-
-
-def ip(*words: str) -> str:
-    return subprocess.run(["ip", *words], check=True, capture_output=True, text=True).stdout
 
 
 @contextmanager
@@ -54,14 +51,6 @@ def a_namespace() -> Iterator[str]:
         ip("-n", name, "link", "set", "uplink", "up")
         ip("-n", f"{name}c", "link", "set", "eth0", "up")
         yield name
-
-
-async def until(condition: Callable[[], object], what: str) -> None:
-    deadline = (began := time.monotonic()) + PATIENCE_S
-    while not condition():
-        assert time.monotonic() < deadline, f"after {PATIENCE_S:g} s still not: {what}"
-        await asyncio.sleep(rest_s(began))
-        began = time.monotonic()
 
 
 @dataclass
@@ -200,14 +189,16 @@ async def test_a_service_is_announced_by_one_of_two_and_reported(pair: Stage) ->
     await pair.cluster.give("web", VIP)
     owner = await pair.owner(VIP)
     await until(lambda: owner.said("first_garp_sent", address=VIP, interface="uplink"), "a gratuitous ARP")
-    deadline = time.monotonic() + PATIENCE_S
-    while [one.document.get("status", {}).get("node") for one in await pair.cluster.statuses()] != [owner.node]:
-        assert time.monotonic() < deadline, "no ServiceL2Status"
-    told = False
-    while not told:
-        assert time.monotonic() < deadline, "no Event"
+
+    async def has_status() -> bool:
+        return [one.document.get("status", {}).get("node") for one in await pair.cluster.statuses()] == [owner.node]
+
+    async def has_event() -> bool:
         events, _ = await pair.cluster.client.list(EVENTS, namespace="default")
-        told = any(f'"{owner.node}"' in one.document["message"] for one in events)
+        return any(f'"{owner.node}"' in one.document["message"] for one in events)
+
+    await until(has_status, "the ServiceL2Status")
+    await until(has_event, "the Event")
     assert not pair.other(owner).said("address_announced")
 
 
@@ -270,9 +261,11 @@ async def test_where_the_election_is_sticky_a_speaker_that_returns_leaves_its_ad
     await until(lambda: heir.owns(VIP), "the other announces")
     again = await pair.begin(owner.node)
     await until(lambda: again.said("announcing_allowed"), "it may announce again")
-    async with asyncio.timeout(PATIENCE_S):
-        while f"{heir.node} keeps it" not in (await pair.status(again.node))["plan"]["services"]["default/web"]["detail"]:
-            continue  # It has not yet looked at whom it met.
+
+    async def leaves_it() -> bool:
+        return f"{heir.node} keeps it" in (await pair.status(again.node))["plan"]["services"]["default/web"]["detail"]
+
+    await until(leaves_it, "it has looked at whom it met")
     assert not again.said("address_announced")
     assert not heir.said("address_withdrawn")
 

@@ -10,8 +10,9 @@ import pytest
 from lab.clients.traffic_runner import on_client
 from lab.network import netns
 from lab.supervision.cleanup import leftovers
+from lab.waiting import wait_for
 from tests.e2e.conftest import Lab, a_lab
-from tests.e2e.test_lab import a_service, eventually
+from tests.e2e.workloads import a_service
 from tests.patience import PATIENCE_S
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft")]
@@ -47,7 +48,7 @@ def test_in_ipvs_mode_every_kernel_answers_for_every_service_unless_arp_is_stric
     try:
         balanced(lab)
         names = [node.name for node in lab.topology.nodes]
-        eventually(lambda: all(ADDRESS in lab.run_on(each, "ip", "address", "show", "lo").stdout for each in names), "on lo")
+        wait_for(lambda: all(ADDRESS in lab.run_on(each, "ip", "address", "show", "lo").stdout for each in names), "on lo")
         assert asyncio.run(who_answers(lab)) == answering
     finally:
         lab.command("down")

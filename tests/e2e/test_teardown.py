@@ -23,6 +23,7 @@ from lab.network import netns
 from lab.network.topology import lab_id
 from lab.supervision import control
 from lab.supervision.cleanup import leftovers
+from lab.waiting import WaitTimeoutError, wait_for
 from tests.e2e.conftest import ROOT, Lab, a_lab
 from tests.patience import PATIENCE_S
 
@@ -82,11 +83,14 @@ def outside() -> set[str]:
 
 def left(lab: Lab) -> list[str]:
     """What is there of the lab, its logs and its lock apart, once it has had time to go."""
-    deadline = time.monotonic() + PATIENCE_S
-    while found := [*leftovers(lab.paths), *(f"file {path}" for path in unknown(lab))]:
-        if time.monotonic() > deadline:
-            return found
-        time.sleep(0.02)
+
+    def remains() -> list[str]:
+        return [*leftovers(lab.paths), *(f"file {path}" for path in unknown(lab))]
+
+    try:
+        wait_for(lambda: not remains())
+    except WaitTimeoutError:
+        return remains()
     return []
 
 
@@ -145,7 +149,7 @@ def test_down_clears_what_is_left_when_everything_was_killed_at_once(doomed: Lab
         deadline = time.monotonic() + PATIENCE_S
         while len(actions(doomed)) < total // 2:
             assert time.monotonic() < deadline
-            time.sleep(0.005)
+            time.sleep(0.005)  # wait_for() pauses for too long to hit this moment.
         os.killpg(process.pid, signal.SIGKILL)
     assert netns.existing(lab_id(doomed.paths.root))
     doomed.command("down")
@@ -160,7 +164,7 @@ def test_an_up_that_is_killed_leaves_a_lab_that_down_takes_away(doomed: Lab) -> 
             deadline = time.monotonic() + PATIENCE_S
             while not (doomed.paths.root / seen).exists():
                 assert time.monotonic() < deadline
-                time.sleep(0.002)
+                time.sleep(0.002)  # wait_for() pauses for too long to hit this moment.
             process.kill()
         doomed.command("down")
         assert left(doomed) == []

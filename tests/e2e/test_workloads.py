@@ -7,28 +7,23 @@ from pathlib import Path
 import pytest
 
 from lab.clients.kubectl import MANIFESTS
+from lab.waiting import wait_for
 from tests.e2e.conftest import Lab
-from tests.e2e.test_lab import a_deployment, eventually, pods_of, ready_pods
-from tests.patience import PATIENCE_S
+from tests.e2e.processes import of_process
+from tests.e2e.workloads import a_deployment, pods_of, ready_pods
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft")]
 
 
-def of_process(pid: int) -> dict[str, str]:
-    """What the kernel says of a process."""
-    lines = Path(f"/proc/{pid}/status").read_text().splitlines()
-    return {name: " ".join(value.split()) for name, _, value in (line.partition(":") for line in lines)}
-
-
 def test_the_daemons_have_the_users_and_capabilities_of_their_manifests(lab: Lab) -> None:
     lab.user.send(*MANIFESTS)
-    eventually(
+    wait_for(
         lambda: len(lab.pids("speaker-", "speaker")) == len(lab.pids("speaker-", "bgp")) == 3 and lab.pids("controller-"),
         "all are running",
     )
 
     def settled(pid: int) -> dict[str, str]:  # The process is there a moment before it has become what it should be.
-        return dict(eventually(lambda: (found := of_process(pid))["NoNewPrivs"] == "1" and found, "it is set up"))
+        return dict(wait_for(lambda: (found := of_process(pid))["NoNewPrivs"] == "1" and found, "it is set up"))
 
     for pid in (*lab.pids("controller-").values(), *lab.pids("speaker-", "bgp").values()):
         nobody = settled(pid)
@@ -43,9 +38,9 @@ def test_the_daemons_have_the_users_and_capabilities_of_their_manifests(lab: Lab
 
 def test_a_pod_sees_its_own_files_and_nobody_elses(lab: Lab) -> None:
     lab.user.send(*MANIFESTS)
-    pid = eventually(lambda: lab.pids("controller-"), "a controller").popitem()[1]
+    pid = wait_for(lambda: lab.pids("controller-"), "a controller").popitem()[1]
     state = Path(f"/proc/{pid}/root{lab.paths.root}")
-    eventually(lambda: list(state.iterdir()) == [state / "pods"], "of the lab's files only the Pods' directory is there")
+    wait_for(lambda: list(state.iterdir()) == [state / "pods"], "of the lab's files only the Pods' directory is there")
     (own,) = (state / "pods").iterdir()
     assert own.name in str(lab.status()["pods"])
 
@@ -69,37 +64,37 @@ def test_probes_decide_whether_a_pod_is_ready_and_whether_it_is_started_again(la
         return found
 
     try:
-        eventually(lambda: lab.pids("probed-"), "it runs")
+        wait_for(lambda: lab.pids("probed-"), "it runs")
         (directory,) = (pod["directory"] for pod in lab.status()["pods"] if pod["name"].startswith("probed-"))
         flags = Path(directory) / "volumes" / "flags"
         assert status()["started"] is False
         (flags / "started").touch()
-        eventually(lambda: status()["started"], "it has started")
+        wait_for(lambda: status()["started"], "it has started")
         assert not ready_pods(lab, "probed")
         (flags / "ready").touch()
-        eventually(lambda: ready_pods(lab, "probed"), "it is ready")
+        wait_for(lambda: ready_pods(lab, "probed"), "it is ready")
         (flags / "dead").touch()
-        eventually(lambda: status()["restartCount"] == 1, "it was started again")
+        wait_for(lambda: status()["restartCount"] == 1, "it was started again")
         (flags / "dead").unlink()
         (flags / "ready").unlink()
-        eventually(lambda: not ready_pods(lab, "probed"), "it is not ready")
+        wait_for(lambda: not ready_pods(lab, "probed"), "it is not ready")
         assert status()["lastState"]["terminated"]["reason"] == "Completed"  # type: ignore[index]
     finally:
         lab.user.delete("Deployment", "probed", namespace="default")
-        eventually(lambda: not [pod for pod in lab.status()["pods"] if pod["name"].startswith("probed-")], "it is gone")
+        wait_for(lambda: not [pod for pod in lab.status()["pods"] if pod["name"].startswith("probed-")], "it is gone")
 
 
 def test_a_pod_that_gets_the_address_of_another_one_is_reached_by_its_node_at_once(lab: Lab) -> None:
     """A neighbour entry lives for 30 s and more; another Pod on the node keeps the bridge, and with it the entries, up."""
 
     def the_node(name: str) -> tuple[str, str]:
-        (pod,) = eventually(lambda: ready_pods(lab, name), f"{name} is ready", limit_s=PATIENCE_S)
+        (pod,) = wait_for(lambda: ready_pods(lab, name), f"{name} is ready")
         found: tuple[str, str] = (pod["node"], lab.user.get("Pod", pod["name"], namespace="default")["status"]["podIP"])
         return found
 
     def delete(name: str) -> None:
         lab.user.delete("Deployment", name, namespace="default")
-        eventually(lambda: not pods_of(lab, name), f"{name} is gone")
+        wait_for(lambda: not pods_of(lab, name), f"{name} is gone")
 
     try:
         lab.user.apply_documents([a_deployment("stays")])

@@ -21,7 +21,7 @@ from lab.apiserver.server import Listen
 from lab.cluster import binaries
 from release.chart import CHART
 from release.product import ROOT
-from tests.cluster.test_helm import stand_in
+from tests.cluster.metallb_chart import stand_in
 from tests.integration.release.test_chart import ignored, template
 from tests.ports import free_port
 from tests.programs import skip_if_missing

@@ -1,0 +1,7 @@
+"""Marks that the tests on the real cluster share."""
+
+import os
+
+import pytest
+
+long = pytest.mark.skipif(os.environ.get("METALLB_LONG_TESTS") != "1", reason="long test: set METALLB_LONG_TESTS=1")

@@ -1,0 +1,55 @@
+"""Creates Services on the real cluster, and finds the node that announces them."""
+
+import json
+
+from kubernetes import client
+
+from lab.clients.kubectl import CommandError
+from lab.cluster.handle import Cluster
+from lab.waiting import wait_for
+
+DUAL_STACK_POOL = """
+apiVersion: metallb.io/v1beta1
+kind: IPAddressPool
+metadata: {name: dual-stack, namespace: metallb-system}
+spec: {addresses: [192.168.20.200/32, "2001:db8:20::1000/128"], autoAssign: false}
+---
+apiVersion: metallb.io/v1beta1
+kind: L2Advertisement
+metadata: {name: dual-stack, namespace: metallb-system}
+spec: {ipAddressPools: [dual-stack]}
+"""
+
+
+def create_service(cluster: Cluster, name: str, pool: str, **spec: str) -> list[str]:
+    """Create a Service for the web Pods; return its external IPs."""
+    body = {
+        "metadata": {"name": name, "annotations": {"metallb.io/address-pool": pool}},
+        "spec": {"type": "LoadBalancer", "selector": {"app": "web"}, "ports": [{"port": 80}], **spec},
+    }
+    with cluster.api() as api:
+        core = client.CoreV1Api(api)
+        core.create_namespaced_service("default", body)
+        ingress = wait_for(
+            lambda: core.read_namespaced_service(name, "default").status.load_balancer.ingress, "an IP", retry=CommandError
+        )
+    return [each.ip for each in ingress]
+
+
+def health(cluster: Cluster) -> dict[str, str]:
+    return {one["node"]: one["health"] for one in json.loads(cluster.lbctl("members", "-o", "json").stdout)}
+
+
+def wait_healthy(cluster: Cluster) -> None:
+    wait_for(lambda: health(cluster) == dict.fromkeys(cluster.nodes, "OK"), "all nodes to be healthy")
+
+
+def resolve(cluster: Cluster, ip: str) -> str | None:
+    """Return the node through which a client with an empty neighbor cache connects."""
+    cluster.run("client", "ip", "neighbour", "flush", "to", ip)
+    return cluster.curl(ip) and cluster.announcer(ip)
+
+
+def owner_of(cluster: Cluster, ip: str) -> str:
+    wait_healthy(cluster)
+    return wait_for(lambda: resolve(cluster, ip), "the announcing node", retry=CommandError)

@@ -1,0 +1,29 @@
+"""Runs `lbctl doctor` against a lab, and builds the objects that it examines."""
+
+from __future__ import annotations
+
+import json
+from contextlib import redirect_stderr, redirect_stdout
+from io import StringIO
+from typing import Any
+
+from cli.__main__ import main
+from cli.facts.sockets import find_sockets
+from lab.scenarios.stage import SYSTEM
+from tests.e2e.conftest import Lab
+
+
+def doctor(lab: Lab) -> list[dict[str, str]]:
+    """Everything that `lbctl doctor` finds. The lab's API server forwards no ports, so it asks the daemons through their sockets."""
+    asked = [f"--socket={path}" for path in find_sockets({}, lab.paths.pods)]
+    with redirect_stdout(StringIO()) as out, redirect_stderr(StringIO()):
+        main(["doctor", f"--kubeconfig={lab.paths.kubeconfig}", "--output=json", *asked])
+    return [finding for result in json.loads(out.getvalue()) for finding in result["findings"]]
+
+
+def an_object(kind: str, name: str, namespace: str = SYSTEM, *, api: str = "v1", **members: Any) -> dict[str, Any]:
+    return {"apiVersion": api, "kind": kind, "metadata": {"name": name, "namespace": namespace}, **members}
+
+
+def configured(kind: str, name: str, *, api: str = "v1beta1", **spec: Any) -> dict[str, Any]:
+    return an_object(kind, name, api=f"metallb.io/{api}", spec=spec)

@@ -1,0 +1,51 @@
+"""Finds out which nodes answer for a Service while the network is faulty."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from ipaddress import IPv4Address
+
+from lab.scenarios.stage import NAMESPACE, Stage
+from lab.waiting import until
+from tests.e2e.conftest import Lab
+from tests.e2e.stages import a_stage
+from tests.e2e.wire import questions
+
+SERVICES = ("split-1", "split-2", "split-3", "split-4")
+ALL = frozenset({"n1", "n2", "n3"})
+
+
+@asynccontextmanager
+async def split(lab: Lab) -> AsyncIterator[tuple[Stage, Mapping[str, str]]]:
+    """Some Services with their addresses; whatever is wrong is put right at the end."""
+    async with a_stage(lab, *SERVICES) as stage:
+        addresses = {name: await stage.address_of(name) for name in SERVICES}
+        for name in SERVICES:
+            await stage.settled_owner(f"{NAMESPACE}/{name}")
+        try:
+            yield stage, addresses
+        finally:
+            lab.command("heal")
+
+
+def answering(stage: Stage, address: str, asker: str = "client") -> frozenset[str]:
+    """The nodes that answer a machine's question for an address."""
+    with questions(stage.topology, asker) as asking:
+        macs = asking.macs_of(IPv4Address(address))
+    return frozenset(stage.owner_by_mac(mac) or mac for mac in macs)
+
+
+async def until_answered_by(stage: Stage, address: str, sides: tuple[frozenset[str], ...], asker: str = "client") -> None:
+    """Until one node on each of these sides answers."""
+
+    async def look() -> bool:
+        found = answering(stage, address, asker)
+        return all(len(found & side) == 1 for side in sides)
+
+    await until(look, f"{address} answered once on each of {sides}")
+
+
+async def owners(stage: Stage) -> dict[str, str]:
+    """Who owns each Service once the speakers agree."""
+    return {name: await stage.settled_owner(f"{NAMESPACE}/{name}") for name in SERVICES}
