@@ -28,7 +28,7 @@ TESTS: Final = (  # Those that fail soonest come first.
     "tests/unit/memberlist/test_upstream_state.py",
     "tests/unit/memberlist/test_upstream_timers.py",
     "tests/unit/memberlist/test_push_pull.py",
-    "tests/unit/memberlist/test_judge.py",
+    "tests/unit/memberlist/test_suspicion_resolver.py",
 )
 _LEFT_OUT: Final = (
     "core/ReplaceBinaryOperator_BitOr_.*",

@@ -23,8 +23,8 @@ from memberlist.agent import Agent
 from memberlist.config import PORT, Config, lan, wan
 from memberlist.effects import Endpoint, Member, MemberEvent
 from memberlist.errors import ConfigError
+from memberlist.extensions import PROFILE_NAMES
 from memberlist.keyring import Keyring, metallb_keyring
-from memberlist.measures import PROFILE_NAMES
 from memberlist.profiles import configured
 from memberlist.seeds import parse
 

@@ -11,7 +11,6 @@ import random
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from memberlist.chance import Chance
 from memberlist.config import PORT, Config
 from memberlist.core import Core
 from memberlist.effects import (
@@ -40,6 +39,7 @@ from memberlist.effects import (
 from memberlist.errors import ConfigError
 from memberlist.keyring import NONCE_LENGTH, Keyring
 from memberlist.members import NO_VETOES, Vetoes
+from memberlist.rng import Rng
 from memberlist.seeds import parse
 from memberlist.transport import Transport
 
@@ -59,13 +59,13 @@ class Agent:
         keyring: Keyring | None = None,
         on_event: Callable[[MemberEvent], None],
         vetoes: Vetoes = NO_VETOES,
-        rng: Chance | None = None,
+        rng: Rng | None = None,
     ) -> None:
         self._config = config
         self._vetoes = vetoes
         self._keyring = keyring
         self._on_event = on_event
-        self._chance: Chance = rng if rng is not None else random.Random()  # noqa: S311  (picks peers, not secrets)
+        self._rng: Rng = rng if rng is not None else random.Random()  # noqa: S311  (picks peers, not secrets)
         self._transport: Transport | None = None
         self._core: Core | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -90,7 +90,7 @@ class Agent:
             self._config,
             transport.port,
             keyring=self._keyring,
-            chance=self._chance,
+            rng=self._rng,
             nonces=_operating_system_nonce,
             vetoes=self._vetoes,
         )

@@ -15,8 +15,8 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_add
 from typing import Any, Final, TypeAlias
 
 from memberlist.errors import ConfigError
+from memberlist.extensions import NOTHING, PROFILE_NAMES, Extensions
 from memberlist.marker import MARK_MAX
-from memberlist.measures import NOTHING, PROFILE_NAMES, Measures
 
 IPAddress: TypeAlias = IPv4Address | IPv6Address
 IPNetwork: TypeAlias = IPv4Network | IPv6Network
@@ -27,7 +27,7 @@ _PACKET_MIN: Final = 512
 _PACKET_MAX: Final = 65_000  # bytes, of the 65,507 that UDP over IPv4 allows; the checksum is not counted in the budget
 _PROTOCOL: Final = (1, 5)  # the supported range of protocol versions
 FLAT_UP_TO: Final = 100  # members; up to this size, flat_log keeps the suspicion timeout of a 10-member cluster
-CHECK_S: Final = 0.05  # timeout of the kernel check (judge.py)
+CHECK_S: Final = 0.05  # timeout of the kernel check (suspicion_resolver.py)
 WATCH_VERDICT_S: Final = 0.14  # from a watcher's first unanswered ping to its suspicion
 
 
@@ -41,7 +41,7 @@ class Config:
     protocol_version: version 1 uses padded encryption and assumes that all members use the same port.
     allowed_networks: the networks that members' addresses must be in; None allows all.
     profile: the profile (profiles.py) that these timings come from, advertised to peers; "" for fixed timings without fallback.
-    measures: the enabled extensions to hashicorp/memberlist's algorithm.
+    extensions: the enabled extensions to hashicorp/memberlist's algorithm.
     safeguards: wait for slow and restarting members, and verify deaths (safeguards.py). The detection times below then hold
     for hosts that are silent.
     """
@@ -57,7 +57,7 @@ class Config:
     delegate_versions: tuple[int, int, int] = (0, 0, 0)
     allowed_networks: tuple[IPNetwork, ...] | None = None
     profile: str = ""
-    measures: Measures = NOTHING
+    extensions: Extensions = NOTHING
     stream_timeout_s: float = 10.0
     indirect_checks: int = 3
     retransmit_mult: int = 4
@@ -216,9 +216,9 @@ def suspicion_min_s(config: Config, n: int) -> float:
     hashicorp/memberlist. With flat_log, n is scaled down by 10, because direct sends reach all members at once. The ring
     profile uses the watch interval.
     """
-    size = n / FLAT_UP_TO * 10 if config.measures.flat_log else n
+    size = n / FLAT_UP_TO * 10 if config.extensions.flat_log else n
     scale = math.floor(1000 * max(1.0, math.log10(max(1, size)))) / 1000
-    interval_s = config.measures.watch_interval_s if config.measures.watchers else config.probe_interval_s
+    interval_s = config.extensions.watch_interval_s if config.extensions.watchers else config.probe_interval_s
     return config.suspicion_mult * scale * interval_s
 
 
@@ -228,7 +228,7 @@ def confirmations_needed(config: Config, living: int) -> int:
     `living` counts alive and suspect members. Go also counts dead ones until they are reaped, and so waits for confirmations
     that cannot come: with four members, a crash soon after another takes 11 s to detect instead of 5 s.
     """
-    wanted = config.measures.confirmations
+    wanted = config.extensions.confirmations
     needed = max(0, config.suspicion_mult - 2 if wanted is None else wanted)
     return 0 if living - 2 < needed else needed
 
@@ -244,18 +244,17 @@ def lone_detection_time_max_s(config: Config, n: int) -> float:
     """
     minimum = suspicion_min_s(config, n)
     suspicion = minimum * config.suspicion_max_mult if confirmations_needed(config, n) else minimum
-    wait = max(1, 2 * n - 3) * config.probe_interval_s + config.measures.rest_interval_s
+    wait = max(1, 2 * n - 3) * config.probe_interval_s + config.extensions.rest_interval_s
     return wait + config.awareness_max * config.probe_interval_s + suspicion + _last_checks_s(config)
 
 
 def _last_checks_s(config: Config) -> float:
-    patience_s = hearsay_patience_s(config)
-    return patience_s + (CHECK_S if config.measures.kernel_check else 0.0)
+    return second_hand_delay_s(config) + (CHECK_S if config.extensions.kernel_check else 0.0)
 
 
-def hearsay_patience_s(config: Config) -> float:
+def second_hand_delay_s(config: Config) -> float:
     """Return the extra wait of a member that did not probe the suspect itself; the accusers will notify it directly."""
-    return 2 * config.gossip_interval_s if config.measures.direct_sends else 0.0
+    return 2 * config.gossip_interval_s if config.extensions.direct_sends else 0.0
 
 
 def detection_time_max_s(config: Config, n: int) -> float:
@@ -265,10 +264,10 @@ def detection_time_max_s(config: Config, n: int) -> float:
     interval, 140 ms until they suspect, the refutation window, and CHECK_S. Other members learn of it a few gossip intervals
     later, or at once with direct sends.
     """
-    measures = config.measures
-    if measures.watchers:
-        refutation_s = measures.refutation_s if n > 2 else suspicion_min_s(config, n)
-        return measures.watch_interval_s + WATCH_VERDICT_S + refutation_s + CHECK_S
+    extensions = config.extensions
+    if extensions.watchers:
+        refutation_s = extensions.refutation_s if n > 2 else suspicion_min_s(config, n)
+        return extensions.watch_interval_s + WATCH_VERDICT_S + refutation_s + CHECK_S
     return lone_detection_time_max_s(config, n)
 
 
@@ -279,11 +278,11 @@ def detection_time_mean_s(config: Config, n: int) -> float:
     While idle, only one member probes, so W is half of rest_interval_s. With watchers, W is half the watch interval (the second
     of three), P = 140 ms, and S is the refutation window.
     """
-    measures = config.measures
-    if measures.rest_interval_s:
-        return measures.rest_interval_s / 2 + config.probe_interval_s + suspicion_min_s(config, n)
-    if measures.watchers and n > 2:
-        return measures.watch_interval_s / 2 + WATCH_VERDICT_S + measures.refutation_s
+    extensions = config.extensions
+    if extensions.rest_interval_s:
+        return extensions.rest_interval_s / 2 + config.probe_interval_s + suspicion_min_s(config, n)
+    if extensions.watchers and n > 2:
+        return extensions.watch_interval_s / 2 + WATCH_VERDICT_S + extensions.refutation_s
     return config.probe_interval_s * (2 - 1 / n) + suspicion_min_s(config, n)
 
 

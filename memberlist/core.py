@@ -1,7 +1,7 @@
 """The memberlist state machine: it takes inputs and the current time, and returns effects.
 
-It dispatches inputs to members, probe, judge, exchange and outbox, schedules gossip and push/pull, and applies profile changes.
-It uses no socket, clock, log or global random state: agent.py and the simulation provide those.
+It dispatches inputs to members, probe, suspicion_resolver, exchange and outbox, schedules gossip and push/pull, and applies
+profile changes. It uses no socket, clock, log or global random state: agent.py and the simulation provide those.
 
 Messages are handled as they arrive. Go queues them because a lock guards its member table; here the socket's receive buffer is
 the only queue.
@@ -18,7 +18,6 @@ from msgspec.structs import replace
 from memberlist import push_pull, wire
 from memberlist.awareness import Awareness
 from memberlist.broadcast import BroadcastQueue
-from memberlist.chance import Chance
 from memberlist.config import Config, lone_detection_time_max_s
 from memberlist.effects import (
     BroadcastMessage,
@@ -49,7 +48,6 @@ from memberlist.effects import (
 from memberlist.errors import WireError
 from memberlist.exchange import Exchanges
 from memberlist.isolation import Isolation
-from memberlist.judge import Judge
 from memberlist.keying import Keying
 from memberlist.keyring import Keyring
 from memberlist.lag import LagGuard
@@ -57,11 +55,13 @@ from memberlist.limits import SourceLimit
 from memberlist.members import GONE, NO_VETOES, Members, Record, Vetoes
 from memberlist.messages import Ack, Alive, Dead, Gossip, IndirectPing, Message, Nack, Ping, State, Suspect, UserMessage
 from memberlist.outbox import Outbox, room_for_gossip
-from memberlist.pace import in_effect
 from memberlist.packet import PART_OVERHEAD, Envelope, open_packet
 from memberlist.probe import PingByStream, ProbeEffect, Prober, Transmit, pick
+from memberlist.profile_fallback import in_effect
 from memberlist.profiles import PROFILES
+from memberlist.rng import Rng
 from memberlist.safeguards import Safeguards
+from memberlist.suspicion_resolver import SuspicionResolver
 
 _CRC_SINCE: Final = 5  # the first protocol version with checksums
 _REPORT_GAP_S: Final = 10.0
@@ -81,7 +81,7 @@ class Core:
         port: int,
         *,
         keyring: Keyring | None,
-        chance: Chance,
+        rng: Rng,
         nonces: Callable[[], bytes],
         vetoes: Vetoes = NO_VETOES,
     ) -> None:
@@ -106,15 +106,15 @@ class Core:
         self._seen_backing_off = False
         self._limit = SourceLimit()
         self._room_for_answers: int | None = None  # bytes left for replies to an unknown sender; None if unlimited
-        self._chance = chance
+        self._rng = rng
         self._envelope = envelope
         self._queue = BroadcastQueue(bytes_max=room_for_gossip(config, envelope) - PART_OVERHEAD)
         self._awareness = Awareness(config.awareness_max)
         any_key = keyring is not None and keyring.per_member
         self.members = Members(config, config.advertise_port or port, self._queue, self._awareness, vetoes, any_key=any_key)
         self._keying = Keying(keyring, self.members)
-        self._prober = Prober(config, self.members, self._awareness, chance, self.lag, several_keys=any_key)
-        self._judge = Judge(config, self.members, self.lag)
+        self._prober = Prober(config, self.members, self._awareness, rng, self.lag, several_keys=any_key)
+        self._resolver = SuspicionResolver(config, self.members, self.lag)
         self._safeguards = Safeguards(config, self.members) if config.safeguards else None
         self._exchanges = Exchanges(config, self.members, self._prober, envelope, nonces, self._keying)
         self._outbox = Outbox(config, self.members, self._queue, envelope, nonces, self._keying)
@@ -160,12 +160,12 @@ class Core:
         self._prober.start(now)
         self._start_gossip(now)
         if self._config.push_pull_interval_s > 0:
-            self._push_pull_at = now + self._chance.random() * self._config.push_pull_interval_s
+            self._push_pull_at = now + self._rng.random() * self._config.push_pull_interval_s
         return []
 
     def _start_gossip(self, now: float) -> None:
         interval_s = self._config.gossip_interval_s
-        self._gossip_at = now + self._chance.random() * interval_s if interval_s > 0 else None
+        self._gossip_at = now + self._rng.random() * interval_s if interval_s > 0 else None
 
     def handle(self, event: Input, now: float) -> list[Effect]:
         """Handle an input and return its effects."""
@@ -196,7 +196,7 @@ class Core:
             case LivenessChecked(check=check, outcome=outcome):
                 if self._safeguards is not None:
                     self._safeguards.checked(check, outcome, now)
-                return self._judge.checked(check, outcome, now)
+                return self._resolver.checked(check, outcome, now)
             case SendMessage(to=to, payload=payload):
                 return [*self._outbox.packet(Transmit(to, (UserMessage(payload),), piggyback=False), now)]
             case SendReliably(to=to, payload=payload):
@@ -213,7 +213,7 @@ class Core:
     def tick(self, now: float) -> list[Effect]:
         """Do everything that is due by now."""
         now = self._served(now)
-        effects = self._judge.tick(now)
+        effects = self._resolver.tick(now)
         effects += self._carried_out(self._prober.tick(now), now)
         effects += self._exchanges.tick(now)
         if self._safeguards is not None:
@@ -231,7 +231,7 @@ class Core:
         """Return when to call tick() next; None if nothing is scheduled."""
         times = [self._exchanges.wake_at(), None if self._safeguards is None else self._safeguards.wake_at()]
         if self.members.suspects():
-            times.append(self._judge.wake_at())
+            times.append(self._resolver.wake_at())
         if len(self.members) > 1 or self._prober.relays:
             times += [self._prober.wake_at(), self._push_pull_at]
             if self._outbox.has_gossip():
@@ -245,10 +245,10 @@ class Core:
 
     def _served(self, now: float) -> float:
         """Record how late this call is, and return a time that never goes backwards."""
-        measures = self._config.measures
-        if not measures.loop_guard:
+        extensions = self._config.extensions
+        if not extensions.loop_guard:
             return now
-        interval_s = measures.watch_interval_s if measures.watchers else self._config.probe_interval_s
+        interval_s = extensions.watch_interval_s if extensions.watchers else self._config.probe_interval_s
         now = self.lag.clamped(now, interval_s)
         # Work that became due during the last call could not start before that call ended.
         due = None if self._promised is None else max(self._promised, self._last_call)
@@ -292,14 +292,14 @@ class Core:
         given = self._given.profile
         if not given:
             return []
-        lossy = self._seen_lossy and self._given.measures.loss_fall_back
+        lossy = self._seen_lossy and self._given.extensions.loss_fall_back
         chosen, reason = in_effect(given, foreign=self.members.foreign(), lossy=lossy, backing_off=self._seen_backing_off)
         if chosen == self.profile:
             return []
         self.profile = chosen
         self._config = self._given if chosen == given else PROFILES[chosen].applied(self._given)
         self.members.retune(self._config)
-        self._judge.retune(self._config)
+        self._resolver.retune(self._config)
         if self._safeguards is not None:
             self._safeguards.retune(self._config)
         self._prober.retune(self._config, now)
@@ -339,7 +339,7 @@ class Core:
         effects: list[Effect] = []
         if not self._outbox.has_gossip():
             return effects
-        for record in pick(self._chance, self.members, self._config.gossip_nodes, hears):
+        for record in pick(self._rng, self.members, self._config.gossip_nodes, hears):
             packets = self._outbox.gossip(record.endpoint, now, checksum=record.protocol_max() >= _CRC_SINCE)
             if not packets:
                 break
@@ -348,7 +348,7 @@ class Core:
 
     def _push_pull(self, now: float) -> list[Effect]:
         own = self.members.own
-        partners = pick(self._chance, self.members, 1, lambda r: r is not own and r.state is State.ALIVE)
+        partners = pick(self._rng, self.members, 1, lambda r: r is not own and r.state is State.ALIVE)
         return [effect for partner in partners for effect in self._exchanges.push_pull(partner.endpoint, now)]
 
     # Packets.
@@ -387,7 +387,7 @@ class Core:
         effects: list[Effect] = []
         if self._safeguards is not None and self._safeguards.heard(sender, now):
             effects += self._exchanges.push_pull(sender.endpoint, now)
-        if self._config.measures.evidence_hold and sender.suspicion is not None:
+        if self._config.extensions.evidence_hold and sender.suspicion is not None:
             sender.suspicion.heard(now, self._prober.round_s())
             effects += self._carried_out(self._prober.verify(sender, now), now)
         return effects
@@ -407,7 +407,7 @@ class Core:
             return self._carried_out(self._prober.heard_rumour(record, now), now)
         before = None if record is None or record.suspicion is None else record.suspicion.confirmations
         effects = self.members.suspect(heard, now)
-        if record is None or record.suspicion is None or not self._config.measures.probe_on_rumour:
+        if record is None or record.suspicion is None or not self._config.extensions.probe_on_rumour:
             return effects
         wanted = before is None or (record.suspicion.confirmations > before and record.suspicion.wants_confirmation)
         if wanted:
@@ -438,9 +438,9 @@ class Core:
         return []
 
     def _pinged(self, ping: Ping, source: Endpoint, now: float, key: bytes | None) -> list[Effect]:
-        """Reply with the ping's key. With `in_company`, possibly start this member's next probe too."""
+        """Reply with the ping's key. With `sync_probes`, possibly start this member's next probe too."""
         answer = self._prober.pinged(ping, self._reply_to(ping, source))
-        if not answer or not self._config.measures.in_company or self._room_for_answers is not None:
+        if not answer or not self._config.extensions.sync_probes or self._room_for_answers is not None:
             return self._answer(answer, now, key)
         own = self._prober.join_in(now)
         if own and own[0].to == answer[0].to and own[0].piggyback:

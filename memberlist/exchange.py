@@ -305,7 +305,7 @@ class Exchanges:
         accused = self._members.get(row.name)
         if row.state not in {State.DEAD, State.SUSPECT} or accused is None or accused.state in GONE:
             return False
-        if not self._keying.deaf(teller, accused, now, key):
+        if not self._keying.may_share_no_key(teller, accused, now, key):
             return False
         self._keying.pass_on(accused, teller, row.incarnation, now)
         return True

@@ -73,7 +73,7 @@ class Keying:
 
     # Accusations between members without a common key.
 
-    def deaf(self, accuser: Record | None, accused: Record, now: float, key: bytes | None = None) -> bool:
+    def may_share_no_key(self, accuser: Record | None, accused: Record, now: float, key: bytes | None = None) -> bool:
         """Return whether the accuser may share no key with the accused. `key` is that of an accuser that is not yet a member."""
         if self._keyring is None or accused is self._members.own or accuser is self._members.own or accuser is accused:
             return False
@@ -89,7 +89,7 @@ class Keying:
         if accused is None or accused.state in GONE or heard.accuser == heard.node:
             return False
         accuser = self._members.get(heard.accuser)
-        if not self.deaf(accuser, accused, now):
+        if not self.may_share_no_key(accuser, accused, now):
             return False
         own_doubts = accused.suspicion is not None and accused.suspicion.first_hand
         if isinstance(heard, Suspect) and own_doubts:

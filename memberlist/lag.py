@@ -1,7 +1,7 @@
 """Detects event loop stalls and clock jumps, so that this process does not suspect others for its own delays.
 
 After a stall, probes look unanswered although their acks are waiting in the socket. The guard compares when each timer was due
-with when it ran. probe.py consults it for every failed probe, and judge.py before declaring a death.
+with when it ran. probe.py consults it for every failed probe, and suspicion_resolver.py before declaring a death.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Final
 
-from memberlist.measures import PROFILE_NAMES
+from memberlist.extensions import PROFILE_NAMES
 
 _START: Final = b"mlpy1 "
 _END: Final = b";"

@@ -262,13 +262,13 @@ class Members:
 
     def _refute_again(self, accuser: str, now: float) -> None:
         """Resend the refutation to an accuser that missed it, at most 20 times a second."""
-        if self._config.measures.direct_sends and now - self._repeated.get(accuser, now - 1) >= _REPEAT_GAP_S:
+        if self._config.extensions.direct_sends and now - self._repeated.get(accuser, now - 1) >= _REPEAT_GAP_S:
             self._repeated = {name: at for name, at in self._repeated.items() if now - at < _REPEAT_GAP_S} | {accuser: now}
             self._tell_accuser(accuser)
 
     def _tell_accuser(self, accuser: str) -> None:
         record = self._records.get(accuser)
-        if record is not None and record is not self.own and self._config.measures.direct_sends:
+        if record is not None and record is not self.own and self._config.extensions.direct_sends:
             self._urgent.append(Urgent(self.own_alive(), record.endpoint))
 
     def _tell(self, statement: Gossip) -> int:
@@ -277,7 +277,7 @@ class Members:
     def _tell_at_once(self, statement: Gossip) -> None:
         """Queue a message that originates here; with direct_sends, also send it to all members immediately."""
         self._tell(statement)
-        if self._config.measures.direct_sends and len(self) <= FLAT_UP_TO:
+        if self._config.extensions.direct_sends and len(self) <= FLAT_UP_TO:
             self._urgent.append(Urgent(statement))
 
     # Messages from other members.
@@ -382,7 +382,7 @@ class Members:
             needed=confirmations_needed(self._config, living),
             minimum_s=minimum_s,
             maximum_s=minimum_s * self._config.suspicion_max_mult,
-            window_s=self._config.measures.refutation_s,
+            window_s=self._config.extensions.refutation_s,
             quorum=2 if living > 2 else 1,
             now=now,
         )
@@ -416,7 +416,7 @@ class Members:
         accusation = Suspect(record.incarnation, record.name, self._config.name)
         new = record.suspicion is None
         effects = self.suspect(accusation, now)
-        if new and record.suspicion is not None and self._config.measures.direct_sends and len(self) <= FLAT_UP_TO:
+        if new and record.suspicion is not None and self._config.extensions.direct_sends and len(self) <= FLAT_UP_TO:
             self._urgent.append(Urgent(accusation))
         return effects
 
@@ -424,7 +424,7 @@ class Members:
         """Declare a suspect dead because it did not refute in time."""
         assert record.state is State.SUSPECT
         verdict = Dead(record.incarnation, record.name, self._config.name)
-        if self._config.measures.direct_sends and len(self) <= FLAT_UP_TO:
+        if self._config.extensions.direct_sends and len(self) <= FLAT_UP_TO:
             self._urgent.append(Urgent(verdict))
         return self.dead(verdict, now)
 

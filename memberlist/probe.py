@@ -18,13 +18,13 @@ from typing import Final, TypeAlias
 import msgspec
 
 from memberlist.awareness import Awareness
-from memberlist.chance import Chance
 from memberlist.config import WATCH_VERDICT_S, Config
 from memberlist.effects import Effect, Endpoint, Failure, Notify, PingCompleted
 from memberlist.lag import LagGuard
 from memberlist.loss import LossMeter
 from memberlist.members import GONE, Members, Record
 from memberlist.messages import Ack, IndirectPing, Message, Nack, Ping, State, Suspect
+from memberlist.rng import Rng
 from memberlist.rtt import RoundTrip
 from memberlist.watch import successors
 
@@ -111,18 +111,18 @@ class Relay(msgspec.Struct):
     expires_at: float
 
 
-def pick(chance: Chance, members: Iterable[Record], count: int, wanted: Callable[[Record], bool]) -> list[Record]:
+def pick(rng: Rng, members: Iterable[Record], count: int, wanted: Callable[[Record], bool]) -> list[Record]:
     """Return up to `count` different records that pass `wanted`, at random."""
     candidates = [record for record in members if wanted(record)]
-    return chance.sample(candidates, min(count, len(candidates)))
+    return rng.sample(candidates, min(count, len(candidates)))
 
 
 class Rotation:
     """Round-robin over a shuffled list, so that every member is probed within two rounds (SWIM §4.3)."""
 
-    def __init__(self, members: Members, chance: Chance) -> None:
+    def __init__(self, members: Members, rng: Rng) -> None:
         self._members = members
-        self._chance = chance
+        self._rng = rng
         self._names: list[str] = []
         self._index = 0
         self._generation = -1
@@ -138,7 +138,7 @@ class Rotation:
                     return record
             self._members.forget_the_dead(now)
             self._follow_table()
-            self._chance.shuffle(self._names)
+            self._rng.shuffle(self._names)
             self._index = 0
         return None
 
@@ -151,7 +151,7 @@ class Rotation:
         self._index = sum(name in current for name in self._names[: self._index])
         self._names = [name for name in self._names if name in current]
         for name in sorted(current.difference(self._names)):
-            place = self._chance.randrange(len(self._names) + 1)
+            place = self._rng.randrange(len(self._names) + 1)
             self._names.insert(place, name)
             self._index += place < self._index
 
@@ -164,7 +164,7 @@ class Prober:
         config: Config,
         members: Members,
         awareness: Awareness,
-        chance: Chance,
+        rng: Rng,
         lag: LagGuard | None = None,
         *,
         several_keys: bool = False,
@@ -173,10 +173,10 @@ class Prober:
         self._config = config
         self._members = members
         self._awareness = awareness
-        self._chance = chance
+        self._rng = rng
         self._lag = lag or LagGuard()
-        self._rotation = Rotation(members, chance)
-        self._sequence = chance.getrandbits(32)  # Unpredictable, because only the number identifies an ack.
+        self._rotation = Rotation(members, rng)
+        self._sequence = rng.getrandbits(32)  # Unpredictable, because only the number identifies an ack.
         self.rounds: list[Round] = []
         self._by_ping: dict[int, Round] = {}
         self._relays: dict[int, Relay] = {}
@@ -198,7 +198,7 @@ class Prober:
         """Start probing at a random phase, so that members started together do not probe together."""
         self._next_at = None
         if self._config.probe_interval_s > 0:
-            self._next_at = now + self._chance.random() * self._config.probe_interval_s
+            self._next_at = now + self._rng.random() * self._config.probe_interval_s
 
     def retune(self, config: Config, now: float) -> None:
         """Apply a new configuration; running rounds keep their deadlines."""
@@ -271,14 +271,14 @@ class Prober:
         return min((time for time in times if time is not None), default=None)
 
     def _resting(self, now: float) -> bool:
-        return self._config.measures.rest_interval_s > 0 and now >= self._rests_from
+        return self._config.extensions.rest_interval_s > 0 and now >= self._rests_from
 
     def _interval_s(self, now: float) -> float:
-        return self._config.measures.rest_interval_s if self._resting(now) else self._config.probe_interval_s
+        return self._config.extensions.rest_interval_s if self._resting(now) else self._config.probe_interval_s
 
     def _whose_turn(self, now: float) -> Record | None:
         self._turns += 1
-        if self._config.measures.successor_turns and (self._turns % 2 or self._resting(now)):
+        if self._config.extensions.successor_turns and (self._turns % 2 or self._resting(now)):
             if self._successor_of != self._members.changes:  # Computed lazily: the table changes constantly at startup.
                 self._successor_of = self._members.changes
                 # Skip suspects: they are already being probed, and their successors may have died with them.
@@ -296,22 +296,22 @@ class Prober:
 
         This also ends the idle mode, because other members may have failed too.
         """
-        measures = self._config.measures
-        if measures.rest_interval_s:
+        extensions = self._config.extensions
+        if extensions.rest_interval_s:
             self._rests_from = now + REST_AFTER_S
             if self._next_at is not None:
                 self._next_at = min(self._next_at, now + self._config.probe_interval_s)
-        if not measures.watchers or self._watches_of == self._members.changes:
+        if not extensions.watchers or self._watches_of == self._members.changes:
             return
         self._watches_of = self._members.changes
         self._watch_at = {
-            name: self._watch_at.get(name, now + self._chance.random() * measures.watch_interval_s)
-            for name in self._successors(measures.watchers)
+            name: self._watch_at.get(name, now + self._rng.random() * extensions.watch_interval_s)
+            for name in self._successors(extensions.watchers)
         }
 
     def _watch(self, now: float) -> list[ProbeEffect]:
         effects: list[ProbeEffect] = []
-        interval_s = self._config.measures.watch_interval_s
+        interval_s = self._config.extensions.watch_interval_s
         for name, due in self._watch_at.items():
             if now < due:
                 continue
@@ -326,7 +326,7 @@ class Prober:
 
     def heard_rumour(self, target: Record, now: float) -> list[Transmit]:
         """Possibly probe a member that another one suspects, so that about five members do in total."""
-        if self._chance.random() * len(self._members) >= _RUMOUR_PROBERS:
+        if self._rng.random() * len(self._members) >= _RUMOUR_PROBERS:
             return []
         return self.verify(target, now)
 
@@ -341,15 +341,17 @@ class Prober:
         return self._awareness.scaled(self._span_s(Reason.RUMOUR))
 
     def _span_s(self, reason: Reason) -> float:
-        return self._config.probe_interval_s if reason is Reason.TURN or not self._config.measures.watchers else WATCH_VERDICT_S
+        return (
+            self._config.probe_interval_s if reason is Reason.TURN or not self._config.extensions.watchers else WATCH_VERDICT_S
+        )
 
     def _timeout_s(self, target: Record, reason: Reason) -> float:
         """Return the time after which a ping counts as unanswered."""
         config = self._config
-        quick = config.measures.watchers and reason is not Reason.TURN
+        quick = config.extensions.watchers and reason is not Reason.TURN
         most_s = _WATCH_TIMEOUT_S if quick else config.probe_timeout_s
         known = self._round_trips.get(target.name)
-        if not config.measures.adaptive_timeout or known is None:
+        if not config.extensions.adaptive_timeout or known is None:
             return most_s
         limit_s = most_s if quick else _TIMEOUT_SHARE_MAX * config.probe_interval_s
         return min(known.timeout_s, limit_s)
@@ -357,7 +359,7 @@ class Prober:
     def _begin(self, target: Record, reason: Reason, now: float, voided: int = 0) -> list[Transmit]:
         timeout_s = self._timeout_s(target, reason)
         ping = self._ping(target.name)
-        quick = self._config.measures.watchers and reason is not Reason.TURN
+        quick = self._config.extensions.watchers and reason is not Reason.TURN
         usual_s = _WATCH_TIMEOUT_S / 2 if quick else self._config.probe_timeout_s
         current = Round(
             target=target.name,
@@ -366,7 +368,7 @@ class Prober:
             incarnation=target.incarnation,
             sequence=ping.sequence,
             started=now,
-            retry_at=now + timeout_s / 2 if self._config.measures.retry else None,
+            retry_at=now + timeout_s / 2 if self._config.extensions.retry else None,
             escalate_at=now + timeout_s,
             deadline=now + self._awareness.scaled(self._span_s(reason)),
             lag_allowed_s=self._awareness.scaled(usual_s) / 4,
@@ -404,7 +406,7 @@ class Prober:
         own = self._members.own
         again = self._ping_again(current, now) if self._several_keys and len(current.pings) == 1 else []
         helpers = pick(
-            self._chance,
+            self._rng,
             self._members,
             self._config.indirect_checks,
             lambda record: record is not own and record is not target and record.state is State.ALIVE,
@@ -412,7 +414,7 @@ class Prober:
         effects: list[ProbeEffect] = [*again]
         for helper in helpers:
             wants_nack = helper.protocol_max() >= _NACK_SINCE
-            proven = not self._config.measures.proven_nacks or helper.name in self._send_nacks
+            proven = not self._config.extensions.proven_nacks or helper.name in self._send_nacks
             current.nacks_expected += wants_nack and proven
             current.asked[helper.endpoint] = helper.name
             request = IndirectPing(
@@ -454,7 +456,7 @@ class Prober:
             return []
         effects = self._members.accuse(target, now)
         refused = current.stream is StreamOutcome.REFUSED
-        if refused and target.suspicion is not None and self._config.measures.kernel_check:
+        if refused and target.suspicion is not None and self._config.extensions.kernel_check:
             target.suspicion.process_gone = True
         return [*effects]
 

@@ -7,7 +7,7 @@
     subsecond   falls back to balanced on a lossy network
     ring        three fixed watchers per member
 
-configured() builds a Config for a profile. pace.py decides when to fall back.
+configured() builds a Config for a profile. profile_fallback.py decides when to fall back.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from memberlist.config import PORT, Config, IPAddress, detection_time_max_s, lan
 from memberlist.errors import ConfigError
-from memberlist.measures import PROFILE_NAMES, Measures
+from memberlist.extensions import PROFILE_NAMES, Extensions
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,7 @@ class Profile:
     probe_timeout_s: float
     suspicion_mult: int
     gossip_interval_s: float
-    measures: Measures
+    extensions: Extensions
     relay_patience: float = 0.8
 
     def applied(self, config: Config) -> Config:
@@ -43,7 +43,7 @@ class Profile:
             suspicion_mult=self.suspicion_mult,
             gossip_interval_s=self.gossip_interval_s,
             relay_patience=self.relay_patience,
-            measures=self.measures,
+            extensions=self.extensions,
         )
 
     def detection_time_max_s(self, n: int) -> float:
@@ -51,12 +51,12 @@ class Profile:
         return detection_time_max_s(self.applied(lan("any", "192.0.2.1")), n)
 
 
-_COMPAT: Final = Measures(loop_guard=True)
+_COMPAT: Final = Extensions(loop_guard=True)
 _BALANCED: Final = replace(_COMPAT, evidence_hold=True, direct_sends=True, proven_nacks=True)
 _FAST: Final = replace(_BALANCED, kernel_check=True, probe_on_rumour=True, flat_log=True)
-_PATIENT: Final = replace(_FAST, successor_turns=True, rest_interval_s=0.68, in_company=True, confirmations=2)
+_PATIENT: Final = replace(_FAST, successor_turns=True, rest_interval_s=0.68, sync_probes=True, confirmations=2)
 _QUICK: Final = replace(_FAST, retry=True, adaptive_timeout=True, loss_fall_back=True)
-_SUBSECOND: Final = replace(_QUICK, successor_turns=True, rest_interval_s=0.2, in_company=True)
+_SUBSECOND: Final = replace(_QUICK, successor_turns=True, rest_interval_s=0.2, sync_probes=True)
 _RING: Final = replace(_QUICK, watchers=3, watch_interval_s=0.1, refutation_s=0.15, confirmations=1)
 
 PROFILES: Final[Mapping[str, Profile]] = MappingProxyType(
@@ -98,6 +98,6 @@ def _numbers(config: Config) -> dict[str, Any]:
         "suspicion_mult",
         "gossip_interval_s",
         "relay_patience",
-        "measures",
+        "extensions",
     )
     return {field: getattr(config, field) for field in fields}

@@ -49,7 +49,7 @@ class Safeguards:
         self._died_at: dict[str, float] = {}
         self._repeat_at: float | None = None
         self._checks: dict[int, tuple[Suspicion, float]] = {}
-        self._last_check = 0  # Negative, because judge.py uses the positive numbers.
+        self._last_check = 0  # Negative, because suspicion_resolver.py uses the positive numbers.
 
     def retune(self, config: Config) -> None:
         """Apply a new configuration."""

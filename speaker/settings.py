@@ -17,7 +17,7 @@ import yaml
 
 from bootstrap.flags import Flag, FlagError, Parsed, parse
 from config.model import IPAddress, NodeName
-from memberlist.measures import PROFILE_NAMES
+from memberlist.extensions import PROFILE_NAMES
 from speaker.decide import interfaces
 from speaker.failover.selection import Scope
 from telemetry.tls import TlsError, TlsOptions, parse_tls_options

@@ -15,7 +15,7 @@ from typing import assert_never
 import msgspec
 
 from config.model import IPAddress, NodeName
-from memberlist.chance import Chance
+from memberlist.rng import Rng
 
 SEEDS = 8
 """How many Pods to contact at a time, and again every BATCH_INTERVAL_S."""
@@ -97,11 +97,11 @@ Effect = Join | Released
 class JoinState:
     """A state machine: call handle() for each event and tick() at wake_at().
 
-    `chance` picks the Pods to contact: if all speakers of a large cluster contacted the same few, those would be overloaded.
+    `rng` picks the Pods to contact: if all speakers of a large cluster contacted the same few, those would be overloaded.
     """
 
-    def __init__(self, chance: Chance) -> None:
-        self._chance = chance
+    def __init__(self, rng: Rng) -> None:
+        self._rng = rng
         self._others: Mapping[IPAddress, NodeName] | None = None
         self._members: frozenset[NodeName] = frozenset()
         self._in_flight: set[IPAddress] = set()
@@ -183,7 +183,7 @@ class JoinState:
         """Contact a few Pods that were not contacted in this round."""
         left = [address for address in self._missing() if address not in self._contacted]
         room = max(0, min(SEEDS, IN_FLIGHT_MAX - len(self._in_flight)))
-        chosen = tuple(sorted(left, key=int) if len(left) <= room else self._chance.sample(left, room))
+        chosen = tuple(sorted(left, key=int) if len(left) <= room else self._rng.sample(left, room))
         self._next_batch_at = now + BATCH_INTERVAL_S if len(left) > len(chosen) else None
         self._in_flight.update(chosen)
         self._contacted.update(chosen)

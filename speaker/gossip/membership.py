@@ -19,7 +19,7 @@ from bootstrap.flags import FlagError
 from config.model import IPAddress, NodeName
 from config.networks import Network
 from memberlist import config as memberlist_config
-from memberlist import effects, pace, profiles
+from memberlist import effects, profile_fallback, profiles
 from memberlist.agent import Agent
 from memberlist.config import Config
 from memberlist.effects import Member, MemberEvent
@@ -42,7 +42,7 @@ BIND_RETRY_S = 2.0
 
 DEFAULT_PROFILE: Final = "patient"
 FAST_PROFILE: Final = "subsecond"
-"""The profiles for `auto`, without and with fast failover. memberlist/pace.py says when a fast one slows down."""
+"""The profiles for `auto`, without and with fast failover. memberlist/profile_fallback.py says when a fast one slows down."""
 PATIENCE_S: Final = 2.5
 FAST_PATIENCE_S: Final = 0.3
 IN_FLIGHT_S: Final = 0.05
@@ -224,8 +224,8 @@ class Membership:
     @property
     def patience_s(self) -> float:
         """How long a link or host may be silent before its IPs move; short only while failure detection is fast."""
-        profile = (self._config.profile if self._agent is None else self._agent.profile) or pace.CAREFUL
-        return PATIENCE_S if profiles.slower(profile, pace.CAREFUL) == profile else FAST_PATIENCE_S
+        profile = (self._config.profile if self._agent is None else self._agent.profile) or profile_fallback.CAREFUL
+        return PATIENCE_S if profiles.slower(profile, profile_fallback.CAREFUL) == profile else FAST_PATIENCE_S
 
     def is_cut_off(self, now: float) -> bool:
         """Return whether this speaker seems to have no contact with the others."""

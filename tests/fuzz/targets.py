@@ -98,7 +98,7 @@ class Readers:
 
     @staticmethod
     def _new_member() -> Core:
-        core = Core(lan("me", "192.0.2.1"), 7946, keyring=None, chance=random.Random(1), nonces=lambda: bytes(12))  # noqa: S311
+        core = Core(lan("me", "192.0.2.1"), 7946, keyring=None, rng=random.Random(1), nonces=lambda: bytes(12))  # noqa: S311
         core.start(0.0)
         return core
 

@@ -14,7 +14,6 @@ from memberlist.config import lan
 from memberlist.core import Core
 from memberlist.effects import Endpoint, PacketReceived, StreamAccepted, StreamReceived
 from memberlist.errors import WireError
-from memberlist.judge import Judge
 from memberlist.keyring import Keyring
 from memberlist.lag import LagGuard
 from memberlist.members import GONE, Members
@@ -35,6 +34,7 @@ from memberlist.messages import (
     UserMessage,
 )
 from memberlist.packet import Envelope
+from memberlist.suspicion_resolver import SuspicionResolver
 
 UNTIMED = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])  # No deadline: the host may be busy.
 KEY = bytes(range(32))
@@ -148,7 +148,7 @@ def test_any_bytes_decode_or_are_a_wire_error(data: bytes) -> None:
 @given(st.lists(bytes_with_structure, max_size=20))
 @UNTIMED
 def test_no_bytes_from_the_network_break_a_member(datagrams: list[bytes]) -> None:
-    core = Core(lan("me", "192.0.2.1"), 7946, keyring=None, chance=random.Random(1), nonces=nonce)  # noqa: S311  (repeatable)
+    core = Core(lan("me", "192.0.2.1"), 7946, keyring=None, rng=random.Random(1), nonces=nonce)  # noqa: S311  (repeatable)
     core.start(0.0)
     for number, data in enumerate(datagrams, start=1):
         now = float(number)
@@ -251,7 +251,7 @@ def settled(heard: list[Gossip]) -> dict[str, tuple[int, bool]]:
         table.alive(an_alive(1, name), 0.0)
     for statement in heard:
         tell(table, statement)
-    Judge(lan("me", "192.0.2.1"), table, LagGuard()).tick(1e9)
+    SuspicionResolver(lan("me", "192.0.2.1"), table, LagGuard()).tick(1e9)
     return {record.name: (record.incarnation, record.state in GONE) for record in table}
 
 

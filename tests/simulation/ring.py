@@ -172,7 +172,7 @@ class Ring:
             self.network.died(former)
         chance = random.Random(self._chance.getrandbits(64))  # noqa: S311  (repeatable on purpose)
         keyring = Keyring(self._key) if isinstance(self._key, bytes) else self._key
-        core = Core(self._configure(name, address), PORT, keyring=keyring, chance=chance, nonces=lambda: chance.randbytes(12))
+        core = Core(self._configure(name, address), PORT, keyring=keyring, rng=chance, nonces=lambda: chance.randbytes(12))
         endpoint = Endpoint.of(address, PORT)
         before = self._at.get(int(endpoint.address))
         node = Node(name, before.number if before else len(self._at), endpoint, core)

@@ -37,8 +37,8 @@ from memberlist.effects import (
     UserStateReceived,
     WriteStream,
 )
+from memberlist.extensions import Extensions
 from memberlist.keyring import Keyring
-from memberlist.measures import Measures
 from memberlist.messages import (
     Ack,
     Alive,
@@ -75,7 +75,7 @@ class Machine:
         if not periodic:
             settings = {"probe_interval_s": 0.0, "gossip_interval_s": 0.0, "push_pull_interval_s": 0.0, **settings}
         self.envelope = Envelope(settings.get("label", b""), keyring)
-        self.core = Core(lan("me", "192.0.2.1", **settings), 7946, keyring=keyring, chance=seeded(3), nonces=lambda: bytes(12))
+        self.core = Core(lan("me", "192.0.2.1", **settings), 7946, keyring=keyring, rng=seeded(3), nonces=lambda: bytes(12))
         assert self.core.start(0.0) == []
 
     def take(self, event: Input, now: float = 1.0) -> list[Effect]:
@@ -535,11 +535,11 @@ def test_new_metadata_is_gossiped() -> None:
     assert machine.sent(effect)[1][1] == Alive(2, "me", bytes([192, 0, 2, 1]), 7946, b"synced", VSN)
 
 
-def test_in_company_a_member_takes_its_turn_with_the_answer_to_a_ping_that_comes_late_in_the_interval() -> None:
+def test_with_sync_probes_a_member_takes_its_turn_with_the_answer_to_a_ping_that_comes_late_in_the_interval() -> None:
     def ping(me: Machine, sequence: int, now: float) -> list[object]:
         return [(to, [type(one) for one in said]) for to, said in map(me.sent, me.packet(Ping(sequence, "me"), now=now))]
 
-    together = Machine(periodic=True, probe_interval_s=1.0, measures=Measures(in_company=True)).knows("x")
+    together = Machine(periodic=True, probe_interval_s=1.0, extensions=Extensions(sync_probes=True)).knows("x")
     due = together.core.wake_at()
     assert due is not None
     assert [type(one) for _, said in map(together.sent, together.core.tick(due)) for one in said] == [Ping]
@@ -563,7 +563,7 @@ def test_a_member_that_knows_no_other_sleeps_until_it_hears_of_one() -> None:
 
 
 def test_who_answers_a_ping_and_pings_another_member_sends_two_packets() -> None:
-    me = Machine(periodic=True, probe_interval_s=1.0, measures=Measures(in_company=True)).knows("x", "y")
+    me = Machine(periodic=True, probe_interval_s=1.0, extensions=Extensions(sync_probes=True)).knows("x", "y")
     seen = set()
     for turn in range(4):
         packets = list(map(me.sent, me.packet(Ping(turn, "me"), now=2.0 + turn)))

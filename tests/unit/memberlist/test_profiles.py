@@ -6,8 +6,8 @@ import pytest
 
 from memberlist.config import lan, lone_detection_time_max_s, suspicion_min_s
 from memberlist.errors import ConfigError
-from memberlist.measures import PROFILE_NAMES
-from memberlist.pace import in_effect
+from memberlist.extensions import PROFILE_NAMES
+from memberlist.profile_fallback import in_effect
 from memberlist.profiles import PROFILES, configured, slower
 
 
@@ -26,7 +26,7 @@ def test_a_profile_is_its_numbers(name: str, numbers: tuple[float, ...]) -> None
     config = configured(name, "a", "192.0.2.1")
     assert (config.probe_interval_s, config.probe_timeout_s, config.suspicion_mult, config.gossip_interval_s) == numbers
     assert config.profile == name
-    assert config.measures == PROFILES[name].measures
+    assert config.extensions == PROFILES[name].extensions
 
 
 def test_timeouts_leave_the_relays_as_long_again() -> None:
@@ -35,15 +35,19 @@ def test_timeouts_leave_the_relays_as_long_again() -> None:
         assert profile.relay_patience * profile.probe_timeout_s < profile.probe_interval_s - profile.probe_timeout_s
 
 
-def test_measures_only_add_up_from_compat_to_subsecond() -> None:
+def test_extensions_only_add_up_from_compat_to_subsecond() -> None:
     switches = [
-        {name for name in PROFILES[profile].measures.__dataclass_fields__ if getattr(PROFILES[profile].measures, name) is True}
+        {
+            name
+            for name in PROFILES[profile].extensions.__dataclass_fields__
+            if getattr(PROFILES[profile].extensions, name) is True
+        }
         for profile in PROFILE_NAMES
         if profile != "patient"
     ]
     for fewer, more in pairwise(switches[:-1]):
         assert fewer <= more
-    assert not any(value is True for value in map(lan("a", "192.0.2.1").measures.__getattribute__, switches[-1]))
+    assert not any(value is True for value in map(lan("a", "192.0.2.1").extensions.__getattribute__, switches[-1]))
 
 
 @pytest.mark.parametrize("n", [2, 3, 10, 30, 100])

@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from memberlist.config import CHECK_S, Config, hearsay_patience_s
+from memberlist.config import CHECK_S, Config, second_hand_delay_s
 from memberlist.effects import CheckLiveness, Effect, Liveness
 from memberlist.lag import LagGuard
 from memberlist.members import Members, Record
@@ -34,7 +34,7 @@ class Check(msgspec.Struct):
     outcome: Liveness | None = None
 
 
-class Judge:
+class SuspicionResolver:
     """Declares suspects dead, after a kernel check if enabled."""
 
     def __init__(self, config: Config, members: Members, lag: LagGuard) -> None:
@@ -55,7 +55,7 @@ class Judge:
                 check.outcome = outcome
                 check.suspicion.process_gone = outcome is Liveness.REFUSED
                 record = self._members.get(name)
-                return [] if record is None else self._judge(record, now)
+                return [] if record is None else self._resolve(record, now)
         return []
 
     def tick(self, now: float) -> list[Effect]:
@@ -65,7 +65,7 @@ class Judge:
             return []
         current = {record.name: record.suspicion for record in suspects}
         self._checks = {name: check for name, check in self._checks.items() if current.get(name) is check.suspicion}
-        return [effect for record in suspects for effect in self._judge(record, now)]
+        return [effect for record in suspects for effect in self._resolve(record, now)]
 
     def wake_at(self) -> float | None:
         """Return when tick is next due."""
@@ -74,9 +74,9 @@ class Judge:
 
     def _due_at(self, suspicion: Suspicion) -> float:
         """Return when a suspicion times out; slightly later if this member only learned of it from others."""
-        hearsay = not suspicion.first_hand
-        due = suspicion.deadline + (hearsay_patience_s(self._config) if hearsay else 0.0)
-        if suspicion.process_gone and suspicion.agreed and not hearsay and not self._config.safeguards:
+        second_hand = not suspicion.first_hand
+        due = suspicion.deadline + (second_hand_delay_s(self._config) if second_hand else 0.0)
+        if suspicion.process_gone and suspicion.agreed and not second_hand and not self._config.safeguards:
             due = suspicion.since
         return max(due, self._lag.judging_from)
 
@@ -84,7 +84,7 @@ class Judge:
         suspicion = record.suspicion
         assert suspicion is not None
         due = self._due_at(suspicion)
-        if not self._config.measures.kernel_check:
+        if not self._config.extensions.kernel_check:
             return due
         check = self._checks.get(record.name)
         if check is None or check.suspicion is not suspicion:
@@ -93,13 +93,13 @@ class Judge:
             return max(due, check.asked_at + CHECK_S + _OVERDUE_S)
         return due
 
-    def _judge(self, record: Record, now: float) -> list[Effect]:
+    def _resolve(self, record: Record, now: float) -> list[Effect]:
         suspicion = record.suspicion
         if suspicion is None or now < self._next_at(record):
             return []
         due = self._due_at(suspicion)
         gone = suspicion.process_gone and suspicion.agreed
-        if not self._config.measures.kernel_check or gone or now >= max(due, suspicion.since + SLOW_LIMIT_S):
+        if not self._config.extensions.kernel_check or gone or now >= max(due, suspicion.since + SLOW_LIMIT_S):
             return self._declare(record, now)
         check = self._checks.get(record.name)
         if check is None or check.suspicion is not suspicion:

@@ -1,4 +1,4 @@
-"""The whole core with its detection measures on: direct sends, choice of probe targets, foreign members and local stalls."""
+"""The whole core with its detection extensions on: direct sends, choice of probe targets, foreign members and local stalls."""
 
 from dataclasses import replace
 from ipaddress import ip_network
@@ -76,7 +76,7 @@ class CoreHarness:
         self.envelope = Envelope(b"", keyring, padded=config.protocol_version == 1)
         chance = seeded(seed)
         self.core = Core(
-            config, 7946, keyring=keyring, chance=chance, nonces=lambda: chance.randbytes(12), vetoes=vetoes or Vetoes()
+            config, 7946, keyring=keyring, rng=chance, nonces=lambda: chance.randbytes(12), vetoes=vetoes or Vetoes()
         )
         self.core.start(0.0)
         self.now = 0.0

@@ -8,12 +8,12 @@ from hypothesis import strategies as st
 
 from memberlist.config import IPAddress
 from memberlist.effects import Endpoint, Isolated, IsolationEnded
+from memberlist.extensions import PROFILE_NAMES
 from memberlist.isolation import Isolation
 from memberlist.lag import LagGuard
 from memberlist.limits import BURST, RATE_PER_S, SOURCES_MAX, SourceLimit
 from memberlist.loss import LossMeter
 from memberlist.marker import MARK_MAX, marked, read_mark, understands_any_key
-from memberlist.measures import PROFILE_NAMES
 from memberlist.rtt import RoundTrip
 from memberlist.watch import successors
 

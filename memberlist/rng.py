@@ -11,7 +11,7 @@ from typing import Any, Protocol, TypeVar
 T = TypeVar("T")
 
 
-class Chance(Protocol):
+class Rng(Protocol):
     """A source of random numbers; random.Random satisfies it. Not used for keys or nonces."""
 
     def random(self) -> float:

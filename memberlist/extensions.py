@@ -14,7 +14,7 @@ PROFILE_NAMES: Final = ("compat", "patient", "balanced", "fast", "subsecond", "r
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Measures:
+class Extensions:
     """The enabled extensions.
 
     loop_guard: discard probes and checks that overlap a stall of this process (lag.py).
@@ -24,12 +24,12 @@ class Measures:
     retry: send a second ping at half the timeout (probe.py).
     adaptive_timeout: derive the ping timeout from each member's round-trip time (rtt.py).
     probe_on_rumour: about five members that hear of a suspicion probe the suspect too (probe.py).
-    kernel_check: try a TCP connection to a suspect before declaring it dead (judge.py).
+    kernel_check: try a TCP connection to a suspect before declaring it dead (suspicion_resolver.py).
     flat_log: do not scale the suspicion timeout below 100 members (config.py).
     successor_turns: send every second probe to the successor on the hash ring (watch.py), so that every member is probed within
     two intervals.
     rest_interval_s: while membership is stable, probe only the successor, at this interval; 0 disables it (probe.py).
-    in_company: when answering a ping, send the next own probe too if it is due soon (probe.py).
+    sync_probes: when answering a ping, send the next own probe too if it is due soon (probe.py).
     loss_fall_back: fall back to `balanced` on a lossy network (loss.py).
     watchers: how many successors each member probes every watch_interval_s (watch.py).
     refutation_s: the time to refute once enough accusers agree; 0 uses Lifeguard's formula alone.
@@ -47,7 +47,7 @@ class Measures:
     flat_log: bool = False
     successor_turns: bool = False
     rest_interval_s: float = 0.0
-    in_company: bool = False
+    sync_probes: bool = False
     loss_fall_back: bool = False
     watchers: int = 0
     watch_interval_s: float = 0.1
@@ -55,4 +55,4 @@ class Measures:
     confirmations: int | None = None
 
 
-NOTHING: Final = Measures()
+NOTHING: Final = Extensions()
