@@ -25,7 +25,7 @@ from controller import observe
 from controller.apply import Recorder, reference
 from controller.configuration import Configuration
 from controller.decide.announced import GRACE_S, Facts, condition_for, note
-from controller.decide.evidence import Claim, Speakers, weigh
+from controller.decide.evidence import Claim, Speakers, evaluate
 from controller.decide.ineligible_nodes import NO_CANDIDATE, Nodes, refusals
 from controller.decide.world import AnnouncedCondition, Service
 from controller.decide.writes import is_later
@@ -76,7 +76,7 @@ def report(document: objects.RawObject) -> Report:
 
 
 class AnnouncedConditions:
-    """Keeps the Announced conditions up to date. Run each of parts() in its own task."""
+    """Keeps the Announced conditions up to date. Run each of tasks() in its own task."""
 
     def __init__(
         self,
@@ -145,7 +145,7 @@ class AnnouncedConditions:
         )
         stores.services.follow(lambda one: (one.recorded.addresses, one.announced, one.load_balancer), self._enqueue)
 
-    def parts(self) -> Iterator[tuple[str, Callable[[], Awaitable[None]]]]:
+    def tasks(self) -> Iterator[tuple[str, Callable[[], Awaitable[None]]]]:
         """Yield the name and coroutine function of each task."""
         yield "announced-conditions", self._worker.run
         yield "announced-again", self._recheck
@@ -257,7 +257,7 @@ class AnnouncedConditions:
             return None
         if self._state is None:
             return current
-        evidence = weigh(self._claims(service.key), self._state)
+        evidence = evaluate(self._claims(service.key), self._state)
         # A Service taken over from MetalLB is written to only if something is wrong with it.
         untouched = current is None and service.recorded.condition is None
         if evidence.confirmed or (evidence.unverified and untouched):

@@ -67,7 +67,7 @@ class LeaderTasks:
         for cache in caches:
             await cache.listed_since(max(self.leadership.since, self._restored_at))
         async with asyncio.TaskGroup() as term:
-            tasks = [supervise(term, name, part, restarts=self._restarts) for name, part in self.reconciler.parts()]
+            tasks = [supervise(term, name, run, restarts=self._restarts) for name, run in self.reconciler.tasks()]
             await self.leadership.until_lost()
             for task in tasks:
                 task.cancel()

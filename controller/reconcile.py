@@ -136,7 +136,7 @@ class Reconciler:
         self._resync = False
 
     def _change(self) -> tuple[Change, Mapping[ServiceKey, str]]:
-        """Return the changes in the stores, and the new versions of Services with an unseen write and no relevant change."""
+        """Return the changes in the stores, and the new versions of Services with an unconfirmed write and no relevant change."""
         before = self.configuration.compiled
         config, quotas = self.configuration.pools(resync=self._resync), self.configuration.quotas(resync=self._resync)
         if self.configuration.compiled is not before:
@@ -150,7 +150,7 @@ class Reconciler:
             config = gateways.with_reservations(
                 self.configuration.compiled.config, self.planner.quotas if quotas is None else quotas
             )
-        unseen = {key: self._stores.service(key) for key in self.planner.unseen if key not in changed}
+        unconfirmed = {key: self._stores.service(key) for key in self.planner.unconfirmed if key not in changed}
         change = Change(
             services={ServiceKey(key): self._stores.service(key) for key in changed},
             config=config,
@@ -160,7 +160,7 @@ class Reconciler:
             nodes=self._stores.node_stores.take_facts(announcements_known=self._stores.validated_synced, resync=self._resync),
             gateway_ips=gateways.gateway_ips,
         )
-        return change, {key: seen.version for key, seen in unseen.items() if seen is not None}
+        return change, {key: seen.version for key, seen in unconfirmed.items() if seen is not None}
 
     def _apply(self, decisions: Iterable[Decision]) -> None:
         for decision in decisions:
@@ -228,7 +228,7 @@ class Reconciler:
         self.counters.failed_writes += 1
         self._reporter.failed(write, error.message, retry_in_s)
 
-    def parts(self) -> Iterator[tuple[str, Callable[[], Awaitable[None]]]]:
+    def tasks(self) -> Iterator[tuple[str, Callable[[], Awaitable[None]]]]:
         """Yield the name and coroutine function of each leader-only task."""
         yield "status-writer", self.writer.run
         yield "pool-statuses", self.pool_statuses.run
@@ -245,7 +245,9 @@ class Reconciler:
 
     def _blocked(self) -> Mapping[str, Mapping[str, Any]]:
         """Return the Services whose write waits for the old holder of their address."""
-        return {key: {"state": "waiting for another Service"} for key in self.planner.unseen if self.planner.is_blocked(key)}
+        return {
+            key: {"state": "waiting for another Service"} for key in self.planner.unconfirmed if self.planner.is_blocked(key)
+        }
 
     def gauges(self) -> Gauges:
         """Return a snapshot for the metrics."""

@@ -47,7 +47,7 @@ from telemetry.tasks import restart_counter, supervise
 
 COMPONENT: Final = "metallb-controller"
 LEASE: Final = "metallb-py-controller"
-Part = Callable[[], Awaitable[None]]
+Work = Callable[[], Awaitable[None]]
 
 FINISHING: Final = frozenset({"leading", "events"})
 """Tasks that keep running during the shutdown grace period."""
@@ -142,8 +142,8 @@ async def serve(settings: Settings, client: KubeClient, stop: asyncio.Event) -> 
     try:
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(server.run(), name="listeners")]
-            for name, part in _parts(client, settings, stores, configuration, leader_tasks, recorder, webhook_counters):
-                tasks.append(supervise(group, name, part, restarts=restarts))
+            for name, work in _tasks(client, settings, stores, configuration, leader_tasks, recorder, webhook_counters):
+                tasks.append(supervise(group, name, work, restarts=restarts))
             await stop.wait()
             log.info("controller_stopping")
             for task in tasks:
@@ -175,7 +175,7 @@ async def _finish(reconciler: Reconciler, recorder: EventRecorder) -> None:
         )
 
 
-def _parts(
+def _tasks(
     client: KubeClient,
     settings: Settings,
     stores: Stores,
@@ -183,7 +183,7 @@ def _parts(
     leader_tasks: LeaderTasks,
     recorder: EventRecorder,
     webhook_counters: WebhookCounters,
-) -> Iterator[tuple[str, Part]]:
+) -> Iterator[tuple[str, Work]]:
     """Yield the name and coroutine function of each task that runs for the life of the process."""
     yield "events", recorder.run
     if settings.ml_secret_name:
@@ -197,7 +197,7 @@ def _parts(
                 log=get_logger("memberlist-secret"),
             ),
         )
-    yield from webhooks.parts(client, settings, webhook_counters)
+    yield from webhooks.tasks(client, settings, webhook_counters)
     if settings.webhook_mode == "onlywebhook":
         get_logger("controller").warning("no_addresses_assigned", because="--webhook-mode=onlywebhook")
         return
@@ -245,10 +245,10 @@ def _parts(
         get_logger("announcements"),
         lb_class=settings.lb_class,
         leads=leader_tasks.leadership.leads,
-    ).parts()
+    ).tasks()
 
 
-def _after_first_try(leadership: LeaderElector, informer: Part) -> Part:
+def _after_first_try(leadership: LeaderElector, informer: Work) -> Work:
     """Start an informer once it is known whether we lead: a single replica then lists only once."""
 
     async def mirror() -> None:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from cli.analysis import node_health
 from cli.facts.model import Facts, Status
 from controller.decide.announced import SESSION_DOWN
-from controller.decide.evidence import Claim, Evidence, Speakers, weigh
+from controller.decide.evidence import Claim, Evidence, Speakers, evaluate
 from controller.node_networks import node_view, state_view
 from controller.observe import ANNOUNCED
 from controller.speaker_state import speakers_of
@@ -110,7 +110,7 @@ def speaker_state(facts: Facts) -> Speakers:
 
 
 def _evidence(key: str, facts: Facts) -> Evidence:
-    """Weigh the status objects of the speakers that were not queried."""
+    """Evaluate the status objects of the speakers that were not queried."""
     about, queried, state = facts.about(key), facts.speakers, speaker_state(facts)
     claims = [Claim(one.node) for one in about.layer2] + [Claim(one.node, peer) for one in about.bgp for peer in one.where]
     decision = condition(facts.service(key), ANNOUNCED)
@@ -122,7 +122,7 @@ def _evidence(key: str, facts: Facts) -> Evidence:
         and decision.reason != SESSION_DOWN
     ):
         state = replace(state, stopped=frozenset(one.node for one in claims))  # The controller sees the Pods that we cannot.
-    return weigh((one for one in claims if one.node not in queried), state)
+    return evaluate((one for one in claims if one.node not in queried), state)
 
 
 def advertised(service: str, statuses: Iterable[Status]) -> list[Claim]:

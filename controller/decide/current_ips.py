@@ -1,6 +1,6 @@
 """Decides whether a Service keeps its current IPs, and handles every other case that needs no allocation.
 
-controller/decide/plan.py calls settle() first for every Service, oldest first. `believed` is the Service's recorded state,
+controller/decide/plan.py calls settle() first for every Service, oldest first. `assumed` is the Service's recorded state,
 assuming that our pending write succeeds. Pure, except that the ledger is updated to match the result.
 """
 
@@ -24,9 +24,9 @@ NeedsAllocation = tuple[ServiceEvent, ...]
 """The result for a Service that needs a new IP: the Events to emit before allocation."""
 
 
-def settle(service: Service, believed: Recorded, ledger: Ledger, lb_class: str) -> Decision | NeedsAllocation:
+def settle(service: Service, assumed: Recorded, ledger: Ledger, lb_class: str) -> Decision | NeedsAllocation:
     """Decide about a Service that needs no new IP; otherwise return NeedsAllocation."""
-    if not _is_ours(service, believed, ledger, lb_class):
+    if not _is_ours(service, assumed, ledger, lb_class):
         ledger.release(service.key)
         return _ignored(service, lb_class)
     if not service.load_balancer:
@@ -43,19 +43,19 @@ def settle(service: Service, believed: Recorded, ledger: Ledger, lb_class: str) 
         detail = "ipFamilyPolicy RequireDualStack needs two cluster IPs"
         problem_event = ServiceEvent("Warning", "not enough clusterips", f'Failed to allocate IP for "{service.key}": {detail}')
         return no_address(service, ledger, Outcome.REFUSED, Reason.NOT_ENOUGH_CLUSTER_IPS, detail, problem_event)
-    return _check_current(service, believed, ledger) if believed.addresses else _needs_first_address(service, ledger)
+    return _check_current(service, assumed, ledger) if assumed.addresses else _needs_first_address(service, ledger)
 
 
-def freeze(service: Service, believed: Recorded, ledger: Ledger) -> Decision:
+def freeze(service: Service, assumed: Recorded, ledger: Ledger) -> Decision:
     """Leave a Service's IPs and condition as they are, because the controller may be reading the wrong namespace."""
-    clash = ledger.conflict(service.key, believed.addresses, service.sharing)
-    ledger.claim(service.key, () if clash else believed.addresses, service.sharing)
+    clash = ledger.conflict(service.key, assumed.addresses, service.sharing)
+    ledger.claim(service.key, () if clash else assumed.addresses, service.sharing)
     return Decision(
         service=service.key,
         outcome=Outcome.IGNORED if clash else Outcome.KEPT,
         reason=Reason.NO_POOLS,
-        detail=f"keeping {format_ips(believed.addresses)}: the controller has found no IPAddressPool since it started",
-        recorded=msgspec.structs.replace(believed, condition=None),
+        detail=f"keeping {format_ips(assumed.addresses)}: the controller has found no IPAddressPool since it started",
+        recorded=msgspec.structs.replace(assumed, condition=None),
     )
 
 
@@ -86,18 +86,18 @@ def no_address(
 
 
 def unchanged(
-    service: Service, believed: Recorded, ledger: Ledger, reason: Reason, detail: str, problem_event: ServiceEvent
+    service: Service, assumed: Recorded, ledger: Ledger, reason: Reason, detail: str, problem_event: ServiceEvent
 ) -> Decision:
     """Return a decision that only reports a problem. The Service keeps its IPs unless they conflict with another's."""
-    if ledger.conflict(service.key, believed.addresses, service.sharing) is not None:
+    if ledger.conflict(service.key, assumed.addresses, service.sharing) is not None:
         return no_address(service, ledger, Outcome.REFUSED, reason, detail, problem_event)
-    ledger.claim(service.key, believed.addresses, service.sharing)
+    ledger.claim(service.key, assumed.addresses, service.sharing)
     return Decision(
         service=service.key,
         outcome=Outcome.REFUSED,
         reason=reason,
         detail=detail,
-        recorded=msgspec.structs.replace(believed, condition=None),
+        recorded=msgspec.structs.replace(assumed, condition=None),
         problem_event=problem_event,
     )
 
@@ -114,14 +114,14 @@ def address_warning(decision: Decision, ledger: Ledger) -> tuple[list[tuple[Reas
     return [], None
 
 
-def _is_ours(service: Service, believed: Recorded, ledger: Ledger, lb_class: str) -> bool:
+def _is_ours(service: Service, assumed: Recorded, ledger: Ledger, lb_class: str) -> bool:
     """Return whether this controller manages the Service.
 
     A Service that is no longer a LoadBalancer loses its class; then the status and annotation that we wrote decide.
     """
     if service.load_balancer:
         return serves(lb_class, service.load_balancer_class)
-    states = (believed, service.recorded)
+    states = (assumed, service.recorded)
     with_address = bool(ledger.addresses_of(service.key)) or any(
         state.pool is not None or state.condition is not None for state in states
     )
@@ -149,9 +149,9 @@ def _needs_first_address(service: Service, ledger: Ledger) -> Decision | NeedsAl
     return no_address(service, ledger, Outcome.REFUSED, Reason.UNKNOWN_FAMILY, detail, problem_event)
 
 
-def _check_current(service: Service, believed: Recorded, ledger: Ledger) -> Decision | NeedsAllocation:
+def _check_current(service: Service, assumed: Recorded, ledger: Ledger) -> Decision | NeedsAllocation:
     """Check the family of a Service's IPs; it keeps them if they are still valid, and otherwise needs new ones."""
-    held, family = believed.addresses, family_of(service.cluster_ips)
+    held, family = assumed.addresses, family_of(service.cluster_ips)
     events: NeedsAllocation = ()
     if family_of(held) is None:
         note = f'Failed to determine the IP family of {format_ips(held)} in the status of "{service.key}"'
@@ -159,17 +159,17 @@ def _check_current(service: Service, believed: Recorded, ledger: Ledger) -> Deci
     if family is None:
         detail = f"cannot determine the IP family of cluster IPs {format_ips(service.cluster_ips)}"
         problem_event = ServiceEvent("Warning", "noclusterIPsIPFamily", f'"{service.key}": {detail}')
-        return unchanged(service, believed, ledger, Reason.UNKNOWN_FAMILY, detail, problem_event)
+        return unchanged(service, assumed, ledger, Reason.UNKNOWN_FAMILY, detail, problem_event)
     partly_dual = family is Family.DUAL and service.policy is FamilyPolicy.PREFER_DUAL
     if family_of(held) is not family and not (partly_dual and family_of(held) is not None):
         return _release(service, ledger, events)
-    return _check_against_pools(service, believed, ledger)
+    return _check_against_pools(service, assumed, ledger)
 
 
-def _check_against_pools(service: Service, believed: Recorded, ledger: Ledger) -> Decision | NeedsAllocation:
+def _check_against_pools(service: Service, assumed: Recorded, ledger: Ledger) -> Decision | NeedsAllocation:
     """Check that a pool still allows the Service's IPs, and that they match the user's request."""
-    held = believed.addresses
-    broken = _came_from_broken_pool(believed, ledger)
+    held = assumed.addresses
+    broken = _came_from_broken_pool(assumed, ledger)
     found: Allocation | Refusal = assign(service.key, service.labels, held, ledger, service.sharing, already_assigned=True)
     if broken:
         clash = ledger.conflict(service.key, held, service.sharing)
@@ -183,7 +183,7 @@ def _check_against_pools(service: Service, believed: Recorded, ledger: Ledger) -
         problem_event = ServiceEvent(
             "Warning", "LoadBalancerFailed", f'invalid request for "{service.key}": {service.request_problem}'
         )
-        return unchanged(service, believed, ledger, Reason.BAD_REQUEST, service.request_problem, problem_event)
+        return unchanged(service, assumed, ledger, Reason.BAD_REQUEST, service.request_problem, problem_event)
     if service.wanted_addresses and set(service.wanted_addresses) != set(held):
         return _release(service, ledger, ())
     kept = keep(service, Allocation(service.wanted_addresses or held, found.pool), ledger)
@@ -193,10 +193,10 @@ def _check_against_pools(service: Service, believed: Recorded, ledger: Ledger) -
     return kept
 
 
-def _came_from_broken_pool(believed: Recorded, ledger: Ledger) -> PoolName | None:
+def _came_from_broken_pool(assumed: Recorded, ledger: Ledger) -> PoolName | None:
     """Return the invalid pool that assigned the IPs, if no valid pool contains them."""
-    understood = all(ledger.pool_of(address) is not None for address in believed.addresses)
-    return believed.pool if believed.pool in ledger.broken_pools and not understood else None
+    understood = all(ledger.pool_of(address) is not None for address in assumed.addresses)
+    return assumed.pool if assumed.pool in ledger.broken_pools and not understood else None
 
 
 def _release(service: Service, ledger: Ledger, events: NeedsAllocation) -> NeedsAllocation:

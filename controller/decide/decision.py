@@ -89,7 +89,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     gateway_ips: AbstractSet[IPAddress] = frozenset()
 
 
-def condition_for(decision: Decision, believed: Recorded, problem: str) -> AssignedCondition | None:
+def condition_for(decision: Decision, assumed: Recorded, problem: str) -> AssignedCondition | None:
     """Return the AddressAssigned condition for a decision; `problem` is appended to its message.
 
     A Service that already had its IP before this controller ran gets no condition unless there is a problem.
@@ -101,8 +101,8 @@ def condition_for(decision: Decision, believed: Recorded, problem: str) -> Assig
         case Outcome.KEPT | Outcome.ASSIGNED if decision.reason in {Reason.HANDS_OVER, Reason.TAKES_OVER}:
             return AssignedCondition(bool(recorded.addresses), condition_reason(decision.reason), decision.detail + and_problem)
         case Outcome.KEPT if decision.reason is Reason.NO_POOLS:
-            return believed.condition
-        case Outcome.KEPT if believed == recorded and not problem:
+            return assumed.condition
+        case Outcome.KEPT if assumed == recorded and not problem:
             return None
         case Outcome.KEPT | Outcome.ASSIGNED:
             held = f'{format_ips(recorded.addresses)} from pool "{recorded.pool}"'

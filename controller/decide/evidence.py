@@ -55,7 +55,7 @@ class Evidence(msgspec.Struct, frozen=True):
         return frozenset("BGP" if claim.peer else "layer 2" for claim in self.confirmed)
 
 
-def weigh(claims: Iterable[Claim], speakers: Speakers) -> Evidence:
+def evaluate(claims: Iterable[Claim], speakers: Speakers) -> Evidence:
     """Check claims against the state of their speakers."""
     confirmed, unverified, session_down, stale = [], [], [], []
     for claim in sorted(set(claims)):

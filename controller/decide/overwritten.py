@@ -15,15 +15,15 @@ from controller.decide.ipam.ledger import Ledger
 from controller.decide.world import AssignedCondition, Recorded, family_of
 
 
-def overwritten_ips(believed: Recorded, last: Decision | None, ledger: Ledger) -> tuple[IPAddress, ...]:
+def overwritten_ips(assumed: Recorded, last: Decision | None, ledger: Ledger) -> tuple[IPAddress, ...]:
     """Return the Service's own IPs if its status has been overwritten; otherwise nothing. `last` is its previous decision."""
-    in_transfer = believed.transfer_state is not None and believed.transfer_state.role is not TransferRole.TOOK
-    if believed.pool is None or in_transfer or (last is not None and last.outcome is Outcome.IGNORED):
+    in_transfer = assumed.transfer_state is not None and assumed.transfer_state.role is not TransferRole.TOOK
+    if assumed.pool is None or in_transfer or (last is not None and last.outcome is Outcome.IGNORED):
         return ()
-    own = _named_in(believed.condition) if last is None else last.recorded.addresses
-    if set(own) == set(believed.addresses):
-        return () if believed.plain else own
-    return () if _is_from_pools(believed.addresses, ledger) else own
+    own = _named_in(assumed.condition) if last is None else last.recorded.addresses
+    if set(own) == set(assumed.addresses):
+        return () if assumed.plain else own
+    return () if _is_from_pools(assumed.addresses, ledger) else own
 
 
 def _is_from_pools(addresses: tuple[IPAddress, ...], ledger: Ledger) -> bool:

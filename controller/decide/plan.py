@@ -198,11 +198,11 @@ class Planner:
         service = self.services.get(key)
         if service is None or not is_later(version, service.version):
             return []
-        before = self._writes.believed(service)
+        before = self._writes.assumed(service)
         self.services[key] = service = replace(service, version=version)
         if key not in self.decisions or self.decisions[key].outcome is Outcome.IGNORED:
             return []
-        if self._writes.believed(service) != before:
+        if self._writes.assumed(service) != before:
             return self._decide([key])
         self._writes.observed(service)
         return []
@@ -223,9 +223,9 @@ class Planner:
         return frozenset(holder for address, key in cleared for holder in self.ledger.holders_of(address) if holder != key)
 
     @property
-    def unseen(self) -> tuple[ServiceKey, ...]:
+    def unconfirmed(self) -> tuple[ServiceKey, ...]:
         """The Services with a write that is pending, in flight, or not yet seen by the watch."""
-        return self._writes.unseen
+        return self._writes.unconfirmed
 
     @property
     def waiting(self) -> list[ServiceKey]:
@@ -287,19 +287,19 @@ class Planner:
 
     def _settle(self, service: Service) -> Decision | NeedsAllocation:
         """Decide whether a Service keeps its IPs. None is released before the first pool has been seen."""
-        believed = self._writes.believed(service)
+        assumed = self._writes.assumed(service)
         ours = service.load_balancer and serves(self.lb_class, service.load_balancer_class)
-        if ours and believed.addresses and not self._pool_seen:
-            return freeze(service, believed, self.ledger)
+        if ours and assumed.addresses and not self._pool_seen:
+            return freeze(service, assumed, self.ledger)
         own = self._overwritten_ips(service) if ours else ()
         if not own:
-            return self.transfers.settle(service, believed, self.ledger, self.lb_class)
-        before = msgspec.structs.replace(believed, addresses=own, plain=True)
+            return self.transfers.settle(service, assumed, self.ledger, self.lb_class)
+        before = msgspec.structs.replace(assumed, addresses=own, plain=True)
         settled = self.transfers.settle(service, before, self.ledger, self.lb_class)
         return replace(settled, reverts=settled.recorded.addresses == own) if isinstance(settled, Decision) else settled
 
     def _overwritten_ips(self, service: Service) -> tuple[IPAddress, ...]:
-        return overwritten_ips(self._writes.believed(service), self.decisions.get(service.key), self.ledger)
+        return overwritten_ips(self._writes.assumed(service), self.decisions.get(service.key), self.ledger)
 
     def _isolated(
         self, decide: Callable[Concatenate[Service, P], D], service: Service, /, *more: P.args, **named: P.kwargs
@@ -311,7 +311,7 @@ class Planner:
             self._waiting.discard(service.key)
             detail = f"internal error ({type(error).__name__}); the Service is left unchanged, see the controller's log"
             problem_event = ServiceEvent("Warning", "DecisionFailed", f'"{service.key}": {detail}')
-            left = unchanged(service, self._writes.believed(service), self.ledger, Reason.FAILED, detail, problem_event)
+            left = unchanged(service, self._writes.assumed(service), self.ledger, Reason.FAILED, detail, problem_event)
             self.decisions[service.key] = left = replace(left, failure=error)
             return left
 
@@ -372,7 +372,7 @@ class Planner:
 
     def _holders_first(self, service: Service) -> tuple[bool, tuple[str, ServiceKey]]:
         """Return the sort key. A Service whose status was overwritten comes last, so that it takes no IP from a holder."""
-        return (not self._writes.believed(service).addresses or bool(self._overwritten_ips(service)), service.age)
+        return (not self._writes.assumed(service).addresses or bool(self._overwritten_ips(service)), service.age)
 
     def _record(self, service: Service, decision: Decision) -> Decision:
         """Complete the decision with its condition and Events, store it, and register the write."""
@@ -386,7 +386,7 @@ class Planner:
             if conflict := self.external_ips.conflict(service, decision.recorded.addresses):
                 warnings.insert(0, (Reason.EXTERNAL_IP_CONFLICT, conflict.note))
             decision = replace(decision, warnings=tuple(warnings)) if warnings or decision.warnings else decision
-            transfer_problem, believed = self.transfers.problems.get(key, ""), self._writes.believed(service)
+            transfer_problem, assumed = self.transfers.problems.get(key, ""), self._writes.assumed(service)
             receipt = self.transfers.receipt(service, decision)
             problem = "; ".join(filter(None, (receipt, service.retention_problem, limited, transfer_problem, decision.warning)))
             decision = replace(decision, recorded=self.transfers.with_transfer_state(decision.recorded, service))
@@ -398,7 +398,7 @@ class Planner:
                 or warning_events.transfer_rejected(transfer_problem)
                 or address_event
             )
-            condition = self.transfers.with_reason(service, decision, condition_for(decision, believed, problem))
+            condition = self.transfers.with_reason(service, decision, condition_for(decision, assumed, problem))
             decision = replace(decision, condition=condition, problem_event=problem_event)
             self._writes.set_desired(service, decision, self.ledger.addresses_of(key))
             self._writes.observed(service)

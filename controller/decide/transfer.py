@@ -186,14 +186,14 @@ class Transfers:
             return replace(condition, reason=TOOK_OVER)
         return replace(condition, reason=HANDOVER_REFUSED) if service.key in self._blocked else condition
 
-    def settle(self, service: Service, believed: Recorded, ledger: Ledger, lb_class: str) -> Decision | NeedsAllocation:
+    def settle(self, service: Service, assumed: Recorded, ledger: Ledger, lb_class: str) -> Decision | NeedsAllocation:
         """Like current_ips.settle, but a Service in a transfer follows the transfer's step."""
         outgoing, incoming = self._by_source.get(service.key), self._by_target.get(service.key)
         if outgoing is not None and outgoing.step > Step.REQUESTED:
-            return _settle_source(service, believed, ledger, lb_class, outgoing)
+            return _settle_source(service, assumed, ledger, lb_class, outgoing)
         if incoming is not None and incoming.step in {Step.BOTH, Step.LEAVES}:
-            return _settle_target(service, believed, ledger, lb_class, incoming)
-        return settle(service, self._returned.get(service.key, believed), ledger, lb_class)
+            return _settle_target(service, assumed, ledger, lb_class, incoming)
+        return settle(service, self._returned.get(service.key, assumed), ledger, lb_class)
 
     def released_sources(self) -> frozenset[ServiceKey]:
         """Return the sources whose status still shows an IP that now belongs to the target."""
@@ -317,17 +317,18 @@ def _observed_step(source: Service, target: Service) -> Step | None:
     return Step.GIVES if begun else Step.REQUESTED
 
 
-def _effect(one: Transfer | None) -> object:
-    return None if one is None or one.step is Step.REQUESTED else (one.target, one.addresses, one.step, one.observed)
+def _effect(one: Transfer | None) -> Transfer | None:
+    """Return what decisions read of a transfer: not its time, and nothing before it has begun."""
+    return None if one is None or one.step is Step.REQUESTED else replace(one, since=0.0)
 
 
 def _settle_source(
-    service: Service, believed: Recorded, ledger: Ledger, lb_class: str, one: Transfer
+    service: Service, assumed: Recorded, ledger: Ledger, lb_class: str, one: Transfer
 ) -> Decision | NeedsAllocation:
     """Decide about the source of a transfer."""
     shown = format_ips(one.addresses)
     if one.step is Step.GIVES or not service.load_balancer:
-        settled = settle(service, believed, ledger, lb_class)
+        settled = settle(service, assumed, ledger, lb_class)
         if not isinstance(settled, Decision) or settled.outcome is not Outcome.KEPT:
             return settled
     if one.step > Step.GIVES:
@@ -343,20 +344,20 @@ def _settle_source(
             transfer_state=TransferState(TransferRole.LEAVES if left else TransferRole.GIVES, one.target),
         ),
         events_after_write=(ServiceEvent("Normal", "HandedOver", f'Handed {shown} over to "{one.target}"'),)
-        if left and believed.addresses
+        if left and assumed.addresses
         else (),
     )
 
 
 def _settle_target(
-    service: Service, believed: Recorded, ledger: Ledger, lb_class: str, one: Transfer
+    service: Service, assumed: Recorded, ledger: Ledger, lb_class: str, one: Transfer
 ) -> Decision | NeedsAllocation:
     """Decide about the target of a transfer, which now holds the IP in the ledger."""
     ledger.release(one.source)
     settled = settle(service, one.recorded, ledger, lb_class)
     if not isinstance(settled, Decision) or settled.outcome is not Outcome.KEPT:
         return settled
-    new = set(believed.addresses) != set(one.addresses)
+    new = set(assumed.addresses) != set(one.addresses)
     note = f'Took {format_ips(one.addresses)} over from "{one.source}"'
     return dataclasses.replace(
         settled,

@@ -103,7 +103,7 @@ class Writes:
             return confirmed.version, confirmed.recorded
         return service.version, service.recorded
 
-    def believed(self, service: Service) -> Recorded:
+    def assumed(self, service: Service) -> Recorded:
         """Return the Service's state as if our write succeeded; drop the desired state if another client overrode it."""
         _, now = self.known(service)
         desired = self._desired.get(service.key)
@@ -130,7 +130,7 @@ class Writes:
             if address not in owned and service.key in self._visible_by.get(address, ())
         )
         recorded = decision.desired
-        if recorded != self.believed(service):
+        if recorded != self.assumed(service):
             _, now = self.known(service)
             self._desired.pop(service.key, None)
             if recorded != now:
@@ -138,7 +138,7 @@ class Writes:
                 self._desired[service.key] = _Desired(service.uid, now, recorded, decision.events_after_write, reverts)
 
     def observed(self, service: Service) -> None:
-        """Drop the writes that this version of the Service makes obsolete. Call believed() with it first."""
+        """Drop the writes that this version of the Service makes obsolete. Call assumed() with it first."""
         key, confirmed = service.key, self._confirmed.get(service.key)
         if confirmed is not None and not confirmed.is_newer_than(service):
             del self._confirmed[key]
@@ -240,7 +240,7 @@ class Writes:
         self._update_visible(service.key, service)
 
     @property
-    def unseen(self) -> tuple[ServiceKey, ...]:
+    def unconfirmed(self) -> tuple[ServiceKey, ...]:
         """The Services with a write that is pending, in flight, or not yet seen by the watch."""
         return tuple(dict.fromkeys((*self._desired, *self._confirmed, *self._sent)))
 

@@ -15,7 +15,7 @@ from kube.client import KubeClient
 from telemetry.log import get_logger
 
 
-def parts(
+def tasks(
     client: KubeClient, settings: Settings, counters: WebhookCounters
 ) -> Iterator[tuple[str, Callable[[], Awaitable[None]]]]:
     """Yield name and coroutine function of every task that webhooks need."""

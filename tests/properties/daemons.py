@@ -18,7 +18,7 @@ from controller.leader_tasks import LeaderTasks
 from controller.metrics import WebhookCounters
 from controller.observe import Stores
 from controller.reconcile import Reconciler
-from controller.run import _parts
+from controller.run import _tasks
 from controller.settings import settings as controller_settings
 from kube.client import KubeClient
 from kube.decode import decode_event
@@ -86,7 +86,7 @@ class Controller(Daemon):
         new_term = lambda _: Reconciler(client, stores, self.configuration, recorder, log)  # noqa: E731
         leader_tasks = LeaderTasks(leadership, new_term, restart_counter(CollectorRegistry()))
         self.reconciler = leader_tasks.reconciler
-        parts = _parts(client, settings, stores, self.configuration, leader_tasks, recorder, WebhookCounters())
+        parts = _tasks(client, settings, stores, self.configuration, leader_tasks, recorder, WebhookCounters())
         for store in stores_in(stores):
             store.synced = True
         super().__init__((found for _, part in parts for found in reflectors_of(part)), cluster)

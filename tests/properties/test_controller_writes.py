@@ -200,7 +200,7 @@ class Simulation:
                 self.check()
         assert not self.flying
         assert not self.events
-        assert not self.planner.unseen
+        assert not self.planner.unconfirmed
         for key, service in self.api.items():
             decision = self.planner.decisions[key]
             assert service.recorded == (service.recorded if decision.outcome is Outcome.IGNORED else decision.desired)

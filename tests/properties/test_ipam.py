@@ -278,7 +278,7 @@ def test_releasing_everything_empties_the_ledger(some: list[Service], config: Co
     planner.check_invariants()
     assert not list(planner.ledger.holdings())
     assert not planner.waiting
-    assert not planner.unseen
+    assert not planner.unconfirmed
 
 
 USES = (a_use(""), a_use("k"), a_use("k", ports="TCP/81"), a_use("k", "a=b", "TCP/82"), a_use("l", ports="UDP/80"))

@@ -63,17 +63,17 @@ class Reference:
         self.former: dict[str, list[Seen]] = {}
         """Earlier specs of each Service; the controller may still act on one, and correct that only afterwards."""
 
-    def _agreed(self, giver: str, taker: str) -> bool:
+    def _agreed(self, source: str, target: str) -> bool:
         """Whether the users of both Services requested this transfer, now or when the controller observed them."""
-        givers, takers = ((*self.former.get(one, ()), self.shown[one]) for one in (giver, taker))
-        return any(one.hands_to == taker for one in givers) and any(one.takes_from == giver for one in takers)
+        sources, targets = ((*self.former.get(one, ()), self.shown[one]) for one in (source, target))
+        return any(one.hands_to == target for one in sources) and any(one.takes_from == source for one in targets)
 
     def _handed(self, name: str, before: Seen, now: Seen) -> bool:
         """Whether a Service's IPs changed because it was the source or target of a transfer."""
         gave = any(before.gives_to(other) and before.addresses <= one.addresses for other, one in self.shown.items())
-        giver = now.part.removeprefix("took default/")
-        takes = giver != now.part and giver in self.shown and self.shown[giver].gives_to(name)
-        return gave or (takes and now.addresses <= self.shown[giver].addresses and self._agreed(giver, name))
+        source = now.part.removeprefix("took default/")
+        takes = source != now.part and source in self.shown and self.shown[source].gives_to(name)
+        return gave or (takes and now.addresses <= self.shown[source].addresses and self._agreed(source, name))
 
     def happened(self, name: str, now: Seen | None, *, ours: bool) -> None:
         before = self.shown.get(name)

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from config import bgp_sessions
 from config.compile import compile_config
 from controller.decide.announced import Facts, condition_for, note
-from controller.decide.evidence import Claim, Speakers, weigh
+from controller.decide.evidence import Claim, Speakers, evaluate
 from controller.decide.world import Recorded
 from tests.builders import a_pool_document, a_service, addresses, an_l2_document
 
@@ -28,7 +28,7 @@ UP = {"n1": {"tor": True}}
 
 
 def claimed(*claims: Claim, **speakers: Any) -> Facts:
-    return replace(SILENT, evidence=weigh(claims, Speakers(**speakers)))
+    return replace(SILENT, evidence=evaluate(claims, Speakers(**speakers)))
 
 
 @pytest.mark.parametrize(

@@ -181,7 +181,7 @@ class TestConflicts:
             assert heard.events == [("web", "IPAllocated")]
             put(stores, service)
             reconciler.reconcile()
-            assert not reconciler.planner.unseen
+            assert not reconciler.planner.unconfirmed
             assert reconciler.counters.writes == 1
 
     async def test_a_service_that_asks_for_something_else_by_now_is_decided_again_first(self, tmp_path: Path) -> None:

@@ -484,7 +484,7 @@ class TestAssumedUntilSeen:
         made = planner(a_service())
         change(made, seen(made, "web"))
         assert made.pending(self.KEY) is None
-        assert made.unseen == ()
+        assert made.unconfirmed == ()
 
     def done(self, made: Planner, version: str) -> None:
         """The pending write is sent and succeeds."""
@@ -497,24 +497,24 @@ class TestAssumedUntilSeen:
         made = planner(a_service())
         self.done(made, "2")
         assert made.pending(self.KEY) is None
-        assert made.unseen == (self.KEY,)
+        assert made.unconfirmed == (self.KEY,)
         change(made, seen(made, "web"))
-        assert not made.unseen
+        assert not made.unconfirmed
 
     def test_what_somebody_else_writes_wins(self) -> None:
         made = planner(a_service())
         decision = change(made, a_service(holds="10.0.0.3", pool="default", version="2"))["web"]
         assert ips(decision) == "10.0.0.3"
-        assert made.unseen == ()
+        assert made.unconfirmed == ()
 
-    def test_a_later_version_that_shows_the_old_state_again_is_believed(self) -> None:
+    def test_a_later_version_that_shows_the_old_state_again_is_trusted(self) -> None:
         made = planner(a_service(version="10"))
         self.done(made, "12")
         decision = change(made, a_service(version="13"))["web"]
         assert (decision.outcome, ips(decision)) == (Outcome.ASSIGNED, "10.0.0.0")
         assert self.write(made).version == "13"
 
-    def test_a_version_before_our_write_is_not_believed(self) -> None:
+    def test_a_version_before_our_write_is_not_trusted(self) -> None:
         made = planner(a_service(version="10"))
         self.done(made, "12")
         decision = change(made, a_service(version="11", labels={"a": "b"}))["web"]
@@ -537,7 +537,7 @@ class TestAssumedUntilSeen:
         made.written(write, "11")
         made.check_invariants()
         assert made.pending(self.KEY) is None
-        assert not made.unseen
+        assert not made.unconfirmed
 
     def test_a_newer_version_that_differs_in_nothing_is_what_the_write_goes_on(self) -> None:
         made = planner(a_service(version="10"))
@@ -581,7 +581,7 @@ class TestAssumedUntilSeen:
         made.written(write, "3")
         made.refused(write)
         assert not made.reread(a_service())
-        assert not made.unseen
+        assert not made.unconfirmed
         made.check_invariants()
 
     def test_a_service_deleted_and_created_again_starts_anew(self) -> None:
