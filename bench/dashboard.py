@@ -15,7 +15,7 @@ from cli.dashboard.page import Freshness, page
 from cli.dashboard.server import DashboardServer
 from cli.dashboard.view import view
 from tests.interop.browser import chromium
-from tests.interop.test_dashboard import a_cluster_with
+from tests.interop.dashboard_clusters import a_cluster_with
 
 TIMES = """new Promise(done => requestAnimationFrame(() => setTimeout(() => done({
   first: Math.round(performance.getEntriesByName('first-contentful-paint')[0].startTime),

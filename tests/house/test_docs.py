@@ -7,13 +7,11 @@ import pytest
 import yaml
 
 from cli.__main__ import main as lbctl
+from tests.house.markdown import LINK, ROOT
 
-ROOT = Path(__file__).parents[2]
 PAGES = sorted(
     path for path in (*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), *(ROOT / "manifests").rglob("*.md")) if path.is_file()
 )
-LINK = re.compile(r"\[[^\]]+\]\(([^)#]*)(?:#([^)]*))?\)")
-"""The file and the heading that a link names."""
 
 
 def anchors(page: Path) -> set[str]:

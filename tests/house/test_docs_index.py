@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.house.test_docs import LINK, ROOT
+from tests.house.markdown import LINK, ROOT
 
 INDEX = ROOT / "docs" / "README.md"
 

@@ -2,39 +2,18 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-from collections.abc import Iterable
 from pathlib import Path
-from typing import Any
 
 import pytest
 import yaml
 
 from release.manifest import combined_manifest
-from release.product import ROOT, product
+from release.product import product
+from tests.house.manifests import MANIFESTS, built, by_name, with_components
 
-MANIFESTS = ROOT / "manifests"
 COMPONENTS = sorted(path.name for path in (MANIFESTS / "components").iterdir())
-Objects = dict[tuple[str, str, str], Any]
 
 pytestmark = pytest.mark.needs("kubectl")
-
-
-def by_name(documents: Iterable[Any]) -> Objects:
-    return {(one["kind"], one["metadata"].get("namespace", ""), one["metadata"]["name"]): one for one in documents}
-
-
-def built(folder: Path) -> Objects:
-    text = subprocess.run(["kubectl", "kustomize", folder], capture_output=True, text=True, check=True).stdout
-    return by_name(yaml.safe_load_all(text))
-
-
-def with_components(tmp_path: Path, *names: str) -> Objects:
-    there = os.path.relpath(MANIFESTS, tmp_path.resolve())  # kustomize takes no absolute paths.
-    wanted = {"resources": [there], "components": [f"{there}/components/{name}" for name in names]}
-    (tmp_path / "kustomization.yaml").write_text(yaml.safe_dump(wanted))
-    return built(tmp_path)
 
 
 def test_the_folders_kustomize_and_the_one_file_install_the_same() -> None:

@@ -22,8 +22,8 @@ from lab.cluster.binaries import KUBERNETES
 from release.chart import CHART
 from release.product import ROOT
 from speaker import settings as speaker
+from tests.house.newest_metallb import NEWEST
 
-NEWEST = yaml.safe_load((ROOT / "tests" / "recorded" / "metallb" / "newest.yaml").read_text())
 FLAGS = {"controller": controller.FLAGS, "speaker": speaker.FLAGS}
 
 

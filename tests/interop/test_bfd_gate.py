@@ -5,37 +5,33 @@ The end of the BFD process alone ends none.
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import json
 import os
 import signal
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
-from ipaddress import ip_address
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
-from config.model import PeerName
 from lab.routers import model as router
 from lab.routers.process import Daemon, started
-from speaker.bgp.model import Family, Neighbor
-from speaker.bgp.neighbors import Bfd, Peering
 from speaker.paths.paths import HOLD_DOWN_S
-from speaker.paths.watch import PathWatch
-from tests.interop.bgp import Running, running
-from tests.interop.peers import BIRD_NS, FRR_NS, US, run, wired
-from tests.interop.test_bgp_routers import FOUR, SIX, TO_BIRD, TO_FRR, table
+from tests.interop.bfd_neighbors import (
+    BIRD_FAR,
+    BIRD_NEAR,
+    FRR_FAR,
+    FRR_NEAR,
+    NEIGHBORS,
+    ROUTES,
+    deaf,
+    speaker,
+    watched,
+    watching,
+)
+from tests.interop.bgp import running
+from tests.interop.peers import BIRD_NS, FRR_NS, wired
 
 pytestmark = [pytest.mark.needs("root", "vtysh", "bird", "nft")]
-
-BFD = router.Bfd(interval_ms=100, multiplier=3)
-
-
-def speaker(name: str, asn: int, address: str, local: str, hops: int = 0) -> router.Neighbor:
-    return router.Neighbor(name=name, asn=asn, address=address, local=local, hops=hops, bfd=BFD)
 
 
 FRR = router.Router(
@@ -56,47 +52,7 @@ BIRD = router.Router(
         speaker("far", 65000, "2001:db8:2::10", "2001:db8:2::1", 5),
     ),
 )
-FRR_NEAR = replace(TO_FRR, password="", families=(Family.IPV4,))
-FRR_FAR = replace(
-    FRR_NEAR, name="frr-far", peer=ip_address("2001:db8:1::1"), local=ip_address("2001:db8:1::10"), families=(Family.IPV6,)
-)
-BIRD_NEAR = replace(
-    TO_BIRD, name="bird", peer=ip_address("198.51.100.1"), local=ip_address("198.51.100.10"), peer_as=65002, families=(Family.IPV4,)
-)  # fmt: skip
-BIRD_FAR = replace(BIRD_NEAR, name="bird-far", peer=TO_BIRD.peer, local=ip_address("2001:db8:2::10"), families=(Family.IPV6,))
-NEIGHBORS = [FRR_NEAR, FRR_FAR, BIRD_NEAR, BIRD_FAR]
-ROUTES = {
-    one.key: table(FOUR if one.families == (Family.IPV4,) else replace(SIX, local_pref=0, communities=())) for one in NEIGHBORS
-}
 PREFIXES = {"198.18.0.1/32", "2001:db8:9::1/128"}
-
-
-def watched(neighbor: Neighbor, detect_multiplier: int = 3) -> Peering:
-    """A peer with a BFD profile of 100 ms."""
-    bfd = Bfd(
-        peer=neighbor.peer,
-        local=neighbor.local,
-        interface="",
-        multihop=neighbor.name.endswith("far"),
-        minimum_ttl=60,  # Over several hops BIRD sends with a TTL of 64.
-        transmit_interval_ms=100,
-        receive_interval_ms=100,
-        detect_multiplier=detect_multiplier,
-        passive=False,
-    )
-    return Peering(PeerName(neighbor.name), neighbor, {}, bfd)
-
-
-@asynccontextmanager
-async def watching(us: Running) -> AsyncIterator[PathWatch]:
-    made = PathWatch(us.log, us.supervisor, us.starter)
-    task = asyncio.create_task(made.run(), name="bfd")
-    try:
-        yield made
-    finally:
-        task.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await task
 
 
 @pytest.fixture
@@ -109,15 +65,6 @@ def waits_s(frr: Daemon) -> list[float]:
     """How long FRR waits for our packets, for each BFD session that is up."""
     peers = [peer for peer in json.loads(frr.query("show bfd peers json")) if peer["status"] == "up"]
     return [peer["remote-detect-multiplier"] * peer["remote-transmit-interval"] / 1000 for peer in peers]
-
-
-def deaf(*ports: int) -> None:
-    """Drop what arrives for BFD on these ports; BGP goes on."""
-    run("ip", "netns", "exec", US, "nft", "flush", "ruleset")
-    if ports:
-        rule = f"add rule inet deaf in udp dport {{ {', '.join(map(str, ports))} }} drop"
-        chain = "add table inet deaf; add chain inet deaf in { type filter hook input priority 0; }"
-        run("ip", "netns", "exec", US, "nft", f"{chain}; {rule}")
 
 
 async def test_sessions_end_when_bfd_hears_nothing_but_not_when_it_dies(

@@ -17,10 +17,10 @@ from lab.routers.model import Kind, Neighbor, Router
 from lab.routers.process import started
 from speaker.bgp.model import Route
 from speaker.bgp.neighbors import RECOMMENDED_HOLD_TIME_S
+from tests.interop.bfd_neighbors import BIRD_NEAR, FRR_NEAR, ROUTES, watched, watching
 from tests.interop.bgp import running
+from tests.interop.neighbors import table
 from tests.interop.peers import BIRD_NS, FRR_NS, GOBGP_NS, US, run, wired
-from tests.interop.test_bfd_gate import BIRD_NEAR, FRR_NEAR, ROUTES, watched, watching
-from tests.interop.test_bgp_routers import table
 from tests.patience import PATIENCE_S
 
 pytestmark = [pytest.mark.needs("root", "vtysh", "bird", "nft")]

@@ -9,46 +9,20 @@ import base64
 import os
 import signal
 from collections.abc import Iterable, Iterator
-from ipaddress import IPv4Address, ip_address, ip_network
 from pathlib import Path
-from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
-from config.model import Community
 from lab.routers.model import Kind, ReceivedRoute, Router
 from lab.routers.model import Neighbor as Speaker
 from lab.routers.process import Daemon, started
-from speaker.bgp.model import Family, Neighbor, Prefix, Route
 from tests.interop.bgp import Running, running
+from tests.interop.neighbors import FOUR, SIX, TO_BIRD, TO_FRR, route, table
 from tests.interop.peers import BIRD_NS, FRR_NS, US, run, wait, wired
 
 pytestmark = [pytest.mark.needs("root", "vtysh", "bird")]
 
-BOTH = (Family.IPV4, Family.IPV6)
-TO_FRR = Neighbor(
-    name="frr",
-    peer=ip_address("192.0.2.1"),
-    local=ip_address("192.0.2.10"),
-    local_as=4200000001,
-    peer_as=65001,
-    router_id=IPv4Address("192.0.2.10"),
-    hold_time_s=9,
-    families=BOTH,
-    password="old;{}'s3cret",
-)
-TO_BIRD = Neighbor(
-    name="bird",
-    peer=ip_address("2001:db8:2::1"),
-    local=None,
-    local_as=65000,
-    peer_as=65000,
-    router_id=IPv4Address("192.0.2.10"),
-    hold_time_s=9,
-    families=BOTH,
-    extended_next_hop=True,
-)
 FRR = Router(
     kind=Kind.FRR,
     asn=65001,
@@ -63,18 +37,8 @@ BIRD = Router(
 )
 
 
-def route(text: str, next_hop: str = "", **more: Any) -> Route:
-    return Route(ip_network(text), ip_address(next_hop) if next_hop else None, **more)
-
-
-def table(*routes: Route) -> dict[Prefix, Route]:
-    return {one.prefix: one for one in routes}
-
-
-FOUR = route("198.18.0.1/32")
 SIX_BY_FOUR = route("2001:db8:9::1/128", "2001:db8:1::10")
 FOUR_BY_SIX = route("198.18.0.1/32", "2001:db8:2::10", local_pref=200)
-SIX = route("2001:db8:9::1/128", local_pref=200, communities=(Community((65000, 7)), Community((65000, 1, 2))))
 ROUTES = {TO_FRR.key: table(FOUR, SIX_BY_FOUR), TO_BIRD.key: table(FOUR_BY_SIX, SIX)}
 
 

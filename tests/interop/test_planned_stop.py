@@ -19,10 +19,10 @@ from lab.routers.model import Kind, Router
 from lab.routers.process import Daemon, started
 from speaker.bfd.hub import SINGLE_HOP_PORT
 from speaker.bgp.model import Family
+from tests.interop.bfd_neighbors import BIRD_NEAR, FRR_NEAR, deaf, speaker, watched, watching
 from tests.interop.bgp import running
+from tests.interop.neighbors import TO_BIRD, route, table
 from tests.interop.peers import BIRD_NS, FRR_NS, wired
-from tests.interop.test_bfd_gate import BIRD_NEAR, FRR_NEAR, deaf, speaker, watched, watching
-from tests.interop.test_bgp_routers import TO_BIRD, route, table
 
 pytestmark = [pytest.mark.needs("root", "vtysh", "bird", "nft")]
 

@@ -45,7 +45,7 @@ from tests.builders_speaker import (
     an_advertisement,
     labelled,
 )
-from tests.unit.speaker.layer2.test_bpf import run as run_filter
+from tests.unit.speaker.layer2.bpf_interpreter import run as run_filter
 
 names = st.text("abcdefghij-", min_size=1, max_size=8).map(NodeName)
 candidates = st.lists(names, unique=True, max_size=8)

@@ -45,7 +45,7 @@ from speaker.subsystems.context import Context
 from speaker.subsystems.membership import MembershipSubsystem
 from tests.simulation import network
 from tests.simulation.network import Network, Power
-from tests.unit.speaker.test_observe import advertisement, endpoints, node, pool, service, view
+from tests.unit.speaker.objects import advertisement, endpoints, node, pool, service, view
 from tests.wires import Lines, RecordingWire
 
 NAMESPACE = "metallb-system"

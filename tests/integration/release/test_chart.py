@@ -20,8 +20,8 @@ from lab.cluster import binaries
 from release.chart import CHART, generated
 from release.chart_archive import package_chart
 from release.product import product
-from tests.house.test_manifests import MANIFESTS, Objects, by_name, with_components
-from tests.house.test_newest_metallb import NEWEST
+from tests.house.manifests import MANIFESTS, Objects, by_name, with_components
+from tests.house.newest_metallb import NEWEST
 from tests.programs import skip_if_missing
 
 pytestmark = pytest.mark.timeout(600)

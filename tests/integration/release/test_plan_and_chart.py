@@ -25,7 +25,7 @@ from tests.cluster.metallb_chart import stand_in
 from tests.integration.release.test_chart import ignored, template
 from tests.ports import free_port
 from tests.programs import skip_if_missing
-from tests.unit.cli.gitops.test_repositories import argo, flux
+from tests.unit.cli.gitops.resources import argo, flux
 
 
 def predicted(text: str, code: str) -> list[str]:

@@ -20,8 +20,8 @@ from speaker.bgp.state import State
 from speaker.bgp.supervisor import Supervisor
 from speaker.children.child import Starter
 from tests.patience import PATIENCE_S
+from tests.unit.speaker.bgp.exabgp_lines import ABOUT, AGREED, event_line
 from tests.unit.speaker.bgp.neighbors import ROUTER
-from tests.unit.speaker.bgp.test_exabgp_api import ABOUT, AGREED, event_line
 from tests.wires import Lines, at_work, until
 
 FAKE = Path(__file__).parent / "scripted"

@@ -7,8 +7,10 @@ from typing import Any
 from cli.facts.api import facts_of, kinds
 from cli.facts.model import Facts, ReadFailure, Status
 from tests.builders import NAMESPACE as HOME
+from tests.unit.cli.statuses import DOWN, bgp, controller, speaker
 
 ADDRESS = "192.0.2.10"
+CLAIM = {"type": "lb.metallb-py.io/Announced", "status": "True", "reason": "Announced", "message": "announced by layer 2"}
 
 
 def an_object(kind: str, name: str, namespace: str = HOME, **members: Any) -> dict[str, Any]:
@@ -95,3 +97,23 @@ def a_cluster(*documents: dict[str, Any], unread: str = "", statuses: tuple[Stat
         found[kind] = None if kind in unread.split() else tuple(resource.from_mapping(one) for one in some)
     read_failures = [ReadFailure(f"{kind} objects", "you may not list them") for kind in unread.split()]
     return facts_of(found, HOME, read_failures).with_statuses(statuses, ())
+
+
+def everywhere(text: str) -> Facts:
+    """A cluster with this text in every field that others control."""
+    service = a_service(annotations={"metallb.io/ip-allocated-from-pool": text, "metallb.io/address-pool": text})
+    service["status"]["conditions"] = [a_condition(text, text)]
+    event = an_object(
+        "Event", "e", involvedObject={"kind": text, "namespace": text, "name": text}, message=text, reason=text,
+        source={"component": "metallb-speaker"}, lastTimestamp=text,
+    )  # fmt: skip
+    peer = an_object("BGPPeer", text, spec={"peerAddress": text, "peerPort": text, "peerASN": text})
+    state = an_object("ConfigurationState", "controller", status={"result": "Invalid", "errorSummary": text})
+    said = controller(detail=text, warning=text, pool=text), speaker("n1", detail=text, reason=text)
+    session = DOWN | {"cause": text, "address": text}
+    pod = a_pod("speaker", "n2", arguments=(text, f"--lb-class{text}"))
+    documents = [
+        service, event, peer, state, pod, a_pool("public", text), an_advertisement(text), endpoints(), announced(text),
+        a_node("n1") | {"metadata": {"name": text, "labels": {text: text}}},
+    ]  # fmt: skip
+    return a_cluster(*documents, statuses=(*said, bgp("n3", session, text)))

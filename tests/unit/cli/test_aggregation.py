@@ -10,7 +10,7 @@ import yaml
 from cli.analysis.checks import run_checks
 from cli.analysis.explanation import explain
 from config.problem import Severity
-from tests.unit.cli.check.test_validate import found
+from tests.unit.cli.check.problems import found
 from tests.unit.cli.clusters import ADDRESS, a_cluster, a_node, a_pod, a_pool, a_service, an_advertisement, an_object, announced
 
 WIDE = {"aggregationLength": 24}

@@ -15,9 +15,8 @@ from cli.dashboard.server import OVERDUE_S, DashboardServer
 from cli.dashboard.view import view
 from cli.facts.model import Facts
 from tests.properties.hostile import TEXTS
-from tests.unit.cli.clusters import a_cluster
-from tests.unit.cli.test_doctor import FAULTS, cluster_with
-from tests.unit.cli.test_hostile import everywhere
+from tests.unit.cli.clusters import a_cluster, everywhere
+from tests.unit.cli.faults import FAULTS, cluster_with
 
 
 class Elements(HTMLParser):

@@ -15,18 +15,7 @@ from cli.facts.model import Facts
 from cli.facts.sockets import find_sockets
 from config.model import NodeName
 from speaker.gossip.key_mismatch import mismatch_message as sentence_about
-
-NO_ONE: dict[str, Any] = {"announcing": False, "winner": None, "ranking": [], "interfaces": []}
-
-
-def controller(**service: Any) -> dict[str, Any]:
-    said = {"addresses": ["192.0.2.1"], "pool": "public", "reason": "KEPT", "detail": "it holds it already"}
-    return {"component": "controller", "plan": {"services": {"default/web": said | service}}}
-
-
-def speaker(node: str, **service: Any) -> dict[str, Any]:
-    said = {"addresses": ["192.0.2.1"], "reason": "LOST_ELECTION", "detail": "b is first of b, a"} | NO_ONE
-    return {"component": "speaker", "node": node, "plan": {"services": {"default/web": said | service}}}
+from tests.unit.cli.statuses import controller, speaker
 
 
 def sentence(*statuses: dict[str, Any]) -> str:

@@ -15,19 +15,8 @@ from cli.facts.model import Facts
 from tests.properties.hostile import TEXTS
 from tests.unit.cli.clusters import (
     ADDRESS,
-    a_cluster,
-    a_condition,
-    a_node,
-    a_pod,
-    a_pool,
-    a_service,
-    an_advertisement,
-    an_object,
-    announced,
-    endpoints,
+    everywhere,
 )
-from tests.unit.cli.test_explain import controller, speaker
-from tests.unit.cli.test_peers import DOWN, bgp
 
 SUBCOMMANDS: dict[str, Callable[[Facts, str], int]] = {
     "explain": lambda facts, output: explain.render(facts, "web", "default", output),
@@ -38,26 +27,6 @@ SUBCOMMANDS: dict[str, Callable[[Facts, str], int]] = {
     "members": members.render,
     "events": lambda facts, output: events.render(facts, "", output),
 }
-
-
-def everywhere(text: str) -> Facts:
-    """A cluster with this text in every field that others control."""
-    service = a_service(annotations={"metallb.io/ip-allocated-from-pool": text, "metallb.io/address-pool": text})
-    service["status"]["conditions"] = [a_condition(text, text)]
-    event = an_object(
-        "Event", "e", involvedObject={"kind": text, "namespace": text, "name": text}, message=text, reason=text,
-        source={"component": "metallb-speaker"}, lastTimestamp=text,
-    )  # fmt: skip
-    peer = an_object("BGPPeer", text, spec={"peerAddress": text, "peerPort": text, "peerASN": text})
-    state = an_object("ConfigurationState", "controller", status={"result": "Invalid", "errorSummary": text})
-    said = controller(detail=text, warning=text, pool=text), speaker("n1", detail=text, reason=text)
-    session = DOWN | {"cause": text, "address": text}
-    pod = a_pod("speaker", "n2", arguments=(text, f"--lb-class{text}"))
-    documents = [
-        service, event, peer, state, pod, a_pool("public", text), an_advertisement(text), endpoints(), announced(text),
-        a_node("n1") | {"metadata": {"name": text, "labels": {text: text}}},
-    ]  # fmt: skip
-    return a_cluster(*documents, statuses=(*said, bgp("n3", session, text)))
 
 
 LONG = 3_000

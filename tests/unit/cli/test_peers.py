@@ -11,16 +11,7 @@ from cli.analysis.peers import sessions
 from cli.commands import peers
 from cli.commands.peers import lines
 from cli.facts.model import Facts, ReadFailure
-from tests.unit.cli.test_explain import controller, speaker
-
-UP = {"address": "192.0.2.1", "port": 179, "peer_asn": 64513, "up": True, "sent": 2, "wanted": 2, "reason": "", "cause": ""}
-DOWN = {**UP, "up": False, "sent": 2, "reason": "it closed", "cause": "it refuses connections to port 179"}
-
-
-def bgp(node: str, peer: dict[str, Any], *problems: str, prefixes: tuple[str, ...] = ("192.0.2.1/32",)) -> dict[str, Any]:
-    verdict = {"prefixes": list(prefixes), "reason": "BGP_ANNOUNCED", "detail": ""}
-    said = {"peers": {"router": peer}, "problems": list(problems), "services": {"default/web": {"router": verdict}}}
-    return speaker(node, reason="NO_MATCHING_ADVERTISEMENT", detail="no L2Advertisement") | {"bgp": said}
+from tests.unit.cli.statuses import DOWN, UP, bgp, controller, speaker
 
 
 def test_every_session_has_a_line_and_one_that_is_down_says_why() -> None:

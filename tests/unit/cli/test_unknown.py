@@ -20,6 +20,7 @@ from speaker.bgp.neighbors import RECOMMENDED_HOLD_TIME_S
 from speaker.decide.health import Check, Fault, NodeHealth
 from speaker.health import status as health_status
 from tests.unit.cli.clusters import (
+    CLAIM,
     HOME,
     a_cluster,
     a_node,
@@ -31,9 +32,8 @@ from tests.unit.cli.clusters import (
     announced,
     endpoints,
 )
-from tests.unit.cli.test_doctor import FAULTS, cluster_with
-from tests.unit.cli.test_explain import speaker
-from tests.unit.cli.test_unread import CLAIM
+from tests.unit.cli.faults import FAULTS, cluster_with
+from tests.unit.cli.statuses import speaker
 
 SERVICE = a_service()
 SERVICE["status"]["conditions"] = [CLAIM]

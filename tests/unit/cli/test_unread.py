@@ -9,9 +9,8 @@ import pytest
 from cli.analysis.explanation import explain
 from cli.analysis.prediction import predict
 from cli.facts.model import Facts
-from tests.unit.cli.clusters import a_cluster, a_pool, a_service, an_advertisement, announced, endpoints
-from tests.unit.cli.test_explain import controller, speaker
-from tests.unit.cli.test_peers import DOWN, bgp
+from tests.unit.cli.clusters import CLAIM, a_cluster, a_pool, a_service, an_advertisement, announced, endpoints
+from tests.unit.cli.statuses import DOWN, bgp, controller, speaker
 
 KINDS = (
     "EndpointSlice",
@@ -24,7 +23,6 @@ KINDS = (
     "ServiceL2Status",
     "ServiceBGPStatus",
 )
-CLAIM = {"type": "lb.metallb-py.io/Announced", "status": "True", "reason": "Announced", "message": "announced by layer 2"}
 LOST = {"winner": "n2", "addresses": ["192.0.2.10"], "detail": "n2 is first of n2, n1, n3"}
 
 

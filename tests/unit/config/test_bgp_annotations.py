@@ -9,7 +9,7 @@ import pytest
 from config.compile import Compiled, compile_config
 from config.model import Community
 from config.problem import Severity
-from tests.unit.config.test_cross_validation import a_community, a_peer, an_ad, errors
+from tests.unit.config.documents import a_community, a_peer, an_ad, errors
 
 
 def annotated(document: dict[str, Any], name: str, text: str) -> dict[str, Any]:

@@ -10,39 +10,17 @@ import pytest
 from config.compile import Compiled, compile_config
 from config.cross_validation import PasswordSecret, ReferencePolicy, ValidationContext
 from config.model import BfdProfile, Community, PeerName, PoolName
-from config.problem import SUMMARY_LENGTH_MAX, Problem, Severity, as_json, error_summary
-from tests.builders import NAMESPACE, a_pool_document, an_l2_document
+from config.problem import SUMMARY_LENGTH_MAX, Problem, as_json, error_summary
+from tests.builders import a_pool_document, an_l2_document
+from tests.unit.config.documents import a_community, a_document, a_peer, an_ad, errors
 
-PEER = {"myASN": 64512, "peerASN": 64513, "peerAddress": "192.0.2.1"}
 ANYWHERE = ValidationContext()
 NODES = {"a": {"host": "a", "all": "yes"}, "b": {"host": "b", "all": "yes"}}
 ON_A, ON_B = [{"matchLabels": {"host": "a"}}], [{"matchLabels": {"host": "b"}}]
 
 
-def a_document(kind: str, name: str, *, created: int = 0, version: str = "v1beta1", **spec: Any) -> dict[str, Any]:
-    metadata = {"name": name, "namespace": NAMESPACE, "creationTimestamp": f"2026-01-01T00:00:{created:02}Z"}
-    return {"apiVersion": f"metallb.io/{version}", "kind": kind, "metadata": metadata, "spec": spec}
-
-
-def a_peer(name: str = "peer", **spec: Any) -> dict[str, Any]:
-    return a_document("BGPPeer", name, version="v1beta2", **{**PEER, **spec})
-
-
-def an_ad(name: str = "ad", **spec: Any) -> dict[str, Any]:
-    return a_document("BGPAdvertisement", name, **spec)
-
-
-def a_community(name: str, *, created: int = 0, **aliases: str) -> dict[str, Any]:
-    pairs = [{"name": key, "value": value} for key, value in aliases.items()]
-    return a_document("Community", name, created=created, communities=pairs)
-
-
 def compiled(*objects: Any, around: ValidationContext = ANYWHERE, after: Compiled | None = None) -> Compiled:
     return compile_config(objects, {}, after.valid if after else {}, around)
-
-
-def errors(result: Compiled) -> list[tuple[str, str, str]]:
-    return [(one.object.name, one.path, one.message) for one in result.problems if one.severity is Severity.ERROR]
 
 
 def summary(result: Compiled) -> str:

@@ -1,84 +1,24 @@
 """The state rules: what a member believes, refuses, refutes and passes on (the table in memberlist/members.py)."""
 
 from ipaddress import ip_address
-from typing import Any
 
 import pytest
 
-from memberlist import wire
-from memberlist.awareness import Awareness
-from memberlist.broadcast import BroadcastQueue
-from memberlist.config import lan
 from memberlist.effects import (
     Cause,
     Conflicted,
-    Effect,
     Endpoint,
     Joined,
     Left,
     Member,
-    MemberEvent,
-    Notify,
     Refuted,
     Suspected,
     Updated,
 )
-from memberlist.lag import LagGuard
-from memberlist.members import Members
-from memberlist.messages import Alive, Dead, Message, State, Suspect
-from memberlist.suspicion_resolver import SuspicionResolver
+from memberlist.messages import Alive, Dead, State, Suspect
+from tests.unit.memberlist.table import VSN, Table, X, alive, events
 
-VSN = bytes([1, 5, 2, 0, 0, 0])
-X = bytes([192, 0, 2, 7])
 ELSEWHERE = bytes([192, 0, 2, 99])
-
-
-class Table:
-    """A member table named "me", what it queued, and its health."""
-
-    def __init__(self, **settings: Any) -> None:
-        self.queue = BroadcastQueue(bytes_max=5000)
-        self.awareness = Awareness(8)
-        config = lan("me", "192.0.2.1", **settings)
-        self.members = Members(config, 7946, self.queue, self.awareness)
-        self.resolver = SuspicionResolver(config, self.members, LagGuard())
-
-    def told(self) -> list[Message]:
-        """Take everything that is to be passed on."""
-        return [wire.decode(data) for data in self.queue.take(part_overhead=2, limit=100_000, transmits_max=1)]
-
-    def hear(self, statement: Alive | Suspect | Dead, now: float = 0.0) -> list[MemberEvent]:
-        heard = {Alive: self.members.alive, Suspect: self.members.suspect, Dead: self.members.dead}[type(statement)]
-        effects: list[Effect] = heard(statement, now)  # type: ignore[operator]  # the method that fits the type
-        self.members.check_invariants()
-        return events(effects)
-
-    def state(self, name: str = "x") -> tuple[int, State] | None:
-        record = self.members.get(name)
-        return None if record is None else (record.incarnation, record.state)
-
-    def with_x(self, state: State = State.ALIVE, incarnation: int = 5) -> "Table":
-        """Know the member x in a state."""
-        self.hear(alive(incarnation))
-        if state is State.SUSPECT:
-            self.hear(Suspect(incarnation, "x", "accuser"))
-        elif state is State.DEAD:
-            self.hear(Dead(incarnation, "x", "accuser"))
-        elif state is State.LEFT:
-            self.hear(Dead(incarnation, "x", "x"))
-        self.told()
-        return self
-
-
-def events(effects: list[Effect]) -> list[MemberEvent]:
-    assert all(isinstance(effect, Notify) for effect in effects)
-    return [effect.event for effect in effects if isinstance(effect, Notify)]
-
-
-def alive(
-    incarnation: int, *, name: str = "x", address: bytes = X, port: int = 7946, meta: bytes = b"", versions: bytes = VSN
-) -> Alive:
-    return Alive(incarnation, name, address, port, meta, versions)
 
 
 def x(incarnation: int, state: State, meta: bytes = b"") -> Member:

@@ -5,7 +5,7 @@ import pytest
 from memberlist import push_pull
 from memberlist.effects import Notify, Suspected
 from memberlist.messages import Alive, NodeState, PushPull, State, Suspect
-from tests.unit.memberlist.test_members import VSN, Table, X, alive
+from tests.unit.memberlist.table import VSN, Table, X, alive
 
 SERF = bytes([1, 5, 2, 2, 5, 4])
 

@@ -31,7 +31,7 @@ from memberlist.keyring import Keyring
 from memberlist.messages import Ack, Alive, IndirectPing, Message, Nack, NodeState, Ping, PushPull, State, UserMessage
 from memberlist.transport import Transport
 from tests.patience import PATIENCE_S
-from tests.unit.memberlist.test_core import KEY, STRANGER, VSN, Machine, X, Y
+from tests.unit.memberlist.machine import KEY, STRANGER, VSN, Machine, X, Y
 
 PROBING = {"probe_interval_s": 1.0, "probe_timeout_s": 0.5}
 

@@ -13,9 +13,8 @@ from kube.resources import IP_ADDRESS_POOLS
 from speaker.layer2.probe.arp_probe import ProbeSchedule
 from speaker.layer2.probe.conflict_detection import ConflictDetector
 from tests.builders_speaker import MAC, OTHER_MAC, VIP
-from tests.unit.speaker.test_observe import endpoints, pool, service
-from tests.unit.speaker.test_reconcile import ME, WEB, Stage
-from tests.unit.speaker.test_reconcile import stage as stage  # noqa: PLC0414 - the fixture
+from tests.unit.speaker.objects import endpoints, pool, service
+from tests.unit.speaker.stage import ME, WEB, Stage
 from tests.wires import RecordingWire, Wires, until
 
 SOON = ProbeSchedule(max_initial_delay_s=0, min_interval_s=0.01, max_interval_s=0.01, listen_s=0.05)

@@ -13,7 +13,7 @@ from config.model import EXCLUDE_LABEL, NodeName, PoolName, ServiceKey
 from kube import objects
 from kube.error_isolation import Failures
 from kube.objects import ObjectKey, View
-from kube.resources import IP_ADDRESS_POOLS, L2_ADVERTISEMENTS, resource_of
+from kube.resources import L2_ADVERTISEMENTS, resource_of
 from kube.store import Store
 from speaker.decide import interfaces
 from speaker.decide.backlog import Changes
@@ -29,64 +29,10 @@ from speaker.stores import (
     slice_fingerprint,
 )
 from tests.builders_speaker import a_link, nodes
+from tests.unit.speaker.objects import Unreadable, advertisement, endpoints, node, pool, service, view
 from tests.wires import Lines
 
 WEB = ServiceKey("default/web")
-
-
-def view(kind: type[Any], **document: Any) -> Any:
-    return msgspec.convert(document, kind)
-
-
-def service(name: str = "web", *ips: str, **changes: Any) -> objects.Service:
-    spec = {"type": "LoadBalancer"} | changes.pop("spec", {})
-    status = {"loadBalancer": {"ingress": [{"ip": ip} for ip in ips]}}
-    meta = {"name": name, "namespace": "default"} | changes.pop("metadata", {})
-    made: objects.Service = view(objects.Service, metadata=meta, spec=spec, status=changes.pop("status", status))
-    return made
-
-
-def endpoints(
-    *nodes_: str | None, name: str = "web-1", of: str | None = "web", conditions: dict[str, bool] | None = None
-) -> objects.EndpointSlice:
-    labels = {"kubernetes.io/service-name": of} if of else {}
-    made: objects.EndpointSlice = view(
-        objects.EndpointSlice,
-        metadata={"name": name, "namespace": "default", "labels": labels},
-        endpoints=[{"addresses": ["10.0.0.1"], "nodeName": node, "conditions": conditions or {}} for node in nodes_],
-    )
-    return made
-
-
-def node(name: str, labels: dict[str, str] | None = None, **conditions: str) -> objects.Node:
-    made: objects.Node = view(
-        objects.Node,
-        metadata={"name": name, "labels": labels or {}},
-        status={"conditions": [{"type": key, "status": value} for key, value in conditions.items()]},
-    )
-    return made
-
-
-def pool(name: str, addresses: str, generation: int = 1) -> objects.RawObject:
-    return IP_ADDRESS_POOLS.from_mapping(
-        {
-            "apiVersion": "metallb.io/v1beta1",
-            "kind": "IPAddressPool",
-            "metadata": {"name": name, "namespace": "metallb-system", "generation": generation},
-            "spec": {"addresses": [addresses]},
-        }
-    )
-
-
-def advertisement(name: str, *pools: str, **spec: Any) -> objects.RawObject:
-    return L2_ADVERTISEMENTS.from_mapping(
-        {
-            "apiVersion": "metallb.io/v1beta1",
-            "kind": "L2Advertisement",
-            "metadata": {"name": name, "namespace": "metallb-system", "generation": 1},
-            "spec": {"ipAddressPools": list(pools), **spec},
-        }
-    )
 
 
 class ObserverHarness:
@@ -439,15 +385,6 @@ def test_running_speakers_on_other_nodes_are_the_seeds() -> None:
         pod_fingerprint,
     )
     assert other_speakers(pods, NodeName("a")) == {ip_address("192.0.2.2"): "b"}
-
-
-class Unreadable(dict[str, str]):
-    """Labels or annotations that raise when they are read."""
-
-    def get(self, *_: object) -> Any:
-        raise RuntimeError("cursed")
-
-    __contains__ = __iter__ = __getitem__ = get
 
 
 def with_unreadable_metadata(made: Any, member: str) -> Any:

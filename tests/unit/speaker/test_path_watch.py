@@ -13,7 +13,7 @@ from speaker.bfd.messages import Fault, SessionStatus, Status
 from speaker.bgp.model import NeighborKey
 from speaker.children.child import Starter
 from speaker.paths.watch import PathMetrics, PathWatch
-from tests.unit.speaker.test_paths import KEY, PATH, PEERING, goes
+from tests.unit.speaker.bfd_path import KEY, PATH, PEERING, goes
 from tests.wires import Lines
 
 STATUS = Status(

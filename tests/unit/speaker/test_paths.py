@@ -8,29 +8,10 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from speaker.bfd.messages import PathName, SessionEnded, SessionSpec, StateChanged, Status
-from speaker.bgp.neighbors import Bfd, Peering
+from speaker.bfd.messages import SessionEnded, SessionSpec, Status
 from speaker.paths.paths import FLAP_WINDOW_S, HOLD_DOWN_S, PROBE_DELAY_S, PROBE_INTERVAL_S, REPORT_AFTER_S, Paths
+from tests.unit.speaker.bfd_path import BFD, KEY, PATH, PEERING, goes
 from tests.unit.speaker.bgp.neighbors import ROUTER
-
-BFD = Bfd(
-    peer=ROUTER.peer,
-    local=ROUTER.local,
-    interface="",
-    multihop=False,
-    minimum_ttl=254,
-    transmit_interval_ms=100,
-    receive_interval_ms=200,
-    detect_multiplier=3,
-    passive=False,
-)
-PEERING = Peering("one", ROUTER, {}, BFD)  # type: ignore[arg-type]  # A PeerName is a str.
-PATH = PathName(peer="192.0.2.1", local="192.0.2.10")
-KEY = ROUTER.key
-
-
-def goes(state: str, before: str, peer_state: str = "down") -> StateChanged:
-    return StateChanged(path=PATH, state=state, before=before, diagnostic="", peer_state=peer_state, peer_diagnostic="")
 
 
 def up() -> Paths:

@@ -17,9 +17,8 @@ from speaker.layer2.probe.policy import BURST, MAX_TARGETS
 from speaker.probe_api import ProbeApi
 from tests import wires
 from tests.builders_speaker import MAC, OTHER_MAC
-from tests.unit.speaker.test_observe import endpoints, service
-from tests.unit.speaker.test_reconcile import Stage
-from tests.unit.speaker.test_reconcile import stage as stage  # noqa: PLC0414 - the fixture
+from tests.unit.speaker.objects import endpoints, service
+from tests.unit.speaker.stage import Stage
 from tests.wires import RecordingWire, Wires
 
 SOON = ProbeSchedule(count=1, max_initial_delay_s=0, listen_s=0.1, collect_all=True)

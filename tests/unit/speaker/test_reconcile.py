@@ -3,169 +3,28 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
 from ipaddress import ip_address, ip_network
 from typing import Any
 
 import msgspec
 import pytest
-from prometheus_client import CollectorRegistry
 from scapy.layers.l2 import ARP, Ether
 
-from config.model import EMPTY, EXCLUDE_LABEL, NodeName, ServiceKey
-from kube.auth import Access, Credentials
-from kube.client import KubeClient
-from kube.error_isolation import Failures
-from kube.events import EventRecorder
-from kube.objects import ObjectKey, RawObject, View
+from config.model import EXCLUDE_LABEL, NodeName, ServiceKey
+from kube.objects import RawObject
 from kube.resources import L2_ADVERTISEMENTS
-from kube.store import Store
-from speaker.decide import interfaces
 from speaker.decide.backlog import SERVICES_PER_BATCH
 from speaker.decide.election import elect
-from speaker.decide.plan import Plan, decide
+from speaker.decide.plan import decide
 from speaker.decide.reason import Reason
-from speaker.decide.world import Link, Speakers
 from speaker.gossip.sticky import SETTLED_S, StickyTable
 from speaker.layer2 import defense
-from speaker.layer2.host.links import LinkWatch
-from speaker.layer2.ownership import Ownership
 from speaker.layer2.responder import state_machine
-from speaker.layer2.responder.request_sampler import RequestSampler
 from speaker.layer2.responder.state_machine import Claimed
-from speaker.metrics import Metrics
-from speaker.observe import Observer
-from speaker.reconcile import Reconciler
-from speaker.status import StatusReporter
-from speaker.stores import Stores, config_fingerprint, node_fingerprint, service_fingerprint, slice_fingerprint
 from tests.builders_speaker import ETH0, OTHER_MAC, VIP, a_link, nodes
-from tests.unit.speaker.test_observe import Unreadable, advertisement, endpoints, node, pool, service
-from tests.wires import Lines, Wires, until
-
-WEB = ServiceKey("default/web")
-ME = NodeName("a")
-
-
-class Stage:
-    """A reconciler of node a with real parts; only the API server and the network are missing."""
-
-    def __init__(self, client: KubeClient) -> None:
-        self.stores = Stores()
-        self.dirty = asyncio.Event()
-        self.log = Lines()
-        self.wires = Wires()
-        self.members: frozenset[NodeName] | None = nodes("a")
-        self.hold = ""
-        self.isolation = ""
-        self.macs: dict[NodeName, list[bytes]] = {}
-        self.died: dict[NodeName, float] = {}
-        self.healed_partitions = 0
-        self.watch = LinkWatch(self.dirty, self.log)
-        self.links = (a_link(),)
-        self.told: list[bytes] = []
-        self.sticky_table = StickyTable(ME)
-        self.registry = CollectorRegistry()
-        metrics, plan = Metrics(self.registry, ME), Plan()
-        self.ownership = Ownership(plan, self, self.sticky_table, metrics, self.log, self.dirty, self.wires)
-        self.recorder = EventRecorder(client, "metallb-speaker", ME)
-        self.statuses: Store[RawObject] = Store()
-        self.reporter = StatusReporter(
-            client,
-            self.recorder,
-            self.statuses,
-            self.stores.services,
-            me=ME,
-            namespace="metallb-system",
-            pod_name="",
-            metrics=metrics,
-            log=self.log,
-        )
-        self.reconciler = Reconciler(
-            plan,
-            Observer(
-                self.stores,
-                ME,
-                lb_class="",
-                honour_exclude_label=True,
-                excluded=interfaces.exclude_pattern(["^lo$"]),
-                failures=Failures(self.log),
-            ),
-            self,
-            self.watch,
-            RequestSampler(lambda: EMPTY),
-            self.ownership,
-            self.reporter,
-            metrics,
-            dirty=self.dirty,
-            log=self.log,
-        )
-
-    @property
-    def speakers(self) -> Speakers:
-        """The memberlist snapshot."""
-        return Speakers(self.members, True, self.hold, self.isolation, self.macs, self.died, self.healed_partitions)
-
-    def broadcast(self, messages: Sequence[bytes]) -> None:
-        self.told += messages
-
-    @property
-    def links(self) -> tuple[Link, ...] | None:
-        return self.watch.links if self.watch.synced else None
-
-    @links.setter
-    def links(self, links: tuple[Link, ...] | None) -> None:
-        self.watch.synced = links is not None
-        self.watch._by_index = {link.index: link for link in links or ()}
-
-    def put(self, *views: View) -> None:
-        """Store objects as a watch would, and set dirty if they changed."""
-        by: dict[str, tuple[Store[Any], Any]] = {
-            "Service": (self.stores.services, service_fingerprint),
-            "EndpointSlice": (self.stores.slices, slice_fingerprint),
-            "Node": (self.stores.nodes, node_fingerprint),
-            "IPAddressPool": (self.stores.pools, config_fingerprint),
-            "L2Advertisement": (self.stores.advertisements, config_fingerprint),
-        }
-        for view in views:
-            kind = view.document["kind"] if isinstance(view, RawObject) else type(view).__name__
-            store, fingerprint = by[kind]
-            if store.put(view, fingerprint):
-                self.dirty.set()
-
-    def delete(self, store: Store[Any], key: str) -> None:
-        if store.delete(ObjectKey(key)):
-            self.dirty.set()
-
-    def sync(self) -> None:
-        """Mark all stores as synced."""
-        self.put(node("a"), node("b"), pool("default", "192.0.2.0/24"), advertisement("all"))
-        slots = (getattr(self.stores, name) for name in self.stores.__slots__ if name != "bgp")
-        for store in (*slots, *self.stores.bgp.values()):
-            store.replace(list(store.snapshot().values()), lambda view: view)
-        self.dirty.set()
-
-    def sent_frames(self) -> list[tuple[int, str]]:
-        """Return the frames sent on eth0 since the last call."""
-        return self.wires.open["eth0"].said()
-
-    async def settled(self) -> None:
-        """Wait until the loop is idle."""
-        await until(lambda: not self.dirty.is_set() and not self.reconciler._backlog, "settled")
-        await asyncio.sleep(0)
-        await asyncio.sleep(0)
-
-
-@pytest.fixture
-async def stage() -> AsyncIterator[Stage]:
-    client = await KubeClient.connect(Credentials(lambda: Access("https://127.0.0.1:1")))
-    stage = Stage(client)
-    async with asyncio.TaskGroup() as group:
-        running = group.create_task(stage.reconciler.run(), name="reconcile")
-        yield stage
-        stage.reconciler.plan.check_invariants()
-        running.cancel()
-    stage.ownership.close()
-    await client.close()
+from tests.unit.speaker.objects import Unreadable, advertisement, endpoints, node, pool, service
+from tests.unit.speaker.stage import ME, WEB, Stage
+from tests.wires import until
 
 
 async def test_nothing_happens_before_everything_has_been_listed(stage: Stage) -> None:

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from cli.check import foreign
-from cli.check.validate import check
-from cli.documents import Document, FileProblem, parse_documents
+from cli.documents import Document, parse_documents
 from config.problem import Severity
+from tests.unit.cli.check.problems import found
 
 POOL = """\
 apiVersion: metallb.io/v1beta1
@@ -31,11 +31,6 @@ kind: Service
 metadata: {name: web, annotations: {%s}}
 spec: {type: LoadBalancer, ports: [{port: 80}]}
 """
-
-
-def found(text: str, file: str = "f.yaml") -> list[FileProblem]:
-    read = list(parse_documents(file, text.encode()))
-    return [one for one in read if isinstance(one, FileProblem)] + check([one for one in read if isinstance(one, Document)])
 
 
 @pytest.mark.parametrize(

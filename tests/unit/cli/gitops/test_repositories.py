@@ -18,31 +18,18 @@ from cli.gitops.releases import find
 from cli.gitops.repository import read
 from release.chart import CHART
 from release.product import ROOT
+from tests.unit.cli.gitops.resources import argo, flux, resource
 from tests.unit.cli.migrate.broken import with_anything_anywhere
 
 Lbctl = Callable[[str], tuple[int, str]]
-
-
-def resource(api_version: str, kind: str, name: str, namespace: str = "metallb-system", **fields: Any) -> dict[str, Any]:
-    return {"apiVersion": api_version, "kind": kind, "metadata": {"name": name, "namespace": namespace}, **fields}
 
 
 def pool(*addresses: str, name: str = "main", namespace: str = "metallb-system") -> dict[str, Any]:
     return resource("metallb.io/v1beta1", "IPAddressPool", name, namespace, spec={"addresses": list(addresses)})
 
 
-def flux(**spec: Any) -> dict[str, Any]:
-    chart = {} if "chartRef" in spec else {"chart": {"spec": {"chart": "metallb", "version": "0.15.2"}}}
-    return resource("helm.toolkit.fluxcd.io/v2", "HelmRelease", "lb", spec=chart | spec)
-
-
 def flux_kustomization(path: str, **spec: Any) -> dict[str, Any]:
     return resource("kustomize.toolkit.fluxcd.io/v1", "Kustomization", "sync", spec={"path": path, **spec})
-
-
-def argo(*sources: Any) -> dict[str, Any]:
-    spec = {"source": sources[0]} if len(sources) == 1 else {"sources": list(sources)}
-    return resource("argoproj.io/v1alpha1", "Application", "lb", "argocd", spec=spec | {"destination": {"namespace": "edge"}})
 
 
 def write(files: Mapping[str, Any]) -> None:

@@ -15,7 +15,7 @@ from speaker.bfd.hub import SINGLE_HOP_PORT, TTL, Datagram, Hub, HubEffect, Path
 from speaker.bfd.kernel_filter import ROUTINE
 from speaker.bfd.packet import State
 from speaker.bfd.session import Timers
-from tests.unit.speaker.bfd.test_kernel_filter import sorted_by
+from tests.unit.speaker.bfd.packets import sorted_by
 
 TIMERS = Timers(desired_min_tx_us=100_000, required_min_rx_us=100_000)
 LATE_S, SELDOM_LATER_S = 0.02, 0.06

@@ -2,22 +2,9 @@
 
 import pytest
 
-from speaker.bfd import kernel_filter
 from speaker.bfd.kernel_filter import MAX_SESSIONS, ROUTINE, URGENT, ArrivalClock
-from speaker.bfd.packet import State, encode
-from speaker.layer2.packets.bpf import Instruction
-from tests.unit.speaker.bfd.test_session import theirs
-from tests.unit.speaker.layer2.test_bpf import run
-
-OURS = 0xFFFF0001
-
-
-def packet(state: State = State.UP, your: int = OURS, **flags: bool) -> bytes:
-    return encode(theirs(state, your=your, **flags))
-
-
-def sorted_by(up: list[int], payload: bytes) -> int:
-    return run([Instruction(*fields) for fields in kernel_filter.INSTRUCTION.iter_unpack(kernel_filter.program(up))], payload)
+from speaker.bfd.packet import State
+from tests.unit.speaker.bfd.packets import OURS, packet, sorted_by
 
 
 def test_only_that_a_session_is_still_up_may_wait() -> None:

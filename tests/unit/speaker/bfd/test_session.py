@@ -22,24 +22,9 @@ from speaker.bfd.session import (
     SetTimers,
     Timers,
 )
+from tests.unit.speaker.bfd.packets import MINE, THEIRS, theirs
 
 ADMIN_DOWN, DOWN, INIT, UP = State
-MINE, THEIRS = 0x11, 0x22
-
-
-def theirs(state: State, *, poll: bool = False, final: bool = False, your: int = MINE, **fields: int) -> ControlPacket:
-    """A packet of the peer; 300 ms times 3 unless said otherwise."""
-    made = ControlPacket(
-        state=state,
-        my_discriminator=THEIRS,
-        your_discriminator=your,
-        desired_min_tx_us=300_000,
-        required_min_rx_us=300_000,
-        detect_multiplier=3,
-        poll=poll,
-        final=final,
-    )
-    return replace(made, **fields)  # type: ignore[arg-type]  # The fields are of several types.
 
 
 def fresh(timers: Timers = Timers(), chance: float = 0.0) -> Session:  # noqa: B008  (frozen)

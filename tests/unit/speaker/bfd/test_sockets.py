@@ -9,7 +9,7 @@ import pytest
 
 from speaker.bfd.packet import State
 from speaker.bfd.sockets import Listener
-from tests.unit.speaker.bfd.test_kernel_filter import OURS, packet
+from tests.unit.speaker.bfd.packets import OURS, packet
 
 FAMILIES = {socket.AF_INET: "127.0.0.1", socket.AF_INET6: "::1"}
 

@@ -12,61 +12,18 @@ import msgspec
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
-from config.model import Config, Peer, PeerName, ServiceKey
-from config.problem import Problem
+from config.model import Config, PeerName, ServiceKey
 from speaker.bgp import announcer
 from speaker.bgp.announcer import Announcer
 from speaker.bgp.exabgp_api import Negotiated, PeerNotification, PeerOpen, StateChange, decode
 from speaker.bgp.model import Family
 from speaker.bgp.neighbors import Peering
 from speaker.bgp.router_watch import RouterWatch
-from speaker.bgp.routes import BgpDecision
 from speaker.bgp.session_metrics import SessionMetrics
-from speaker.bgp.supervisor import Supervisor
-from speaker.children.child import Starter
-from speaker.decide.world import Node, Service, World
-from tests.unit.speaker.bgp.test_routes import ME, NO_SIX, ONE, SITE, TWO, a_cluster, an_ad, router, web
+from speaker.decide.world import Node
+from tests.unit.speaker.bgp.builders import ME, NO_SIX, ONE, SITE, TWO, a_cluster, an_ad, router, web
+from tests.unit.speaker.bgp.stage import OTHER, WEB, Stage
 from tests.wires import Lines
-
-WEB, OTHER = ServiceKey("default/web"), ServiceKey("default/other")
-
-
-class Stage:
-    """An announcer with a real supervisor whose ExaBGP does not run."""
-
-    def __init__(self, folder: Path) -> None:
-        self.site = SITE
-        self.cluster = a_cluster(an_ad(aggregation_length=24))
-        self.heard: list[tuple[str, tuple[str, ...]]] = []
-        self.completed = 0
-        self.many: list[int] = []
-        self.said: Sequence[Problem] = ()
-        self.supervisor = Supervisor(Starter(folder), Lines(), on_change=lambda: None)
-        self.announcer = Announcer(self.supervisor, lambda: self.site, self, RouterWatch(lambda: None, Lines()))
-
-    def decided(self, key: ServiceKey, service: Service | None, before: BgpDecision | None, after: BgpDecision | None) -> None:
-        """Reporting is tested separately."""
-
-    def peers(self, service: ServiceKey, peers: Sequence[PeerName]) -> None:
-        self.heard.append((service, tuple(peers)))
-
-    def complete(self) -> None:
-        self.completed += 1
-
-    def problems(self, problems: Sequence[Problem]) -> None:
-        self.said = problems
-
-    def too_many_routes(self, routes: int) -> None:
-        self.many.append(routes)
-
-    def decide(self, key: ServiceKey, service: Service | None) -> None:
-        self.announcer.decide(key, service, World(ME, self.cluster))
-
-    def wanted(self) -> dict[str, list[str]]:
-        return {str(key.peer): sorted(map(str, one.desired)) for key, one in self.supervisor.sessions.states.items()}
-
-    def look(self, *peers: Peer) -> None:
-        self.announcer.sync(Config(peers=peers))
 
 
 async def test_routes_are_handed_over_while_others_are_decided_and_the_end_of_rib_after_all(tmp_path: Path) -> None:

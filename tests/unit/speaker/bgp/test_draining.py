@@ -13,16 +13,16 @@ from speaker.decide.health import Check, Fault, NodeHealth, peer_id
 from speaker.decide.reason import Reason
 from speaker.decide.world import Cluster, Node, Service, TrafficPolicy
 from tests.builders_speaker import labelled, nodes
-from tests.unit.speaker.bgp import test_routes
-from tests.unit.speaker.bgp.test_announcer import WEB, Stage
-from tests.unit.speaker.bgp.test_routes import ME, ONE, TWO, a_table, an_ad, peering_set, router, web
+from tests.unit.speaker.bgp import builders
+from tests.unit.speaker.bgp.builders import ME, ONE, TWO, a_table, an_ad, peering_set, router, web
+from tests.unit.speaker.bgp.stage import WEB, Stage
 
 (B,) = nodes("b")
 LEAVING = web(policy=TrafficPolicy.LOCAL, ready_on="a b", ending_on="a", labels={"app": "web"})
 
 
 def a_cluster(*ads: BgpAdvertisement, peers: tuple[Peer, ...] = (ONE,)) -> Cluster:
-    cluster = test_routes.a_cluster(*ads)
+    cluster = builders.a_cluster(*ads)
     return replace(cluster, config=replace(cluster.config, peers=peers))
 
 

@@ -11,27 +11,15 @@ from msgspec.structs import replace
 
 from speaker.bgp import exabgp_api as api
 from speaker.bgp.model import Family, NeighborKey
+from tests.unit.speaker.bgp.exabgp_lines import ABOUT, AGREED, HEAD, event_line
 from tests.unit.speaker.bgp.neighbors import ANY_SOURCE, ROUTER, prefix, route
 
 KEY = ROUTER.key
-ABOUT = (
-    '"neighbor": { "address": { "local": "192.0.2.10", "peer": "192.0.2.1" }, "asn": { "local": 65000, "peer": 65001 }, '
-    '"router-id": "192.0.2.10" '
-)
-HEAD = '{ "exabgp": "5.0.0", "time": 1795608969.03, "host" : "vm", "pid" : 15674, "ppid" : 15647, "counter": 4, '
 OPEN = (
     '"direction": "receive", "open": { "version": 4, "asn": 23456, "hold_time": 240, "router_id": "198.51.100.1", '
     '"capabilities": { "2": { "name": "route-refresh", "variant": "RFC" }, "64": { "name": "graceful restart", "time": 120 }, '
     '"65": { "name": "asn4", "asn4": 4200000001 } } }'
 )
-AGREED = (
-    '"negotiated": { "message_size": 4096, "hold_time": 9, "asn4": true, "families": ["ipv4 unicast", "ipv6 unicast", '
-    '"ipv4 flow"], "nexthop": [], "add_path": {"send": [], "receive": []} }'
-)
-
-
-def event_line(kind: str, more: str, about: str = ABOUT) -> str:
-    return f'{HEAD}"type": "{kind}", {about}, {more} }} }}'
 
 
 @pytest.mark.parametrize(

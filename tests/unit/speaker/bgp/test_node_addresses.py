@@ -8,7 +8,7 @@ from config.model import NodeName
 from speaker.bgp.routes import decide
 from speaker.decide.reason import Reason
 from speaker.decide.world import Cluster, Node
-from tests.unit.speaker.bgp.test_routes import a_cluster, an_ad, web
+from tests.unit.speaker.bgp.builders import a_cluster, an_ad, web
 
 ADDRESS = "198.51.100.7"
 

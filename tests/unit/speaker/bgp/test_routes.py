@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
-from ipaddress import ip_address, ip_interface, ip_network
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 from random import Random
 from typing import Any, Final
@@ -17,84 +17,39 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from config.model import BgpAdvertisement, Community, Config, InterfaceName, NodeName, Peer, PeerName, PoolName, ServiceKey
+from config.model import BgpAdvertisement, NodeName, Peer, ServiceKey
 from speaker.bgp import exabgp_api as api
 from speaker.bgp.exabgp_config import render
 from speaker.bgp.model import Route
-from speaker.bgp.neighbors import NodeFacts, PeeringSet, resolve_peerings
+from speaker.bgp.neighbors import NodeFacts, PeeringSet
 from speaker.bgp.routes import RouteTable, decide
 from speaker.bgp.sessions import Command, Sessions
 from speaker.decide.reason import Reason
 from speaker.decide.world import Cluster, Node, Service, TrafficPolicy
-from tests.builders_speaker import a_pool, a_service, labelled
-
-ME: Final = NodeName("a")
-HERE, HERE_SIX = ip_address("192.0.2.10"), ip_address("2001:db8:1::10")
-POOLS = (
-    a_pool("default", "198.51.100.0", "198.51.100.255"),
-    a_pool("six", "2001:db8:9::", "2001:db8:9::ffff"),
-    replace(a_pool("dual", "203.0.113.0", "203.0.113.255"), ranges=(
-        *a_pool("dual", "203.0.113.0", "203.0.113.255").ranges,
-        *a_pool("dual", "2001:db8:a::", "2001:db8:a::ffff").ranges,
-    )),
-)  # fmt: skip
-SITE = NodeFacts(
-    node=ME,
-    namespace="metallb-system",
-    labels={"rack": "1"},
-    links={InterfaceName("eth0"): (ip_interface("192.0.2.10/24"), ip_interface("2001:db8:1::10/64"))},
+from tests.builders_speaker import a_service, labelled
+from tests.unit.speaker.bgp.builders import (
+    BLUE,
+    LARGE,
+    ME,
+    NO_SIX,
+    ONE,
+    RED,
+    SITE,
+    TWO,
+    a_cluster,
+    a_table,
+    advertised,
+    an_ad,
+    peering_set,
+    router,
+    web,
 )
-NO_SIX = replace(SITE, links={InterfaceName("eth0"): (ip_interface("192.0.2.10/24"),)})
-RED = Community((65000, 1))
-BLUE = Community((65000, 2))
-LARGE = Community((65000, 1, 2))
+
+HERE, HERE_SIX = ip_address("192.0.2.10"), ip_address("2001:db8:1::10")
 
 
-def an_ad(name: str = "ad", *, pools: str = "default six dual", peers: str = "", **more: Any) -> BgpAdvertisement:
-    more["communities"] = frozenset(more.get("communities", ()))
-    listed = frozenset(PeerName(one) for one in peers.split()) or None
-    return BgpAdvertisement(name, frozenset(PoolName(one) for one in pools.split()), peers=listed, **more)
-
-
-def a_cluster(*ads: BgpAdvertisement, node: Node | None = None, broken: str = "", **more: Any) -> Cluster:
-    config = Config(
-        pools={pool.name: pool for pool in POOLS},
-        bgp_advertisements=ads,
-        broken_pools=frozenset(PoolName(name) for name in broken.split()),
-    )
-    own = node or Node(ME, {"rack": "1"})
-    return Cluster(config, {own.name: own, NodeName("b"): Node(NodeName("b"))}, None, **more)
-
-
-def web(address: str = "198.51.100.7", **more: Any) -> Service:
-    return a_service(address=address, **more)
-
-
-def router(name: str, host: int, **more: Any) -> Peer:
-    return Peer(PeerName(name), 65000, 65001, **({"address": ip_address(f"192.0.2.{host}")} | more))
-
-
-ONE, TWO = router("one", 1), router("two", 2)
 DUAL = router("dual", 3, dual_stack=True)
 SIX = router("six", 4, address=ip_address("2001:db8:1::4"))
-
-
-def peering_set(*peers: Peer, site: NodeFacts = SITE) -> PeeringSet:
-    return resolve_peerings(Config(peers=peers), site)
-
-
-def a_table(services: Iterable[Service], cluster: Cluster, around: PeeringSet) -> RouteTable:
-    table = RouteTable()
-    table.set_peerings(around)
-    for service in services:
-        table.adopt(decide(service, cluster, ME))
-    table.check_invariants()
-    return table
-
-
-def advertised(table: RouteTable) -> dict[str, dict[str, Route]]:
-    """Peer's address → prefix → route."""
-    return {str(key.peer): {str(prefix): route for prefix, route in routes.items()} for key, routes in table.routes.items()}
 
 
 LOCAL = TrafficPolicy.LOCAL

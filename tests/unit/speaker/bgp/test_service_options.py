@@ -13,8 +13,7 @@ from speaker.bgp.exabgp_api import announce
 from speaker.bgp.routes import BgpDecision, decide
 from speaker.bgp.service_options import link_bandwidth
 from speaker.decide.world import Cluster, Service, TrafficPolicy
-from tests.unit.speaker.bgp.neighbors import ROUTER
-from tests.unit.speaker.bgp.test_routes import (
+from tests.unit.speaker.bgp.builders import (
     BLUE,
     LARGE,
     ME,
@@ -28,6 +27,7 @@ from tests.unit.speaker.bgp.test_routes import (
     peering_set,
     web,
 )
+from tests.unit.speaker.bgp.neighbors import ROUTER
 
 OF_65000 = CommunityPattern((65000, None))
 ANY = CommunityPattern(())

@@ -19,8 +19,8 @@ from speaker.bgp import health
 from speaker.bgp.exabgp_api import Ack, Negotiated, StateChange
 from speaker.bgp.model import Family
 from speaker.bgp.session_watch import MAX_CONCURRENT_PROBES, SessionWatch
-from tests.unit.speaker.bgp.test_announcer import WEB, Stage
-from tests.unit.speaker.bgp.test_routes import SITE, web
+from tests.unit.speaker.bgp.builders import SITE, web
+from tests.unit.speaker.bgp.stage import WEB, Stage
 from tests.wires import until
 
 ONE = PeerName("one")

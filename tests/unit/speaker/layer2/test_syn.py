@@ -11,7 +11,7 @@ from speaker.layer2.packets import bpf, syn
 from speaker.layer2.packets.syn import Flow, Outcome
 from tests.builders import addresses
 from tests.builders_speaker import MAC, OTHER_MAC
-from tests.unit.speaker.layer2.test_bpf import run
+from tests.unit.speaker.layer2.bpf_interpreter import run
 
 PORT = 40123
 

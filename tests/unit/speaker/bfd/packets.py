@@ -1,0 +1,34 @@
+"""Builds a BFD peer's packets, and shows how the kernel filter sorts them."""
+
+from msgspec.structs import replace
+
+from speaker.bfd import kernel_filter
+from speaker.bfd.packet import ControlPacket, State, encode
+from speaker.layer2.packets.bpf import Instruction
+from tests.unit.speaker.layer2.bpf_interpreter import run
+
+MINE, THEIRS = 0x11, 0x22
+OURS = 0xFFFF0001
+
+
+def theirs(state: State, *, poll: bool = False, final: bool = False, your: int = MINE, **fields: int) -> ControlPacket:
+    """A packet of the peer; 300 ms times 3 unless said otherwise."""
+    made = ControlPacket(
+        state=state,
+        my_discriminator=THEIRS,
+        your_discriminator=your,
+        desired_min_tx_us=300_000,
+        required_min_rx_us=300_000,
+        detect_multiplier=3,
+        poll=poll,
+        final=final,
+    )
+    return replace(made, **fields)  # type: ignore[arg-type]  # The fields are of several types.
+
+
+def packet(state: State = State.UP, your: int = OURS, **flags: bool) -> bytes:
+    return encode(theirs(state, your=your, **flags))
+
+
+def sorted_by(up: list[int], payload: bytes) -> int:
+    return run([Instruction(*fields) for fields in kernel_filter.INSTRUCTION.iter_unpack(kernel_filter.program(up))], payload)
