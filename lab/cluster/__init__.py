@@ -2,5 +2,5 @@
 
 `make cluster` runs __main__.py; tests and benchmarks use handle.py. Both start supervisor.py in the background, which boots one
 host (host.py, init.sh) per node, and one for the control plane unless the nodes run it. components.py configures them, and
-binaries.py and images.py provide what they run. It needs a checkout, from which it builds the image.
+binaries.py and images.py provide what they run. Only images.py needs a checkout, from which it builds the image.
 """

@@ -1,58 +1,118 @@
-"""Installs pinned Kubernetes, Helm and Traefik binaries from conda-forge into a cache outside the checkout."""
+"""Provides etcd, Kubernetes, Helm and Traefik: from the directory in KUBEBUILDER_ASSETS, or else from conda-forge.
+
+Downloads are cached outside the checkout. `python -m lab.cluster.binaries` makes all of them in advance. After changing a
+version here, run `python -m tools.pins`, which writes the checksums to pins.txt.
+"""
 
 from __future__ import annotations
 
-import asyncio
+import hashlib
 import os
+import re
 import shutil
-from functools import partial
+import subprocess
+import sys
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Final
 
+from lab.cluster.conda import Channel, DownloadError, made_once, read_pins
 from lab.supervision.lifecycle import PrerequisiteError
-from release.files import cached_dir
 
 KUBERNETES: Final = "1.34.3"
 OLDEST_KUBERNETES: Final = "1.29.4"
-HELM: Final = "4.2.0"
-TRAEFIK: Final = "3.7.1"
-CACHE: Final = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "metallb-py"
+OTHER_VERSIONS: Final = {"etcd": "3.4.16", "kubernetes-helm": "4.2.0", "traefik": "3.7.1"}
+PACKAGES: Final = {
+    "etcd": ("etcd",),
+    "kubernetes-server": ("kube-apiserver", "kube-controller-manager", "kube-scheduler"),
+    "kubernetes-node": ("kube-proxy", "kubelet"),
+    "kubernetes-client": ("kubectl",),
+    "kubernetes-helm": ("helm",),
+    "traefik": ("traefik",),
+}
+
+API_SERVER: Final = ("etcd", "kube-apiserver")
+LAB: Final = (*API_SERVER, "kube-controller-manager", "kube-scheduler", "kube-proxy", "kubectl")
+CLUSTER: Final = (*LAB, "kubelet", "helm")
+
+ASSETS_ENV: Final = "KUBEBUILDER_ASSETS"
+CACHE: Final = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache").absolute() / "metallb-py"
+PINS: Final = Path(__file__).with_name("pins.txt")
+CONDA_FORGE: Final = Channel("https://conda.anaconda.org/conda-forge", CACHE / "programs", read_pins(PINS))
 
 
-def install(version: str = KUBERNETES) -> Path:
-    """Return a directory with the Kubernetes components, kubectl, helm and a link to the distribution's etcd.
+def install(version: str = KUBERNETES, programs: Collection[str] = CLUSTER, *, channel: Channel = CONDA_FORGE) -> Path:
+    """Return one directory with these programs, and download those that are neither named by the user nor cached.
 
     Raises:
-        PrerequisiteError: etcd is not installed, or the download failed.
+        PrerequisiteError: a download failed, or KUBEBUILDER_ASSETS names a directory without kube-apiserver.
     """
-    etcd = shutil.which("etcd")
-    if etcd is None:
-        raise PrerequisiteError("Kubernetes needs etcd; install it with: apt-get install etcd-server")
-    specs = [*(f"kubernetes-{part} =={version}" for part in ("server", "node", "client")), f"kubernetes-helm =={HELM}"]
-
-    def download(prefix: Path) -> None:
-        _fetch(f"Kubernetes {version}", specs, prefix)
-        (prefix / "bin" / "etcd").symlink_to(etcd)
-
-    return cached_dir(CACHE, f"kubernetes-{version}", " ".join(specs).encode(), download) / "bin"
+    if not re.fullmatch(r"\d+\.\d+(\.\d+)?", version):
+        raise PrerequisiteError(f"{version!r} is not a version of Kubernetes, such as {KUBERNETES}")
+    named, version = _named(version)
+    found = {name: named / name for name in programs if named and os.access(named / name, os.X_OK)}
+    if named and len(found) == len(programs):
+        return named
+    # A cluster runs the distribution's etcd. The lab does so only where there may be none to download.
+    pinned_etcd = channel.pinned("etcd", OTHER_VERSIONS["etcd"])
+    if "etcd" in programs and ("kubelet" in programs or named or not pinned_etcd) and (etcd := shutil.which("etcd")):
+        found.setdefault("etcd", Path(etcd).absolute())
+    try:
+        for package, names in PACKAGES.items():
+            if missing := [name for name in names if name in programs and name not in found]:
+                folder = channel.programs(package, OTHER_VERSIONS.get(package, version), names)
+                found |= {name: folder / name for name in missing}
+        return _linked(found, channel.cache)
+    except DownloadError as error:
+        lacking = ", ".join(name for name in programs if name not in found)
+        raise PrerequisiteError(
+            f"the download failed: {error}. Try again, or set {ASSETS_ENV} to a directory that has {lacking}"
+        ) from error
+    except OSError as error:
+        raise PrerequisiteError(f"cannot fill the cache: {error}. XDG_CACHE_HOME names another place for it") from error
 
 
 def traefik() -> Path:
     """Return the program of the ingress controller; raises like install()."""
-    download = partial(_fetch, f"Traefik {TRAEFIK}", [f"traefik =={TRAEFIK}"])
-    return cached_dir(CACHE, "traefik", TRAEFIK.encode(), download) / "bin" / "traefik"
+    return install(programs=("traefik",)) / "traefik"
 
 
-def _fetch(what: str, specs: list[str], prefix: Path) -> None:
+def _named(version: str) -> tuple[Path | None, str]:
+    """Return the user's directory, and the version in which to download what it lacks.
+
+    That is the minor version of its API server, because a newer scheduler waits forever for resources that the server does not
+    have. If another version than the default is asked for, a directory with a different one is passed over.
+    """
+    if not (named := os.environ.get(ASSETS_ENV)):
+        return None, version
+    folder = Path(named).absolute()
     try:
-        asyncio.run(_download(specs, prefix))
-    except Exception as error:  # rattler's exceptions have no common base class.
-        raise PrerequisiteError(f"cannot download {what} from conda-forge: {error}") from error
+        printed = subprocess.run([folder / "kube-apiserver", "--version"], capture_output=True, text=True, check=False).stdout
+    except OSError as error:
+        raise PrerequisiteError(
+            f"{ASSETS_ENV}={named} has no program kube-apiserver ({error.strerror}); correct the variable, or unset it"
+        ) from None
+    match = re.search(r"v(1\.(\d+))\.\d+", printed)
+    if version != KUBERNETES:
+        return (folder if match and f"{match[0]}.".startswith(f"v{version}.") else None), version
+    return folder, match[1] if match and int(match[2]) < int(KUBERNETES.split(".")[1]) else version
 
 
-async def _download(specs: list[str], prefix: Path) -> None:
-    import rattler  # noqa: PLC0415 - Only the first run needs it.
+def _linked(programs: Mapping[str, Path], cache: Path) -> Path:
+    """Return a directory with links to the programs. Downloads get hard links, because a host's mounts may hide the cache."""
 
-    gateway = rattler.Gateway(cache_dir=CACHE / "repodata")
-    records = await rattler.solve(["conda-forge"], specs, gateway=gateway, virtual_packages=rattler.VirtualPackage.detect())
-    await rattler.install(records, prefix, cache_dir=CACHE / "packages", show_progress=False)
+    def fill(folder: Path) -> None:
+        for name, program in programs.items():
+            (os.link if program.parent.parent == cache else os.symlink)(program, folder / name)
+
+    key = hashlib.sha256(" ".join(sorted(map(str, programs.values()))).encode()).hexdigest()
+    return made_once(cache / f"bin-{key[:12]}", fill)
+
+
+if __name__ == "__main__":
+    try:
+        for wanted in (LAB, CLUSTER, ("traefik",)):
+            install(programs=wanted)
+    except PrerequisiteError as problem:
+        print(f"set-up: {problem}", file=sys.stderr)
+        sys.exit(2)
