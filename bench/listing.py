@@ -22,7 +22,7 @@ from kube.resources import ENDPOINT_SLICES, NODES, PODS, SERVICES, Resource
 from kube.transport import CALL_LIMIT_S, Request
 from lab.apiserver import codec
 from lab.apiserver.call import Call
-from lab.apiserver.server import Running
+from lab.apiserver.imitation import Running
 from lab.clients.kubeconfig import admin_credentials
 from speaker import settings
 from speaker.run import Speaker

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Sequence
 from ipaddress import AddressValueError, IPv4Network, NetmaskValueError
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 from pyroute2.netlink.exceptions import NetlinkError
@@ -27,19 +27,6 @@ from lab.network.topology import TopologyError
 from lab.paths import LAB_COMMAND, LabError, Paths
 from lab.supervision import control, lifecycle
 
-if TYPE_CHECKING:
-    from lab.apiserver.server import Listen, Served
-
-
-async def _real_server(listen: Sequence[Listen], state: Path) -> Served:
-    """Start etcd and kube-apiserver for `apiserver --real`."""
-    from lab.apiserver import real  # noqa: PLC0415 - Lazy, for a fast start.
-
-    programs = real.assets()
-    if programs is None:
-        raise OSError(f"--real needs {real.ASSETS_ENV}, the directory with etcd and kube-apiserver")
-    return await real.start(programs, listen, state)
-
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command line; return the exit status."""
@@ -47,7 +34,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     if words[:1] == ["apiserver"]:  # It has its own parser.
         from lab.apiserver.server import main as serve_api  # noqa: PLC0415 - Lazy, for a fast start.
 
-        return serve_api(words[1:], real=_real_server)
+        return serve_api(words[1:])
     arguments = _parser().parse_args(words)
     try:
         return int(arguments.run(paths.paths(arguments.state), arguments))

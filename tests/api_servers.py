@@ -15,8 +15,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 from kube.auth import Access
-from lab.apiserver import real
-from lab.apiserver.server import Listen, Running, Served, start
+from lab.apiserver.imitation import Listen, Running, Served, start
 from tests.ports import free_port
 
 
@@ -29,8 +28,7 @@ def _listen(_state: Path) -> list[Listen]:
 @contextlib.asynccontextmanager
 async def running_server(state: Path) -> AsyncIterator[Served]:
     """Run a server on a free loopback port, with its state in a directory, while the body runs."""
-    programs, listen = real.assets(), _listen(state)
-    running = await (start(listen, state) if programs is None else real.start(programs, listen, state))
+    running = await start(_listen(state), state)
     async with contextlib.aclosing(running):
         yield running
 

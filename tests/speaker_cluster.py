@@ -25,7 +25,7 @@ from kube.resources import (
     SERVICES,
     Resource,
 )
-from lab.apiserver.server import Listen, Running, start
+from lab.apiserver.imitation import Listen, Running, start
 from lab.clients.kubeconfig import admin_credentials
 from tests.patience import PATIENCE_S, rest_s
 

@@ -1,8 +1,7 @@
-"""The API server's process: state directory, certificates, sockets and signal handling.
+"""Runs etcd and kube-apiserver without the rest of a cluster: `python -m lab apiserver --state DIR [--listen ADDRESS:PORT]`.
 
-`python -m lab apiserver --state DIR [--listen [NETNS=]ADDRESS:PORT ...]` calls main(). When the server is ready it prints one
-JSON line: url, ca, token (of the administrator), kubeconfig. DIR keeps port, CA and tokens, so that clients continue after a
-restart. Only network namespaces need root.
+When they are ready it prints one JSON line: url, ca, token (of the administrator), kubeconfig. DIR keeps port, CA, token and
+objects, so that clients continue after a restart. Only network namespaces need root.
 """
 
 from __future__ import annotations
@@ -10,224 +9,183 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
-import gc
+import fcntl
 import ipaddress
 import json
-import random
 import secrets
 import signal
 import socket
-import ssl
+import subprocess
 import sys
-import time
-from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import AsyncIterator, Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import IO, Final
 
-import uvloop
-
-from lab.apiserver import http1
-from lab.apiserver.admission import Dial
-from lab.apiserver.api import Api, indexed, make_stored
-from lab.apiserver.auth import Authorizer, Tokens
-from lab.apiserver.controllers import Controllers
-from lab.apiserver.handlers import Handlers
-from lab.apiserver.pki import DNS_NAMES, CertificateAuthority
-from lab.apiserver.resources import Registry
-from lab.apiserver.router import Router
-from lab.apiserver.services import API_SERVICE_ADDRESS
-from lab.apiserver.store import Store
-from lab.apiserver.streams import Streams
-from lab.apiserver.watchers import Broadcaster
 from lab.clients.kubeconfig import write_kubeconfig
-from lab.network.setns import inside
+from lab.cluster import binaries, control_plane
+from lab.cluster.relay import Listen, bind, relay
+from lab.paths import LabError
+from lab.supervision.lifecycle import PrerequisiteError
+from lab.waiting import until
 
-Json = dict[str, Any]
+ETCD_SOCKET: Final = "etcd.sock:0"
+"""A Unix socket in the state directory, because etcd lets in whoever reaches it. etcd demands the colon and a number."""
+STOP_TIMEOUT_S: Final = 10.0
+_ALONE: Final = (
+    "--advertise-address=127.0.0.1",
+    "--endpoint-reconciler-type=none",
+    "--disable-admission-plugins=ServiceAccount",  # No controller creates the accounts that it demands for Pods.
+    "--shutdown-watch-termination-grace-period=1s",  # Otherwise open watches delay the exit by a minute.
+)
+_LOOPBACK_FOR: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - Looked up, not bound.
 
 
 @dataclass(frozen=True, slots=True)
-class Listen:
-    """An address to listen on, in this or a named network namespace."""
-
-    address: str
-    port: int
-    netns: str = ""
-
-
-@dataclass(slots=True)
 class Served:
-    """A running API server, embedded or real. `url` is for clients on this host."""
+    """A running API server, and how its administrator reaches it."""
 
     url: str
     ca_file: Path
     token: str
     kubeconfig: Path
-    stack: contextlib.AsyncExitStack = field(repr=False)
-
-    async def aclose(self) -> None:
-        """End watches, connections and the store."""
-        await self.stack.aclose()
+    programs: Sequence[subprocess.Popen[bytes]]
 
 
-@dataclass(slots=True)
-class Running(Served):
-    """The lab's own server, and its parts."""
+@contextlib.asynccontextmanager
+async def serving(listen: Sequence[Listen], state: Path, *flags: str) -> AsyncIterator[Served]:
+    """Run both programs on a state directory, kube-apiserver with more `flags`. The URL is that of the first address.
 
-    api: Api
-    hub: Broadcaster
-    authority: CertificateAuthority
-    http: http1.Server
-
-
-Start = Callable[[Sequence[Listen], Path], Awaitable[Served]]
-
-
-def parse_listen(text: str) -> Listen:
-    """Parse ADDRESS:PORT or NETNS=ADDRESS:PORT.
+    They run in the first namespace that `listen` names, where they can reach webhooks. The other addresses are relayed.
 
     Raises:
-        argparse.ArgumentTypeError: it is neither.
+        OSError: an address cannot be bound, or the programs did not become ready.
+        LabError: another server uses the directory.
+        PrerequisiteError: the programs cannot be had.
     """
-    netns, _, rest = text.rpartition("=")
-    address, _, port = rest.rpartition(":")
-    address = address.strip("[]")
-    try:
-        ipaddress.ip_address(address)
-        number = int(port)
-    except ValueError:
-        raise argparse.ArgumentTypeError(f"{text!r} is not ADDRESS:PORT or NETNS=ADDRESS:PORT, e.g. 127.0.0.1:6443") from None
-    return Listen(address, number, netns)
+    directory, logs = binaries.install(), state / "logs"
+    logs.mkdir(parents=True, exist_ok=True)
+    async with contextlib.AsyncExitStack() as stack:
+        lock = stack.enter_context((state / "lock").open("wb"))
+        await _take(lock, state)
+        sockets = [stack.enter_context(_bind_first(listen[0], state)), *(stack.enter_context(bind(e)) for e in listen[1:])]
+        bound = [replace(entry, port=sock.getsockname()[1]) for entry, sock in zip(listen, sockets, strict=True)]
+        own = next((entry for entry in bound if entry.netns), bound[0])
+        for entry, sock in zip(bound, sockets, strict=True):
+            if entry is own:
+                sock.close()
+            else:
+                await stack.enter_async_context(relay(sock, partial(_reachable, own)))
+
+        ca = control_plane.issue_keys(state, ("::1", *(entry.address for entry in listen))).certificate_path
+        token = _admin_token(state)
+        for stale in state.glob("etcd*.sock:0"):  # noqa: ASYNC240 - Nothing is served yet.
+            stale.unlink()
+        etcd_url = f"unix://{ETCD_SOCKET}"
+        commands = (
+            control_plane.etcd_command("default", {"default": "unix://etcd-peer.sock:0"}, etcd_url),
+            [*control_plane.apiserver_command(own.address, own.port, etcd_url), *_ALONE, *flags],
+        )
+        with own.entered():
+            programs = [stack.enter_context(_program(directory, command, state, lock)) for command in commands]
+        async with contextlib.AsyncExitStack() as probing:  # From this namespace, which may have no address of its own.
+            probe = probing.enter_context(bind(Listen("127.0.0.1", 0)))
+            await probing.enter_async_context(relay(probe, partial(_reachable, own)))
+            await control_plane.until_ready(_url(Listen(*probe.getsockname())), ca, token, programs, logs)
+        url = _url(_reachable(bound[0]))
+        yield Served(url, ca, token, write_kubeconfig(state, url, ca.read_bytes(), token), programs)
 
 
-def bind(listen: Listen) -> socket.socket:
-    """Return a listening socket, created in the named namespace if there is one."""
-    family = socket.AF_INET6 if ":" in listen.address else socket.AF_INET
-    with _inside(listen.netns):
-        sock = socket.socket(family, socket.SOCK_STREAM)
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    sock.setblocking(False)
-    sock.bind((listen.address, listen.port))
-    sock.listen(512)
+async def _take(lock: IO[bytes], state: Path) -> None:
+    """Lock the state directory. The programs inherit the lock, so this waits for those of a server that was just killed."""
+
+    def locked() -> bool:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        return True
+
+    await until(locked, f"another API server to leave {state}", timeout_s=STOP_TIMEOUT_S, retry=BlockingIOError)
+
+
+def _bind_first(listen: Listen, state: Path) -> socket.socket:
+    """Bind the address in the kubeconfig. Port 0 means the port of the last run, if there was one."""
+    file = state / "port"
+    sock = bind(replace(listen, port=listen.port or (int(file.read_text()) if file.exists() else 0)))
+    file.write_text(str(sock.getsockname()[1]))
     return sock
 
 
-def _inside(netns: str) -> contextlib.AbstractContextManager[None]:
-    """Enter a named network namespace for a moment, if there is a name: a socket belongs to where it was made."""
-    return inside(netns) if netns else contextlib.nullcontext()
+def _admin_token(state: Path) -> str:
+    file, users = state / "token", state / "tokens.csv"
+    for secret in (file, users):
+        secret.touch(mode=0o600)
+    token = file.read_text().strip() or secrets.token_hex(24)
+    file.write_text(token)
+    users.write_text(f"{token},admin,admin,system:masters\n")
+    return token
 
 
-def webhook_dialer(listen: Sequence[Listen]) -> Dial | None:
-    """Return the function that makes sockets for calling webhooks, in the first namespace of `listen`: it has routes to Pods."""
-    netns = next((entry.netns for entry in listen if entry.netns), "")
-    if not netns:
-        return None
-
-    def dial(address: Any) -> socket.socket:
-        family, kind, protocol, _, _ = address
-        with _inside(netns):
-            return socket.socket(family, kind, protocol)
-
-    return dial
+def _reachable(listen: Listen) -> Listen:
+    return replace(listen, address=_LOOPBACK_FOR.get(listen.address, listen.address))
 
 
-def read_or_create(path: Path, make: str) -> str:
-    """Read a file of the state directory, first creating it with `make` as its content if it is missing."""
-    if not path.exists():
-        path.touch(mode=0o600)
-        path.write_text(make, encoding="utf-8")
-    return path.read_text(encoding="utf-8").strip()
+def _url(listen: Listen) -> str:
+    return f"https://[{listen.address}]:{listen.port}" if ":" in listen.address else f"https://{listen.address}:{listen.port}"
 
 
-def _bind_all(listen: Sequence[Listen], state: Path) -> tuple[list[socket.socket], str]:
-    """Return the sockets, and the URL of the first; a port that the kernel chose is remembered."""
-    state.mkdir(parents=True, exist_ok=True)
-    port_file = state / "port"
-    port = int(port_file.read_text()) if port_file.exists() else 0
-    sockets = [bind(Listen(e.address, e.port or (0 if e.netns else port), e.netns)) for e in listen]
-    address, port, *_ = sockets[0].getsockname()
-    port_file.write_text(str(port))
-    host = f"[{address}]" if ":" in address else "127.0.0.1" if address == "0.0.0.0" else address  # noqa: S104  # Compared, not bound.
-    return sockets, f"https://{host}:{port}"
+@contextlib.contextmanager
+def _program(directory: Path, command: Sequence[str], state: Path, lock: IO[bytes]) -> Iterator[subprocess.Popen[bytes]]:
+    """Run a program that dies with this process, even after SIGKILL, and that does not get the terminal's Ctrl-C."""
+    name, *arguments = command
+    with (state / "logs" / f"{name}.log").open("ab") as log:
+        process = subprocess.Popen(
+            ["setpriv", "--pdeathsig=KILL", directory / name, *arguments],
+            cwd=state, stdin=subprocess.DEVNULL, stdout=log, stderr=log, pass_fds=[lock.fileno()], process_group=0, umask=0o077,
+        )  # fmt: skip
+    try:
+        yield process
+    finally:
+        process.terminate()
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            process.wait(STOP_TIMEOUT_S)
+        process.kill()
+        process.wait()
 
 
-def _tls_context(authority: CertificateAuthority, listen: Sequence[Listen]) -> ssl.SSLContext:
-    """Return a TLS context with the serving certificate; clients may present one of theirs."""
-    addresses = {"127.0.0.1", "::1", API_SERVICE_ADDRESS, *(e.address for e in listen)}
-    pair = authority.issue("server", "kube-apiserver", names=DNS_NAMES, addresses=addresses)
-    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=str(authority.certificate_path))
-    context.load_cert_chain(pair.certificate, pair.key)
-    context.verify_mode = ssl.CERT_OPTIONAL
-    context.set_ecdh_curve("prime256v1")  # Some machines prefer P-384, with which a handshake costs four times as much.
-    return context
-
-
-async def start(listen: Sequence[Listen], state: Path) -> Running:
-    """Start a server from its state directory; it runs in the current loop until Running.aclose().
-
-    Raises:
-        OSError: an address cannot be bound.
-    """
-    sockets, url = _bind_all(listen, state)
-    authority = CertificateAuthority(state / "pki")
-    context = _tls_context(authority, listen)
-    rng = random.Random()  # noqa: S311  # Names, ports and uids of a lab.
-    registry = Registry()
-    store = Store(state, lambda storage, _key, rv, body: make_stored(registry, storage, indexed(body), rv, body=body))
-    api = Api(store, registry, now=time.time, rng=rng)
-    hub = Broadcaster(store)
-    controllers = Controllers(api, hub)
-    controllers.start()
-    controllers.work()
-    token = read_or_create(state / "token", secrets.token_hex(24))
-    signing = bytes.fromhex(read_or_create(state / "pki" / "sa.secret", secrets.token_hex(32)))
-    handlers = Handlers(api, Authorizer(store), Tokens(signing, store, token), webhook_dialer(listen))
-    kubeconfig = write_kubeconfig(state, url, authority.certificate_path.read_bytes(), token)
-    stack = contextlib.AsyncExitStack()
-    stack.callback(store.close)
-    group = await stack.enter_async_context(asyncio.TaskGroup())  # An error in the controllers ends the server, visibly.
-    stack.callback(group.create_task(controllers.run(), name="apiserver-controllers").cancel)
-    stack.push_async_callback(handlers.webhooks.close)
-    http = http1.Server(Router(handlers, Streams(handlers, hub, rng)).handle)
-    stack.push_async_callback(http.aclose)
-    stack.callback(hub.end_all)
-    for sock in sockets:
-        await http.listen(sock, context)
-    return Running(url, authority.certificate_path, token, kubeconfig, stack, api, hub, authority, http)
-
-
-async def _serve(listen: Sequence[Listen], state: Path, begin: Start) -> None:
-    stop = asyncio.Event()
-    loop = asyncio.get_running_loop()
+async def _serve(listen: Sequence[Listen], state: Path) -> None:
+    task = asyncio.current_task()
+    assert task is not None
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop.set)
-    gc.disable()  # Reading the journal makes thousands of objects and no garbage.
-    running = await begin(listen, state)
-    if isinstance(running, Running):
-        loop.add_signal_handler(signal.SIGUSR1, running.http.break_streams)  # For the chaos run.
-    gc.freeze()
-    gc.enable()
-    gc.set_threshold(20_000, 20, 50)  # A request makes no cycles, and stored objects need no repeated checks.
-    ready = {"url": running.url, "ca": str(running.ca_file), "token": running.token, "kubeconfig": str(running.kubeconfig)}
-    print(json.dumps(ready), flush=True)
-    await stop.wait()
-    await running.aclose()
+        asyncio.get_running_loop().add_signal_handler(number, task.cancel)
+    with contextlib.suppress(asyncio.CancelledError):
+        async with serving(listen, state) as served:
+            ready = {"url": served.url, "ca": str(served.ca_file), "token": served.token, "kubeconfig": str(served.kubeconfig)}
+            print(json.dumps(ready), flush=True)
+            while all(program.poll() is None for program in served.programs):  # noqa: ASYNC110 - Popen has no event.
+                await asyncio.sleep(0.5)
+            raise OSError(f"etcd or kube-apiserver has ended; their logs are in {state / 'logs'}")
 
 
-def main(argv: Sequence[str], real: Start | None = None) -> int:
-    """Run the server until SIGTERM; return the exit status. `real` starts the server for --real."""
-    parser = argparse.ArgumentParser(prog="lab apiserver", description="A small, persistent Kubernetes API server.")
+def _parse_listen(text: str) -> Listen:
+    netns, _, rest = text.rpartition("=")
+    address, _, port = rest.rpartition(":")
+    with contextlib.suppress(ValueError):
+        if 0 <= int(port) <= 65535:
+            return Listen(str(ipaddress.ip_address(address.strip("[]"))), int(port), netns)
+    raise argparse.ArgumentTypeError(f"{text!r} is not ADDRESS:PORT or NETNS=ADDRESS:PORT, e.g. 127.0.0.1:6443")
+
+
+def main(argv: Sequence[str]) -> int:
+    """Run the server until SIGTERM; return the exit status."""
+    parser = argparse.ArgumentParser(prog="lab apiserver", description="Run etcd and kube-apiserver without a cluster.")
     where = "listen address, optionally in a named network namespace (repeatable); port 0 picks a free port and saves it in DIR"
-    parser.add_argument("--listen", type=parse_listen, action="append", metavar="[NETNS=]ADDRESS:PORT", help=where)
+    parser.add_argument("--listen", type=_parse_listen, action="append", metavar="[NETNS=]ADDRESS:PORT", help=where)
     parser.add_argument("--state", type=Path, required=True, metavar="DIR", help="directory for objects, CA and tokens")
-    if real:
-        text = "run the etcd and kube-apiserver in $KUBEBUILDER_ASSETS instead"
-        parser.add_argument("--real", dest="begin", action="store_const", const=real, help=text)
-    parser.set_defaults(begin=start)
+    parser.add_argument("--real", action="store_true", help="has no effect: the server is always the real one")
     options = parser.parse_args(argv)
     try:
-        uvloop.run(_serve(options.listen or [Listen("127.0.0.1", 0)], options.state.absolute(), options.begin))
-    except OSError as error:
+        asyncio.run(_serve(options.listen or [Listen("127.0.0.1", 0)], options.state.absolute()))
+    except (OSError, LabError, PrerequisiteError) as error:
         print(f"lab apiserver: {error}", file=sys.stderr)
         return 1
     return 0

@@ -13,14 +13,12 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from lab.apiserver import real
-from lab.apiserver.pki import DNS_NAMES, CertificateAuthority
 from lab.clients.kubeconfig import write_kubeconfig
+from lab.cluster import control_plane
 from lab.cluster.host import Host
 from lab.network.netns import POD_BRIDGE
 from lab.network.topology import (
     API_PORT,
-    KUBERNETES_SERVICE,
     POD_NETWORK,
     POD_NETWORK6,
     SERVICE_NETWORK,
@@ -51,11 +49,7 @@ def configure(
     """Prepare every host for its first boot; return the CA certificate and the administrator's token."""
     addresses = {one.name: str(one.ip) for one in control_planes}
     first, *others = (hosts[name].disk for name in addresses)
-    pki = CertificateAuthority(first / "pki")
-    names = ("127.0.0.1", str(KUBERNETES_SERVICE), *addresses.values())
-    pki.issue("server", "kube-apiserver", names=DNS_NAMES, addresses=names)
-    pki.issue("sa", "service-accounts")
-    ca = pki.certificate_path.read_bytes()
+    ca = control_plane.issue_keys(first, addresses.values()).certificate_path.read_bytes()
     for disk in others:
         shutil.copytree(first / "pki", disk / "pki")
 
@@ -80,9 +74,10 @@ def configure(
         _write(host.disk / "gateway", str(topology.routers[0].ip))
         _write(host.disk / "ca.crt", ca.decode())
     election = (f"--leader-elect={bool(others)}", "--secure-port=0")
+    peers = {name: f"http://{address}:2380" for name, address in addresses.items()}
     for name, address in addresses.items():
         host = hosts[name]
-        _add_service(host, _etcd(name, addresses))
+        _add_service(host, control_plane.etcd_command(name, peers))
         _add_service(host, _apiserver(address))
         api_ready = f"curl --silent --fail --output /dev/null --cacert ca.crt {server(host)}/readyz"
         add_client(host, [*_CONTROLLER_MANAGER, *election], after=api_ready)
@@ -99,19 +94,9 @@ def configure(
     return ca, add_user("admin", "system:masters")
 
 
-def _etcd(name: str, addresses: Mapping[str, str]) -> list[str]:
-    """Return the command of one member. Writes are not synced: a power cut does not reach the page cache of the whole host."""
-    peers, client = {one: f"http://{address}:2380" for one, address in addresses.items()}, "http://127.0.0.1:2379"
-    return [
-        "etcd", f"--name={name}", "--data-dir=etcd", f"--listen-client-urls={client}", f"--advertise-client-urls={client}",
-        f"--listen-peer-urls={peers[name]}", f"--initial-advertise-peer-urls={peers[name]}",
-        f"--initial-cluster={','.join(map('='.join, peers.items()))}", "--pre-vote", "--unsafe-no-fsync", "--log-level=warn",
-    ]  # fmt: skip
-
-
 def _apiserver(address: str) -> list[str]:
     return [
-        "kube-apiserver", *real.apiserver_arguments(Path(), 2379, address, API_PORT),
+        *control_plane.apiserver_command(address, API_PORT),
         "--authorization-mode=Node", "--enable-admission-plugins=NodeRestriction", "--kubelet-preferred-address-types=InternalIP",
         "--kubelet-client-certificate=pki/server.crt", "--kubelet-client-key=pki/server.key",
     ]  # fmt: skip

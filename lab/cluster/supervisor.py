@@ -10,11 +10,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from lab.apiserver import real
-from lab.apiserver.server import Listen, bind
 from lab.clients.kubeconfig import write_kubeconfig
 from lab.cluster import components
+from lab.cluster.control_plane import until_ready
 from lab.cluster.host import Host, Service
+from lab.cluster.relay import Listen, bind, relay
 from lab.faults.injector import Injector
 from lab.network import netns
 from lab.network.topology import API_PORT, CONTROL_PLANE, Topology
@@ -42,7 +42,7 @@ class _ApiServer:
         await self.ready()
 
     async def ready(self) -> None:
-        await real.until_ready(self.url, self.hosts[0].disk / "ca.crt", self.token, (), self.logs)
+        await until_ready(self.url, self.hosts[0].disk / "ca.crt", self.token, (), self.logs)
 
     def _services(self) -> list[Service]:
         return [Service(host, "kube-apiserver") for host in self.hosts if host.booted_at is not None]
@@ -73,18 +73,17 @@ class Supervisor(BaseSupervisor):
         ca, token = components.configure(plan, hosts, machines, self._proxy_mode)
 
         loopback = bind(Listen("127.0.0.1", 0))
-        inside = Listen(str(plan.control_plane.ip), API_PORT, plan.netns(CONTROL_PLANE))
         api = _ApiServer(control_planes, f"https://127.0.0.1:{loopback.getsockname()[1]}", token, paths.logs)
         write_kubeconfig(paths.api, api.url, ca, token)
         faults = self._faults = Injector(plan, paths.root, nodes, api, lost=lambda name: netns.reset(plan, plan.node(name)))
 
-        def best_api_server() -> tuple[str, int]:
+        def best_api_server() -> Listen:
             """Prefer a host without a fault, and then the one that has been up longest."""
             best = min(control_planes, key=lambda host: (host.name in faults.silent(), host.booted_at or math.inf))
-            return str(plan.machine(best.name).ip), API_PORT
+            return Listen(str(plan.machine(best.name).ip), API_PORT, plan.netns(CONTROL_PLANE))
 
         async with contextlib.AsyncExitStack() as stack:
-            await stack.enter_async_context(real.relay(loopback, [inside], best_api_server))
+            await stack.enter_async_context(relay(loopback, best_api_server))
             await stack.enter_async_context(faults.ready())
             for host in hosts.values():
                 stack.push_async_callback(host.power_off)

@@ -54,10 +54,10 @@ class ApiServer:
         scratch = self.paths.api / "process"
         scratch.mkdir(parents=True, exist_ok=True)
         listen = f"{self.topology.netns(cp.name)}={cp.ip}:{API_PORT}"
-        argv = ["-m", "lab", "apiserver", "--listen", "127.0.0.1:0", "--listen", listen, "--state", str(self.paths.api)]
+        argv = ["-m", "lab.apiserver.imitation", "--listen", "127.0.0.1:0", "--listen", listen, "--state", str(self.paths.api)]
         env = _PYTHON
         if self.kind == "real":
-            argv.append("--real")
+            argv[1] = "lab.apiserver.server"
             env = _PYTHON | {real.ASSETS_ENV: os.environ.get(real.ASSETS_ENV, "")}
         log_file = self.paths.logs / "apiserver.log"
         program = processes.Program((sys.executable, *argv), scratch, log_file, cwd=REPO_ROOT, env=env, pipe_stdout=True)

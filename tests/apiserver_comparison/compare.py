@@ -20,7 +20,7 @@ import pytest
 from jsonpointer import JsonPointerException, resolve_pointer, set_pointer
 
 from lab.apiserver import real as realapi
-from lab.apiserver.server import Listen, Served
+from lab.apiserver.imitation import Listen, Served
 from lab.cluster import binaries
 from tests.api_servers import own_server
 from tests.ports import free_port

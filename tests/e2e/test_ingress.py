@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 import yaml
 
-from lab.apiserver.pki import CertificateAuthority, KeyPair
 from lab.clients.kubectl import INGRESS_MANIFESTS, MANIFESTS, CommandError
+from lab.cluster.pki import CertificateAuthority, KeyPair
 from lab.network import netns
 from lab.network.topology import FIRST_POOL_OFFSET
 from lab.waiting import wait_for

@@ -15,7 +15,7 @@ import aiohttp
 from aiohttp import web
 
 from kube.transport import _tls  # The trust in that server.
-from lab.apiserver.server import Served
+from lab.apiserver.imitation import Served
 from tests.api_servers import access_to
 
 PROTOCOL = "v4.channel.k8s.io"

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from lab.apiserver.server import Served
+from lab.apiserver.imitation import Served
 from tests.builders import NAMESPACE
 from tests.patience import PATIENCE_S
 from tests.unit.controller.cluster import a_cluster, ips, until

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import shlex
 import subprocess
 import sys
@@ -16,9 +15,9 @@ import yaml
 from cli.documents import Document
 from cli.gitops import values
 from cli.gitops.releases import Release, Tool
-from lab.apiserver import real
-from lab.apiserver.server import Listen
+from lab.apiserver.server import serving
 from lab.cluster import binaries
+from lab.cluster.relay import Listen
 from release.chart import CHART
 from release.product import ROOT
 from tests.cluster.metallb_chart import stand_in
@@ -85,7 +84,7 @@ def crd_of(resource: dict[str, Any]) -> dict[str, Any]:
 async def test_the_printed_commands_upgrade_and_roll_back_a_release(tmp_path: Path) -> None:
     with skip_if_missing():
         programs = await asyncio.to_thread(binaries.install)
-    async with contextlib.aclosing(await real.start(programs, [Listen("127.0.0.1", free_port())], tmp_path / "api")) as server:
+    async with serving([Listen("127.0.0.1", free_port())], tmp_path / "api") as server:
         environment = {"PATH": str(programs), "HOME": str(tmp_path), "KUBECONFIG": str(server.kubeconfig)}
 
         def run(line: str, status: int = 0, stdin: str = "") -> str:

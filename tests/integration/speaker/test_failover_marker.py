@@ -14,7 +14,7 @@ from kube.client import KubeClient
 from kube.errors import Forbidden, KubeError
 from kube.objects import SERVICE_NAME_LABEL, Pod
 from kube.store import full_fingerprint
-from lab.apiserver.server import Served
+from lab.apiserver.imitation import Served
 from speaker import cache_transform
 from speaker.decide.world import World
 from speaker.failover import routed

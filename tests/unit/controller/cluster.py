@@ -20,7 +20,7 @@ from kube.auth import Credentials
 from kube.client import KubeClient, PatchKind
 from kube.objects import RawObject
 from kube.resources import EVENTS, IP_ADDRESS_POOLS, NAMESPACES, SERVICES, Resource
-from lab.apiserver.server import Served
+from lab.apiserver.imitation import Served
 from tests.api_servers import access_to, running_server
 from tests.builders import NAMESPACE, a_pool_document
 from tests.patience import PATIENCE_S

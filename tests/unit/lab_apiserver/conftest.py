@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from lab.apiserver.server import Running
+from lab.apiserver.imitation import Running
 from tests.api_servers import own_server
 from tests.unit.lab_apiserver.helpers import Client, client_of
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import aiohttp
 
-from lab.apiserver.server import Served
+from lab.apiserver.imitation import Served
 from tests.patience import PATIENCE_S
 
 Json = dict[str, Any]

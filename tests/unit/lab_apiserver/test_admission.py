@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from lab.apiserver.server import Running
+from lab.apiserver.imitation import Running
 from tests.unit.lab_apiserver.helpers import MERGE, Client, config_map
 
 MAPS = "/api/v1/namespaces/default/configmaps"

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from lab.apiserver.server import Running
+from lab.apiserver.imitation import Running
 from tests.api_servers import own_server
 from tests.unit.lab_apiserver.helpers import APPLY, MERGE, Client, balancer, client_of, config_map, eventually
 

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from lab.apiserver.server import Running
+from lab.apiserver.imitation import Running
 from tests.unit.lab_apiserver.helpers import MERGE, Client, eventually
 
 Json = dict[str, Any]

@@ -9,7 +9,7 @@ import pytest
 from cryptography import x509
 
 from kube.objects import ObjectMeta, Secret
-from lab.apiserver.pki import CertificateAuthority
+from lab.cluster.pki import CertificateAuthority
 from lab.ingress.certificates import FAKE_NAME, CertificateError, fake_pem, pem_of
 
 
