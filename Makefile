@@ -81,7 +81,7 @@ release: set-up-python  ## the release files in dist/: images, metallb-py.yaml, 
 	@$(PYTHON) -m release all --architecture=amd64 --architecture=arm64 $(if $(IMAGE),--name=$(IMAGE))
 
 bench: set-up-tests  ## timings, for a quiet machine; the first table has MetalLB beside it where METALLB_BIN names its programs
-	@$(PYTHON) -m bench.beside
+	@$(PYTHON) -m bench.versus_metallb
 	@$(PYTHON) -m bench.controller
 	@$(PYTHON) -m bench.memberlist
 	@$(PYTHON) -m bench.layer2

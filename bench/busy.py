@@ -2,7 +2,7 @@
 
 It creates 10,000 LoadBalancer Services and changes 5,000 endpoints a minute, like constant rollouts. The Services are labeled
 for another service proxy, because the lab's proxy would need a whole core for them. With METALLB_BIN and KUBEBUILDER_ASSETS
-(see bench.beside), MetalLB is measured too.
+(see bench.versus_metallb), MetalLB is measured too.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from bench import processes
-from bench.beside import select_products
-from bench.beside_lab import WRITTEN, Product, install, quiet
+from bench.versus_metallb import select_products
+from bench.versus_metallb_parts import WRITTEN, Product, install, quiet
 from bench.controller import Writes, following
 from bench.fresh_lab import fresh_lab
 from bench.host_load import HostLoad

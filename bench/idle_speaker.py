@@ -18,8 +18,8 @@ from statistics import mean
 from typing import Any, Final
 
 from bench import processes
-from bench.beside import programs
-from bench.beside_lab import Product
+from bench.versus_metallb import programs
+from bench.versus_metallb_parts import Product
 from bench.fresh_lab import fresh_lab
 from lab.apiserver import real
 from lab.clients.kubectl import MANIFESTS, documents

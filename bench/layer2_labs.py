@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
-from bench.cables import Cables
+from bench.failure_detection import Cables
 from bench.fresh_lab import fresh_lab
 from bench.table import Row, none
 from lab.observation import daemons

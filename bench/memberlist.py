@@ -26,7 +26,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
-from bench.cables import ROOT, Cables
+from bench.failure_detection import ROOT, Cables
 from bench.processes import cpu_s, rss_mib
 from memberlist import Agent, Keyring, MemberEvent, Suspected, configured, metallb_key, packet, wire
 from memberlist.effects import Left

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.cables import Cables
+from bench.failure_detection import Cables
 
 pytestmark = pytest.mark.needs("root")
 

@@ -1,8 +1,8 @@
-"""Compares metallb-py with MetalLB: `python -m bench.beside` (needs root and an idle host).
+"""Compares metallb-py with MetalLB: `python -m bench.versus_metallb` (needs root and an idle host).
 
 METALLB_BIN is a directory with MetalLB's `speaker` and `controller`, or with one such directory per version, of which the
 newest is used. Without it only metallb-py is measured. KUBEBUILDER_ASSETS is a directory with etcd and kube-apiserver:
-MetalLB's controller writes protobuf, which the lab's API server does not read. Each run uses a fresh lab (bench/beside_lab.py),
+MetalLB's controller writes protobuf, which the lab's API server does not read. Each run uses a fresh lab (bench/versus_metallb_parts.py),
 and the table shows medians.
 """
 
@@ -19,8 +19,8 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
-from bench.beside_lab import PARTS, Figures, Product, install
-from bench.beside_pods import working_sets
+from bench.versus_metallb_parts import PARTS, Figures, Product, install
+from bench.pod_memory import working_sets
 from bench.fresh_lab import fresh_lab
 from bench.host_load import HostLoad
 from lab.apiserver import real
@@ -117,13 +117,13 @@ async def _measure(where: Paths, product: Product, only: Sequence[str]) -> Figur
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the benchmark and print the table; return the exit status."""
-    parser = argparse.ArgumentParser(prog="python -m bench.beside", description="Compare metallb-py with MetalLB.")
+    parser = argparse.ArgumentParser(prog="python -m bench.versus_metallb", description="Compare metallb-py with MetalLB.")
     parser.add_argument("--runs", type=int, default=3, help="number of runs; the table shows medians (default %(default)s)")
     parser.add_argument("--only", nargs="+", choices=PARTS, default=list(PARTS), metavar="PART", help="of %(choices)s")
     parser.add_argument("--cluster", type=Path, metavar="KUBECONFIG", help="a real cluster with either product, for Pod memory")
     options = parser.parse_args(argv)
     api, products = select_products(parser)
-    where, runs = Paths(ROOT / ".lab" / "bench-beside"), {one.name: list[Figures]() for one in products}
+    where, runs = Paths(ROOT / ".lab" / "bench-versus-metallb"), {one.name: list[Figures]() for one in products}
     for run in range(1, options.runs + 1):
         for product in products:
             host_load = HostLoad()

@@ -1,4 +1,4 @@
-"""Measures API server load when all speakers start at once: `python -m bench.listing [--nodes 1000] [--services 1000]`.
+"""Measures API server load when all speakers start at once: `python -m bench.startup_api_load [--nodes 1000] [--services 1000]`.
 
 It counts one real speaker's requests and response bytes against the lab's API server, and multiplies them by the number of
 nodes. Nodes and Pods have realistic sizes. Needs no root.
@@ -152,7 +152,7 @@ async def measure(nodes: int, services: int) -> None:
 
 def main() -> None:
     """Read the command line."""
-    parser = argparse.ArgumentParser(prog="python -m bench.listing", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m bench.startup_api_load", description=__doc__)
     parser.add_argument("--nodes", type=int, default=1000)
     parser.add_argument("--services", type=int, default=1000)
     options = parser.parse_args()

@@ -1,4 +1,4 @@
-"""Measures a speaker's reconcile cost in large clusters: `python -m bench.sizes [--nodes 5000] [--services 5000]`.
+"""Measures a speaker's reconcile cost in large clusters: `python -m bench.reconcile_cost [--nodes 5000] [--services 5000]`.
 
 It runs the real observer and decision logic on in-memory objects, without I/O or root, and prints CPU time. The node has 110
 interfaces, one per Pod.
@@ -188,7 +188,7 @@ def measure(nodes: int, services: int) -> None:
 
 def main() -> None:
     """Read the command line."""
-    parser = argparse.ArgumentParser(prog="python -m bench.sizes", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m bench.reconcile_cost", description=__doc__)
     parser.add_argument("--nodes", type=int, default=5000)
     parser.add_argument("--services", type=int, default=5000)
     options = parser.parse_args()

@@ -1,6 +1,6 @@
 """Measures a speaker's peak memory while it lists the Nodes of a large cluster, for each list method.
 
-`python -m bench.lists [--nodes 5000]` fills the lab's API server with realistic Nodes, and lists them in a fresh process per
+`python -m bench.list_memory [--nodes 5000]` fills the lab's API server with realistic Nodes, and lists them in a fresh process per
 method.
 """
 
@@ -107,7 +107,7 @@ async def compare(count: int) -> None:
             await client.close()
             print(f"{count} Nodes of {len(json.dumps(node(0))) / 1000:.0f} kB each; MiB more than before the list:")
             for way, text in METHODS.items():
-                command = [sys.executable, "-m", "bench.lists", "--way", way, "--kubeconfig", ready["kubeconfig"]]
+                command = [sys.executable, "-m", "bench.list_memory", "--way", way, "--kubeconfig", ready["kubeconfig"]]
                 child = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
                 output, _ = await child.communicate()
                 most, after, found = json.loads(output)
@@ -117,7 +117,7 @@ async def compare(count: int) -> None:
 
 def main() -> None:
     """Parse the command line and run."""
-    parser = argparse.ArgumentParser(prog="python -m bench.lists", description=(__doc__ or "").partition("\n")[0])
+    parser = argparse.ArgumentParser(prog="python -m bench.list_memory", description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--nodes", type=int, default=5000)
     parser.add_argument("--way", choices=METHODS, help=argparse.SUPPRESS)
     parser.add_argument("--kubeconfig", help=argparse.SUPPRESS)

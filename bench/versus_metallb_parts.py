@@ -1,7 +1,7 @@
 """Black-box measurements in a lab, identical for metallb-py and MetalLB's binaries.
 
 CPU and memory come from /proc; times are as seen by a watch, a client or a router. Both products use the same manifests, except
-for the container commands and MetalLB's wider RBAC. bench/beside.py prints the results.
+for the container commands and MetalLB's wider RBAC. bench/versus_metallb.py prints the results.
 """
 
 from __future__ import annotations
@@ -72,9 +72,9 @@ def _metallb_container(container: Mapping[str, Any], programs: Path) -> dict[str
 
 def _rbac() -> list[dict[str, Any]]:
     """Return RBAC that allows everything, because MetalLB needs more permissions than metallb-py."""
-    about = {"apiVersion": "rbac.authorization.k8s.io/v1", "metadata": {"name": "bench-beside"}}
+    about = {"apiVersion": "rbac.authorization.k8s.io/v1", "metadata": {"name": "bench-versus-metallb"}}
     subjects = [{"kind": "ServiceAccount", "name": name, "namespace": SYSTEM} for name in ("controller", "speaker")]
-    reference = {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "bench-beside"}
+    reference = {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "bench-versus-metallb"}
     return [
         about | {"kind": "ClusterRole", "rules": [{"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}]},
         about | {"kind": "ClusterRoleBinding", "roleRef": reference, "subjects": subjects},
