@@ -18,11 +18,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from bench import processes
-from bench.versus_metallb import select_products
-from bench.versus_metallb_parts import WRITTEN, Product, install, quiet
 from bench.controller import Writes, following
 from bench.fresh_lab import fresh_lab
 from bench.host_load import HostLoad
+from bench.versus_metallb import select_products
+from bench.versus_metallb_parts import WRITTEN, Product, install, quiet
 from kube.objects import SERVICE_NAME_LABEL
 from kube.resources import ENDPOINT_SLICES, SERVICES
 from lab.paths import Paths

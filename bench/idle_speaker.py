@@ -18,9 +18,9 @@ from statistics import mean
 from typing import Any, Final
 
 from bench import processes
+from bench.fresh_lab import fresh_lab
 from bench.versus_metallb import programs
 from bench.versus_metallb_parts import Product
-from bench.fresh_lab import fresh_lab
 from lab.apiserver import real
 from lab.clients.kubectl import MANIFESTS, documents
 from lab.cluster import binaries

@@ -19,10 +19,10 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
-from bench.versus_metallb_parts import PARTS, Figures, Product, install
-from bench.pod_memory import working_sets
 from bench.fresh_lab import fresh_lab
 from bench.host_load import HostLoad
+from bench.pod_memory import working_sets
+from bench.versus_metallb_parts import PARTS, Figures, Product, install
 from lab.apiserver import real
 from lab.paths import LabError, Paths
 from lab.scenarios.stage import Stage
