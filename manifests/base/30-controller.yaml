@@ -21,7 +21,7 @@ spec:
       securityContext: {runAsNonRoot: true, runAsUser: 65534, fsGroup: 65534, seccompProfile: {type: RuntimeDefault}}
       containers:
       - name: controller
-        image: localhost/metallb-py:v0.3.0
+        image: localhost/metallb-py:v0.4.0
         args: [controller, --port=9120, --log-level=info]
         env:
         - {name: METALLB_POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
