@@ -228,8 +228,8 @@ async def _restart(fabric: BgpStage, bird: Daemon) -> float:
 async def _cost(stage: Stage) -> AsyncIterator[Row]:
     """Measure the idle CPU and memory of one speaker and its BGP container."""
     node = stage.topology.nodes[-1].name
-    speaker, starter = stage.speakers()[node], stage.speakers("bgp")[node]
-    children = [starter, *processes.descendants(starter)]
+    speaker, spawner = stage.speakers()[node], stage.speakers("bgp")[node]
+    children = [spawner, *processes.descendants(spawner)]
     before = {child: processes.cpu_s(child) for child in children}
     await asyncio.sleep(IDLE_S)
     shares = {child: 100 * (processes.cpu_s(child) - before[child]) / IDLE_S for child in children}
@@ -248,7 +248,7 @@ async def _cost(stage: Stage) -> AsyncIterator[Row]:
 def _name(pid: int) -> str:
     """Return a short name for a process of the BGP container."""
     words = Path(f"/proc/{pid}/cmdline").read_text(encoding="utf-8", errors="replace")
-    return next((name for name in ("starter", "relay", "speaker.bfd", "exabgp") if name in words), words[:20])
+    return next((name for name in ("spawner", "relay", "speaker.bfd", "exabgp") if name in words), words[:20])
 
 
 PARTS: Final[Mapping[str, tuple[Callable[[Stage, int], AsyncIterator[Row]], int]]] = {

@@ -117,7 +117,7 @@ class Speaker:
 
     def observe(self) -> Changes:
         """Observe the changes, as the reconcile loop does."""
-        changes = self.observer.observe(members=self.members, all_ours=True, hold="", links=self.links)
+        changes = self.observer.observe(members=self.members, all_ours=True, join_wait="", links=self.links)
         world = self.observer.world
         self.backlog.add(changes, self.plan.decisions, world.services, world.me)
         return changes

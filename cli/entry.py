@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 MODULES = {
     "controller": ("controller",),
     "speaker": ("speaker",),
-    "bgp": ("speaker.starter", "/run/bgp/exabgp", "/run/bgp/starter.sock"),
+    "bgp": ("speaker.spawner", "/run/bgp/exabgp", "/run/bgp/starter.sock"),
     "lbctl": ("cli",),
 }
 """Program → its module and default arguments."""

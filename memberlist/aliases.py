@@ -47,8 +47,8 @@ def install() -> None:
         vars(module).update({old: getattr(module, new) for old, new in _NAMES.items() if hasattr(module, new)})
     for owner, name, old, new in _KEYWORDS:
         setattr(owner, name, _with_keyword(getattr(owner, name), old, new))
-    for owner, old, new in _METHODS:
-        setattr(owner, old, getattr(owner, new))
+    for holder, old, new in _METHODS:
+        setattr(holder, old, getattr(holder, new))
     for owner, old, new in _ATTRIBUTES:
         setattr(owner, old, property(attrgetter(new)))
 

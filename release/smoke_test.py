@@ -15,7 +15,7 @@ from release.wheels import host_architecture
 
 COMMANDS: Final = (
     *(("/usr/bin/metallb-py", program, "--help") for program in ("controller", "speaker", "lbctl")),
-    ("/usr/bin/python3", "-c", "import cryptography.x509, exabgp.version, pyroute2, speaker.starter, ssl"),
+    ("/usr/bin/python3", "-c", "import cryptography.x509, exabgp.version, pyroute2, speaker.spawner, ssl"),
     *((program, "--version") for program in ("/usr/bin/setpriv", "/usr/sbin/nft", "/usr/sbin/conntrack")),
 )
 

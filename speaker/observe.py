@@ -101,7 +101,7 @@ class Observer:
         *,
         members: frozenset[NodeName] | None,
         all_ours: bool = False,
-        hold: str,
+        join_wait: str,
         links: Sequence[Link],
         socket_errors: Mapping[InterfaceName, str] = MappingProxyType({}),
         isolation: str = "",
@@ -130,14 +130,16 @@ class Observer:
                 self.links = interfaces.without_cni(self.links, cluster.config)
             current_links = tuple(replace(link, socket_error=socket_errors.get(link.name, "")) for link in self.links)
         own = (
-            hold != before.hold
+            join_wait != before.join_wait
             or (isolation, owned_at_isolation) != (before.isolation, before.owned_at_isolation)
             or current_links != before.links
         )
         self._resync = False
         if cluster is before.cluster and not changed and not own and holders is before.holders and not resync:
             return Changes()
-        self.world = World(before.me, cluster, services, sharers, current_links, hold, isolation, owned_at_isolation, holders)
+        self.world = World(
+            before.me, cluster, services, sharers, current_links, join_wait, isolation, owned_at_isolation, holders
+        )
         lost, all_services = _compare(before.cluster, cluster)
         all_services |= resync
         if (changed or lost) and any(one.election is Election.SPREAD for one in cluster.config.l2_advertisements):

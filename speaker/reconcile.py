@@ -132,7 +132,7 @@ class Reconciler:
         changes = self._observer.observe(
             members=speakers.members,
             all_ours=speakers.all_ours,
-            hold=speakers.hold,
+            join_wait=speakers.join_wait,
             links=self._links.links,
             socket_errors=self._ownership.unusable_links(),
             isolation=speakers.isolation,
@@ -209,7 +209,7 @@ class Reconciler:
         for key, before, after in changed:
             with failures.isolate(f"Service {key}", "reporting the decision"):
                 self._report(key, before, after)
-        if not self._backlog and not world.hold:
+        if not self._backlog and not world.join_wait:
             self._applied = True
             self._reporter.plan_complete()
             self._ownership.reannounce_after_partition(speakers.healed_partitions)
@@ -305,7 +305,7 @@ class Reconciler:
         """Return why the first plan has not been applied yet; empty once it has."""
         if not self.caches_synced.is_set():
             return f"waiting for caches to sync: {', '.join(self._logged_waiting)}"
-        return "" if self._applied else self.world.hold or "applying the first plan"
+        return "" if self._applied else self.world.join_wait or "applying the first plan"
 
     def bgp_pending(self) -> str:
         """Return what BGP waits for; empty if all sessions are established."""

@@ -109,7 +109,7 @@ def a_world(
     config: Config | None = None,
     node: Mapping[str, Node] | None = None,
     links: tuple[Link, ...] | None = None,
-    hold: str = "",
+    join_wait: str = "",
     honour_exclude_label: bool = True,
 ) -> World:
     """A world of Nodes with a speaker each. `node` replaces single Nodes; `members` None means memberlist is disabled."""
@@ -129,5 +129,5 @@ def a_world(
         {service.key: service for service in services},
         sharers,  # type: ignore[arg-type]  # The keys are the services' addresses.
         (a_link(),) if links is None else links,
-        hold,
+        join_wait,
     )

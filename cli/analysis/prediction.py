@@ -168,7 +168,7 @@ class ElectionSimulator:
             members=frozenset(health) or members(facts),
             health=health,
             all_ours=all_ours(facts),
-            hold="",
+            join_wait="",
             links=(),
             holders=holders(facts),
         )

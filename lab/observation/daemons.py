@@ -35,7 +35,7 @@ async def status_below(directory: Path) -> dict[str, Any] | None:
 
 
 def _sockets(directory: Path) -> list[Path]:
-    """Return the status sockets, without those of the speakers' ExaBGP starters. Pods may disappear meanwhile."""
+    """Return the status sockets, without those of the speakers' ExaBGP spawners. Pods may disappear meanwhile."""
     names = {f"{name}.sock" for name in DAEMONS}
     return sorted(Path(folder, name) for folder, _, files in os.walk(directory) for name in names & set(files))
 

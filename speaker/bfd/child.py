@@ -27,7 +27,7 @@ from speaker.bfd.messages import (
     Status,
     StatusRequest,
 )
-from speaker.children.child import LostError, Starter, restart_with_backoff, streams, until_lost
+from speaker.children.child import LostError, Spawner, restart_with_backoff, streams, until_lost
 from telemetry.log import Logger
 
 READY_TIMEOUT_S: Final = 15.0
@@ -40,11 +40,11 @@ _LINE_MAX: Final = 16 * 1024 * 1024
 class BfdProcess:
     """Runs the BFD process with the sessions passed to want(). Call run(), and leave() at shutdown."""
 
-    def __init__(self, log: Logger, on_notification: Callable[[Notification], None], starter: Starter) -> None:
+    def __init__(self, log: Logger, on_notification: Callable[[Notification], None], spawner: Spawner) -> None:
         """`on_notification` receives every message from the process."""
         self._log = log
         self._on_notification = on_notification
-        self._starter = starter
+        self._spawner = spawner
         self._wanted: tuple[SessionSpec, ...] = ()
         self._up: dict[PathName, tuple[int, int]] = {}  # Session → discriminators.
         self._needed = asyncio.Event()
@@ -90,7 +90,7 @@ class BfdProcess:
     async def _run_once(self) -> None:
         """Start the process and serve it until it is lost; returns only after leave()."""
         with contextlib.ExitStack() as opened:
-            async with self._starter.child() as child:
+            async with self._spawner.child() as child:
                 (theirs_in, writes), (reads, theirs_out) = os.pipe(), os.pipe()
                 child.start(b"bfd", theirs_in, theirs_out)
                 os.close(theirs_in)

@@ -38,8 +38,8 @@ class ActiveNeighbors:
 
     def __init__(self) -> None:
         self._entries: dict[NeighborKey, _Entry] = {}
-        self.waiting: frozenset[NeighborKey] = frozenset()
-        """The sessions that are held down."""
+        self.blocked: frozenset[NeighborKey] = frozenset()
+        """The sessions that BFD blocks."""
         self._present: frozenset[NeighborKey] = frozenset()
         self.redials = 0
 
@@ -53,14 +53,14 @@ class ActiveNeighbors:
         before, self._entries = self._entries, {}
         for neighbor in neighbors:
             key = neighbor.key
-            entry = before.get(key) or _Entry(neighbor, None, now, excluded=key in self.waiting)
+            entry = before.get(key) or _Entry(neighbor, None, now, excluded=key in self.blocked)
             entry.neighbor, entry.connect_time_s = neighbor, connect_times_s.get(key)
             self._entries[key] = entry
 
-    def hold(self, keys: Collection[NeighborKey], now: float) -> None:
-        """Hold down exactly these BGP sessions."""
-        self.waiting = frozenset(keys)
-        for key in self.waiting & self._entries.keys():
+    def block(self, keys: Collection[NeighborKey], now: float) -> None:
+        """Block exactly these BGP sessions."""
+        self.blocked = frozenset(keys)
+        for key in self.blocked & self._entries.keys():
             self._entries[key].excluded = True
         self._restore(now)
 
@@ -84,7 +84,7 @@ class ActiveNeighbors:
 
     def _restore(self, now: float) -> None:
         for key, entry in self._entries.items():
-            if entry.excluded and key not in self._present and key not in self.waiting:
+            if entry.excluded and key not in self._present and key not in self.blocked:
                 entry.excluded, entry.down_since = False, now
 
     def wake_at(self) -> float | None:

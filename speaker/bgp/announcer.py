@@ -219,8 +219,8 @@ class Announcer:
         return self._supervisor.sessions.states.get(peering.neighbor.key)
 
     def waits_for_path(self, peering: Peering) -> bool:
-        """Return whether a peer's session is held down because its BFD session failed."""
-        return peering.neighbor.key in self._supervisor.active.waiting
+        """Return whether a peer's session is blocked because its BFD session failed."""
+        return peering.neighbor.key in self._supervisor.active.blocked
 
     def acknowledged(self, peering: Peering) -> int:
         """Return how many of a peer's prefixes ExaBGP has confirmed."""

@@ -1,6 +1,6 @@
 """Runs ExaBGP preloaded, and patched: fewer copies, a NOTIFICATION for removed neighbors, counters, and tolerant capabilities.
 
-starter.py runs `python -m speaker.bgp.exabgp_main server FILE`. It takes the arguments of `exabgp`, imports everything, and
+spawner.py runs `python -m speaker.bgp.exabgp_main server FILE`. It takes the arguments of `exabgp`, imports everything, and
 waits for GO on its standard input.
 
 ExaBGP deep-copies each route for every neighbor, in case its next hop is `self`, and again to withdraw it. That is two thirds
@@ -39,7 +39,7 @@ from exabgp.reactor.network.error import NetworkError
 from exabgp.reactor.peer import Peer
 from exabgp.rib import outgoing
 
-from speaker.starter import GO
+from speaker.spawner import GO
 
 DECONFIGURED = 6, 3
 """Cease, Peer De-configured (RFC 4486 section 4)."""
@@ -120,9 +120,9 @@ def report_counters(_api: API, reactor: Any, service: str, *_: object) -> bool:
 
 
 def wait() -> None:
-    """Wait for starter.py's GO, which brings a new standard error; exit when the starter has closed the connection."""
-    with socket.socket(fileno=os.dup(0)) as starter:
-        _, errors, _, _ = socket.recv_fds(starter, len(GO), 1)
+    """Wait for spawner.py's GO, which brings a new standard error; exit when the spawner has closed the connection."""
+    with socket.socket(fileno=os.dup(0)) as spawner:
+        _, errors, _, _ = socket.recv_fds(spawner, len(GO), 1)
     if not errors:
         sys.exit()
     null = os.open(os.devnull, os.O_RDWR)

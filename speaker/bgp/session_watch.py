@@ -84,7 +84,7 @@ class SessionWatch:
                     self._listener.session_up(peer)
                 case Lost(peer=peer, lasted_s=lasted_s, reason=reason):
                     self._listener.session_lost(
-                        peer, lasted_s, BFD_DOWN if self._held_by_bfd(peer) else describe_down_reason(reason)
+                        peer, lasted_s, BFD_DOWN if self._blocked_by_bfd(peer) else describe_down_reason(reason)
                     )
                 case Diagnose() if effect.due or effect.peer not in self._diagnosing:
                     group.create_task(self._diagnose(effect), name=f"bgp: why {effect.peer} is down")
@@ -101,7 +101,7 @@ class SessionWatch:
     def _peering(self, peer: PeerName) -> Peering | None:
         return next((one for one in self._announcer.peering_set.peerings if one.peer == peer), None)
 
-    def _held_by_bfd(self, peer: PeerName) -> bool:
+    def _blocked_by_bfd(self, peer: PeerName) -> bool:
         peering = self._peering(peer)
         return peering is not None and self._announcer.waits_for_path(peering)
 

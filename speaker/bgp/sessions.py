@@ -78,7 +78,7 @@ class Sessions:
         self._pending: deque[_PendingCommand] = deque()
         self._steps = 0
         self._running = False
-        self._held = False
+        self._paused = False
         self.complete = True
         """Whether the desired routes are complete. End-of-RIB is not sent until they are."""
         self._work: dict[NeighborKey, None] = {}
@@ -177,13 +177,13 @@ class Sessions:
         self._steps = 0
         return [effect for state in self._states.values() for effect in self._down(state, reason)]
 
-    def hold(self) -> None:
-        """Pause commands until release(): a command that is acknowledged immediately must not overtake queued ones."""
-        self._held = True
+    def pause(self) -> None:
+        """Pause commands until resume(): a command that is acknowledged immediately must not overtake queued ones."""
+        self._paused = True
 
-    def release(self) -> list[Effect]:
-        """Resume commands after hold()."""
-        self._held = False
+    def resume(self) -> list[Effect]:
+        """Resume commands after pause()."""
+        self._paused = False
         self._work |= dict.fromkeys(self._states)
         return self._pump()
 
@@ -305,7 +305,7 @@ class Sessions:
     def _pump(self) -> list[Effect]:
         """Issue commands until ExaBGP's queue is full or nothing is left to send."""
         effects: list[Effect] = []
-        while self._work and self._running and not self._held and self._steps < MAX_QUEUED_STEPS:
+        while self._work and self._running and not self._paused and self._steps < MAX_QUEUED_STEPS:
             key = next(iter(self._work))
             del self._work[key]
             state = self._states[key]

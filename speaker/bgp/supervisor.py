@@ -28,7 +28,7 @@ from speaker.bgp.model import Neighbor, NeighborKey, Prefix
 from speaker.bgp.notifications import NO_EXABGP
 from speaker.bgp.sessions import GRACEFUL_SHUTDOWN_S, Command, Effect, Rejected, SessionDown, Sessions, SessionUp
 from speaker.bgp.state import Routes
-from speaker.children.child import Child, LostError, Starter, restart_with_backoff, streams, until_lost
+from speaker.children.child import Child, LostError, Spawner, restart_with_backoff, streams, until_lost
 from speaker.timer import Timer
 from telemetry.log import Logger
 
@@ -49,8 +49,8 @@ _PYTHON: Final = Path(sys.executable).resolve()
 class Supervisor:
     """Runs ExaBGP with the neighbors and routes passed to want(). Call run(), and leave() at shutdown."""
 
-    def __init__(self, starter: Starter, log: Logger, *, on_change: Callable[[], None]) -> None:
-        self._starter = starter
+    def __init__(self, spawner: Spawner, log: Logger, *, on_change: Callable[[], None]) -> None:
+        self._spawner = spawner
         self._log = log
         self._on_change = on_change
         self.sessions = Sessions()
@@ -99,9 +99,9 @@ class Supervisor:
                 self.active.set_session_state(key, up=True, now=now)
         self._wake.set()
 
-    def hold(self, keys: Collection[NeighborKey]) -> None:
-        """Hold down exactly these BGP sessions, because the path to their routers is down."""
-        self.active.hold(keys, asyncio.get_running_loop().time())
+    def block(self, keys: Collection[NeighborKey]) -> None:
+        """Block exactly these BGP sessions, because the path to their routers is down."""
+        self.active.block(keys, asyncio.get_running_loop().time())
         self._wake.set()
 
     def dial(self, keys: Collection[NeighborKey]) -> None:
@@ -165,7 +165,7 @@ class Supervisor:
     async def _run_once(self) -> None:
         """Start ExaBGP and serve it until it is lost; always raises LostError, or is cancelled."""
         try:
-            async with self._starter.child() as child:
+            async with self._spawner.child() as child:
                 self._exited.clear()
                 neighbors = self.active.neighbors
                 await self._write_config(child, neighbors)
@@ -290,12 +290,12 @@ class Supervisor:
     async def _run_exclusive(self, *lines: str) -> list[str]:
         """Run commands while no others are pending, because their acknowledgements would get mixed up."""
         async with self._exclusive_lock:
-            self.sessions.hold()
+            self.sessions.pause()
             try:
                 await self._until_idle()
                 responses = [await self._request(line) for line in lines]
             finally:
-                self._apply_effects(self.sessions.release())
+                self._apply_effects(self.sessions.resume())
             return responses[-1]
 
     async def _until_idle(self) -> None:

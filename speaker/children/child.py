@@ -1,6 +1,6 @@
 """Starts, stops and restarts the speaker's child processes, for bgp/supervisor.py and bfd/child.py.
 
-The children have no capabilities, because starter.py, which spawns them, has none. starter.py runs in a sidecar container, or
+The children have no capabilities, because spawner.py, which spawns them, has none. spawner.py runs in a sidecar container, or
 else as a process that this module starts for each child.
 """
 
@@ -20,7 +20,7 @@ from typing import Final, NoReturn
 
 import msgspec
 
-from speaker import starter
+from speaker import spawner
 from speaker.children.capabilities import may_change_users
 from telemetry.tasks import in_own_task
 
@@ -47,7 +47,7 @@ class Child:
     """One child process, from before it starts until it exits."""
 
     def __init__(self, connection: socket.socket, stderr: socket.socket, child_stderr: socket.socket) -> None:
-        """`connection` leads to the starter; `stderr` receives the child's standard error, `child_stderr` is the other end."""
+        """`connection` leads to the spawner; `stderr` receives the child's standard error, `child_stderr` is the other end."""
         self._connection = connection
         self._stderr = stderr
         self._child_stderr = child_stderr
@@ -71,11 +71,11 @@ class Child:
             writer.write(text.encode())
             writer.write_eof()
             answer = await reader.read()
-            if answer == starter.DONE:
+            if answer == spawner.DONE:
                 return
             if answer:
                 raise LostError(answer.decode())
-        if self._child_stderr.fileno() != -1:  # The child has not started, so the starter's error arrives here.
+        if self._child_stderr.fileno() != -1:  # The child has not started, so the spawner's error arrives here.
             self._child_stderr.close()
             await self.wait_for_exit()
         raise LostError(STARTER_EXITED)
@@ -86,7 +86,7 @@ class Child:
             self._request(name, *standard, self._child_stderr.fileno())
 
     def _request(self, request: bytes, *descriptors: int) -> None:
-        with contextlib.suppress(ConnectionError):  # The starter has exited; wait_for_exit() will report it.
+        with contextlib.suppress(ConnectionError):  # The spawner has exited; wait_for_exit() will report it.
             socket.send_fds(self._connection, [request], descriptors)
 
     async def wait_for_exit(self) -> NoReturn:
@@ -115,7 +115,7 @@ class Child:
         return taken
 
     def kill(self) -> None:
-        """Tell the starter to kill the child."""
+        """Tell the spawner to kill the child."""
         with contextlib.suppress(OSError):
             self._connection.shutdown(socket.SHUT_WR)
 
@@ -132,14 +132,14 @@ class Child:
                 os.close(one)
 
     async def _status(self) -> int | None:
-        """Return the child's exit status, once; None when the starter has ended."""
+        """Return the child's exit status, once; None when the spawner has ended."""
         with contextlib.suppress(ConnectionError):
             if output := await asyncio.get_running_loop().sock_recv(self._connection, 64):
                 return int(output)
         return None
 
 
-class Starter(msgspec.Struct, frozen=True):
+class Spawner(msgspec.Struct, frozen=True):
     """Starts children through the sidecar that listens at `at`, or else locally, as `user` if this process is root.
 
     `folder` holds ExaBGP's configuration; it is on a tmpfs and private to this speaker. Without a sidecar it is created here,
@@ -208,7 +208,7 @@ class Starter(msgspec.Struct, frozen=True):
             os.umask(mask)
 
     def _command(self) -> list[str]:
-        """Return the command line of a starter that has no capability and dies with us."""
+        """Return the command line of a spawner that has no capability and dies with us."""
         setpriv = shutil.which("setpriv")
         if setpriv is None:
             raise LostError("setpriv is missing (package util-linux); it is required to run child processes unprivileged")
@@ -217,7 +217,7 @@ class Starter(msgspec.Struct, frozen=True):
             drop += ["--clear-groups", "--bounding-set", "-all"]
             if self.user is not None:
                 drop += ["--reuid", str(self.user), "--regid", str(self.user)]
-        return [setpriv, *drop, "--", sys.executable, "-IS", starter.__file__, str(self.folder)]
+        return [setpriv, *drop, "--", sys.executable, "-IS", spawner.__file__, str(self.folder)]
 
 
 async def _reap(process: asyncio.subprocess.Process) -> None:

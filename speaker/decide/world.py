@@ -107,7 +107,7 @@ class Speakers:
     """A snapshot of the memberlist cluster; gossip/membership.py builds a new one after each change.
 
     `members` is None if memberlist is disabled: then every Node counts as having a speaker. `all_ours` is set if every member
-    runs metallb-py. `hold` is why this speaker must not announce yet and `isolation` why it must not take over IPs; both are
+    runs metallb-py. `join_wait` is why this speaker must not announce yet and `isolation` why it must not take over IPs; both are
     normally empty. `macs` are the 6-byte MAC addresses that each speaker announces with. `died` maps dead members to the event
     loop time at which they were declared dead. `healed_partitions` counts members that returned from a network partition and
     may have announced this node's IPs meanwhile.
@@ -115,7 +115,7 @@ class Speakers:
 
     members: frozenset[NodeName] | None = None
     all_ours: bool = False
-    hold: str = ""
+    join_wait: str = ""
     isolation: str = ""
     macs: Mapping[NodeName, Collection[bytes]] = field(default_factory=lambda: MappingProxyType({}))
     died: Mapping[NodeName, float] = field(default_factory=lambda: MappingProxyType({}))
@@ -152,7 +152,7 @@ class Cluster(msgspec.Struct, frozen=True, eq=False):
 class World(msgspec.Struct, frozen=True, eq=False):
     """A snapshot of everything that this speaker knows.
 
-    `sharers` maps an IP to the Services that have it as their first. `hold` is why this speaker must not announce yet, or
+    `sharers` maps an IP to the Services that have it as their first. `join_wait` is why this speaker must not announce yet, or
     empty. `isolation` is why it must not take over IPs, or empty; it then announces only `owned_at_isolation`, the IPs that it
     owned when the isolation began. `holders` has the current node of each IP with a sticky election.
     """
@@ -162,7 +162,7 @@ class World(msgspec.Struct, frozen=True, eq=False):
     services: Mapping[ServiceKey, Service] = msgspec.field(default_factory=lambda: MappingProxyType({}))
     sharers: Mapping[IPAddress, tuple[ServiceKey, ...]] = msgspec.field(default_factory=lambda: MappingProxyType({}))
     links: tuple[Link, ...] = ()
-    hold: str = ""
+    join_wait: str = ""
     isolation: str = ""
     owned_at_isolation: frozenset[IPAddress] = frozenset()
     holders: Mapping[IPAddress, NodeName] = msgspec.field(default_factory=lambda: MappingProxyType({}))

@@ -53,7 +53,7 @@ class Joiner:
         self.unreached: frozenset[NodeName] = frozenset()
         """The speakers to which this one defers because it could not join them; see layer2/probe/split_brain.py."""
         self._never_joined: frozenset[NodeName] = frozenset()
-        self._logged_hold = ""
+        self._logged_join_wait = ""
         self._unanswered: set[IPAddress] = set()
         self._unanswered_among: tuple[int, int] = (0, 0)
         self.key_mismatches = KeyMismatches(me)
@@ -66,9 +66,9 @@ class Joiner:
         self._known_members: frozenset[NodeName] = frozenset()
 
     @property
-    def hold(self) -> str:
+    def join_wait(self) -> str:
         """What joining waits for; empty once this speaker has joined or is alone."""
-        return self._state.hold
+        return self._state.join_wait
 
     def wake_at(self) -> float | None:
         """Return when sync() is due next."""
@@ -85,10 +85,10 @@ class Joiner:
             self._log.info("speaker_pods_listed", others=sorted(others.values()))
             effects += self._state.handle(PodsListed(others), now)
         self._perform([*effects, *self._state.tick(now)], agent, group)
-        hold = "" if self.released else self.hold
-        if hold and hold != self._logged_hold:
-            self._log.info("announcing_held_back", detail=hold)
-        self._logged_hold = hold
+        join_wait = "" if self.released else self.join_wait
+        if join_wait and join_wait != self._logged_join_wait:
+            self._log.info("announcing_held_back", detail=join_wait)
+        self._logged_join_wait = join_wait
 
     def _sync_members(self, now: float) -> list[Effect]:
         members = self._members()

@@ -28,7 +28,7 @@ AFTER_ANSWER_S = 1.0
 """How long to keep contacting further Pods after the first answer."""
 ALONE_S = 3.0
 """How long no other speaker Pod must be listed before this speaker assumes that it is alone."""
-HOLD_MAX_S = 15.0
+JOIN_WAIT_MAX_S = 15.0
 """The longest that unresponsive Pods can hold back announcements."""
 SETTLE_S = 0.05
 """How long to wait for concurrent attempts after the first answer, which may come from a new speaker."""
@@ -118,7 +118,7 @@ class JoinState:
         self._next_batch_at: float | None = None
 
     @property
-    def hold(self) -> str:
+    def join_wait(self) -> str:
         """Why nothing may be announced yet; empty once released."""
         if self._released:
             return ""
@@ -172,7 +172,7 @@ class JoinState:
                 since + wait
                 for since, wait in (
                     (self._alone_since, ALONE_S),
-                    (self._listed_since, HOLD_MAX_S),
+                    (self._listed_since, JOIN_WAIT_MAX_S),
                     (self._answered_at if self._next_batch_at is None else None, SETTLE_S),
                 )
                 if since is not None
@@ -247,7 +247,7 @@ class JoinState:
             return None
         if self._others and not self._in_flight and not self._missing():
             return Released(ReleaseCause.JOINED, "all listed speakers are members")
-        overdue = self._listed_since is not None and now >= self._listed_since + HOLD_MAX_S
+        overdue = self._listed_since is not None and now >= self._listed_since + JOIN_WAIT_MAX_S
         settled = self._answered_at is not None and (not self._in_flight or now >= self._answered_at + SETTLE_S)
         if settled and (self._next_batch_at is None or overdue):
             return Released(ReleaseCause.JOINED, f"{len(self._members)} members")
@@ -256,6 +256,6 @@ class JoinState:
         if overdue:
             return Released(
                 ReleaseCause.NOBODY_ANSWERED,
-                f"{len(self._others)} speaker Pods are listed, none answered in {HOLD_MAX_S:g} s",
+                f"{len(self._others)} speaker Pods are listed, none answered in {JOIN_WAIT_MAX_S:g} s",
             )
         return None

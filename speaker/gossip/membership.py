@@ -212,11 +212,11 @@ class Membership:
     def speakers(self) -> Speakers:
         """The current snapshot; the same object as before if nothing has changed."""
         before, members, all_ours = self._speakers, self._speakers.members, self._speakers.all_ours
-        if not (self._joiner.released and self._joiner.hold):  # After a restart, keep the old view until rejoined.
+        if not (self._joiner.released and self._joiner.join_wait):  # After a restart, keep the old view until rejoined.
             members, all_ours = self._members.names, bool(self._config.profile) and self._members.all_ours
-        isolation, macs, died = self._partition.hold, self._peers.macs, self._members.died
+        isolation, macs, died = self._partition.isolation, self._peers.macs, self._members.died
         unreached, carrier = self._joiner.unreached, self._partition.carrier
-        found = Speakers(members, all_ours, self._hold, isolation, macs, died, self._healed_partitions, unreached, carrier)
+        found = Speakers(members, all_ours, self._join_wait, isolation, macs, died, self._healed_partitions, unreached, carrier)
         if found != before:
             self._speakers = found
         return self._speakers
@@ -230,7 +230,7 @@ class Membership:
     def is_cut_off(self, now: float) -> bool:
         """Return whether this speaker seems to have no contact with the others."""
         heard_at = None if self._agent is None or len(self._members.present) == 1 else self._agent.heard_at
-        return bool(self._partition.hold) or (heard_at is not None and now - heard_at >= self.patience_s - IN_FLIGHT_S)
+        return bool(self._partition.isolation) or (heard_at is not None and now - heard_at >= self.patience_s - IN_FLIGHT_S)
 
     def set_dead_networks(self, networks: Iterable[Network]) -> None:
         """Record which subnets with a pool have no carrier. If memberlist uses one of them, this node is the one cut off."""
@@ -239,21 +239,21 @@ class Membership:
             self._partition.handle(CarrierChanged(carrier))
 
     @property
-    def _hold(self) -> str:
+    def _join_wait(self) -> str:
         """Return why nothing may be announced yet; empty when it may."""
         if self._joiner.released:
             return ""
-        return "memberlist has not started yet" if self._agent is None else self._joiner.hold
+        return "memberlist has not started yet" if self._agent is None else self._joiner.join_wait
 
     def report(self) -> Mapping[str, object]:
         """Return the state of memberlist for /status."""
         members = () if self._agent is None else self._agent.members()
         return {
-            "hold": self._hold,
+            "hold": self._join_wait,
             "profile": self._config.profile if self._agent is None else self._agent.profile,
             "profile_configured": self._config.profile,
             "isolated": self._partition.isolated,
-            "takeovers_held": self._partition.hold,
+            "takeovers_held": self._partition.isolation,
             "detection": {} if self._agent is None else self._agent.counters(),
             "refused": {} if self._agent is None else self._agent.rejections(),
             "other_key": {

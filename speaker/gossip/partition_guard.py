@@ -9,7 +9,7 @@ A member that loses most of the cluster at once, or loses a member while it hear
     REJOINING   held       the other members have had time to answer
     MINORITY    allowed    most members are back, or another one is lost
 
-The return of all lost members ends every state. partition_monitor.py carries out the effects, and plan.py respects `hold`.
+The return of all lost members ends every state. partition_monitor.py carries out the effects, and plan.py respects `isolation`.
 docs/explanation/failover.md says which other guards against a split brain apply when.
 """
 
@@ -96,7 +96,7 @@ class PartitionGuard:
         return self.state is not State.CONNECTED
 
     @property
-    def hold(self) -> str:
+    def isolation(self) -> str:
         """Why no IP may be taken over; empty if takeovers are allowed."""
         if self.state in {State.CONNECTED, State.MINORITY}:
             return ""

@@ -1,6 +1,6 @@
 """Reads this speaker's Node from the API server during a suspected partition: the I/O around partition_guard.py.
 
-membership.py runs it and passes it member events. The reconcile loop reads `hold`; a change sets `dirty`.
+membership.py runs it and passes it member events. The reconcile loop reads `isolation`; a change sets `dirty`.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ class PartitionMonitor:
         self._dirty = dirty
         self._log = log
         self._guard = PartitionGuard()
-        self._logged_hold = ""
+        self._logged_isolation = ""
         self._read_due = asyncio.Event()
         self._timer = Timer(self._tick)
 
     @property
-    def hold(self) -> str:
+    def isolation(self) -> str:
         """Why this speaker must not take over IPs; empty if it may."""
-        return self._guard.hold
+        return self._guard.isolation
 
     @property
     def isolated(self) -> bool:
@@ -58,14 +58,14 @@ class PartitionMonitor:
         self._perform(self._guard.tick(asyncio.get_running_loop().time()))
 
     def _perform(self, effects: Sequence[ReadNode]) -> None:
-        hold = self._guard.hold
+        isolation = self._guard.isolation
         if effects:
             self._read_due.set()
-        if self._guard.active and self._logged_hold and not hold:
+        if self._guard.active and self._logged_isolation and not isolation:
             self._log.info("takeovers_allowed", detail="this node is on the network, and the other speakers do not answer")
-        elif hold and not self._logged_hold:
-            self._log.warning("takeovers_held", detail=hold)
-        self._logged_hold = hold
+        elif isolation and not self._logged_isolation:
+            self._log.warning("takeovers_held", detail=isolation)
+        self._logged_isolation = isolation
         self._timer.set(self._guard.wake_at())
         self._dirty.set()
 

@@ -41,7 +41,7 @@ class ApiMembership:
     """Takes the place of Membership. While the speakers are unknown or differ, every Node counts and health is ignored."""
 
     def __init__(self, own: ObjectKey, pods: Store[objects.Pod], nodes: Store[objects.Node], dirty: asyncio.Event) -> None:
-        self.speakers = Speakers(hold="waiting for the list of speaker Pods")
+        self.speakers = Speakers(join_wait="waiting for the list of speaker Pods")
         self._own = own
         self._pods = pods
         self._nodes = nodes

@@ -46,20 +46,20 @@ class Interface(msgspec.Struct, frozen=True):
     routed_elsewhere: tuple[str, ...] = ()
 
 
-class HoldRequest(msgspec.Struct, frozen=True, tag="hold-request/v1"):
-    """The sender's Pod is being replaced. The recipient accepts by publishing the hold."""
+class StandInRequest(msgspec.Struct, frozen=True, tag="hold-request/v1"):
+    """The sender's Pod is being replaced. The recipient accepts by publishing `stands_in_for`."""
 
     interfaces: tuple[Interface, ...]
     services: frozenset[ServiceKey]
     """Those that the sender announces."""
 
 
-class HoldRejected(msgspec.Struct, frozen=True, tag="hold-rejected/v1"):
+class StandInRejected(msgspec.Struct, frozen=True, tag="hold-rejected/v1"):
     """The sender cannot stand in."""
 
 
 ProbeMessage = ProbeFailed | ProbeRequest | ProbePassed
-Message = ProbeMessage | HoldRequest | HoldRejected
+Message = ProbeMessage | StandInRequest | StandInRejected
 _DECODER = msgspec.json.Decoder(tuple[NodeName, Message])
 
 

@@ -21,7 +21,7 @@ from speaker.health.checks import HealthChecker
 from speaker.health.exchange import HealthExchange
 from speaker.health.from_api import ApiMembership
 from speaker.health.report import PEERS_DOWN_MAX
-from speaker.health.restart import RestartHolds, becomes_true
+from speaker.health.restart import StandIns, becomes_true
 from speaker.layer2.host.links import LinkWatch
 from speaker.layer2.ownership import SpeakerSource
 from speaker.metrics import Metrics
@@ -48,7 +48,7 @@ class HealthMonitor:
         self._log = get_logger("health")
         self._exchange: HealthExchange | None = None
         self._checks: HealthChecker | None = None
-        self._restarts: RestartHolds | None = None
+        self._restarts: StandIns | None = None
         self._reported: tuple[Fault, ...] = ()
         self._set_metric()
 
@@ -58,7 +58,7 @@ class HealthMonitor:
         """Check, probe and stand in, and exchange the results through memberlist."""
         self.source = self._exchange = HealthExchange(self._observer.world.me, membership, dirty)
         self._checks = HealthChecker(self._exchange, self._observer, links)
-        self._restarts = RestartHolds(self._exchange, plan, lambda: self._observer.world, self._metrics)
+        self._restarts = StandIns(self._exchange, plan, lambda: self._observer.world, self._metrics)
         self._restarts.enabled = stand_in
         # Joining with a fault that is about to end, or without one that is about to begin, would move this node's IPs.
         membership.prerequisites += [self._checks.proxy_known, self._checks.carrier_known]

@@ -11,7 +11,7 @@ from speaker.decide import interfaces
 from speaker.decide.health import parse_network
 from speaker.decide.plan import Decision, Plan, decide
 from speaker.decide.world import Link, World
-from speaker.health.messages import HoldRequest, Interface
+from speaker.health.messages import Interface, StandInRequest
 from speaker.layer2.packets.sockets import PacketSocket, Protocol
 from speaker.layer2.responder.engine import Counters, Engine
 from telemetry.log import Logger
@@ -44,7 +44,7 @@ def _same_segment(theirs: Interface, links: Sequence[Link]) -> Link | None:
 class ProxyArp:
     """A second layer 2 engine, with the other node's interfaces and decisions."""
 
-    def __init__(self, node: NodeName, request: HoldRequest, links: Sequence[Link], counters: Counters, log: Logger) -> None:
+    def __init__(self, node: NodeName, request: StandInRequest, links: Sequence[Link], counters: Counters, log: Logger) -> None:
         self.node = node
         self._announced = request.services
         self._plan = Plan()

@@ -29,7 +29,7 @@ class KubeProxyState(IntEnum):
 
 
 class Report(msgspec.Struct, frozen=True, array_like=True, tag="health1"):
-    """What a speaker publishes. `held` is the node it stands in for, with that node's last report.
+    """What a speaker publishes. `stands_in_for` is a restarting node, with its last report.
 
     A change to the ranking needs a new tag: mixed versions then ignore health instead of disagreeing. Older releases skip
     fields that are appended.
@@ -39,7 +39,7 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag="health1"):
     addresses: tuple[bytes, ...] = ()
     proxy: KubeProxyState = KubeProxyState.UNKNOWN
     bgp: bool = False
-    held: tuple[NodeName, Report] | None = None
+    stands_in_for: tuple[NodeName, Report] | None = None
     peers_down: tuple[int, ...] = ()
 
     def __post_init__(self) -> None:
@@ -59,15 +59,15 @@ def unpack(packed: bytes) -> InterfaceAddress:
 
 
 def encode(report: Report) -> bytes:
-    """Return the metadata. If it is too long, the hold is dropped, and then the worst fault stands for the whole node."""
+    """Return the metadata. If it is too long, `stands_in_for` is dropped, and then the worst fault stands for the whole node."""
     return next(data for one in _shortened(report) if len(data := msgspec.msgpack.encode(one)) <= SIZE_MAX)
 
 
 def _shortened(report: Report) -> Iterator[Report]:
     yield report
-    yield replace(report, held=None)
+    yield replace(report, stands_in_for=None)
     worst = max(report.faults, key=lambda one: one.penalty)
-    yield replace(report, held=None, faults=(Fault(worst.check, recovering=worst.recovering),))
+    yield replace(report, stands_in_for=None, faults=(Fault(worst.check, recovering=worst.recovering),))
 
 
 def decode(meta: bytes) -> Report | None:
@@ -93,9 +93,9 @@ def cluster_health(members: Collection[NodeName], reports: Mapping[NodeName, Rep
 
     health = {node: health_of(report) for node, report in live.items()}
     for stand_in, report in live.items():
-        if report.held is None:
+        if report.stands_in_for is None:
             continue
-        node, last = report.held
+        node, last = report.stands_in_for
         if node in live:  # The new speaker has not been sent the results of probes yet.
             health[node] = replace(health[node], faults=tuple(sorted({*health[node].faults, *last.faults})))
         else:

@@ -20,12 +20,12 @@ from speaker.decide.world import Link, World
 from speaker.failover import host_probe
 from speaker.failover.quorum import HostState
 from speaker.health.exchange import HealthExchange
-from speaker.health.messages import HoldRejected, HoldRequest, Interface, Message
+from speaker.health.messages import Interface, Message, StandInRejected, StandInRequest
 from speaker.health.proxy_arp import CannotAnswerError, ProxyArp
 from speaker.layer2.responder.engine import Counters
 from telemetry.log import get_logger
 
-HOLD_S: Final = 60.0
+STAND_IN_MAX_S: Final = 60.0
 """How long the new Pod may take, including the image pull."""
 OVERLAP_S: Final = 5.0
 """How long the stand-in continues after the new speaker has joined, while that one applies its plan."""
@@ -33,9 +33,9 @@ PEERS_ASKED: Final = 2
 ANSWER_S: Final = 3.0
 """Longer than a harmless silence of either node."""
 REPEAT_S: Final = 0.2
-"""The interval at which a request and a hold are repeated: gossip does not reach a member that is silent for a moment."""
+"""The interval at which a request and its acceptance are repeated: gossip does not reach a member that is silent for a moment."""
 PROBE_ROUNDS: Final = 12
-"""How long the host may take to reply; a slow link is no reason to end a hold."""
+"""How long the host may take to reply; a slow link is no reason to stop standing in."""
 POLL_S: Final = 0.05
 
 
@@ -57,8 +57,8 @@ def _steady_links(world: World) -> tuple[Link, ...]:
     return tuple(replace(link, carrier=True) if set(link.subnets) - live else link for link in world.links)
 
 
-class RestartHolds:
-    """Both sides of a hold. A speaker stands in for one node at a time."""
+class StandIns:
+    """Finds a stand-in for this node, and stands in for one other node at a time."""
 
     def __init__(self, exchange: HealthExchange, plan: Plan, world: Callable[[], World], counters: Counters) -> None:
         self._exchange = exchange
@@ -83,9 +83,9 @@ class RestartHolds:
         self._stopping = True
         world = self._world()
         health = world.cluster.health
-        if not health or world.hold or any(one.check is Check.NODE_DRAINING for one in health[world.me].faults):
+        if not health or world.join_wait or any(one.check is Check.NODE_DRAINING for one in health[world.me].faults):
             return False
-        request = HoldRequest(
+        request = StandInRequest(
             tuple(
                 Interface(link.name, link.mac, tuple(map(str, link.subnets)), tuple(map(str, link.routed_elsewhere)))
                 for link in _steady_links(world)
@@ -100,44 +100,50 @@ class RestartHolds:
             return len(missing), len(health[node].faults), node < world.me, node
 
         for peer in sorted(self._exchange.endpoints.keys() & health.keys(), key=preference)[:PEERS_ASKED]:
-            if await self._request_hold(peer, request):
+            if await self._ask(peer, request):
                 self._log.info("restart_hold_accepted", by=peer)
                 return True
         return False
 
-    async def _request_hold(self, peer: NodeName, request: HoldRequest) -> bool:
-        """Return whether a peer has published the hold for so long that even a member that was silent meanwhile knows it."""
+    async def _ask(self, peer: NodeName, request: StandInRequest) -> bool:
+        """Return whether a peer has published its acceptance for so long that even a member that was silent meanwhile knows it."""
         loop = asyncio.get_running_loop()
         began = missing_at = loop.time()
         while peer not in self._rejected_by and missing_at < began + ANSWER_S:
             self._exchange.send(peer, request, reliably=True)
             await asyncio.sleep(REPEAT_S)
-            if not self._holds(peer, self._exchange.me):
+            if not self._stands_in(peer, self._exchange.me):
                 missing_at = loop.time()
             elif loop.time() - missing_at >= REPEAT_S + self._exchange.membership.patience_s:
                 return True
         return False
 
-    def _holds(self, stand_in: NodeName, node: NodeName) -> bool:
+    def _stands_in(self, stand_in: NodeName, node: NodeName) -> bool:
         report = self._exchange.reports.get(stand_in)
-        return report is not None and report.held is not None and report.held[0] == node
+        return report is not None and report.stands_in_for is not None and report.stands_in_for[0] == node
 
     def _received(self, sender: NodeName, message: Message) -> None:
-        if isinstance(message, HoldRejected):
+        if isinstance(message, StandInRejected):
             self._rejected_by.add(sender)
-        elif isinstance(message, HoldRequest):
+        elif isinstance(message, StandInRequest):
             self._begin(sender, message)
-            if not self._holds(self._exchange.me, sender):
-                self._exchange.send(sender, HoldRejected())
+            if not self._stands_in(self._exchange.me, sender):
+                self._exchange.send(sender, StandInRejected())
 
-    def _begin(self, node: NodeName, request: HoldRequest) -> None:
+    def _begin(self, node: NodeName, request: StandInRequest) -> None:
         world, last = self._world(), self._exchange.reports.get(node)
-        if not self.enabled or self._stopping or world.hold or last is None or (self._proxy is not None and not self._returned):
+        if (
+            not self.enabled
+            or self._stopping
+            or world.join_wait
+            or last is None
+            or (self._proxy is not None and not self._returned)
+        ):
             return
         self._end("the speaker is back")
         self._proxy = ProxyArp(node, request, _steady_links(world), self._counters, self._log)
         self._host, self._returned = self._exchange.endpoints[node], False
-        self._ends_at = asyncio.get_running_loop().time() + HOLD_S
+        self._ends_at = asyncio.get_running_loop().time() + STAND_IN_MAX_S
         self._began.set()
         self._log.info("restart_hold_started", node=node)
         try:
@@ -145,7 +151,7 @@ class RestartHolds:
         except CannotAnswerError as error:
             self._end(str(error))
         else:
-            self._exchange.update(held=(node, replace(last, held=None)))
+            self._exchange.update(stands_in_for=(node, replace(last, stands_in_for=None)))
 
     def _on_event(self, event: MemberEvent) -> None:
         if isinstance(event, effects.Joined) and self._proxy is not None and event.member.name == self._proxy.node:
@@ -161,14 +167,14 @@ class RestartHolds:
                 self._end(str(error))
 
     async def run(self) -> None:
-        """End each hold when its time is over or the host stops responding."""
+        """Stop standing in when the time is over or the host stops responding."""
         try:
             while True:
                 await self._began.wait()
                 self._began.clear()
                 if (proxy := self._proxy) is not None and self._host is not None:
                     async with asyncio.TaskGroup() as group:
-                        repeating = group.create_task(self._repeat_hold(), name="repeat the hold")
+                        repeating = group.create_task(self._repeat_report(), name="repeat the report")
                         cause = await self._watch(proxy, self._host)
                         repeating.cancel()
                     if self._proxy is proxy:
@@ -176,7 +182,7 @@ class RestartHolds:
         finally:
             self._end("this speaker stops")
 
-    async def _repeat_hold(self) -> None:
+    async def _repeat_report(self) -> None:
         while True:
             await asyncio.sleep(REPEAT_S)
             self._exchange.membership.repeat_meta()
@@ -193,7 +199,7 @@ class RestartHolds:
         loop, membership = asyncio.get_running_loop(), self._exchange.membership
         responded_at = loop.time()
         while self._proxy is proxy and loop.time() < self._ends_at:
-            if not self._exchange.speakers.health or not self._holds(self._exchange.me, proxy.node):
+            if not self._exchange.speakers.health or not self._stands_in(self._exchange.me, proxy.node):
                 return "the other speakers cannot follow the hold"
             if await responding(watched) == watched or membership.is_cut_off(loop.time()) or not membership.speakers.carrier:
                 responded_at = loop.time()
@@ -207,4 +213,4 @@ class RestartHolds:
             self._log.info("restart_hold_ended", node=self._proxy.node, cause=cause)
             self._proxy.close()
             self._proxy = None
-            self._exchange.update(held=None)
+            self._exchange.update(stands_in_for=None)

@@ -1,1 +1,1 @@
-"""Couples BFD to BGP: holds down the BGP sessions whose BFD session has failed."""
+"""Couples BFD to BGP: blocks the BGP sessions whose BFD session has failed."""

@@ -1,6 +1,6 @@
-"""Runs paths.py between the BFD process and the ExaBGP supervisor.
+"""Runs bfd_gate.py between the BFD process and the ExaBGP supervisor.
 
-It configures a BFD session for each peer with a BFDProfile, and tells the supervisor which BGP sessions to hold down. BFD state
+It configures a BFD session for each peer with a BFDProfile, and tells the supervisor which BGP sessions to block. BFD state
 is exposed in /status, and as metrics with FRR's semantics.
 """
 
@@ -23,17 +23,17 @@ from speaker.bgp.model import Neighbor, NeighborKey
 from speaker.bgp.neighbors import Peering
 from speaker.bgp.probe import connect
 from speaker.bgp.session_metrics import COUNTER, FRR_K8S, GAUGE, peer_labels
-from speaker.children.child import Starter
-from speaker.paths.paths import PROBE_INTERVAL_S, Paths
+from speaker.children.child import Spawner
+from speaker.paths.bfd_gate import PROBE_INTERVAL_S, BfdGate
 from speaker.timer import Timer
 from telemetry.log import Logger
 
 
-class Gate(Protocol):
+class BgpSessions(Protocol):
     """Controls the BGP sessions: ExaBGP's supervisor."""
 
-    def hold(self, keys: Collection[NeighborKey]) -> None:
-        """Hold down exactly these BGP sessions."""
+    def block(self, keys: Collection[NeighborKey]) -> None:
+        """Block exactly these BGP sessions."""
         ...
 
     def dial(self, keys: Collection[NeighborKey]) -> None:
@@ -42,22 +42,22 @@ class Gate(Protocol):
 
 
 class PathWatch:
-    """Monitors the peers passed to want() with BFD, and holds down or redials their BGP sessions through the gate."""
+    """Monitors the peers passed to want() with BFD, and blocks or redials their BGP sessions."""
 
     def __init__(
-        self, log: Logger, gate: Gate, starter: Starter, on_down: Callable[[PeerName, str], None] = lambda *_: None
+        self, log: Logger, bgp: BgpSessions, spawner: Spawner, on_down: Callable[[PeerName, str], None] = lambda *_: None
     ) -> None:
         """`on_down` gets each peer whose BFD session stays down, with the likely cause, and again every REPORT_INTERVAL_S."""
         self._on_down = on_down
         self._down: dict[PeerName, str] = {}
         self._report_at: dict[PeerName, float] = {}
         self._log = log
-        self._gate = gate
-        self._paths = Paths()
-        self._waiting: frozenset[NeighborKey] = frozenset()
+        self._bgp = bgp
+        self._gate = BfdGate()
+        self._blocked: frozenset[NeighborKey] = frozenset()
         self._timer = Timer(self._tick)
         self._probes = asyncio.Queue[tuple[PathName, Neighbor]]()
-        self._child = BfdProcess(log, self._on_notification, starter)
+        self._child = BfdProcess(log, self._on_notification, spawner)
         self.status = Status(sessions=(), refused={})
         self.leave = self._child.leave
 
@@ -71,12 +71,12 @@ class PathWatch:
 
     async def _probe(self, name: PathName, neighbor: Neighbor) -> None:
         if await connect(neighbor, PROBE_INTERVAL_S) is ConnectResult.ACCEPTED:
-            self._paths.reached(name, asyncio.get_running_loop().time())
+            self._gate.reached(name, asyncio.get_running_loop().time())
             self._sync()
 
     def want(self, peerings: Sequence[Peering]) -> None:
         """Watch the paths to those of these peers that have a BFD profile."""
-        self._child.want(self._paths.want(peerings))
+        self._child.want(self._gate.want(peerings))
         self._sync()
 
     def _on_notification(self, notification: Notification) -> None:
@@ -98,19 +98,19 @@ class PathWatch:
                 )
             case _:
                 pass
-        found = self._paths.handle(notification, asyncio.get_running_loop().time())
+        found = self._gate.handle(notification, asyncio.get_running_loop().time())
         self._sync()
         if found:
-            self._gate.dial(found)
+            self._bgp.dial(found)
 
     def sessions(self) -> dict[PathName, tuple[list[Peering], SessionStatus | None]]:
         """Return the configured sessions with their peers and status; the status is None while the BFD process has none."""
         statuses = {one.path: one for one in self.status.sessions}
-        return {name: (peerings, statuses.get(name)) for name, peerings in self._paths.peerings.items()}
+        return {name: (peerings, statuses.get(name)) for name, peerings in self._gate.peerings.items()}
 
     def _report_down(self) -> None:
         now, sessions = asyncio.get_running_loop().time(), self.sessions()
-        overdue = [sessions[name] for name in self._paths.overdue(self.status, now)]
+        overdue = [sessions[name] for name in self._gate.overdue(self.status, now)]
         self._down = {one.peer: self._cause(status) for peerings, status in overdue for one in peerings}
         self._report_at = {peer: self._report_at.get(peer, now) for peer in self._down}
         for peer, cause in self._down.items():
@@ -131,14 +131,14 @@ class PathWatch:
         return f"no valid BFD packets from {status.path.peer}; enable BFD on the router and allow UDP port {port}"
 
     def _sync(self) -> None:
-        waiting = self._paths.waiting
-        if waiting != self._waiting:
-            self._waiting = waiting
-            self._gate.hold(waiting)
-        self._timer.set(self._paths.wake_at())
+        blocked = self._gate.blocked
+        if blocked != self._blocked:
+            self._blocked = blocked
+            self._bgp.block(blocked)
+        self._timer.set(self._gate.wake_at())
 
     def _tick(self) -> None:
-        for probe in self._paths.tick(asyncio.get_running_loop().time()).items():
+        for probe in self._gate.tick(asyncio.get_running_loop().time()).items():
             self._probes.put_nowait(probe)
         self._sync()
 
@@ -149,7 +149,7 @@ class PathWatch:
             "restarts": self._child.restarts,
             "problem": self._child.problem,
             "down": self._down,
-            "waiting": sorted(str(key.peer) for key in self._waiting),
+            "waiting": sorted(str(key.peer) for key in self._blocked),
             **msgspec.to_builtins(self.status),
         }
 

@@ -86,7 +86,7 @@ class Steering:
             if after is None:
                 continue
             old, had = (before.winner, before.announce is not None) if before else (None, False)
-            trusted = had or after.announce is not None or not (world.hold or world.isolation)
+            trusted = had or after.announce is not None or not (world.join_wait or world.isolation)
             if before is not None and old is not None and old != after.winner and trusted:
                 for address in set(before.addresses).intersection(after.addresses):
                     self._moves.moved(address, old, after.winner, now)

@@ -11,7 +11,7 @@ from speaker.bgp.report import BgpReport, warn_about_bgpextras
 from speaker.bgp.router_watch import RouterWatch
 from speaker.bgp.session_watch import SessionWatch
 from speaker.bgp.supervisor import Supervisor
-from speaker.children.child import Starter
+from speaker.children.child import Spawner
 from speaker.paths.watch import PathWatch
 from speaker.subsystems.api import ApiSubsystem
 from speaker.subsystems.context import Context, Tasks
@@ -32,10 +32,10 @@ class BgpSubsystem:
             namespace=context.namespace,
             find=api.stores.configuration_object,
         )
-        starter = Starter(context.settings.bgp_folder, context.settings.bgp_starter)
-        supervisor = Supervisor(starter, log, on_change=self._sessions_changed)
+        spawner = Spawner(context.settings.bgp_folder, context.settings.bgp_starter)
+        supervisor = Supervisor(spawner, log, on_change=self._sessions_changed)
         self._routers = RouterWatch(context.dirty.set, log)
-        self.bfd = PathWatch(log, supervisor, starter, report.bfd_down)
+        self.bfd = PathWatch(log, supervisor, spawner, report.bfd_down)
         self.announcer = Announcer(supervisor, self._node_facts, report, self._routers, self.bfd.want)
         self._sessions = SessionWatch(self.announcer, report, annotate=api.state.annotate)
 

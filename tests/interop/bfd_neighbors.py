@@ -56,7 +56,7 @@ def watched(neighbor: Neighbor, detect_multiplier: int = 3) -> Peering:
 
 @asynccontextmanager
 async def watching(us: Running) -> AsyncIterator[PathWatch]:
-    made = PathWatch(us.log, us.supervisor, us.starter)
+    made = PathWatch(us.log, us.supervisor, us.spawner)
     task = asyncio.create_task(made.run(), name="bfd")
     try:
         yield made

@@ -16,8 +16,8 @@ from pyroute2 import netns
 
 from speaker.bgp.model import Neighbor, NeighborKey, Prefix, Route
 from speaker.bgp.supervisor import Supervisor
-from speaker.children.child import NOBODY, Starter
-from speaker.starter import CONFIGURATION
+from speaker.children.child import NOBODY, Spawner
+from speaker.spawner import CONFIGURATION
 from tests.interop.peers import US
 from tests.patience import PATIENCE_S
 from tests.wires import Lines, at_work
@@ -50,8 +50,8 @@ class Running:
         self.log = Lines()
         self.changed = asyncio.Event()
         self.user = user
-        self.starter = Starter(folder, user=self.user)
-        self.supervisor = Supervisor(self.starter, self.log, on_change=self.changed.set)
+        self.spawner = Spawner(folder, user=self.user)
+        self.supervisor = Supervisor(self.spawner, self.log, on_change=self.changed.set)
 
     def established(self, *neighbors: Neighbor) -> bool:
         states = self.supervisor.sessions.states
@@ -71,7 +71,7 @@ class Running:
 
     def children(self) -> dict[str, int]:
         """ExaBGP and its helper, by name: process id."""
-        configuration = str(self.starter.folder / CONFIGURATION).encode()
+        configuration = str(self.spawner.folder / CONFIGURATION).encode()
         for entry in Path("/proc").glob("[0-9]*"):
             with contextlib.suppress(OSError):
                 if configuration in (entry / "cmdline").read_bytes().split(b"\0"):

@@ -46,7 +46,7 @@ class Speaker:
         self.us = us
         self.site = NodeFacts(node=ME, namespace=NAMESPACE, links=addresses_of(US), secrets=secrets)
         self.routers = RouterWatch(us.changed.set, us.log)
-        self.paths = PathWatch(us.log, us.supervisor, us.starter)
+        self.paths = PathWatch(us.log, us.supervisor, us.spawner)
         self.announcer = Announcer(us.supervisor, lambda: self.site, self, self.routers, self.paths.want)
         self._config: Config = EMPTY
         self._services: dict[ServiceKey, Service] = {}

@@ -15,7 +15,7 @@ import pytest
 
 from lab.routers import model as router
 from lab.routers.process import Daemon, started
-from speaker.paths.paths import HOLD_DOWN_S
+from speaker.paths.bfd_gate import BLOCK_MAX_S
 from tests.interop.bfd_neighbors import (
     BIRD_FAR,
     BIRD_NEAR,
@@ -70,7 +70,7 @@ def waits_s(frr: Daemon) -> list[float]:
 async def test_sessions_end_when_bfd_hears_nothing_but_not_when_it_dies(
     routers: tuple[Daemon, Daemon], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("speaker.paths.paths.PROBE_DELAY_S", HOLD_DOWN_S)  # Only BFD fails here, so a probe would succeed.
+    monkeypatch.setattr("speaker.paths.bfd_gate.PROBE_DELAY_S", BLOCK_MAX_S)  # Only BFD fails here, so a probe would succeed.
     frr, bird = routers
     async with running(tmp_path / "run") as us, watching(us) as watch:
         us.want(NEIGHBORS, ROUTES)
@@ -114,7 +114,7 @@ async def test_sessions_end_when_bfd_hears_nothing_but_not_when_it_dies(
         # It is stopped: the routers give up, but nothing here keeps sessions down.
         os.kill(watch.report()["pid"], signal.SIGSTOP)
         await us.until(lambda: watch.report()["restarts"] == 2 and whole(), "BFD runs again, and BGP with it")
-        assert not us.supervisor.active.waiting
+        assert not us.supervisor.active.blocked
 
         # Packets no longer arrive, first of one hop, then of several.
         for port, lost, near in ((3784, "198.18.0.1/32", True), (4784, "2001:db8:9::1/128", False)):
@@ -126,7 +126,7 @@ async def test_sessions_end_when_bfd_hears_nothing_but_not_when_it_dies(
             keys = {one.key for one in concerned}
 
             def ended() -> bool:
-                return us.supervisor.active.waiting == keys and not any(us.established(one) for one in concerned)  # noqa: B023
+                return us.supervisor.active.blocked == keys and not any(us.established(one) for one in concerned)  # noqa: B023
 
             await us.until(ended, "the sessions are over and not begun again")
             deaf()

@@ -65,7 +65,7 @@ class History:
                 self.ring.link(one, other, loss=1.0)
             case "restart":
                 if self.reports[one] is not None:
-                    self.publish(other, held=(one, replace(self.reports[one], held=None)))
+                    self.publish(other, stands_in_for=(one, replace(self.reports[one], stands_in_for=None)))
                 self.ring.leave(one)
                 self.ring.run(self.chance.choice([0, 0.3]))
                 self.ring.kill(one, Power.PROCESS_KILLED)
@@ -113,6 +113,6 @@ def test_each_side_elects_one_owner_and_a_healthy_one_if_all_take_part(seed: int
             if None in reports.values():
                 assert set(winners) <= set(side)
                 continue
-            held = {one.held[0] for one in reports.values() if one.held}
+            held = {one.stands_in_for[0] for one in reports.values() if one.stands_in_for}
             healthy = {name for name, one in reports.items() if not one.faults} - held
             assert set(winners) <= (healthy or set(side)) | held

@@ -12,7 +12,7 @@ from speaker.bfd import child as module
 from speaker.bfd.child import BfdProcess
 from speaker.bfd.messages import SessionSpec
 from speaker.children import child as children
-from speaker.children.child import Starter
+from speaker.children.child import Spawner
 from tests.wires import Lines, at_work, until
 
 pytestmark = pytest.mark.needs("root")
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.needs("root")
 async def test_another_process_follows_every_one_that_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "RESPONSE_TIMEOUT_S", 0.5)
     monkeypatch.setattr(children, "EXIT_TIMEOUT_S", 0.0)  # As on a host so busy that a killed process has not exited by then.
-    child = BfdProcess(Lines(), lambda _: None, Starter(tmp_path, user=None))
+    child = BfdProcess(Lines(), lambda _: None, Spawner(tmp_path, user=None))
     async with at_work(child.run()):
         child.want((SessionSpec(peer="127.0.0.2", local="127.0.0.1"),))
         former: set[int | None] = {None}
@@ -35,7 +35,7 @@ async def test_another_process_follows_every_one_that_hangs(tmp_path: Path, monk
 
 async def test_a_process_that_never_gets_ready_is_started_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "READY_TIMEOUT_S", 0.0)
-    child = BfdProcess(Lines(), lambda _: None, Starter(tmp_path, user=None))
+    child = BfdProcess(Lines(), lambda _: None, Spawner(tmp_path, user=None))
     async with at_work(child.run()):
         child.want((SessionSpec(peer="127.0.0.2", local="127.0.0.1"),))
         await until(lambda: child.restarts, "it is noticed")

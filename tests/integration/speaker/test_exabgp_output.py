@@ -18,7 +18,7 @@ from speaker.bgp import supervisor as module
 from speaker.bgp.model import Neighbor, Route
 from speaker.bgp.state import State
 from speaker.bgp.supervisor import Supervisor
-from speaker.children.child import Starter
+from speaker.children.child import Spawner
 from tests.patience import PATIENCE_S
 from tests.unit.speaker.bgp.exabgp_lines import ABOUT, AGREED, event_line
 from tests.unit.speaker.bgp.neighbors import ROUTER
@@ -92,7 +92,7 @@ class Stage:
     def __init__(self, folder: Path, listening: socket.socket) -> None:
         self.log = Lines()
         self.folder = folder
-        self.supervisor = Supervisor(Starter(folder, user=None), self.log, on_change=lambda: None)
+        self.supervisor = Supervisor(Spawner(folder, user=None), self.log, on_change=lambda: None)
         self.lives: list[FakeExaBGP] = []
         self._listening = listening
 
@@ -296,13 +296,13 @@ async def test_a_neighbor_whose_path_is_broken_is_taken_away_even_if_its_session
         play = await stage.life()
         play.say(UP)
         await until(lambda: stage.state().up, "it is up")
-        stage.supervisor.hold({ROUTER.key})
+        stage.supervisor.block({ROUTER.key})
         play.say(DOWN + UP)
         await until(lambda: stage.state().established == 2, "it is up again")
         about = f"neighbor {ROUTER.peer} "
         await until(lambda: play.commands.count("reload") == 1 and stage.supervisor.active.neighbors == (OTHER,), "it is told")
         assert about not in play.shown()
-        stage.supervisor.hold(())
+        stage.supervisor.block(())
         await until(lambda: play.commands.count("reload") == 2, "it is told to dial again")
         assert about in play.shown()
 

@@ -15,8 +15,8 @@ from msgspec.structs import replace
 
 from speaker.bgp.model import Family, Neighbor
 from speaker.bgp.supervisor import Supervisor
-from speaker.children.child import Starter
-from speaker.starter import ENVIRONMENT
+from speaker.children.child import Spawner
+from speaker.spawner import ENVIRONMENT
 from tests.unit.speaker.bgp.neighbors import ROUTER
 from tests.wires import Lines, until
 
@@ -93,7 +93,7 @@ def towards(router: Router, number: int) -> Neighbor:
 
 @asynccontextmanager
 async def supervised(folder: Path) -> AsyncIterator[Supervisor]:
-    supervisor = Supervisor(Starter(folder, user=None), Lines(), on_change=lambda: None)
+    supervisor = Supervisor(Spawner(folder, user=None), Lines(), on_change=lambda: None)
     task = asyncio.create_task(supervisor.run(), name="bgp")
     try:
         yield supervisor

@@ -18,8 +18,8 @@ PYTHON = "/usr/bin/python3"
     ("name", "arguments", "environment", "found"),
     [
         ("metallb-py", "speaker --port=1", {}, "-m speaker --port=1"),
-        ("metallb-py", "bgp", {}, "-m speaker.starter /run/bgp/exabgp /run/bgp/starter.sock"),
-        ("metallb-py", "bgp /a /b", {}, "-m speaker.starter /a /b"),
+        ("metallb-py", "bgp", {}, "-m speaker.spawner /run/bgp/exabgp /run/bgp/starter.sock"),
+        ("metallb-py", "bgp /a /b", {}, "-m speaker.spawner /a /b"),
         ("metallb-py", "lbctl check x", {}, "-m cli check x"),
         ("metallb-py", "python3 -m controller -x", {}, "-m controller -x"),
         ("metallb-py", "--port=9120", {"METALLB_NODE_NAME": "a"}, "-m speaker --port=9120"),

@@ -43,7 +43,7 @@ class Stage:
         self.log = Lines()
         self.wires = Wires()
         self.members: frozenset[NodeName] | None = nodes("a")
-        self.hold = ""
+        self.join_wait = ""
         self.isolation = ""
         self.macs: dict[NodeName, list[bytes]] = {}
         self.died: dict[NodeName, float] = {}
@@ -91,7 +91,7 @@ class Stage:
     @property
     def speakers(self) -> Speakers:
         """The memberlist snapshot."""
-        return Speakers(self.members, True, self.hold, self.isolation, self.macs, self.died, self.healed_partitions)
+        return Speakers(self.members, True, self.join_wait, self.isolation, self.macs, self.died, self.healed_partitions)
 
     def broadcast(self, messages: Sequence[bytes]) -> None:
         self.told += messages

@@ -12,8 +12,8 @@ import pytest
 from config.model import IPAddress, NodeName
 from speaker.gossip.joining import (
     ALONE_S,
-    HOLD_MAX_S,
     IN_FLIGHT_MAX,
+    JOIN_WAIT_MAX_S,
     LOST_FOR_S,
     LOST_JOIN_TIMEOUT_S,
     LOST_RETRY_S,
@@ -77,7 +77,7 @@ def test_nothing_is_announced_before_the_pods_are_known() -> None:
     machine = JoinState(seeded())
     assert machine.wake_at() is None
     assert machine.tick(100.0) == []
-    assert "not listed" in machine.hold
+    assert "not listed" in machine.join_wait
 
 
 def test_listed_pods_are_asked_at_once_and_all_together() -> None:
@@ -89,9 +89,9 @@ def test_announcing_may_begin_when_all_that_were_asked_have_answered() -> None:
     machine.handle(listed("b c"), 0.0)
     machine.handle(members("a b c"), 0.01)
     assert machine.handle(ended("b", answered=True), 0.01) == []
-    assert "none has been joined" in machine.hold
+    assert "none has been joined" in machine.join_wait
     assert causes(machine.handle(ended("c", answered=True), 0.02)) == [ReleaseCause.JOINED]
-    assert machine.hold == ""
+    assert machine.join_wait == ""
 
 
 def test_a_dead_pod_does_not_hold_up_a_join_that_succeeded() -> None:
@@ -99,7 +99,7 @@ def test_a_dead_pod_does_not_hold_up_a_join_that_succeeded() -> None:
     machine.handle(listed("b c"), 0.0)
     machine.handle(ended("b", answered=True), 0.01)
     assert [causes(effects) for effects in until(machine, 1.0).values()] == [[ReleaseCause.JOINED]]
-    assert machine.hold == ""
+    assert machine.join_wait == ""
     assert round(0.01 + SETTLE_S, 3) == 0.06
 
 
@@ -115,7 +115,9 @@ def test_pods_that_never_answer_hold_it_for_fifteen_seconds_at_most() -> None:
     machine = JoinState(seeded())
     assert machine.handle(listed("b"), 5.0) == [join("b")]
     happened = until(machine, 60.0)
-    assert [(at, causes(effects)) for at, effects in happened.items()] == [(5.0 + HOLD_MAX_S, [ReleaseCause.NOBODY_ANSWERED])]
+    assert [(at, causes(effects)) for at, effects in happened.items()] == [
+        (5.0 + JOIN_WAIT_MAX_S, [ReleaseCause.NOBODY_ANSWERED])
+    ]
     released = happened[20.0][0]
     assert isinstance(released, Released)
     assert "1 speaker Pods are listed, none answered" in released.detail
@@ -132,7 +134,7 @@ def test_attempts_go_on_after_it_gave_up_waiting() -> None:
 def test_a_lone_speaker_waits_three_seconds() -> None:
     machine = JoinState(seeded())
     assert machine.handle(listed(""), 1.0) == []
-    assert "no other speaker Pod" in machine.hold
+    assert "no other speaker Pod" in machine.join_wait
     assert machine.handle(listed(""), 2.0) == []
     assert {at: causes(effects) for at, effects in until(machine, 10.0).items()} == {1.0 + ALONE_S: [ReleaseCause.ALONE]}
     assert machine.wake_at() is None
@@ -165,7 +167,7 @@ def test_being_joined_by_one_of_several_does_not() -> None:
     machine = JoinState(seeded())
     machine.handle(listed("b c"), 0.0)
     assert machine.handle(members("a c"), 0.5) == []
-    assert machine.hold
+    assert machine.join_wait
 
 
 def a_joined_machine() -> JoinState:
@@ -280,7 +282,7 @@ class Site:
 def test_among_1500_silent_pods_a_speaker_asks_all_a_few_at_a_time_and_then_announces() -> None:
     site = Site(1500, lambda _: False)
     site.run(60.0)
-    assert site.released == (HOLD_MAX_S, ReleaseCause.NOBODY_ANSWERED)
+    assert site.released == (JOIN_WAIT_MAX_S, ReleaseCause.NOBODY_ANSWERED)
     assert site.asked >= 1500
     assert site.most_open <= IN_FLIGHT_MAX
 

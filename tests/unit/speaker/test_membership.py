@@ -86,7 +86,7 @@ async def test_nothing_is_bound_before_the_caches_are_complete() -> None:
     async with asyncio.TaskGroup() as group:
         task = group.create_task(one.member.run(one.complete), name="gossip")
         await asyncio.sleep(0)
-        assert one.member.speakers.hold == "memberlist has not started yet"
+        assert one.member.speakers.join_wait == "memberlist has not started yet"
         assert one.member.report() == {
             "hold": "memberlist has not started yet",
             "profile": "subsecond",
@@ -109,7 +109,7 @@ async def test_two_speakers_meet_and_may_announce() -> None:
     b.list_pods(a=a)
     async with running(a, b):
         await until(lambda: a.member.speakers.members == b.member.speakers.members == nodes("a b"), "both know both")
-        await until(lambda: not a.member.speakers.hold and not b.member.speakers.hold, "both may announce")
+        await until(lambda: not a.member.speakers.join_wait and not b.member.speakers.join_wait, "both may announce")
         assert a.dirty.is_set()
         assert a.log.facts("announcing_allowed")[0]["cause"] == "joined"
         assert [facts["node"] for facts in a.log.facts("member_joined")] == ["b"]
@@ -143,8 +143,8 @@ async def test_a_speaker_with_another_key_is_not_met_and_told_from_a_dead_one() 
     async with running(a, b):
         await until(lambda: a.apart, "it is met")
         assert a.member.speakers.members == nodes("a")
-        assert a.member.speakers.hold
-        assert {"detail": a.member.speakers.hold} in a.log.facts("announcing_held_back")
+        assert a.member.speakers.join_wait
+        assert {"detail": a.member.speakers.join_wait} in a.log.facts("announcing_held_back")
         ((node, sentence),) = a.apart
         assert node == "b"
         assert "the speaker on node b shares no memberlist key with the others" in sentence
@@ -179,7 +179,9 @@ async def test_a_gossip_that_breaks_and_begins_anew_forgets_nobody_meanwhile() -
         with pytest.raises(ExceptionGroup) as broken:  # noqa: PT012 - it breaks at some moment after they have met
             async with asyncio.TaskGroup() as group:
                 group.create_task(a.member.run(a.complete), name="gossip")
-                await until(lambda: a.member.speakers.members == nodes("a b") and not a.member.speakers.hold, "they have met")
+                await until(
+                    lambda: a.member.speakers.members == nodes("a b") and not a.member.speakers.join_wait, "they have met"
+                )
                 assert a.member._agent is not None
                 assert a.member._agent._stopped is not None
                 a.member._agent._stopped.set_exception(RuntimeError("a fault of the agent"))
@@ -188,7 +190,7 @@ async def test_a_gossip_that_breaks_and_begins_anew_forgets_nobody_meanwhile() -
         async with running(a):
             await until(lambda: len(a.log.facts("gossip_started")) == 2, "it has begun anew")
             assert a.member.speakers.members == nodes("a b"), "what it knew stands until it has joined"
-            assert a.member.speakers.hold == "", "and what is announced stays announced"
+            assert a.member.speakers.join_wait == "", "and what is announced stays announced"
             a.list_pods(b=b)
             await until(lambda: len(a.log.facts("announcing_allowed")) == 2, "it has joined again")
             assert a.member.speakers.members == nodes("a b")
@@ -368,13 +370,13 @@ async def test_who_keeps_which_address_is_known_to_all_and_to_whoever_joins_befo
     async with running(a, b):
         a.list_pods(b=b)
         b.list_pods(a=a)
-        await until(lambda: not a.member.speakers.hold and not b.member.speakers.hold, "a and b have joined")
+        await until(lambda: not a.member.speakers.join_wait and not b.member.speakers.join_wait, "a and b have joined")
         a.member.broadcast(a.sticky_table.take(many))
         await until(lambda: b.sticky_table.holders == dict.fromkeys(many, "a"), "b has heard it")
         assert b.dirty.is_set()
         late.list_pods(b=b)
         async with running(late):
-            while late.member.speakers.hold:
+            while late.member.speakers.join_wait:
                 await late.dirty.wait()
                 late.dirty.clear()
             assert late.sticky_table.holders == b.sticky_table.holders

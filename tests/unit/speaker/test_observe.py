@@ -41,7 +41,7 @@ class ObserverHarness:
     def __init__(self, **settings: Any) -> None:
         self.stores = Stores()
         self.members: frozenset[NodeName] | None = nodes("a b")
-        self.hold = ""
+        self.join_wait = ""
         self.links: tuple[Any, ...] = (a_link(),)
         self.failures = Failures(Lines())
         wanted: dict[str, Any] = {
@@ -68,7 +68,7 @@ class ObserverHarness:
         self.put(self.stores.slices, *views, by=slice_fingerprint)
 
     def observe(self) -> Changes:
-        return self.observer.observe(members=self.members, hold=self.hold, links=self.links)
+        return self.observer.observe(members=self.members, join_wait=self.join_wait, links=self.links)
 
 
 def test_the_kinds_that_are_not_listed_yet_are_named() -> None:
@@ -327,9 +327,9 @@ def test_links_and_the_leave_to_announce_concern_this_node() -> None:
     assert not harness.observe(), "an excluded interface does not exist"
     harness.links = (a_link(up=False),)
     assert harness.observe() == Changes(own_services=True)
-    harness.hold = "wait"
+    harness.join_wait = "wait"
     assert harness.observe() == Changes(own_services=True)
-    assert harness.observer.world.hold == "wait"
+    assert harness.observer.world.join_wait == "wait"
 
 
 def test_a_cni_interface_is_used_once_an_advertisement_names_it() -> None:

@@ -343,7 +343,7 @@ def test_a_sharer_that_is_gone_has_no_say() -> None:
 
 def test_a_speaker_that_must_wait_says_so_instead_of_announcing() -> None:
     web = a_service()
-    decision = decide(web, a_world("a", web, hold="the first join has not succeeded yet"))
+    decision = decide(web, a_world("a", web, join_wait="the first join has not succeeded yet"))
     assert (decision.announce, decision.reason) == (None, Reason.WAITING_FOR_MEMBERS)
     assert decision.detail == "the first join has not succeeded yet"
 

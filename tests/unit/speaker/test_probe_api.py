@@ -53,7 +53,7 @@ class ProbeHarness:
 
 @pytest.fixture
 async def harness(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[ProbeHarness]:
-    stage.hold = "it only listens"
+    stage.join_wait = "it only listens"
     stage.sync()
     stage.put(service("web", "192.0.2.10", spec={"ports": [{"port": 80}]}), endpoints("b"))
     await stage.settled()

@@ -116,14 +116,14 @@ async def test_a_speaker_whose_own_node_is_deleted_falls_silent(stage: Stage) ->
 
 
 async def test_a_speaker_that_must_wait_announces_when_it_may(stage: Stage) -> None:
-    stage.hold = "nobody has been met yet"
+    stage.join_wait = "nobody has been met yet"
     stage.sync()
     stage.put(service("web", "192.0.2.10"), endpoints("b"))
     await stage.settled()
     assert stage.sent_frames() == []
     assert stage.reconciler.report()["plan"]["services"][WEB]["reason"] == "WAITING_FOR_MEMBERS"
     assert not stage.reporter._complete
-    stage.hold = ""
+    stage.join_wait = ""
     stage.dirty.set()
     await stage.settled()
     assert stage.sent_frames() == [(1, "192.0.2.10"), (2, "192.0.2.10")]

@@ -11,7 +11,7 @@ from speaker.bgp.announcer import Announcer
 from speaker.bgp.router_watch import RouterWatch
 from speaker.bgp.routes import BgpDecision
 from speaker.bgp.supervisor import Supervisor
-from speaker.children.child import Starter
+from speaker.children.child import Spawner
 from speaker.decide.world import Service, World
 from tests.unit.speaker.bgp.builders import ME, SITE, a_cluster, an_ad
 from tests.wires import Lines
@@ -29,7 +29,7 @@ class Stage:
         self.completed = 0
         self.many: list[int] = []
         self.said: Sequence[Problem] = ()
-        self.supervisor = Supervisor(Starter(folder), Lines(), on_change=lambda: None)
+        self.supervisor = Supervisor(Spawner(folder), Lines(), on_change=lambda: None)
         self.announcer = Announcer(self.supervisor, lambda: self.site, self, RouterWatch(lambda: None, Lines()))
 
     def decided(self, key: ServiceKey, service: Service | None, before: BgpDecision | None, after: BgpDecision | None) -> None:

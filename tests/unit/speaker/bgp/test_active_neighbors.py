@@ -25,20 +25,20 @@ def active_neighbors(*up: Neighbor, connect_time_s: float | None = None) -> Acti
 
 def test_a_session_whose_path_is_broken_is_left_out_until_the_path_is_whole() -> None:
     made = active_neighbors(ROUTER, OTHER)
-    made.hold({KEY}, 1.0)
+    made.block({KEY}, 1.0)
     assert list(made.neighbors) == [OTHER]
     made.applied(made.neighbors, 1.0)
     made.set_session_state(KEY, up=False, now=1.0)
     assert list(made.neighbors) == [OTHER]
     assert made.wake_at() is None
-    made.hold((), 9.0)
+    made.block((), 9.0)
     assert list(made.neighbors) == [ROUTER, OTHER]
 
 
 def test_a_path_that_is_whole_again_at_once_brings_nobody_back_before_the_session_has_ended() -> None:
     made = active_neighbors(ROUTER)
-    made.hold({KEY}, 1.0)
-    made.hold((), 1.0)
+    made.block({KEY}, 1.0)
+    made.block((), 1.0)
     assert list(made.neighbors) == [OTHER]
     made.applied(made.neighbors, 1.1)
     assert list(made.neighbors) == [ROUTER, OTHER]
@@ -46,17 +46,17 @@ def test_a_path_that_is_whole_again_at_once_brings_nobody_back_before_the_sessio
 
 def test_a_session_that_comes_up_although_its_path_is_broken_stays_left_out() -> None:
     made = active_neighbors()
-    made.hold({KEY}, 1.0)
+    made.block({KEY}, 1.0)
     made.set_session_state(KEY, up=True, now=1.1)
     assert list(made.neighbors) == [OTHER]
 
 
 def test_a_neighbor_that_comes_while_its_path_is_broken_waits() -> None:
     made = ActiveNeighbors()
-    made.hold({KEY}, 0.0)
+    made.block({KEY}, 0.0)
     made.want([ROUTER, OTHER], {}, 0.0)
     assert list(made.neighbors) == [OTHER]
-    made.hold((), 1.0)
+    made.block((), 1.0)
     assert list(made.neighbors) == [ROUTER, OTHER]
 
 
@@ -82,7 +82,7 @@ def test_a_session_that_does_not_come_up_is_dialled_anew_every_connect_time() ->
 
 def test_a_neighbor_that_is_no_longer_wanted_is_forgotten() -> None:
     made = active_neighbors(ROUTER)
-    made.hold({KEY}, 1.0)
+    made.block({KEY}, 1.0)
     made.want([OTHER], {}, 1.0)
     assert list(made.neighbors) == [OTHER]
     made.set_session_state(KEY, up=False, now=2.0)

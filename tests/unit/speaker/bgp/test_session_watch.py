@@ -176,7 +176,7 @@ async def test_a_session_that_waits_for_bfd_says_so(tmp_path: Path) -> None:
     sessions.handle(StateChange(key, up=True), 0.0)
     async with watching(stage, 0) as recorder:
         await until(lambda: recorder.heard, "it is up")
-        stage.supervisor.hold({key})
+        stage.supervisor.block({key})
         sessions.handle(StateChange(key, up=False, reason="stop, message [removed]"), 1.0)
         stage.announcer.changed.set()
         await until(lambda: len(recorder.heard) == 3, "it is lost, and missing")

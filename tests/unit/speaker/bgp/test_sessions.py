@@ -241,10 +241,10 @@ def test_neighbors_take_turns() -> None:
     many = table(*(Route(ip_network(f"198.18.{n // 256}.{n % 256}/32")) for n in range(300)))
     other = replace(ROUTER, name="other", peer=ip_address("192.0.2.3"))
     machine = running(ROUTER, other, router=many, other=many)
-    machine.hold()
+    machine.pause()
     up(machine)
     up(machine, other.key)
-    effects = answer_all(machine, machine.release())
+    effects = answer_all(machine, machine.resume())
     first = next(number for number, effect in enumerate(effects) if isinstance(effect, Command) and "192.0.2.3" in effect.line)
     assert first < len(effects) / 2
 
@@ -269,10 +269,10 @@ def test_families_that_are_agreed_on_late_are_sent_then() -> None:
 def test_nothing_is_commanded_while_the_configuration_is_changed() -> None:
     machine = running(ROUTER, router=table(ONE))
     answer_all(machine, up(machine))
-    machine.hold()
+    machine.pause()
     assert machine.want([ROUTER], {KEY: table(TWO)}) == []
     assert machine.idle
-    assert lines(machine.release()) == [
+    assert lines(machine.resume()) == [
         "withdraw route 198.51.100.1/32",
         "announce attributes next-hop 192.0.2.10 nlri 198.51.100.2/32",
     ]

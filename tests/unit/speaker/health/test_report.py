@@ -16,7 +16,7 @@ ADDRESSES = tuple(pack(ip_interface(f"2001:db8:{n}::1/64")) for n in range(ADDRE
 
 
 def test_health_survives_the_way_to_a_peer_and_to_lbctl():
-    report = Report((FAULT,), ADDRESSES, KubeProxyState.SYNCED, bgp=True, held=("b", Report()), peers_down=(7,))
+    report = Report((FAULT,), ADDRESSES, KubeProxyState.SYNCED, bgp=True, stands_in_for=("b", Report()), peers_down=(7,))
     assert decode(encode(report)) == report
     health = cluster_health({"a"}, {"a": report})
     assert status.read(json.loads(json.dumps({"health": status.write(health)}))) == health
@@ -29,7 +29,7 @@ def test_a_release_that_knows_no_session_states_and_this_one_read_each_others_re
         addresses: tuple[bytes, ...] = ()
         proxy: int = 0
         bgp: bool = False
-        held: None = None
+        stands_in_for: None = None
 
     assert msgspec.msgpack.decode(encode(Report((FAULT,), bgp=True, peers_down=(7,))), type=Released) == Released(
         (FAULT,), bgp=True
@@ -45,7 +45,7 @@ def test_a_dead_trunk_with_many_vlans_becomes_one_fault_that_fits():
 
 @pytest.mark.parametrize("value", ["", ["health2"], ["health1", [["NoCarrier", "x"]]], ["health1", [], [b""]]])
 def test_one_member_without_a_readable_report_turns_health_off(value):
-    reports = {"a": Report((FAULT,), held=("c", Report())), "b": decode(msgspec.msgpack.encode(value))}
+    reports = {"a": Report((FAULT,), stands_in_for=("c", Report())), "b": decode(msgspec.msgpack.encode(value))}
     assert cluster_health({"a", "b"}, reports) == {}
 
 
@@ -57,7 +57,7 @@ def test_a_closed_kube_proxy_port_counts_only_where_another_node_has_kube_proxy(
 
 
 def test_a_restart_does_not_heal_a_node():
-    reports = {"a": Report(held=("b", Report((FAULT,), bgp=True))), "b": Report()}
+    reports = {"a": Report(stands_in_for=("b", Report((FAULT,), bgp=True))), "b": Report()}
     away, back = cluster_health("a", reports)["b"], cluster_health("ab", reports)["b"]
     assert (away.faults, away.bgp, away.stand_in) == ((FAULT,), False, "a")
     assert (back.faults, back.stand_in) == ((FAULT,), None)

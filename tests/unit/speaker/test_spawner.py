@@ -1,4 +1,4 @@
-"""What the starter understands, by itself."""
+"""What the spawner understands, by itself."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from speaker.starter import REQUESTS, command, is_valid_request
+from speaker.spawner import REQUESTS, command, is_valid_request
 
 
 @pytest.mark.parametrize("message", REQUESTS)
@@ -26,7 +26,7 @@ def test_nothing_else_is_understood(message: bytes) -> None:
     assert not any(is_valid_request(message, number, started=False) for number in range(4))
 
 
-def test_a_child_dies_with_its_starter_and_can_gain_no_right() -> None:
+def test_a_child_dies_with_its_spawner_and_can_gain_no_right() -> None:
     for child in (b"exabgp", b"bfd"):
         words = command(child, Path("/run/bgp"))
         assert words[: words.index("--")] == ["setpriv", "--no-new-privs", "--pdeathsig", "KILL"]

@@ -1,6 +1,6 @@
 """The sidecar that runs ExaBGP for a speaker: access control, crashes and termination.
 
-The starter is a separate process running as nobody; its ExaBGP is a script. The speaker is root without capabilities.
+The spawner is a separate process running as nobody; its ExaBGP is a script. The speaker is root without capabilities.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from pathlib import Path
 import pytest
 
 from speaker.children import child as children
-from speaker.children.child import CANNOT_CHANGE_USER, NOBODY, LostError, Starter
-from speaker.starter import CONFIGURATION
+from speaker.children.child import CANNOT_CHANGE_USER, NOBODY, LostError, Spawner
+from speaker.spawner import CONFIGURATION
 from tests.patience import PATIENCE_S
 from tests.wires import until
 
@@ -42,10 +42,10 @@ def main():
 SPEAKER = """
 import asyncio, sys
 from pathlib import Path
-from speaker.children.child import LostError, Starter
+from speaker.children.child import LostError, Spawner
 
 async def main():
-    async with Starter(Path("unused"), Path(sys.argv[1]) if len(sys.argv) > 1 else None).child() as child:
+    async with Spawner(Path("unused"), Path(sys.argv[1]) if len(sys.argv) > 1 else None).child() as child:
         await child.configure("a password")
         child.start(b"exabgp")
         await child.wait_for_exit()
@@ -58,16 +58,16 @@ except LostError as lost:
 
 
 class Container:
-    """A starter that listens, and where its files are."""
+    """A spawner that listens, and where its files are."""
 
-    def __init__(self, folder: Path, *, stays: bool) -> None:
+    def __init__(self, folder: Path, *, stays: bool, module: str = "speaker.spawner") -> None:
         folder.chmod(0o777)
         shutil.copytree(Path(__file__).with_name("scripted") / "exabgp", folder / "exabgp")
         (folder / "exabgp" / "application" / "main.py").write_text(EXABGP)
         self.at, self.file = folder / "starter.sock", folder / "own" / CONFIGURATION
-        self.starter = Starter(Path("unused"), self.at)
+        self.spawner = Spawner(Path("unused"), self.at)
         nobody = ["setpriv", "--reuid", str(NOBODY), "--regid", str(NOBODY), "--clear-groups", "--bounding-set", "-all", "--"]
-        command = [PYTHON, "-m", "speaker.starter", str(self.file.parent), str(self.at)]
+        command = [PYTHON, "-m", module, str(self.file.parent), str(self.at)]
         env = os.environ | {"PYTHONPATH": str(folder), "stays": "yes" if stays else ""}
         self.process = subprocess.Popen([*nobody, *command], cwd=ROOT, env=env)
 
@@ -78,7 +78,7 @@ class Container:
         return int(file.read_text())
 
     async def connected(self) -> socket.socket:
-        """A client of the starter's socket."""
+        """A client of the spawner's socket."""
         await until(self.at.exists, "it listens")
         somebody = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         somebody.settimeout(PATIENCE_S)
@@ -89,7 +89,7 @@ class Container:
 @pytest.fixture
 def shared() -> Iterator[Path]:
     """A directory that other users can reach. pytest's own are private, and each new pytest run resets their mode."""
-    with tempfile.TemporaryDirectory(prefix="starter-") as made:
+    with tempfile.TemporaryDirectory(prefix="spawner-") as made:
         Path(made).chmod(0o755)
         yield Path(made)
 
@@ -120,6 +120,18 @@ async def test_root_without_capabilities_has_exabgp_run_by_nobody_whose_file_is_
     assert {one.name for one in container.file.parent.iterdir()} == {CONFIGURATION, "pid"}
 
 
+async def test_the_command_line_of_earlier_manifests_runs_the_spawner(shared: Path) -> None:
+    container = Container(shared, stays=False, module="speaker.starter")
+    try:
+        await until(container.at.exists, "it listens")
+        assert (
+            await asyncio.to_thread(run_speaker, str(container.at), bounds="-all") == "exited with status 1: it has a password"
+        )
+    finally:
+        container.process.kill()
+        container.process.wait()
+
+
 def test_a_speaker_that_has_neither_the_container_nor_the_rights_says_so(tmp_path: Path) -> None:
     missing = tmp_path / "starter.sock"
     assert run_speaker(str(missing), bounds="-all") == (
@@ -134,7 +146,7 @@ async def test_root_without_the_container_makes_the_folder_for_nobody(shared: Pa
     mask = os.umask(0o077)
     try:
         for name in ("first", "second"):
-            async with Starter(folder).child():
+            async with Spawner(folder).child():
                 nobody = ["setpriv", "--reuid", str(NOBODY), "--regid", str(NOBODY), "--clear-groups", "--"]
                 subprocess.run([*nobody, "touch", str(folder / name)], check=True)  # noqa: ASYNC221 - short
     finally:
@@ -146,16 +158,16 @@ async def test_root_without_the_container_makes_the_folder_for_nobody(shared: Pa
 async def test_a_folder_that_cannot_be_made_is_named_with_what_to_do(tmp_path: Path) -> None:
     (tmp_path / "run").write_text("")
     with pytest.raises(LostError, match=rf"cannot create {tmp_path}/run/exabgp \(Not a directory\): set METALLB_BGP_FOLDER"):
-        async with Starter(tmp_path / "run" / "exabgp").child():
+        async with Spawner(tmp_path / "run" / "exabgp").child():
             pass
 
 
-async def test_a_starter_that_does_not_write_the_file_is_given_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_spawner_that_does_not_write_the_file_is_given_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(children, "CONFIGURE_TIMEOUT_S", 0.05)
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as stopped:
         stopped.bind(str(tmp_path / "starter.sock"))
         stopped.listen()
-        async with asyncio.timeout(60), Starter(Path("unused"), tmp_path / "starter.sock").child() as child:
+        async with asyncio.timeout(60), Spawner(Path("unused"), tmp_path / "starter.sock").child() as child:
             with pytest.raises(LostError, match=r"configuration file within 0\.05 s"):
                 await child.configure("routes")
 
@@ -180,7 +192,7 @@ async def test_whoever_asks_for_something_else_is_shown_the_door_and_others_are_
 @pytest.mark.parametrize("container", [True], indirect=True)
 async def test_the_child_outlives_the_word_to_end_and_nothing_else(container: Container) -> None:
     await until(container.at.exists, "it listens")
-    async with container.starter.child() as child:
+    async with container.spawner.child() as child:
         await child.configure("routes")
         child.start(b"exabgp")
         ends = asyncio.create_task(child.wait_for_exit())
@@ -214,7 +226,7 @@ async def test_the_next_exabgp_waits_for_the_next_speaker(container: Container) 
     await until(container.at.exists, "it listens")
     pids = []
     for _ in range(3):
-        async with container.starter.child() as child:
+        async with container.spawner.child() as child:
             await child.configure("routes")
             child.start(b"exabgp")
             pids.append(await container.exabgp())

@@ -1,10 +1,10 @@
-"""Decides which BGP sessions are held down because BFD detected a path failure. No I/O; watch.py drives it.
+"""Decides which BGP sessions are blocked because BFD detected a path failure. No I/O; watch.py drives it.
 
 A path has failed when its BFD session goes from Up to Down for any reason but AdminDown (RFC 5882 section 3.2). A BFD session
 that never came up blocks nothing, so a router without BFD still gets its BGP session. Nor does a stall or crash of our own BFD
 process: the router may end the BGP session, but there is no reason to keep it down.
 
-The hold-down ends when BFD is up again. But some routers run BFD only for established BGP sessions, such as FRR with `bgp listen
+The block ends when BFD is up again. But some routers run BFD only for established BGP sessions, such as FRR with `bgp listen
 range`. So it also ends when the router accepts a TCP probe; probing starts after a delay that doubles while the path flaps.
 """
 
@@ -21,11 +21,11 @@ from speaker.bfd.messages import Notification, PathName, SessionEnded, SessionSp
 from speaker.bgp.model import Neighbor, NeighborKey
 from speaker.bgp.neighbors import Bfd, Peering
 
-HOLD_DOWN_S: Final = 60.0
-"""The longest hold-down. After it the BGP session is tried, whatever BFD and the probes say."""
+BLOCK_MAX_S: Final = 60.0
+"""The longest block. After it the BGP session is tried, whatever BFD and the probes say."""
 PROBE_DELAY_S: Final = 2.0
 """From a failure to the first probe. It doubles with each failure that follows the previous one within FLAP_WINDOW_S."""
-FLAP_WINDOW_S: Final = 2 * HOLD_DOWN_S
+FLAP_WINDOW_S: Final = 2 * BLOCK_MAX_S
 PROBE_INTERVAL_S: Final = 1.0
 REPORT_AFTER_S: Final = 30.0
 """How long a BFD session may be down before it is reported."""
@@ -33,7 +33,7 @@ REPORT_AFTER_S: Final = 30.0
 
 class _Path(msgspec.Struct):
     peerings: list[Peering]
-    held: bool = False
+    blocked: bool = False
     lost_at: float = -inf
     probe_delay_s: float = PROBE_DELAY_S
     probe_at: float = 0.0
@@ -45,20 +45,20 @@ class _Path(msgspec.Struct):
 
     def fail(self, now: float) -> None:
         flapping = now < self.lost_at + FLAP_WINDOW_S
-        self.probe_delay_s = min(2 * self.probe_delay_s, HOLD_DOWN_S) if flapping else PROBE_DELAY_S
-        self.held, self.lost_at, self.probe_at = True, now, now + self.probe_delay_s
+        self.probe_delay_s = min(2 * self.probe_delay_s, BLOCK_MAX_S) if flapping else PROBE_DELAY_S
+        self.blocked, self.lost_at, self.probe_at = True, now, now + self.probe_delay_s
 
 
-class Paths:
-    """State machine: want(), handle(), reached(), tick(), wake_at(). The result is `waiting`. Times are in seconds."""
+class BfdGate:
+    """State machine: want(), handle(), reached(), tick(), wake_at(). The result is `blocked`. Times are in seconds."""
 
     def __init__(self) -> None:
         self._paths: dict[PathName, _Path] = {}
 
     @property
-    def waiting(self) -> frozenset[NeighborKey]:
-        """The BGP sessions to hold down now."""
-        return frozenset(key for path in self._paths.values() if path.held for key in path.sessions)
+    def blocked(self) -> frozenset[NeighborKey]:
+        """The BGP sessions to block now."""
+        return frozenset(key for path in self._paths.values() if path.blocked for key in path.sessions)
 
     @property
     def peerings(self) -> Mapping[PathName, list[Peering]]:
@@ -96,7 +96,7 @@ class Paths:
             return frozenset()
         path = self._paths[notification.path]
         if isinstance(notification, SessionEnded) or notification.state == "up":
-            path.held = False
+            path.blocked = False
         elif (
             notification.before == "up"
             and notification.state == "down"
@@ -110,19 +110,21 @@ class Paths:
         """Record that the router accepted a probe. One from before the latest failure does not count."""
         path = self._paths.get(name)
         if path is not None and path.lost_at + path.probe_delay_s <= now:
-            path.held = False
+            path.blocked = False
 
     def wake_at(self) -> float | None:
         """Return when tick() must be called next; None if no timer is set."""
-        return min((min(path.probe_at, path.lost_at + HOLD_DOWN_S) for path in self._paths.values() if path.held), default=None)
+        return min(
+            (min(path.probe_at, path.lost_at + BLOCK_MAX_S) for path in self._paths.values() if path.blocked), default=None
+        )
 
     def tick(self, now: float) -> dict[PathName, Neighbor]:
-        """Release the sessions whose hold-down has expired; return the routers to probe now."""
+        """Release the sessions whose block has expired; return the routers to probe now."""
         probes = {}
         for name, path in self._paths.items():
-            if path.lost_at + HOLD_DOWN_S <= now:
-                path.held = False
-            if path.held and path.probe_at <= now:
+            if path.lost_at + BLOCK_MAX_S <= now:
+                path.blocked = False
+            if path.blocked and path.probe_at <= now:
                 path.probe_at = now + PROBE_INTERVAL_S
                 probes[name] = path.peerings[0].neighbor
         return probes

@@ -1,4 +1,4 @@
-"""Which BGP sessions BFD holds down, in virtual time."""
+"""Which BGP sessions BFD blocks, in virtual time."""
 
 from __future__ import annotations
 
@@ -9,20 +9,20 @@ import pytest
 from msgspec.structs import replace
 
 from speaker.bfd.messages import SessionEnded, SessionSpec, Status
-from speaker.paths.paths import FLAP_WINDOW_S, HOLD_DOWN_S, PROBE_DELAY_S, PROBE_INTERVAL_S, REPORT_AFTER_S, Paths
+from speaker.paths.bfd_gate import BLOCK_MAX_S, FLAP_WINDOW_S, PROBE_DELAY_S, PROBE_INTERVAL_S, REPORT_AFTER_S, BfdGate
 from tests.unit.speaker.bfd_path import BFD, KEY, PATH, PEERING, goes
 from tests.unit.speaker.bgp.neighbors import ROUTER
 
 
-def up() -> Paths:
-    made = Paths()
+def up() -> BfdGate:
+    made = BfdGate()
     made.want([PEERING])
     made.handle(goes("up", "init"), 0.0)
     return made
 
 
 def test_a_profile_becomes_a_session_and_a_peer_without_one_has_none() -> None:
-    assert Paths().want([PEERING, replace(PEERING, bfd=None)]) == (
+    assert BfdGate().want([PEERING, replace(PEERING, bfd=None)]) == (
         SessionSpec(
             peer="192.0.2.1",
             local="192.0.2.10",
@@ -36,43 +36,43 @@ def test_a_profile_becomes_a_session_and_a_peer_without_one_has_none() -> None:
 
 def test_a_path_that_was_lost_makes_its_sessions_wait_until_it_is_there_again() -> None:
     made = up()
-    assert made.waiting == frozenset()
+    assert made.blocked == frozenset()
     made.handle(goes("down", "up"), 1.0)
-    assert made.waiting == {KEY}
+    assert made.blocked == {KEY}
     made.handle(goes("init", "down"), 2.0)
-    assert made.waiting == {KEY}
+    assert made.blocked == {KEY}
     made.handle(goes("up", "init"), 2.1)
-    assert made.waiting == frozenset()
+    assert made.blocked == frozenset()
 
 
 @pytest.mark.rfc(5882, "3.2")
 def test_an_end_that_the_routers_administrator_wants_is_no_failure() -> None:
     made = up()
     made.handle(goes("down", "up", peer_state="admin_down"), 1.0)
-    assert made.waiting == frozenset()
+    assert made.blocked == frozenset()
 
 
 def test_a_bfd_process_that_did_not_run_makes_nobody_wait() -> None:
     made = up()
     made.handle(msgspec.structs.replace(goes("down", "up"), silent=True), 1.0)
-    assert made.waiting == frozenset()
+    assert made.blocked == frozenset()
 
 
 def test_a_path_that_never_was_up_keeps_nobody_waiting() -> None:
-    made = Paths()
+    made = BfdGate()
     made.want([PEERING])
     made.handle(goes("init", "down"), 0.0)
     made.handle(goes("down", "init"), 1.0)
-    assert made.waiting == frozenset()
+    assert made.blocked == frozenset()
 
 
 def test_a_router_that_has_lost_its_bfd_for_good_is_tried_without_it() -> None:
     made = up()
     made.handle(goes("down", "up"), 1.0)
-    made.tick(0.5 + HOLD_DOWN_S)
-    assert (made.waiting, made.wake_at()) == ({KEY}, 1.0 + HOLD_DOWN_S)
-    assert made.tick(1.0 + HOLD_DOWN_S) == {}
-    assert (made.waiting, made.wake_at()) == (frozenset(), None)
+    made.tick(0.5 + BLOCK_MAX_S)
+    assert (made.blocked, made.wake_at()) == ({KEY}, 1.0 + BLOCK_MAX_S)
+    assert made.tick(1.0 + BLOCK_MAX_S) == {}
+    assert (made.blocked, made.wake_at()) == (frozenset(), None)
 
 
 def test_a_failed_path_is_probed_until_the_router_accepts() -> None:
@@ -81,9 +81,9 @@ def test_a_failed_path_is_probed_until_the_router_accepts() -> None:
     made.reached(PATH, 0.1)  # A probe from before the failure.
     assert made.tick(0.1) == {}
     for at in (PROBE_DELAY_S, PROBE_DELAY_S + PROBE_INTERVAL_S):
-        assert (made.wake_at(), made.tick(at), made.waiting) == (at, {PATH: ROUTER}, {KEY})
+        assert (made.wake_at(), made.tick(at), made.blocked) == (at, {PATH: ROUTER}, {KEY})
     made.reached(PATH, at)
-    assert (made.waiting, made.wake_at()) == (frozenset(), None)
+    assert (made.blocked, made.wake_at()) == (frozenset(), None)
 
 
 def test_flap_damping_doubles_the_hold_down_and_a_stable_path_is_forgiven() -> None:
@@ -94,7 +94,7 @@ def test_flap_damping_doubles_the_hold_down_and_a_stable_path_is_forgiven() -> N
         now = made.wake_at() or 0.0
         for name in made.tick(now):
             made.reached(name, now)
-        assert not made.waiting
+        assert not made.blocked
         made.handle(goes("up", "init"), now)
         held_s.append(now - lost_at)
     assert held_s == [2, 4, 8, 16, 32, 60, 60, 2]
@@ -102,25 +102,25 @@ def test_flap_damping_doubles_the_hold_down_and_a_stable_path_is_forgiven() -> N
 
 def test_two_peers_at_one_address_share_a_session_and_its_fate() -> None:
     other = replace(ROUTER, local_as=65009)
-    made = Paths()
+    made = BfdGate()
     assert len(made.want([PEERING, replace(PEERING, neighbor=other)])) == 1
     made.handle(goes("down", "up"), 1.0)
-    assert made.waiting == {KEY, other.key}
+    assert made.blocked == {KEY, other.key}
 
 
 def test_who_no_longer_wants_bfd_no_longer_waits() -> None:
     made = up()
     made.handle(goes("down", "up"), 1.0)
     made.want([PEERING])
-    assert made.waiting == {KEY}
+    assert made.blocked == {KEY}
     made.want([replace(PEERING, bfd=None)])
-    assert made.waiting == frozenset()
+    assert made.blocked == frozenset()
     made.handle(goes("down", "up"), 2.0)  # A notification that was already in flight.
-    assert made.waiting == frozenset()
+    assert made.blocked == frozenset()
     made = up()
     made.handle(goes("down", "up"), 1.0)
     made.handle(SessionEnded(PATH), 1.1)
-    assert made.waiting == frozenset()
+    assert made.blocked == frozenset()
 
 
 def test_another_address_is_another_path() -> None:
@@ -128,7 +128,7 @@ def test_another_address_is_another_path() -> None:
     made.handle(goes("down", "up"), 1.0)
     elsewhere = replace(ROUTER, peer=ip_address("192.0.2.7"))
     made.want([replace(PEERING, neighbor=elsewhere, bfd=replace(BFD, peer=elsewhere.peer))])
-    assert made.waiting == frozenset()
+    assert made.blocked == frozenset()
 
 
 def test_a_session_is_overdue_once_it_has_been_down_long_enough_even_across_configuration_changes() -> None:

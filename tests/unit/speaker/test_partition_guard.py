@@ -1,0 +1,99 @@
+"""The partition guard: when a speaker that has lost most others may take over IPs. Runs on a virtual clock."""
+
+from __future__ import annotations
+
+from speaker.gossip.partition_guard import (
+    REJOIN_AFTER_OUTAGE_S,
+    REJOIN_S,
+    RETRY_S,
+    CarrierChanged,
+    IsolationBegan,
+    IsolationEnded,
+    MemberLost,
+    NodeReadEnded,
+    PartitionGuard,
+    ReadNode,
+)
+
+
+def test_nothing_is_held_while_most_members_are_there() -> None:
+    guard = PartitionGuard()
+    assert guard.handle(MemberLost(), 1.0) == []
+    assert (guard.active, guard.isolation, guard.wake_at()) == (False, "", None)
+
+
+def test_takeovers_wait_for_an_answer_of_the_api_server_and_then_for_a_rejoin() -> None:
+    guard = PartitionGuard()
+    assert guard.handle(IsolationBegan(2, 3), 1.0) == [ReadNode()]
+    assert guard.active
+    assert guard.isolation.startswith("2 of 3 speakers were lost at once")
+    assert guard.isolation.endswith("(no response yet)")
+    assert guard.handle(NodeReadEnded(1.0, ""), 1.5) == []
+    assert guard.isolation.endswith("once it has tried to rejoin them")
+    assert guard.wake_at() == 1.5 + REJOIN_S
+    guard.tick(1.5 + REJOIN_S)
+    assert (guard.active, guard.isolation, guard.wake_at()) == (True, "", None)
+
+
+def test_a_read_that_fails_is_repeated_and_its_error_shown() -> None:
+    guard = PartitionGuard()
+    guard.handle(IsolationBegan(2, 3), 1.0)
+    assert guard.handle(NodeReadEnded(1.0, "connection refused"), 2.0) == []
+    assert guard.isolation.endswith("(last error: connection refused)")
+    assert guard.wake_at() == 2.0 + RETRY_S
+    assert guard.tick(2.0 + RETRY_S) == [ReadNode()]
+    assert guard.tick(2.0 + RETRY_S) == [], "one read at a time"
+    guard.handle(NodeReadEnded(2.0 + RETRY_S, ""), 4.0)
+    assert guard.wake_at() == 4.0 + REJOIN_AFTER_OUTAGE_S
+    guard.tick(4.0 + REJOIN_AFTER_OUTAGE_S)
+    assert guard.isolation == ""
+
+
+def test_an_answer_to_a_read_from_before_the_loss_says_nothing() -> None:
+    guard = PartitionGuard()
+    guard.handle(IsolationBegan(2, 3), 1.0)
+    assert guard.handle(MemberLost(), 1.2) == [], "the read under way is waited for first"
+    assert guard.handle(NodeReadEnded(1.0, ""), 1.3) == [ReadNode()]
+    assert guard.isolation
+    guard.handle(NodeReadEnded(1.3, ""), 1.4)
+    guard.tick(1.4 + REJOIN_S)
+    assert not guard.isolation
+
+
+def test_another_loss_wants_another_read() -> None:
+    guard = PartitionGuard()
+    guard.handle(IsolationBegan(3, 5), 1.0)
+    guard.handle(NodeReadEnded(1.0, ""), 1.1)
+    assert guard.handle(MemberLost(), 2.0) == [ReadNode()]
+    assert guard.isolation
+
+
+def test_the_return_of_the_others_ends_it() -> None:
+    guard = PartitionGuard()
+    guard.handle(IsolationBegan(2, 3), 1.0)
+    assert guard.handle(IsolationEnded(all_back=True), 2.0) == []
+    assert (guard.active, guard.isolation) == (False, "")
+    assert guard.handle(NodeReadEnded(1.0, "too late"), 3.0) == []
+    assert guard.wake_at() is None
+    assert guard.handle(IsolationBegan(2, 3), 4.0) == [ReadNode()]
+
+
+def test_a_majority_that_is_back_waits_for_the_rest() -> None:
+    guard = PartitionGuard()
+    guard.handle(IsolationBegan(2, 3), 1.0)
+    guard.handle(NodeReadEnded(1.0, "no route to host"), 2.0)
+    guard.handle(IsolationEnded(), 20.0)
+    assert guard.isolation
+    guard.tick(20.0 + REJOIN_AFTER_OUTAGE_S)
+    assert (guard.active, guard.isolation) == (False, "")
+
+
+def test_of_two_nodes_the_one_without_carrier_is_cut_off_and_needs_no_api_server_afterwards() -> None:
+    guard = PartitionGuard()
+    guard.handle(CarrierChanged(carrier=False), 0.0)
+    assert guard.handle(MemberLost(alone=True), 3.0) == []
+    assert guard.isolation.endswith("once it has carrier again")
+    assert guard.handle(CarrierChanged(carrier=True), 60.0) == []
+    assert guard.isolation
+    guard.tick(60.0 + REJOIN_AFTER_OUTAGE_S)
+    assert not guard.isolation
