@@ -111,10 +111,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--changes", type=int, default=5_000, help="endpoint changes per minute, default %(default)s")
     parser.add_argument("--minutes", type=int, default=10, help="default %(default)s")
     options = parser.parse_args(argv)
-    api, products = select_products(parser)
+    _, products = select_products(parser)
     where = Paths(ROOT / ".lab" / "bench-busy")
     for product in products:
-        with fresh_lab(where, api=api):
+        with fresh_lab(where):
             asyncio.run(_measure(where, product, options.services, options.changes, options.minutes))
     return 0
 

@@ -40,7 +40,7 @@ async def lab_of(name: str, stack: AsyncExitStack, metallb: Path | None) -> Stag
     (ROOT / ".lab").mkdir(exist_ok=True)
     folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=ROOT / ".lab")))
     (folder / "nginx.conf").write_text(HEALTHZ)
-    lab = stack.enter_context(fresh_lab(Paths(folder / "state"), api="real" if metallb else "lab"))
+    lab = stack.enter_context(fresh_lab(Paths(folder / "state")))
     stage = await stack.enter_async_context(Stage.opened(lab))
     for node in stage.topology.nodes:
         nginx = netns.enter(

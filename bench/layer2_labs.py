@@ -20,9 +20,9 @@ import msgspec
 from bench.failure_detection import Cables
 from bench.fresh_lab import fresh_lab
 from bench.table import Row, none
+from kube.resources import DAEMON_SETS
 from lab.observation import daemons
 from lab.paths import Paths
-from lab.pods.kinds import DAEMON_SETS
 from lab.scenarios import first_service, many_services, node_death, planned_moves, speaker_death
 from lab.scenarios.stage import SYSTEM, Stage, until_async
 from memberlist import configured

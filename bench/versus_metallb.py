@@ -127,7 +127,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     for run in range(1, options.runs + 1):
         for product in products:
             host_load = HostLoad()
-            with fresh_lab(where, api=api):
+            with fresh_lab(where):
                 runs[product.name].append(asyncio.run(_measure(where, product, options.only)))
             print(f"run {run} of {options.runs}, {product.name}: {host_load} on {os.cpu_count()} cores", flush=True)
     if options.cluster is not None:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from ipaddress import IPv6Address
 
-from lab.apiserver.http1 import PLAIN, Handler, Request, Response, Server
+from aiohttp import web
 
 
 def host_port(host: str, port: int) -> str:
@@ -46,22 +46,23 @@ class _Datagrams(asyncio.DatagramProtocol):
         self._transport.sendto(answer.encode(), addr)
 
 
-def http_handler(hostname: str) -> Handler:
-    """Return the HTTP handler."""
-    answers: dict[str, Callable[[Request], str]] = {
+def http_server(hostname: str) -> web.Server:
+    """Return the protocol factory of the HTTP server."""
+    answers: dict[str, Callable[[web.BaseRequest], str]] = {
         "/": lambda _: f"NOW: {datetime.now(UTC)}",
         "/hostname": lambda _: hostname,
-        "/clientip": lambda request: host_port(*request.connection.peer[:2]),
+        "/clientip": lambda request: host_port(*request.get_extra_info("peername")[:2]),
         "/echo": lambda request: request.query.get("msg", ""),
-        "/header": lambda request: request.headers.get(request.query.get("key", "").lower(), ""),
+        "/header": lambda request: request.headers.get(request.query.get("key", ""), ""),
         "/healthz": lambda _: "",
     }
 
-    async def answer(request: Request) -> Response:
+    async def answer(request: web.BaseRequest) -> web.Response:
+        await request.release()
         render = answers.get(request.path)
-        return Response(b"404: Not Found", PLAIN, 404) if render is None else Response(render(request).encode(), PLAIN)
+        return web.Response(status=404, text="404: Not Found") if render is None else web.Response(text=render(request))
 
-    return answer
+    return web.Server(answer, access_log=None)
 
 
 async def netexec(words: Sequence[str]) -> None:
@@ -75,9 +76,8 @@ async def netexec(words: Sequence[str]) -> None:
     loop = asyncio.get_running_loop()
     terminated = asyncio.Event()
     loop.add_signal_handler(signal.SIGTERM, terminated.set)
-    http = Server(http_handler(hostname), max_body_bytes=1 << 30)
     listener = socket.create_server(("::", flags.http_port), family=socket.AF_INET6, dualstack_ipv6=True)
-    await http.listen(listener)
+    http = await loop.create_server(http_server(hostname), sock=listener)
     datagrams = socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)
     datagrams.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
     datagrams.bind(("::", flags.udp_port))
@@ -85,7 +85,7 @@ async def netexec(words: Sequence[str]) -> None:
     await terminated.wait()
     await asyncio.sleep(flags.delay_shutdown)
     transport.close()
-    await http.aclose()
+    http.close()
 
 
 if __name__ == "__main__":

@@ -71,7 +71,7 @@ def _parser() -> argparse.ArgumentParser:
             "--api",
             choices=("lab", "real"),
             default="lab",
-            help="API server: the embedded one, or the etcd and kube-apiserver in $KUBEBUILDER_ASSETS",
+            help="has no effect: the API server is always the real one",
         )
         each.add_argument("--net", type=_network, metavar="CIDR", help="node network (default 192.168.20.0/24)")
         mode = "kube-proxy mode; ipvs reproduces the ARP conflicts of strictARP: false (default nftables)"
@@ -206,12 +206,13 @@ def _network(text: str) -> IPv4Network:
 
 
 def _up(where: Paths, arguments: argparse.Namespace) -> int:
-    options = {"api": arguments.api, "proxy_mode": arguments.proxy_mode}
-    lifecycle.up(where, nodes=arguments.nodes, network=arguments.net, **options)
+    from lab.cluster import launch  # noqa: PLC0415 - Lazy, for a fast start.
+
+    launch.up(where, nodes=arguments.nodes, network=arguments.net, proxy_mode=arguments.proxy_mode)
     plan = topology.plan(topology.lab_id(where.root), nodes=arguments.nodes, network=arguments.net)
     nodes = ", ".join(f"{node.name} {node.ip}" for node in plan.nodes)
     print(f"lab: ready: {nodes}; client {plan.client.ip}; control plane {plan.control_plane.ip}")
-    print(f"  export KUBECONFIG={where.kubeconfig}")
+    print(f"  export KUBECONFIG={where.kubeconfig} PATH={where.binaries}:$PATH")
     print("  kubectl apply -f manifests/crds -f manifests/base")
     print(f"  {paths.LAB_COMMAND} exec client -- curl http://192.168.20.20/    # run a command on client, n1, n2, …")
     print(
@@ -226,10 +227,11 @@ def _supervise(where: Paths, arguments: argparse.Namespace) -> int:
     from lab.supervision.guardian import guarded  # noqa: PLC0415 - Lazy, for a fast start.
 
     def supervise() -> int:
-        from lab.embedded.supervisor import Supervisor  # noqa: PLC0415 - After the fork, to keep the guardian small.
+        from lab.cluster import binaries, supervisor  # noqa: PLC0415 - After the fork, to keep the guardian small.
 
         plan = topology.plan(topology.lab_id(where.root), nodes=arguments.nodes, network=arguments.net)
-        return asyncio.run(Supervisor(where, plan, api=arguments.api, proxy_mode=arguments.proxy_mode).main())
+        options = supervisor.Options(binaries=binaries.install(programs=binaries.LAB), proxy_mode=arguments.proxy_mode)
+        return asyncio.run(supervisor.Supervisor(where, plan, options).main())
 
     return guarded(where, supervise)
 
@@ -246,7 +248,7 @@ def _status(where: Paths, arguments: argparse.Namespace) -> int:
         return 0
     print(f"lab {status['lab_id']} in {status['state']}; network {status['network']}; API server {status['api']['url']}")
     for name, machine in status["machines"].items():
-        node = status.get("nodes", {}).get(name)  # On real Kubernetes, kubectl shows Nodes, Pods and Services.
+        node = status["nodes"].get(name)
         condition = (
             ""
             if node is None
@@ -255,10 +257,10 @@ def _status(where: Paths, arguments: argparse.Namespace) -> int:
         print(f"  {name:8} {machine['address']:16}{condition}")
     for each in status["faults"]:
         print(f"  fault: {each['fault']}")
-    for pod in status.get("pods", ()):
+    for pod in status["pods"]:
         state = "ready" if pod["ready"] else pod["phase"].lower() or "not scheduled"
         print(f"  pod {pod['namespace']}/{pod['name']} on {pod['node'] or '-'}: {state}")
-    for service in status.get("services", ()):
+    for service in status["services"]:
         if service["type"] == "LoadBalancer":
             print(f"  service {service['namespace']}/{service['name']}: {', '.join(service['addresses']) or 'pending'}")
     return 0

@@ -33,6 +33,8 @@ class State(msgspec.Struct, frozen=True, kw_only=True):
     guardian: int
     nodes: int
     network: str
+    containers: bool = False
+    """Whether Pods run in containerd rather than as plain processes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,12 +45,12 @@ class Paths:
 
     @property
     def logs(self) -> Path:
-        """The logs: one file for every container, one for the API server, one for the supervisor."""
+        """The logs: one file for every container, one for every Kubernetes component, one for the supervisor."""
         return self.root / "logs"
 
     @property
     def api(self) -> Path:
-        """The API server's directory."""
+        """The administrator's kubeconfig, programs and caches."""
         return self.root / "api"
 
     @property
@@ -58,12 +60,12 @@ class Paths:
 
     @property
     def hosts(self) -> Path:
-        """The disk of every host of a real cluster, by name."""
+        """The disk of every host, by name."""
         return self.root / "hosts"
 
     @property
     def binaries(self) -> Path:
-        """A link to the directory with a real cluster's components, kubectl and helm."""
+        """A link to the directory with the Kubernetes programs."""
         return self.api / "bin"
 
     @property

@@ -49,6 +49,7 @@ from lab.chaos.plan import (
 )
 from lab.chaos.verdicts import Report, Sample
 from lab.clients import arping
+from lab.cluster import launch
 from lab.faults.model import Kill
 from lab.network.topology import FIRST_POOL_OFFSET, Topology
 from lab.observation import capture, daemons
@@ -114,7 +115,7 @@ def chaos(paths: Paths, *, length_s: float, seed: int, nodes: int, services: int
         raise LabError(str(error)) from None
     print(f"chaos: seed {seed}, {len(rounds)} rounds of {ROUND_S:g} s, {nodes} nodes, {services} Services", flush=True)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # Treat it like Ctrl-C, so that the lab is removed.
-    lifecycle.up(paths, nodes=nodes)
+    launch.up(paths, nodes=nodes)
     try:
         found = asyncio.run(_run(paths, rounds, services))
     except (KubeError, TimeoutError, KeyboardInterrupt) as error:

@@ -1,6 +1,9 @@
-"""Real Kubernetes in the lab's network namespaces. This package only starts other people's programs.
+"""Real Kubernetes in the lab's network namespaces.
 
-`make cluster` runs __main__.py; tests and benchmarks use handle.py. Both start supervisor.py in the background, which boots one
-host (host.py, init.sh) per node, and one for the control plane unless the nodes run it. components.py configures them, and
-binaries.py and images.py provide what they run. Only images.py needs a checkout, from which it builds the image.
+supervisor.py runs in the background and boots one host (host.py, init.sh) per node, and one for the control plane unless the
+nodes run it. components.py configures the programs that binaries.py downloads. Pods run in one of two ways:
+
+* as plain processes (process_nodes.py), for `python -m lab up`, which calls launch.py;
+* in containerd under a real kubelet, for `make cluster`, which runs __main__.py. That needs a checkout, from which images.py
+  builds the image.
 """

@@ -8,7 +8,7 @@ import sys
 
 from lab import paths
 from lab.cluster import binaries, handle, images
-from lab.cluster.supervisor import Supervisor
+from lab.cluster.supervisor import Options, Supervisor
 from lab.network import topology
 from lab.paths import LAB_COMMAND, LabError, Paths
 from lab.supervision.guardian import guarded
@@ -59,10 +59,10 @@ def _up(where: Paths, options: argparse.Namespace) -> int:
 
 def _supervise(where: Paths, options: argparse.Namespace) -> int:
     plan, programs = topology.plan(topology.lab_id(where.root), nodes=options.nodes), binaries.install(options.kubernetes)
-    supervisor = Supervisor(
-        where, plan, binaries=programs, proxy_mode=options.proxy_mode, stacked=options.stacked, owner=options.owner
+    kind = Options(
+        binaries=programs, proxy_mode=options.proxy_mode, containers=True, stacked=options.stacked, owner=options.owner
     )
-    return guarded(where, lambda: asyncio.run(supervisor.main()))
+    return guarded(where, lambda: asyncio.run(Supervisor(where, plan, kind).main()))
 
 
 if __name__ == "__main__":

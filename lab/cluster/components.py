@@ -19,6 +19,7 @@ from lab.cluster.host import Host
 from lab.network.netns import POD_BRIDGE
 from lab.network.topology import (
     API_PORT,
+    NFTABLES,
     POD_NETWORK,
     POD_NETWORK6,
     SERVICE_NETWORK,
@@ -44,9 +45,12 @@ conf_dir = "/run/disk/cni"
 
 
 def configure(
-    topology: Topology, hosts: Mapping[str, Host], control_planes: Sequence[Machine], proxy_mode: str
+    topology: Topology, hosts: Mapping[str, Host], control_planes: Sequence[Machine], proxy_mode: str, *, containers: bool
 ) -> tuple[bytes, str]:
-    """Prepare every host for its first boot; return the CA certificate and the administrator's token."""
+    """Prepare every host for its first boot; return the CA certificate and the administrator's token.
+
+    Nodes get containerd and a kubelet only for `containers`.
+    """
     addresses = {one.name: str(one.ip) for one in control_planes}
     first, *others = (hosts[name].disk for name in addresses)
     ca = control_plane.issue_keys(first, addresses.values()).certificate_path.read_bytes()
@@ -71,8 +75,9 @@ def configure(
         _add_service(host, [*command, f"--kubeconfig={name}/kubeconfig"], after=after)
 
     for host in hosts.values():
-        _write(host.disk / "gateway", str(topology.routers[0].ip))
         _write(host.disk / "ca.crt", ca.decode())
+        if containers:
+            _write(host.disk / "gateway", str(topology.routers[0].ip))
     election = (f"--leader-elect={bool(others)}", "--secure-port=0")
     peers = {name: f"http://{address}:2380" for name, address in addresses.items()}
     for name, address in addresses.items():
@@ -84,13 +89,15 @@ def configure(
         add_client(host, ["kube-scheduler", *election], after=api_ready)
     for node in topology.nodes:
         host = hosts[node.name]
+        add_client(host, [*_PROXY, f"--proxy-mode={proxy_mode if containers else NFTABLES}"])
+        if not containers:
+            continue
         _write(host.disk / "containerd.toml", _CONTAINERD)
         _write(host.disk / "cni" / "pods.conflist", json.dumps(_cni(node)))
         _write(host.disk / "kubelet.json", json.dumps(_kubelet(host)))
         _add_service(host, ["containerd", "--config=containerd.toml"])
         kubelet = ["kubelet", "--config=kubelet.json", f"--node-ip={node.ip},{node.ip6}"]
         add_client(host, kubelet, user=f"system:node:{node.name}", group="system:nodes", after=f"[ -S {_CONTAINERD_SOCKET} ]")
-        add_client(host, [*_PROXY, f"--proxy-mode={proxy_mode}"])
     return ca, add_user("admin", "system:masters")
 
 
@@ -104,7 +111,7 @@ def _apiserver(address: str) -> list[str]:
 
 _CONTROLLER_MANAGER: Final = (
     "kube-controller-manager", "--use-service-account-credentials", "--root-ca-file=ca.crt",
-    "--service-account-private-key-file=pki/sa.key", "--flex-volume-plugin-dir=/var/lib/volume-plugins", "--kube-api-qps=100",
+    "--service-account-private-key-file=pki/sa.key", "--flex-volume-plugin-dir=volume-plugins", "--kube-api-qps=100",
 )  # fmt: skip
 _PROXY: Final = (
     "kube-proxy",

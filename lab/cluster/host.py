@@ -1,4 +1,4 @@
-"""A host of the real cluster: init.sh and its services in their own mount, PID, UTS and IPC namespaces.
+"""A host that runs Kubernetes components: init.sh and its services in their own mount, PID, UTS and IPC namespaces.
 
 The supervisor powers hosts on and off. Everything else works from any process, through the pid file on the host's disk.
 """
@@ -30,18 +30,21 @@ _ENVIRONMENT: Final = {"PATH": BASE_PATH, "GOGC": "200"}  # All hosts share a fe
 class Host:
     """The control plane or a node. `disk` survives a power cut, and is the working directory of its services."""
 
-    def __init__(self, paths: Paths, topology: Topology, name: str) -> None:
+    def __init__(self, paths: Paths, topology: Topology, name: str, *, cgroup: bool = False) -> None:
         self.name = name
+        self.is_node = any(node.name == name for node in topology.nodes)
         self.disk = paths.hosts / name
         self.cgroup = f"{topology.lab_id}/{name}"
         self.booted_at: float | None = None
+        self._needs_cgroup = cgroup
         self._paths = paths
         self._netns = topology.netns(name)
         self._process: subprocess.Popen[bytes] | None = None
 
     def power_on(self) -> None:
         """Boot the host, and return when its services are starting. It dies with the calling process."""
-        cgroups.create(self.cgroup)
+        if self._needs_cgroup:
+            cgroups.create(self.cgroup)
         command = [
             "setpriv", "--pdeathsig=KILL", "unshare", "--mount", "--uts", "--ipc", "--pid", "--kill-child", "--mount-proc",
             "sh", str(_INIT), self.name, str(self._paths.binaries), str(self._paths.logs),
@@ -65,9 +68,9 @@ class Host:
             os.kill(self._init(), signal.SIGKILL)
         except LabError:
             self._process.kill()
-        (self.disk / "pid").unlink()
-        await asyncio.to_thread(self._process.wait)
-        self._process = self.booted_at = None
+        (self.disk / "pid").unlink(missing_ok=True)
+        process, self._process, self.booted_at = self._process, None, None
+        await asyncio.to_thread(process.wait)
         cgroups.remove(self.cgroup)
 
     async def freeze(self) -> None:
@@ -85,7 +88,7 @@ class Host:
     def pids(self) -> dict[str, dict[str, int]]:
         """Return the running containers: Pod key → container name → id of its first process, outside the host."""
         found: dict[str, dict[str, int]] = {}
-        for bundle in self.containers().values():
+        for bundle in self.containers().values() if (self.disk / "pid").exists() else ():
             with contextlib.suppress(OSError, KeyError):  # It has just ended, or is a sandbox.
                 spec = json.loads((bundle / "config.json").read_bytes())
                 cri = {key.removeprefix("io.kubernetes.cri."): value for key, value in spec["annotations"].items()}
@@ -108,12 +111,26 @@ class Host:
         self.shell("rm -f /run/stopped/*")
         self.thaw()
 
+    def services(self) -> dict[str, int]:
+        """Return the process id of every running service, as seen outside the host."""
+        found = {}
+        for pid in (pid for loop in _children(self._init()) for pid in _children(loop)):
+            with contextlib.suppress(OSError):
+                found[Path(f"/proc/{pid}/exe").readlink().name] = pid
+        return found
+
     def _init(self) -> int:
         try:
-            unshare = (self.disk / "pid").read_text()
-            return int(Path(f"/proc/{unshare}/task/{unshare}/children").read_text())
-        except (OSError, ValueError):
+            return _children(int((self.disk / "pid").read_text()))[0]
+        except (OSError, ValueError, IndexError):
             raise LabError(f"{self.name} is powered off") from None
+
+
+def _children(pid: int) -> list[int]:
+    try:
+        return [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text(encoding="ascii").split()]
+    except OSError:
+        return []
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,6 +139,10 @@ class Service:
 
     host: Host
     name: str
+
+    def pid(self) -> int | None:
+        """Return its process id outside the host, if it runs."""
+        return self.host.services().get(self.name)
 
     def stop(self) -> None:
         """Kill it, and keep it off until start() or the next boot."""

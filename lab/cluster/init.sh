@@ -13,21 +13,23 @@ mkdir run/disk run/bin run/logs run/cgroup run/pids run/stopped run/sysctl
 mount -n --bind . run/disk
 mount -n --bind "$2" run/bin
 mount -n --bind "$3" run/logs
-mount -n --rbind /sys/fs/cgroup run/cgroup
+[ ! -e services/kubelet ] || mount -n --rbind /sys/fs/cgroup run/cgroup
 mount -n --move run /run
 cd /run/disk
-mount --bind lib /var/lib
-mount --bind log /var/log
 mount -t sysfs sysfs /sys
-mount --move /run/cgroup /sys/fs/cgroup
 
-# The kubelet would change these sysctls for the whole host. It gets copies.
-for sysctl in vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops kernel/keys/root_maxkeys kernel/keys/root_maxbytes; do
-    cat "/proc/sys/$sysctl" > "/run/sysctl/${sysctl##*/}"
-    mount --bind "/run/sysctl/${sysctl##*/}" "/proc/sys/$sysctl"
-done
-mount --make-rshared /
-ip route replace default via "$(cat gateway)"
+if [ -e services/kubelet ]; then
+    mount --bind lib /var/lib
+    mount --bind log /var/log
+    mount --move /run/cgroup /sys/fs/cgroup
+    # The kubelet would change these sysctls for the whole host. It gets copies.
+    for sysctl in vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops kernel/keys/root_maxkeys kernel/keys/root_maxbytes; do
+        cat "/proc/sys/$sysctl" > "/run/sysctl/${sysctl##*/}"
+        mount --bind "/run/sysctl/${sysctl##*/}" "/proc/sys/$sysctl"
+    done
+    mount --make-rshared /
+fi
+[ ! -e gateway ] || ip route replace default via "$(cat gateway)"
 
 set +e
 for script in services/*; do

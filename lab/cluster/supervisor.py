@@ -1,4 +1,8 @@
-"""The background process that owns a real cluster. It answers the same requests as the embedded lab's, so `python -m lab` works."""
+"""The background process that owns a lab: its network, its hosts and its faults.
+
+lab.supervision.lifecycle starts it, and lab.supervision.control talks to it. When it ends, it removes everything it made; when
+it is killed, lab.supervision.guardian does that.
+"""
 
 from __future__ import annotations
 
@@ -6,21 +10,50 @@ import asyncio
 import contextlib
 import math
 import os
-from collections.abc import Callable, Sequence
+import signal
+import sys
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
-from lab.clients.kubeconfig import write_kubeconfig
-from lab.cluster import components
+import msgspec
+from pyroute2.netlink.exceptions import NetlinkError
+
+from kube.errors import KubeError
+from lab.clients.kubeconfig import admin_credentials, write_kubeconfig
+from lab.cluster import components, status
 from lab.cluster.control_plane import until_ready
 from lab.cluster.host import Host, Service
+from lab.cluster.process_nodes import ProcessNodes
 from lab.cluster.relay import Listen, bind, relay
 from lab.faults.injector import Injector
 from lab.network import netns
 from lab.network.topology import API_PORT, CONTROL_PLANE, Topology
-from lab.paths import Paths
+from lab.paths import LabError, Paths, State
+from lab.pods.cache import Cache
+from lab.pods.client import LabClient
+from lab.routers.fabric import Fabric
 from lab.supervision import control
-from lab.supervision.base_supervisor import BaseSupervisor
+from lab.supervision.cleanup import clear
+from telemetry import log as telemetry_log
+from telemetry.tasks import supervise
+
+log = telemetry_log.get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    """What kind of lab to run."""
+
+    binaries: Path
+    proxy_mode: str
+    containers: bool = False
+    """Pods run in containerd, under a real kubelet. Otherwise lab.pods runs them as plain processes."""
+    stacked: bool = False
+    """Every node runs a control plane, and the host `cp` only relays the administrator's connections."""
+    owner: int = 0
+    """The lab ends when this process does."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,58 +77,144 @@ class _ApiServer:
     async def ready(self) -> None:
         await until_ready(self.url, self.hosts[0].disk / "ca.crt", self.token, (), self.logs)
 
+    def status(self) -> dict[str, Any]:
+        return {"url": self.url, "pid": next((service.pid() for service in self._services()), None)}
+
     def _services(self) -> list[Service]:
         return [Service(host, "kube-apiserver") for host in self.hosts if host.booted_at is not None]
 
 
-class Supervisor(BaseSupervisor):
-    """A lab with real Kubernetes. With an `owner`, it ends when that process does.
+class Supervisor:
+    """One lab, from its start to its removal."""
 
-    If it is `stacked`, every node runs a control plane, and the host `cp` only relays the administrator's connections.
-    """
+    def __init__(self, paths: Paths, plan: Topology, options: Options) -> None:
+        self._paths = paths
+        self._topology = plan
+        self._options = options
+        self._ended = asyncio.Event()
+        self._fabric = Fabric(plan)
+        self._control_planes = plan.nodes if options.stacked else (plan.control_plane,)
+        self._hosts = {
+            one.name: Host(paths, plan, one.name, cgroup=options.containers) for one in (*self._control_planes, *plan.nodes)
+        }
+        self._faults: Injector | None = None
 
-    def __init__(self, paths: Paths, plan: Topology, *, binaries: Path, proxy_mode: str, stacked: bool, owner: int) -> None:
-        super().__init__(paths, plan)
-        self._binaries = binaries
-        self._proxy_mode = proxy_mode
-        self._stacked = stacked
-        self._owner = owner
+    async def main(self) -> int:
+        """Run the lab. The first line on standard output is `ready`, or the reason why not; logs go to standard error."""
+        telemetry_log.configure("info", component="lab", stream=sys.stderr.buffer)
+        for number in (signal.SIGTERM, signal.SIGINT):
+            asyncio.get_running_loop().add_signal_handler(number, self._end, number.name)
+        try:
+            if self._options.owner:
+                self._end_with(self._options.owner)
+            with self._paths.lock():
+                clear(self._paths, self._topology.lab_id)
+                try:
+                    self._write_state()
+                    await netns.build(self._topology)
+                    async with contextlib.AsyncExitStack() as stack:
+                        await self._run(stack)
+                finally:
+                    await self._fabric.stop()
+                    clear(self._paths, self._topology.lab_id)
+        except (LabError, KubeError, OSError, NetlinkError, ExceptionGroup) as error:
+            cause = error.exceptions[0] if isinstance(error, ExceptionGroup) else error
+            log.exception("lab_failed", error=str(cause))
+            _report(f"the lab failed to start: {cause}")
+            return 1
+        return 0
 
-    async def _run(self, on_ready: Callable[[], None]) -> None:
+    async def _run(self, stack: contextlib.AsyncExitStack) -> None:
+        """Boot the cluster, and serve requests until the lab ends. `stack` stops what was started."""
         paths, plan = self._paths, self._topology
-        if self._owner:
-            self._end_with(self._owner)
-        paths.hosts.mkdir(mode=0o700)
-        paths.binaries.symlink_to(self._binaries)
-        machines = plan.nodes if self._stacked else (plan.control_plane,)
-        hosts = {one.name: Host(paths, plan, one.name) for one in (*machines, *plan.nodes)}
-        control_planes, nodes = [hosts[one.name] for one in machines], {one.name: hosts[one.name] for one in plan.nodes}
-        ca, token = components.configure(plan, hosts, machines, self._proxy_mode)
-
-        loopback = bind(Listen("127.0.0.1", 0))
-        api = _ApiServer(control_planes, f"https://127.0.0.1:{loopback.getsockname()[1]}", token, paths.logs)
-        write_kubeconfig(paths.api, api.url, ca, token)
-        faults = self._faults = Injector(plan, paths.root, nodes, api, lost=lambda name: netns.reset(plan, plan.node(name)))
-
-        def best_api_server() -> Listen:
-            """Prefer a host without a fault, and then the one that has been up longest."""
-            best = min(control_planes, key=lambda host: (host.name in faults.silent(), host.booted_at or math.inf))
-            return Listen(str(plan.machine(best.name).ip), API_PORT, plan.netns(CONTROL_PLANE))
-
-        async with contextlib.AsyncExitStack() as stack:
-            await stack.enter_async_context(relay(loopback, best_api_server))
-            await stack.enter_async_context(faults.ready())
-            for host in hosts.values():
-                stack.push_async_callback(host.power_off)
-            for host in control_planes:
-                host.power_on()
-            await api.ready()
+        api = await self._start_control_plane(stack)
+        client = await LabClient.connect(admin_credentials(paths.kubeconfig), user_agent="lab")
+        stack.push_async_callback(client.close)
+        group = await stack.enter_async_context(asyncio.TaskGroup())
+        cache = Cache(client)
+        stack.callback(supervise(group, "cache", cache.run).cancel)
+        hosts = {node.name: self._hosts[node.name] for node in plan.nodes}
+        if self._options.containers:
+            faults = Injector(plan, paths.root, hosts, api, lost=lambda name: netns.reset(plan, plan.node(name)))
             for host in hosts.values():
                 if host.booted_at is None:
                     host.power_on()
-            async with control.serving(paths, self._handler(lambda: {"api": {"url": api.url}})):
-                on_ready()
-                await self._ended.wait()
+        else:
+            nodes = ProcessNodes(paths, plan, hosts, client, cache)
+            faults = Injector(plan, paths.root, nodes.by_name, api, revived=lambda name: nodes.revive(name, faults.silent()))
+            await stack.enter_async_context(nodes.running(self._options.proxy_mode, faults.silent))
+        self._faults = faults
+        await stack.enter_async_context(faults.ready())
+        await stack.enter_async_context(control.serving(paths, self._handler(faults, api, cache)))
+        log.info("lab_ready", nodes=len(plan.nodes), kubeconfig=str(paths.kubeconfig))
+        _report("ready")
+        await self._ended.wait()
+
+    async def _start_control_plane(self, stack: contextlib.AsyncExitStack) -> _ApiServer:
+        """Prepare all hosts, boot those of the control plane, and make the API server reachable on loopback."""
+        paths, plan, options = self._paths, self._topology, self._options
+        paths.binaries.symlink_to(options.binaries)
+        ca, token = components.configure(
+            plan, self._hosts, self._control_planes, options.proxy_mode, containers=options.containers
+        )
+        loopback = stack.enter_context(bind(Listen("127.0.0.1", 0)))
+        hosts = [self._hosts[one.name] for one in self._control_planes]
+        api = _ApiServer(hosts, f"https://127.0.0.1:{loopback.getsockname()[1]}", token, paths.logs)
+        write_kubeconfig(paths.api, api.url, ca, token)
+
+        def best_api_server() -> Listen:
+            """Prefer a host without a fault, and then the one that has been up longest."""
+            silent = self._faults.silent() if self._faults else ()
+            best = min(hosts, key=lambda host: (host.name in silent, host.booted_at or math.inf))
+            return Listen(str(plan.machine(best.name).ip), API_PORT, plan.netns(CONTROL_PLANE))
+
+        await stack.enter_async_context(relay(loopback, best_api_server))
+        for host in self._hosts.values():
+            stack.push_async_callback(host.power_off)
+        for host in hosts:
+            host.power_on()
+        await api.ready()
+        return api
+
+    def _handler(self, faults: Injector, api: _ApiServer, cache: Cache) -> control.Handler:
+        async def handle(request: control.Request) -> dict[str, Any]:
+            match request.verb:
+                case "status":
+                    network = status.network(self._paths, self._topology, faults)
+                    return network | {"api": api.status()} | status.objects(self._paths, self._hosts, faults.pids(), cache)
+                case "inject" if request.fault is not None:
+                    return await faults.inject(request.fault)
+                case "heal":
+                    return await faults.heal(request.fault)
+                case "kill-process":
+                    return await faults.kill_process(request.node, request.name)
+                case "routers":
+                    await self._fabric.replace(request.routers)
+                    return {}
+                case "down":
+                    self._end("down")
+                    return {}
+            raise LabError(f"unknown control request {request.verb!r}")
+
+        return handle
+
+    def _write_state(self) -> None:
+        self._paths.logs.mkdir(parents=True, exist_ok=True)
+        for directory in (self._paths.api, self._paths.pods, self._paths.hosts):
+            directory.mkdir(mode=0o700, exist_ok=True)  # They hold tokens, keys and Secrets; Pods still see their own.
+        state = State(
+            lab_id=self._topology.lab_id,
+            pid=os.getpid(),
+            guardian=os.getppid(),
+            nodes=len(self._topology.nodes),
+            network=str(self._topology.network),
+            containers=self._options.containers,
+        )
+        self._paths.state.write_bytes(msgspec.json.encode(state))
+
+    def _end(self, cause: str) -> None:
+        log.info("lab_ends", cause=cause)
+        self._ended.set()
 
     def _end_with(self, pid: int) -> None:
         loop, process = asyncio.get_running_loop(), os.pidfd_open(pid)
@@ -105,3 +224,11 @@ class Supervisor(BaseSupervisor):
             self._end("owner exited")
 
         loop.add_reader(process, exited)
+
+
+def _report(text: str) -> None:
+    """Write the only line of standard output."""
+    print(text, flush=True)
+    devnull = os.open(os.devnull, os.O_WRONLY)
+    os.dup2(devnull, sys.stdout.fileno())
+    os.close(devnull)

@@ -13,6 +13,7 @@ from typing import Final
 
 from kube.errors import KubeError
 from lab.clients.kubectl import MANIFESTS
+from lab.cluster import launch
 from lab.paths import LAB_COMMAND, REPO_ROOT, LabError, Paths
 from lab.scenarios.stage import Stage, until
 from lab.supervision import lifecycle
@@ -62,7 +63,7 @@ def run(paths: Paths, demo: Demo, *, keep: bool) -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # Treat it like Ctrl-C, so that the lab is removed.
     reporter.begin("Start the lab: three nodes, a control plane and a client, as network namespaces on one switch")
     try:
-        lifecycle.up(paths)
+        launch.up(paths)
     except LabError as error:  # Do not clean up: another lab may be running here.
         print(f"\n{demo.name}: failed in step {reporter.step}: {error}", file=sys.stderr)
         return 1

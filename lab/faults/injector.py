@@ -71,7 +71,7 @@ class Injector:
         kubelets: Mapping[str, Kubelet],
         api: Api,
         *,
-        lost: Callable[[str], Awaitable[None]],
+        lost: Callable[[str], Awaitable[None]] | None = None,
         revived: Callable[[str], Awaitable[None]] | None = None,
     ) -> None:
         self._topology = topology
@@ -93,6 +93,10 @@ class Injector:
     def silent(self) -> frozenset[str]:
         """The nodes whose kubelet cannot reach the API server."""
         return faults.silent(tuple(self._since))
+
+    def pids(self) -> dict[str, dict[str, int]]:
+        """Return the running containers of all nodes: Pod key → container name → process id."""
+        return {key: containers for kubelet in self._kubelets.values() for key, containers in kubelet.pids().items()}
 
     async def inject(self, fault: AnyFault) -> dict[str, Any]:
         """Apply a fault; return `at` (when), and for a killed node `unplugged` and `dead`, all CLOCK_MONOTONIC.
@@ -116,7 +120,8 @@ class Injector:
                     result["unplugged"] = time.monotonic()
                     await self._kubelets[node].power_off()
                     result["dead"] = time.monotonic()
-                    await self._lost(node)
+                    if self._lost:
+                        await self._lost(node)
                 case Freeze(node):
                     await self._kubelets[node].freeze()
                 case ApiStop():

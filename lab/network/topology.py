@@ -57,7 +57,7 @@ NFTABLES: Final = "nftables"
 IPVS: Final = "ipvs"
 IPVS_STRICT_ARP: Final = "ipvs-strict-arp"
 PROXY_MODES: Final = (NFTABLES, IPVS, IPVS_STRICT_ARP)
-"""The kube-proxy modes; see lab.embedded.kube_proxy.proxier."""
+"""The kube-proxy modes; see lab.cluster.ipvs_addresses."""
 HOST_TAP: Final = "far-"
 """Name prefix of the host-side tap of a delayed link; frames there have not crossed the switch yet."""
 SWITCH_TAP: Final = "late-"

@@ -1,11 +1,16 @@
-"""The lab's client of its API server: kube's client, plus requests that only a kubelet or a controller manager makes."""
+"""The lab's client of its API server: kube's client, plus requests that only a kubelet makes."""
 
 from __future__ import annotations
 
 from datetime import UTC, datetime
+from typing import Final
 
 from kube.client import KubeClient
+from kube.objects import RawObject
+from kube.resources import Resource
 from lab.pods.kinds import PODS, Pod
+
+_SERVICE_ACCOUNTS: Final = Resource("", "v1", "serviceaccounts", "ServiceAccount", RawObject)
 
 
 def timestamp() -> str:
@@ -19,18 +24,12 @@ def micro_timestamp() -> str:
 
 
 class LabClient(KubeClient):
-    """A KubeClient that can also bind Pods and finish their deletion."""
+    """A KubeClient with the Pod runner's own requests."""
 
-    async def bind(self, pod: Pod, node: str) -> None:
-        """Bind a Pod to a node, as the scheduler does."""
-        meta = pod.metadata
-        body = {
-            "apiVersion": "v1",
-            "kind": "Binding",
-            "metadata": {"name": meta.name, "namespace": meta.namespace, "uid": meta.uid},
-            "target": {"apiVersion": "v1", "kind": "Node", "name": node},
-        }
-        await self.post(PODS.path(namespace=meta.namespace, name=meta.name, subresource="binding"), body)
+    async def has_default_account(self) -> bool:
+        """Return whether the ServiceAccount exists without which Pods in `default` are refused."""
+        accounts, _ = await self.list(_SERVICE_ACCOUNTS, namespace="default")
+        return bool(accounts)
 
     async def remove(self, pod: Pod) -> None:
         """Remove a Pod from the API once its processes have ended, as the kubelet does."""

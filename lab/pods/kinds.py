@@ -1,18 +1,13 @@
-"""Typed views of the kinds that run programs: Pod, Deployment, DaemonSet, and Node with the fields that the lab reads.
-
-kube.objects has only the fields that metallb-py reads; the kubelet and controller stand-ins need more. Unknown fields are
-ignored. Pod templates are kept verbatim, so that Pods get all their fields.
-"""
+"""Typed views of Pods and Nodes, with the fields that the Pod runner reads. Unknown fields are ignored."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Any, Final
 
 import msgspec
 
-from config.kinds.meta import Condition, LabelSelector
-from kube.objects import NodeStatus, Service, ServiceSpec, View
+from config.kinds.meta import Condition
+from kube.objects import NodeStatus, RawObject, View
 from kube.resources import Resource
 
 
@@ -48,6 +43,12 @@ class Volume(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_def
     secret: SecretVolume | None = None
     config_map: ConfigMapVolume | None = None
     empty_dir: dict[str, Any] | None = None
+    projected: dict[str, Any] | None = None
+
+    @property
+    def is_service_account(self) -> bool:
+        """Whether it is the token volume that the API server adds to a Pod."""
+        return self.projected is not None and self.name.startswith("kube-api-access-")
 
 
 class VolumeMount(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_defaults=True):
@@ -183,18 +184,8 @@ class Container(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_
     security_context: SecurityContext | None = None
 
 
-class Toleration(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_defaults=True):
-    """Taints that a Pod tolerates: of a key (all keys when empty), an effect (all when empty) and, with Equal, a value."""
-
-    key: str = ""
-    operator: str = "Equal"
-    value: str = ""
-    effect: str = ""
-    toleration_seconds: int | None = None
-
-
 class PodSpec(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_defaults=True):
-    """The containers of a Pod and its scheduling constraints."""
+    """The containers of a Pod, and what they share."""
 
     node_name: str = ""
     host_network: bool = False
@@ -203,16 +194,8 @@ class PodSpec(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_de
     volumes: tuple[Volume, ...] | None = None
     service_account_name: str = ""
     termination_grace_period_seconds: int = 30
-    node_selector: dict[str, str] | None = None
     restart_policy: str = "Always"
-    tolerations: tuple[Toleration, ...] | None = None
     security_context: PodSecurityContext = PodSecurityContext()
-
-
-class PodIP(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One address of a Pod."""
-
-    ip: str = ""
 
 
 class PodStatus(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_defaults=True):
@@ -220,7 +203,6 @@ class PodStatus(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_
 
     phase: str = ""
     pod_ip: str = msgspec.field(default="", name="podIP")
-    pod_ips: tuple[PodIP, ...] | None = msgspec.field(default=None, name="podIPs")
     conditions: tuple[Condition, ...] | None = None
 
 
@@ -231,121 +213,10 @@ class Pod(View, frozen=True, kw_only=True):
     status: PodStatus = PodStatus()
 
 
-class ClientIPAffinity(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_defaults=True):
-    """How long a client keeps its endpoint."""
-
-    timeout_seconds: int = 0
-
-
-class AffinityConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The settings of session affinity."""
-
-    client_ip: ClientIPAffinity | None = msgspec.field(default=None, name="clientIP")
-
-
-class ProxiedServiceSpec(ServiceSpec, frozen=True, kw_only=True, rename="camel", omit_defaults=True):
-    """A Service spec with the fields that only kube-proxy reads."""
-
-    session_affinity: str = "None"
-    session_affinity_config: AffinityConfig | None = None
-    load_balancer_source_ranges: tuple[str, ...] | None = None
-    external_ips: tuple[str, ...] | None = msgspec.field(default=None, name="externalIPs")
-
-
-class ProxiedService(Service, frozen=True, kw_only=True, rename="camel", omit_defaults=True):
-    """core/v1 Service as a node's proxy reads it."""
-
-    spec: ProxiedServiceSpec = ProxiedServiceSpec()
-
-
-class RollingUpdate(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_defaults=True):
-    """How many Pods more or less than wanted may exist during a change: a count or a percentage."""
-
-    max_surge: int | str | None = None
-    max_unavailable: int | str | None = None
-
-
-class Strategy(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_defaults=True):
-    """How old Pods are replaced."""
-
-    type: str = "RollingUpdate"
-    rolling_update: RollingUpdate | None = None
-
-
-class DeploymentSpec(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_defaults=True):
-    """A number of Pods from one template."""
-
-    replicas: int = 1
-    selector: LabelSelector = LabelSelector()
-    template: dict[str, Any] = {}
-    strategy: Strategy = Strategy()
-    paused: bool = False
-    revision_history_limit: int = 10
-
-
-class Deployment(View, frozen=True, kw_only=True):
-    """apps/v1 Deployment. `status` is kept as it came, to compare it with the wanted one."""
-
-    spec: DeploymentSpec = DeploymentSpec()
-    status: dict[str, Any] = msgspec.field(default_factory=dict)
-
-
-class ReplicaSetSpec(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_defaults=True):
-    """A number of Pods from one template, which never changes."""
-
-    replicas: int = 1
-    template: dict[str, Any] = {}
-
-
-class ReplicaSet(View, frozen=True, kw_only=True):
-    """apps/v1 ReplicaSet."""
-
-    spec: ReplicaSetSpec = ReplicaSetSpec()
-    status: dict[str, Any] = msgspec.field(default_factory=dict)
-
-
-class DaemonSetSpec(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_defaults=True):
-    """A Pod of one template on every node."""
-
-    selector: LabelSelector = LabelSelector()
-    template: dict[str, Any] = {}
-    update_strategy: Strategy = Strategy()
-
-
-class DaemonSet(View, frozen=True, kw_only=True):
-    """apps/v1 DaemonSet."""
-
-    spec: DaemonSetSpec = DaemonSetSpec()
-    status: dict[str, Any] = msgspec.field(default_factory=dict)
-
-
-class LeaseSpec(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_defaults=True):
-    """The holder of a lease, and since when."""
-
-    holder_identity: str = ""
-    renew_time: str = ""
-
-
-class Lease(View, frozen=True, kw_only=True):
-    """coordination.k8s.io/v1 Lease: here, the heartbeat of a node."""
-
-    spec: LeaseSpec = LeaseSpec()
-
-
-class Taint(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_defaults=True):
-    """Keeps Pods off a node; with the effect NoExecute it also removes running ones."""
-
-    key: str
-    effect: str
-    value: str = ""
-    time_added: str | None = None
-
-
 class NodeSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The specification of a node."""
 
-    unschedulable: bool = False
-    taints: tuple[Taint, ...] | None = None
+    taints: tuple[dict[str, Any], ...] | None = None
 
 
 class Node(View, frozen=True, kw_only=True):
@@ -355,25 +226,12 @@ class Node(View, frozen=True, kw_only=True):
     status: NodeStatus = NodeStatus()
 
 
-SERVICES: Final = Resource("", "v1", "services", "Service", ProxiedService)
 PODS: Final = Resource("", "v1", "pods", "Pod", Pod)
 NODES: Final = Resource("", "v1", "nodes", "Node", Node, namespaced=False)
-DEPLOYMENTS: Final = Resource("apps", "v1", "deployments", "Deployment", Deployment)
-REPLICA_SETS: Final = Resource("apps", "v1", "replicasets", "ReplicaSet", ReplicaSet)
-DAEMON_SETS: Final = Resource("apps", "v1", "daemonsets", "DaemonSet", DaemonSet)
-LEASES: Final = Resource("coordination.k8s.io", "v1", "leases", "Lease", Lease)
+DEPLOYMENTS: Final = Resource("apps", "v1", "deployments", "Deployment", RawObject)
+LEASES: Final = Resource("coordination.k8s.io", "v1", "leases", "Lease", RawObject)
 
 
-def is_ready(pod: Pod) -> bool:
-    """Return whether a Pod reports that it is ready."""
-    return condition(pod.status.conditions, "Ready") == "True"
-
-
-def node_is_ready(node: Node) -> bool:
-    """Return whether a node reports that it is ready."""
-    return condition(node.status.conditions, "Ready") == "True"
-
-
-def condition(conditions: Iterable[Condition] | None, type_: str) -> str:
-    """Return the status of a condition: True, False or Unknown; a missing one is Unknown."""
-    return next((each.status for each in conditions or () if each.type == type_), "Unknown")
+def is_ready(subject: Pod | Node) -> bool:
+    """Return whether a Pod or a Node is reported to be ready."""
+    return any((each.type, each.status) == ("Ready", "True") for each in subject.status.conditions or ())

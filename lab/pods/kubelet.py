@@ -4,7 +4,7 @@ All kubelets run in the supervisor's process, with one task per Pod. The task cr
 probes and restarts its containers, reports its status, and cleans up when the Pod is deleted.
 
 Differences from a real kubelet: a readiness probe repeats every 0.2 s until it first succeeds; restart backoff runs from 0.1 s
-to 1 s; init containers, projected volumes and gRPC probes are rejected in the Pod's status. A container sees the host's files,
+to 1 s; init containers, most projected volumes and gRPC probes are rejected in the Pod's status. A container sees the host's files,
 but of the lab's files only those of its own Pod.
 
 power_off() kills everything at once and stops status reports. freeze() pauses all processes and the kubelet until thaw().
@@ -41,7 +41,6 @@ from lab.pods.podspec import MissingReferenceError, PodError
 from lab.runtime import images, processes
 from telemetry.log import get_logger
 
-SERVICE_ACCOUNT_DIRECTORY: Final = "/var/run/secrets/kubernetes.io/serviceaccount"
 RETRY_S: Final = 0.5
 FIRST_RESTART_S: Final = 0.1
 MAX_RESTART_S: Final = 1.0
@@ -214,8 +213,6 @@ class Kubelet:
         """Run all containers until the Pod is deleted."""
         volumes, contents = await self._volumes.write(state.pod, state.directory)
         commands = {container.name: self._command(state, container) for container in state.pod.spec.containers}
-        if any(command.needs_api for command in commands.values()):
-            await self._volumes.write_service_account(state.pod, state.directory / "serviceaccount")
         programs = [self._program(state, each, commands[each.name], volumes, contents) for each in state.pod.spec.containers]
         async with asyncio.TaskGroup() as group:
             tasks = [
@@ -259,16 +256,10 @@ class Kubelet:
         base = {
             "HOSTNAME": self.node.name if pod.spec.host_network else pod.metadata.name,
             "HOME": "/" if identity.user else "/root",
+            "KUBERNETES_SERVICE_HOST": str(self._config.topology.control_plane.ip),
+            "KUBERNETES_SERVICE_PORT": str(API_PORT),
             **command.env,
         }
-        if command.needs_api:
-            if all(each["target"] != SERVICE_ACCOUNT_DIRECTORY for each in mounts):
-                source = str(state.directory / "serviceaccount")
-                mounts.append(Mount(source=source, target=SERVICE_ACCOUNT_DIRECTORY, read_only=True))
-            base |= {
-                "KUBERNETES_SERVICE_HOST": str(self._config.topology.control_plane.ip),
-                "KUBERNETES_SERVICE_PORT": str(API_PORT),
-            }
         downward = podspec.fields(pod, pod_ip=ip_of(state), host_ip=host_ip)
         env = podspec.environment(container, downward, lambda kind, name: contents.get((kind, name)), base)
         security = container.security_context or SecurityContext()

@@ -5,22 +5,25 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import platform
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from kube import resources
 from kube.errors import AlreadyExists, KubeError
 from kube.objects import ObjectKey
 from kube.store import Store
 from lab.network.topology import Node, Topology
 from lab.pods.client import LabClient, micro_timestamp, timestamp
-from lab.pods.kinds import LEASES, NODES, node_is_ready
+from lab.pods.kinds import LEASES, NODES, is_ready
 from lab.pods.kinds import Node as NodeObject
 from telemetry.log import get_logger
 
 SYNC_INTERVAL_S: Final = 1.0
 LEASE_EVERY: Final = 10
 HEARTBEAT_TIMEOUT_S: Final = 5.0
+_ARCHITECTURE: Final = {"x86_64": "amd64", "aarch64": "arm64"}.get(platform.machine(), platform.machine())
+_CAPACITY: Final = {"cpu": "1000", "memory": "1Ti", "pods": "250"}
+"""Nothing is enforced. It is so large that the scheduler spreads a workload evenly, whatever else runs on the nodes."""
 
 log = get_logger(__name__)
 
@@ -33,11 +36,7 @@ class NodeStatusReporter:
         self._topology = topology
 
     async def register(self) -> None:
-        """Create the system namespaces, the Nodes and their Leases."""
-        for name in ("default", "kube-system", "kube-public", "kube-node-lease"):
-            body = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}
-            with contextlib.suppress(AlreadyExists):
-                await self._client.create(resources.NAMESPACES, body)
+        """Create the Nodes and their Leases."""
         for node in self._topology.nodes:
             with contextlib.suppress(AlreadyExists):
                 await self._client.create(NODES, _node_body(node))
@@ -62,7 +61,7 @@ class NodeStatusReporter:
             async with asyncio.timeout(HEARTBEAT_TIMEOUT_S):
                 if due:
                     await self.renew(name)
-                if known is not None and not node_is_ready(known):
+                if known is not None and not is_ready(known):
                     with contextlib.suppress(KubeError):
                         await self.report(self._topology.node(name))
         except TimeoutError:
@@ -83,7 +82,7 @@ def _node_body(node: Node) -> dict[str, Any]:
         "kind": "Node",
         "metadata": {
             "name": node.name,
-            "labels": {"kubernetes.io/hostname": node.name, "kubernetes.io/os": "linux", "kubernetes.io/arch": "amd64"},
+            "labels": {"kubernetes.io/hostname": node.name, "kubernetes.io/os": "linux", "kubernetes.io/arch": _ARCHITECTURE},
         },
         "spec": {"podCIDR": str(node.pod_network), "podCIDRs": [str(node.pod_network), str(node.pod_network6)]},
     }
@@ -115,8 +114,8 @@ def _node_status(node: Node, plan: Topology) -> dict[str, Any]:
             condition("NetworkUnavailable", "False", "RouteCreated", "the lab's routes are in place"),
             condition("Ready", "True", "KubeletReady", "kubelet is posting ready status"),
         ],
-        "capacity": {"cpu": "1", "memory": "1Gi", "pods": "110"},
-        "allocatable": {"cpu": "1", "memory": "1Gi", "pods": "110"},
+        "capacity": _CAPACITY,
+        "allocatable": _CAPACITY,
         "nodeInfo": {
             "machineID": plan.lab_id,
             "systemUUID": f"{plan.lab_id}-{node.name}",
@@ -124,10 +123,9 @@ def _node_status(node: Node, plan: Topology) -> dict[str, Any]:
             "kernelVersion": "",
             "osImage": "metallb-py lab",
             "containerRuntimeVersion": "lab://1",
-            "kubeletVersion": "v1.31.0",
-            "kubeProxyVersion": "v1.31.0",
+            "kubeletVersion": "lab",
             "operatingSystem": "linux",
-            "architecture": "amd64",
+            "architecture": _ARCHITECTURE,
         },
     }
 

@@ -36,6 +36,9 @@ class Volumes:
         contents = await self._read_sources(pod)
         where: dict[str, Path] = {}
         for volume in pod.spec.volumes or ():
+            if volume.is_service_account:
+                where[volume.name] = await self._write_service_account(pod, directory / "serviceaccount")
+                continue
             path = where[volume.name] = directory / "volumes" / volume.name
             path.mkdir(parents=True, exist_ok=True)
             for kind, source in (("secret", volume.secret), ("configmap", volume.config_map)):
@@ -64,12 +67,15 @@ class Volumes:
                     raise MissingReferenceError(f"{source.kind} {pod.metadata.namespace}/{source.name} not found") from None
         return found
 
-    async def write_service_account(self, pod: Pod, directory: Path) -> None:
-        """Write the service account's token, CA certificate and namespace."""
+    async def _write_service_account(self, pod: Pod, directory: Path) -> Path:
+        """Write the service account's token, CA certificate and namespace, once."""
+        if (directory / "namespace").exists():
+            return directory
         namespace, account = pod.metadata.namespace, pod.spec.service_account_name or "default"
         token = await self._client.token(namespace, account, valid_s=TOKEN_VALID_S)
         files = {"token": token.encode(), "ca.crt": self._ca(), "namespace": namespace.encode()}
         _write_files(directory, files, mode=0o644)  # As in a cluster: only the Pod's containers see the directory.
+        return directory
 
 
 def _make_writable(directory: Path, group: int | None) -> None:

@@ -92,7 +92,7 @@ def check(pod: Pod) -> None:
     names = set()
     for volume in pod.spec.volumes or ():
         names.add(volume.name)
-        if volume.secret is None and volume.config_map is None and volume.empty_dir is None:
+        if volume.secret is None and volume.config_map is None and volume.empty_dir is None and not volume.is_service_account:
             raise PodError(f"spec.volumes {volume.name!r}: the lab supports only secret, configMap and emptyDir")
     for container in pod.spec.containers:
         for mount in container.volume_mounts or ():

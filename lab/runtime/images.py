@@ -56,7 +56,6 @@ class Command:
     env: Mapping[str, str] = field(default_factory=dict)
     files: Mapping[str, str] = field(default_factory=dict)
     directories: Sequence[str] = ()
-    needs_api: bool = False
     default_capabilities: Sequence[str] | None = DEFAULT_CAPABILITIES
     as_written: bool = True
     """Whether it runs with the user, capabilities and read-only root of its manifest."""
@@ -102,7 +101,7 @@ def _ours(*program: str) -> Callable[[Sequence[str], Sequence[str], Path], Comma
             raise ImageError(
                 f"unsupported command {list(command)}; the metallb-py image has {', '.join(OUR_COMMANDS)} and python3"
             )
-        return Command(argv, env={"PYTHONUNBUFFERED": "1"}, needs_api=True, cwd=REPO_ROOT)
+        return Command(argv, env={"PYTHONUNBUFFERED": "1"}, cwd=REPO_ROOT)
 
     return make
 
@@ -121,7 +120,6 @@ def _ingress(command: Sequence[str], args: Sequence[str], here: Path) -> Command
     return Command(
         (sys.executable, "-m", "lab.ingress", f"--lab-directory={here}", *words),
         env={"PYTHONUNBUFFERED": "1"},
-        needs_api=True,
         # The real image runs as user 101 and sets a file capability on nginx; the host's nginx has none.
         as_written=False,
         cwd=REPO_ROOT,

@@ -41,8 +41,6 @@ class Program:
     hide: Sequence[Path] = ()
     keep: Sequence[Path] = ()
     read_only: bool = False
-    pipe_stdout: bool = False
-    """Send standard output to Running.line() instead of the log."""
 
 
 class Running:
@@ -65,11 +63,6 @@ class Running:
         with contextlib.suppress(FileNotFoundError, ValueError):
             return int(self._pid_file.read_text(encoding="utf-8"))
         return None
-
-    async def line(self) -> bytes:
-        """Return the next line of standard output; empty at EOF. Requires `pipe_stdout`."""
-        assert self._process.stdout is not None
-        return await self._process.stdout.readline()
 
     async def wait(self) -> int:
         """Wait for the program to exit and return its status; see lab.container."""
@@ -134,7 +127,7 @@ async def start(program: Program) -> Running:
             _CONTAINER,
             str(spec_file),
             stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.PIPE if program.pipe_stdout else log,
+            stdout=log,
             stderr=log,
             start_new_session=True,
         )

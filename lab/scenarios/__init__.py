@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 
 from kube.errors import KubeError
+from lab.cluster import launch
 from lab.observation import svg, timeline
 from lab.observation.timeline import TimelineEvent
 from lab.paths import LabError, Paths
@@ -67,7 +68,7 @@ def _running_lab(paths: Paths) -> Iterator[None]:
     try:
         control.call(paths, "status")
     except LabError:
-        lifecycle.up(paths)
+        launch.up(paths)
         try:
             yield
         finally:

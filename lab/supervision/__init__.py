@@ -1,1 +1,1 @@
-"""Starts, controls and stops the background supervisor that owns a lab, embedded or real."""
+"""Starts, controls and stops the background supervisor that owns a lab."""

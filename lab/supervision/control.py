@@ -17,6 +17,7 @@ from lab.network.nft import DataplaneError
 from lab.network.topology import TopologyError
 from lab.paths import LAB_COMMAND, LabError, Paths
 from lab.routers.model import Router
+from lab.waiting import TIMEOUT_S
 from telemetry.unix import short_path
 
 
@@ -65,7 +66,7 @@ def call(
     node: str = "",
     name: str = "",
     routers: tuple[Router, ...] = (),
-    limit_s: float = 30.0,
+    limit_s: float = TIMEOUT_S,
 ) -> dict[str, Any]:
     """Send a Request and return the reply.
 

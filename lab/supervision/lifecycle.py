@@ -25,11 +25,12 @@ from lab.runtime.processes import BASE_PATH
 from lab.supervision import cleanup, control
 
 STOP_TIMEOUT_S: Final = 20.0
-CLUSTER_STOP_TIMEOUT_S: Final = 180.0
-"""Deleting a real cluster's disks is slow on a busy host."""
+CONTAINERS_STOP_TIMEOUT_S: Final = 180.0
+"""Deleting the nodes' images is slow on a busy host."""
 _PROGRAMS: Final = {
     "nsenter": "util-linux",
     "setsid": "util-linux",
+    "unshare": "util-linux",
     "setpriv": "util-linux",
     "ip": "iproute2",
     "nft": "nftables",
@@ -71,41 +72,12 @@ def check_programs(packages: Mapping[str, str]) -> None:
             raise PrerequisiteError(f"the lab needs {program}; install it with: apt-get install {package}")
 
 
-def _check_real_api() -> None:
-    from lab.apiserver import real  # noqa: PLC0415 - Lazy: importing the API server takes 0.2 s.
-
-    try:
-        if real.assets() is None:
-            raise PrerequisiteError(f"--api real needs {real.ASSETS_ENV}, the directory with etcd and kube-apiserver")
-    except OSError as error:
-        raise PrerequisiteError(str(error)) from None
-
-
-def up(
-    paths: Paths,
-    *,
-    nodes: int = 3,
-    network: IPv4Network | None = None,
-    api: str = "lab",
-    proxy_mode: str = topology.NFTABLES,
-) -> None:
-    """Start a lab in the background and return when it is ready; with the API server `lab` or `real`.
+def start_supervisor(paths: Paths, module: str, flags: Sequence[str]) -> None:
+    """Run a module's `supervise` subcommand in the background, and return when it is ready.
 
     Raises:
-        PrerequisiteError: the host cannot run a lab.
-        TopologyError: the topology is invalid.
         LabError: a lab is already running, or this one failed to start and was cleaned up.
     """
-    if api == "real":
-        _check_real_api()
-    check_host(topology.lab_id(paths.root))
-    topology.plan(topology.lab_id(paths.root), nodes=nodes, network=network)
-    flags = ["--nodes", str(nodes), "--api", api, "--proxy-mode", proxy_mode]
-    start_supervisor(paths, "lab", flags if network is None else [*flags, "--net", str(network)])
-
-
-def start_supervisor(paths: Paths, module: str, flags: Sequence[str]) -> None:
-    """Run a module's `supervise` subcommand in the background, and return when it is ready; raises LabError like up()."""
     left = paths.read_state()
     if left is not None and not _is_supervisor(left.pid):  # It was killed a moment ago, and its guardian is cleaning up.
         _wait_ended(left, STOP_TIMEOUT_S)
@@ -137,7 +109,8 @@ def down(paths: Paths) -> bool:
         return False
     running = _is_locked(paths)
     if running:
-        state, limit_s = paths.read_state(), CLUSTER_STOP_TIMEOUT_S if paths.hosts.exists() else STOP_TIMEOUT_S
+        state = paths.read_state()
+        limit_s = CONTAINERS_STOP_TIMEOUT_S if state and state.containers else STOP_TIMEOUT_S
         with contextlib.suppress(LabError):
             control.call(paths, "down")
         if not _wait_unlocked(paths, limit_s):

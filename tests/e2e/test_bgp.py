@@ -16,11 +16,11 @@ from typing import Any
 
 import pytest
 
+from kube.auth import SERVICE_ACCOUNT
 from kube.errors import NotFound
 from kube.objects import RawObject
 from kube.resources import NAMESPACES, NODES, PODS, SECRETS, SERVICE_BGP_STATUSES, SERVICE_L2_STATUSES, SERVICES, resource_of
 from lab.observation import daemons
-from lab.pods.kubelet import SERVICE_ACCOUNT_DIRECTORY
 from lab.routers import fabric as routers
 from lab.routers.model import Bfd
 from lab.scenarios import bgp
@@ -234,7 +234,7 @@ async def test_exabgp_is_nobody_without_any_right_and_alone_reads_its_file(fabri
     file = f"/run/bgp/exabgp/{CONFIGURATION}"
     assert inside("stat", "--format=%a %u", file) == "600 65534\n"
     assert ENCODED in inside("cat", file)
-    assert not inside("ls", "-A", SERVICE_ACCOUNT_DIRECTORY)
+    assert not inside("ls", "-A", str(SERVICE_ACCOUNT))
 
 
 CLUSTER = "BGP > A service of protocol load balancer should work with ETP=cluster"

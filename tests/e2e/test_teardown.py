@@ -16,7 +16,6 @@ from pathlib import Path
 
 import pytest
 
-from lab.embedded.kube_proxy import ruleset
 from lab.faults import model as faults
 from lab.faults.model import Delay, Freeze, Loss, OneWay
 from lab.network import netns
@@ -78,7 +77,7 @@ def points(total: int, wanted: int) -> list[int]:
 def outside() -> set[str]:
     """Tables that a lab has in its namespaces, and could leave on the host. All else is known by the lab's name or directory."""
     tables = subprocess.run(["nft", "list", "tables"], capture_output=True, text=True, check=True).stdout.splitlines()
-    return {each for each in tables if each.split()[-1] in {faults.TABLE, ruleset.TABLE}}
+    return {each for each in tables if each.split()[-1] in {faults.TABLE, "kube-proxy"}}
 
 
 def left(lab: Lab) -> list[str]:

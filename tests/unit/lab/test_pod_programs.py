@@ -53,7 +53,6 @@ def test_our_image_is_this_checkout_in_any_registry() -> None:
     assert run("registry.example.org:5000/a/metallb-py", command=("/speaker",), args=("-x",)).argv == (*entry, "speaker", "-x")
     controller = run("localhost/metallb-py", command=("python", "-m", "controller"), args=("-x",))
     assert controller.argv == (sys.executable, "-m", "controller", "-x")
-    assert controller.needs_api
 
 
 def test_images_with_one_program_start_that() -> None:

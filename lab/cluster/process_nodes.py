@@ -1,0 +1,138 @@
+"""Nodes that need no container runtime: kube-proxy runs on each host, and lab.pods takes the kubelet's place."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from kube.errors import KubeError
+from lab.cluster import ipvs_addresses
+from lab.cluster.host import Host
+from lab.network import netns
+from lab.network.setns import inside
+from lab.network.topology import CONTROL_PLANE, KUBERNETES_SERVICE, NFTABLES, Topology
+from lab.paths import Paths
+from lab.pods.cache import Cache
+from lab.pods.client import LabClient
+from lab.pods.kubelet import Kubelet, KubeletConfig
+from lab.pods.node_status import NodeStatusReporter
+from lab.waiting import until
+from telemetry.tasks import supervise
+
+_SYSCTLS: Final = {"net/netfilter/nf_conntrack_tcp_timeout_syn_sent": "5"}
+"""Normally 120 s. The lab's client reuses a port within 20 s, and a stale entry would lead it to an endpoint that is gone."""
+
+
+@dataclass(frozen=True, slots=True)
+class ProcessNode:
+    """A host and its Pods, as lab.faults.injector controls them."""
+
+    host: Host
+    kubelet: Kubelet
+
+    async def power_off(self) -> None:
+        """Kill all processes."""
+        await asyncio.gather(self.kubelet.power_off(), self.host.power_off())
+
+    def power_on(self) -> None:
+        """Boot the node."""
+        self.host.power_on()
+        self.kubelet.power_on()
+
+    async def freeze(self) -> None:
+        """Send SIGSTOP to all processes."""
+        await self.kubelet.freeze()
+        await self.host.freeze()
+
+    def thaw(self) -> None:
+        """Send SIGCONT to all processes."""
+        self.host.thaw()
+        self.kubelet.thaw()
+
+    def pids(self) -> dict[str, dict[str, int]]:
+        """Return the running containers: Pod key → container name → process id."""
+        return self.kubelet.pids()
+
+
+class ProcessNodes:
+    """All nodes of a lab."""
+
+    def __init__(self, paths: Paths, plan: Topology, hosts: Mapping[str, Host], client: LabClient, cache: Cache) -> None:
+        self._paths = paths
+        self._topology = plan
+        self._client = client
+        self._cache = cache
+        self._reports = NodeStatusReporter(client, plan)
+        config = KubeletConfig(plan, paths.root, paths.pods, paths.logs, (paths.hosts / CONTROL_PLANE / "ca.crt").read_bytes)
+        self.by_name = {node.name: ProcessNode(hosts[node.name], Kubelet(node, config, client)) for node in plan.nodes}
+
+    @contextlib.asynccontextmanager
+    async def running(self, proxy_mode: str, silent: Callable[[], frozenset[str]]) -> AsyncIterator[None]:
+        """Run the nodes within the context, which begins when they can take Pods. `silent` nodes send no heartbeats."""
+        await self._reports.register()  # First, because kube-proxy backs off when it does not find its Node.
+        for node in self.by_name.values():
+            node.power_on()
+        parts: dict[str, Callable[[], Awaitable[object]]] = {
+            "pods": self._sync_pods,
+            "heartbeats": lambda: self._reports.run(self._cache.nodes, lambda: self.by_name.keys() - silent()),
+            **{f"kubelet {name}": node.kubelet.run for name, node in self.by_name.items()},
+        }
+        if proxy_mode != NFTABLES:
+            parts["service addresses"] = lambda: ipvs_addresses.keep_bound(self._topology, self._cache, proxy_mode)
+        async with asyncio.TaskGroup() as group:
+            tasks = [supervise(group, name, part) for name, part in parts.items()]
+            try:
+                await self._until_usable()
+                yield
+            finally:
+                for node in self.by_name.values():
+                    await node.power_off()
+                for task in tasks:
+                    task.cancel()
+
+    async def revive(self, name: str, silent: frozenset[str]) -> None:
+        """Bring a node back after a fault: report its state, and start its Pods."""
+        if name not in silent:
+            with contextlib.suppress(KubeError):  # The heartbeat repeats it until the API server answers.
+                await self._reports.renew(name)
+                await self._reports.report(self._topology.node(name))
+            await self.by_name[name].kubelet.report()
+        self._cache.wake()
+
+    async def _sync_pods(self) -> None:
+        changed = self._cache.listen()
+        while True:
+            await changed.wait()
+            changed.clear()
+            if self._cache.pods.synced:
+                for node in self.by_name.values():
+                    node.kubelet.sync_pods(self._cache.pods.snapshot())
+
+    async def _until_usable(self) -> None:
+        def untainted() -> bool:
+            nodes = self._cache.nodes.snapshot().values()
+            return self._cache.synced and sum(not node.spec.taints for node in nodes) == len(self.by_name)
+
+        logs = f"(logs: {self._paths.logs})"
+        await until(untainted, f"kube-controller-manager to admit the nodes {logs}")
+        await until(self._client.has_default_account, f"the default ServiceAccount {logs}")
+        for name in self.by_name:
+            namespace = self._topology.netns(name)
+            await until(partial(_reaches_api_service, namespace), f"kube-proxy's rules on {name} {logs}")
+            await netns.set_sysctls(namespace, _SYSCTLS)
+
+
+async def _reaches_api_service(namespace: str) -> bool:
+    """Return whether a node can connect to the cluster IP of the API server."""
+    with inside(namespace):
+        probe = socket.socket()
+    with probe, contextlib.suppress(OSError):
+        probe.setblocking(False)
+        await asyncio.wait_for(asyncio.get_running_loop().sock_connect(probe, (str(KUBERNETES_SERVICE), 443)), 0.2)
+        return True
+    return False

@@ -1,1 +1,0 @@
-"""The embedded cluster: Python stand-ins for the kubelet, the controller manager and kube-proxy."""

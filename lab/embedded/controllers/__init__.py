@@ -1,1 +1,0 @@
-"""The controller manager and scheduler stand-ins."""

@@ -1,1 +1,0 @@
-"""The kube-proxy stand-in: programs nftables from Services and EndpointSlices."""
