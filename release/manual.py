@@ -91,13 +91,18 @@ def annotations_page() -> str:
 def flags_page() -> str:
     """Return the page about the daemons' flags and environment variables."""
 
+    def names(flag: Flag) -> str:
+        return ", ".join(f"`{name}`" for name in (flag.name and f"--{flag.name}", flag.env) if name)
+
     def rows(some: Iterable[Flag]) -> Iterator[Sequence[str]]:
         for one in some:
             default = str(one.default).lower() if isinstance(one.default, bool) else str(one.default)
             allowed = f" One of {', '.join(f'`{choice}`' for choice in one.choices if choice)}." if one.choices else ""
-            meaning = one.help + allowed + (f" No effect: {one.no_effect}." if one.no_effect else "")
-            names = (f"`--{one.name}`" if one.name else "", f"`{one.env}`" if one.env else "")
-            yield ", ".join(filter(None, names)), f"`{default}`" if default else "", meaning
+            if not one.no_effect:
+                yield names(one), f"`{default}`" if default else "", one.help + allowed
+
+    def ignored(some: Iterable[Flag]) -> str:
+        return ", ".join(names(one) for one in some if one.no_effect)
 
     heads = ("flag, variable", "default", "meaning")
     controller, speaker = list(rows(controller_settings.FLAGS)), list(rows(speaker_settings.FLAGS))
@@ -123,6 +128,13 @@ def flags_page() -> str:
         "## Speaker",
         "",
         *table(heads, (row for row in speaker if row not in controller)),
+        "",
+        "## Without effect",
+        "",
+        "These configure parts of MetalLB that metallb-py does not have, such as FRR and Go's profiler. They are accepted and ignored.",
+        "",
+        f"* Controller: {ignored(controller_settings.FLAGS)}",
+        f"* Speaker: {ignored(speaker_settings.FLAGS)}",
     )
 
 
@@ -152,8 +164,7 @@ def metrics_page() -> str:
         "the collectors of both daemons",
         "# Metrics",
         "",
-        "The controller and speakers serve Prometheus metrics over HTTPS on port 9120. See [monitoring](../how-to/monitor.md) for scraping and",
-        "alerts, and [FRR metrics](frr-metrics.md) for the `frrk8s_*` names and MetalLB's unavailable series.",
+        "See [monitoring](../how-to/monitor.md) for scraping and alerts, and [FRR metrics](frr-metrics.md) for the `frrk8s_*` names.",
         "",
         "    100 * metallb_allocator_addresses_in_use_total / metallb_allocator_addresses_total   # pool usage in percent",
         "",
@@ -214,22 +225,8 @@ def events_page() -> str:
         "",
         "## Service conditions",
         "",
-        "Conditions do not expire. Read them with `kubectl get service NAME -o yaml`.",
-        "",
-        *table(
-            ("condition", "true", "false"),
-            (
-                ("`lb.metallb-py.io/AddressAssigned`", "The message lists the IPs.", "Why no IP is assigned."),
-                (
-                    "`lb.metallb-py.io/Announced`",
-                    "Speakers announce it by layer 2, BGP or both.",
-                    "Why no speaker announces it.",
-                ),
-            ),
-        ),
-        "",
-        "`Announced` is derived from ServiceL2Status and ServiceBGPStatus objects. Without RBAC permission to list and watch them, the controller",
-        "omits the condition and logs `not_allowed_to_watch` once.",
+        "Conditions do not expire. `lb.metallb-py.io/AddressAssigned` lists the Service's IPs, or says why it has none.",
+        "[`lb.metallb-py.io/Announced`](announced.md) says whether speakers announce them by layer 2 or BGP, or why not.",
     )
 
 
@@ -260,23 +257,27 @@ def lbctl_flags_page() -> str:
     access = argparse.ArgumentParser()
     add_connection_flags(access)
     connection = [name for one in access._actions for name in one.option_strings]  # noqa: SLF001
-    lines: list[str] = []
-    for command, (_, text) in SUBCOMMANDS.items():
+    examples: list[str] = []
+    arguments: list[Sequence[str]] = []
+    for command in SUBCOMMANDS:
         parser = _subparsers(build_parser([command]))[command]
-        parsers = list(_subparsers(parser).values()) or [parser]
-        lines += ["", f"## {command}", "", f"{text[0].upper()}{text[1:]}."]
-        for one in parsers:
-            lines += ["", f"    {(one.epilog or '').removeprefix('example: ')}"]
+        for one in _subparsers(parser).values() or [parser]:
             if rows := list(_options(one, known)):
-                lines += ["", *table((f"`{one.prog}`", "meaning"), rows)]
+                examples.append(f"    {(one.epilog or '').removeprefix('example: ')}")
+                arguments += ((f"`{one.prog.removeprefix('lbctl ')}`", *row) for row in rows)
     return page(
         "the parsers of cli/",
         "# lbctl flags",
         "",
+        *examples,
+        "",
         "Most [lbctl](lbctl.md) subcommands accept kubectl's connection flags (`--kubeconfig`, `--context`, `--as` and so on), and these:",
         "",
         *table(("flag", "meaning"), _options(shared, connection)),
-        *lines,
+        "",
+        "## Arguments of the subcommands",
+        "",
+        *table(("subcommand", "argument", "meaning"), arguments),
     )
 
 
@@ -307,7 +308,7 @@ def values_page() -> str:
         "charts/metallb-py",
         "# Helm values",
         "",
-        "    helm upgrade --install metallb charts/metallb-py -n metallb-system --create-namespace --wait --set speaker.bgp=false",
+        "    helm upgrade --install metallb charts/metallb-py -n metallb-system --wait --set speaker.bgp=false",
         "",
         "The chart accepts the values of MetalLB's charts 0.13 to 0.16. Helm's output lists the keys that have no effect.",
         *lines,

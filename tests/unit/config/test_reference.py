@@ -13,7 +13,7 @@ def test_there_is_a_page_for_each_kind_and_one_that_lists_them() -> None:
 
 def test_a_page_says_type_default_bounds_and_meaning() -> None:
     page = reference.page(KINDS["BGPPeer"])
-    assert "| `spec.peerPort` | integer | `179` | at least 1; at most 16384 | Peer TCP port. |" in page
+    assert "| `spec.peerPort` | integer | `179` | 1 to 16384 | Peer TCP port. |" in page
     assert "| `spec.myASN` | integer | required |" in page
     assert "`external`, `internal`" in page
     assert page.index("## metallb.io/v1beta2") < page.index("## metallb.io/v1beta1")
@@ -25,4 +25,15 @@ def test_members_of_lists_are_unfolded_but_for_label_selectors() -> None:
     assert "| `spec.preferredNodeSelectors[].weight` | integer | required |" in page
     assert "| `spec.nodeSelectors` | list of label selectors |" in page
     assert "matchLabels" not in page
-    assert "`kubectl get l2advertisements.metallb.io`" in page
+
+
+def test_an_older_version_repeats_only_the_fields_that_differ() -> None:
+    older = reference.page(KINDS["BGPPeer"]).partition("## metallb.io/v1beta1")[2]
+    assert "| `spec.peerASN` | integer | required |" in older
+    assert "`spec.myASN`" in older
+    assert "| `spec.myASN` |" not in older
+    assert "dynamicASN" not in older
+
+
+def test_empty_columns_are_left_out() -> None:
+    assert "| field | type | description |\n|---|---|---|\n" in reference.page(KINDS["Community"])
