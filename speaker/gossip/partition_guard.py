@@ -10,7 +10,7 @@ A member that loses most of the cluster at once, or loses a member while it hear
     MINORITY    allowed    most members are back, or another one is lost
 
 The return of all lost members ends every state. partition_monitor.py carries out the effects, and plan.py respects `isolation`.
-docs/explanation/failover.md says which other guards against a split brain apply when.
+docs/development/layer2.md says which other guards against a split brain apply when.
 """
 
 from __future__ import annotations
