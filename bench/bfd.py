@@ -19,6 +19,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from lab.waiting import wait_for
+
 ROOT: Final = Path(__file__).parents[1]
 _READY_S: Final = 30.0
 _NS_PER_S: Final = 1_000_000_000
@@ -149,11 +151,7 @@ def main(argv: Sequence[str] | None = None) -> int:
                 for number in range(options.sessions)
             ]
             side.say(say="sessions", sessions=wanted)
-        deadline = time.monotonic() + _READY_S
-        while any(_up(side) < options.sessions for side in sides):
-            if time.monotonic() > deadline:
-                raise RuntimeError(f"not all sessions came up: {[side.status() for side in sides]}")
-            time.sleep(0.1)
+        wait_for(lambda: all(_up(side) >= options.sessions for side in sides), "all sessions", timeout_s=_READY_S)
         found = {"sessions": options.sessions, "interval_ms": options.interval_ms, "quiet": _measure(sides, 10.0)}
         cores = len(os.sched_getaffinity(0))
         with _busy(cores):

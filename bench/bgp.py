@@ -16,27 +16,37 @@ import sys
 import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from ipaddress import IPv4Address, ip_address, ip_network
+from contextlib import asynccontextmanager
+from ipaddress import IPv4Address, ip_network
 from pathlib import Path
 from statistics import median
 from typing import Any, Final
+
+from structlog.testing import capture_logs
 
 from bench import processes
 from bench.fresh_lab import fresh_lab
 from bench.host_load import HostLoad
 from kube.resources import ENDPOINT_SLICES
+from lab.network import netns, topology
+from lab.network.setns import inside
+from lab.network.topology import Topology
 from lab.paths import Paths
-from lab.routers.model import Bfd, Kind, Router
-from lab.routers.model import Neighbor as Speaker
-from lab.routers.process import Daemon, started
+from lab.routers.fabric import ROUTER_AS, SPEAKER_AS, Fabric, configurations
+from lab.routers.fabric import running as running_routers
+from lab.routers.model import Bfd, Kind
+from lab.routers.process import Daemon
 from lab.scenarios import bgp
 from lab.scenarios.bgp_stage import FROM_POOL, BgpStage, peered
-from lab.scenarios.stage import NAMESPACE, Stage, until_async
+from lab.scenarios.stage import NAMESPACE, Stage
+from lab.waiting import until
 from speaker.bgp.model import Neighbor, Prefix, Route
-from tests.interop import peers
-from tests.interop.bgp import running
+from speaker.bgp.supervisor import Supervisor
+from speaker.children.child import Starter
+from telemetry.log import get_logger
 
 ROOT: Final = Path(__file__).parents[1]
+HOLD_TIME_S: Final = 3
 ROUTES: Final = 10_000
 FIRST: Final = IPv4Address("198.18.0.0")
 CROWD: Final = 1_000
@@ -44,7 +54,6 @@ RESTARTS: Final = 5
 REST_S: Final = 6.0
 """After a restart, for the Events that follow."""
 AT_A_TIME: Final = 16
-LIMIT_S: Final = 120.0
 IDLE_S: Final = 30.0
 
 Row = tuple[str, str, str, str]
@@ -54,48 +63,54 @@ Row = tuple[str, str, str, str]
 # Without a cluster
 
 
-def _session(network: str, other: str) -> Neighbor:
-    """Return our session with a router of tests.interop.peers."""
-    return Neighbor(
-        name=network + other,
-        peer=ip_address(f"{network}{other}1"),
-        local=ip_address(f"{network}{other}10"),
-        local_as=65000,
-        peer_as=65001,
-        router_id=IPv4Address("192.0.2.10"),
-        hold_time_s=3,
-    )
+@asynccontextmanager
+async def _two_routers(folder: Path) -> AsyncIterator[Topology]:
+    """Build a network with one node, and run BIRD on both routers with a session for each address family."""
+    plan = topology.plan(topology.lab_id(folder), nodes=1)
+    routers = Fabric(plan)
+    try:
+        await netns.build(plan)
+        await routers.replace(configurations(plan, kinds=[Kind.BIRD] * 2, hold_time_s=HOLD_TIME_S, twice=True))
+        yield plan
+    finally:
+        await routers.stop()
+        netns.tear_down(plan.lab_id)
 
 
 async def bulk(folder: Path) -> AsyncIterator[Row]:
     """Advertise and withdraw 10,000 routes on four sessions with the minimum hold time."""
-    cables = {peers.FRR_NS: ("192.0.2", "2001:db8:1:"), peers.BIRD_NS: ("198.51.100", "2001:db8:2:")}
-    sessions = {name: (_session(four, "."), _session(six, ":")) for name, (four, six) in cables.items()}
-    neighbors = [one for both in sessions.values() for one in both]
-    with peers.wired():
-        routers = []
-        for name, both in sessions.items():
-            speakers = tuple(
-                Speaker(name=f"s{number}", asn=65000, address=str(one.local), hold_time_s=3) for number, one in enumerate(both)
+    async with _two_routers(folder) as plan, asyncio.TaskGroup() as group:
+        (node,), birds = plan.nodes, running_routers(plan).values()
+        neighbors = [
+            Neighbor(
+                name=str(peer),
+                peer=peer,
+                local=local,
+                local_as=SPEAKER_AS,
+                peer_as=ROUTER_AS,
+                router_id=node.ip,
+                hold_time_s=HOLD_TIME_S,
             )
-            described = Router(kind=Kind.BIRD, asn=65001, router_id=str(both[0].peer), neighbors=speakers)
-            routers.append(started(described, name, folder / name))
-        with routers[0] as one, routers[1] as other:
-            async with running(folder / "run") as us:
+            for router in plan.routers
+            for peer, local in ((router.ip, node.ip), (router.ip6, node.ip6))
+        ]
+        exabgp = Supervisor(Starter(folder / "run", user=None), get_logger("bench"), on_change=lambda: None)
 
-                async def moved(prefixes: Sequence[Prefix], count: int) -> float:
-                    hops = {one.key: both[0].local for both in sessions.values() for one in both}
-                    routes = {key: {prefix: Route(prefix, hop) for prefix in prefixes} for key, hop in hops.items()}
-                    began = time.monotonic()
-                    us.want(neighbors, routes)
-                    await _until(lambda: _count(one) == _count(other) == count, f"{count} routes at each router")
-                    return time.monotonic() - began
+        async def moved(prefixes: Sequence[Prefix]) -> float:
+            routes = {one.key: {prefix: Route(prefix, node.ip) for prefix in prefixes} for one in neighbors}
+            began = time.monotonic()
+            exabgp.want(neighbors, routes)
+            await _until(lambda: all(_count(bird) == 2 * len(prefixes) for bird in birds), f"{len(prefixes)} routes")
+            return time.monotonic() - began
 
-                us.want(neighbors, {})
-                await us.until(lambda: us.established(*neighbors), "four sessions")
-                announced = await moved([ip_network(f"{FIRST + number}/32") for number in range(ROUTES)], 2 * ROUTES)
-                withdrawn = await moved([], 0)
-                lost = sum(event == "BGP session lost" for event, _ in us.log.lines)
+        with inside(plan.netns(node.name)), capture_logs() as lines:
+            running = group.create_task(exabgp.run(), name="ExaBGP")
+            exabgp.want(neighbors, {})
+            await until(lambda: all(exabgp.sessions.states[one.key].up for one in neighbors), "four sessions")
+            announced = await moved([ip_network(f"{FIRST + number}/32") for number in range(ROUTES)])
+            withdrawn = await moved([])
+            lost = sum(line["event"] == "BGP session lost" for line in lines)
+            running.cancel()
     yield "bulk_announce_s", f"{ROUTES} routes announced to 4 peers", f"{announced:.2f} s", "<= 7 s"
     yield "bulk_withdraw_s", f"{ROUTES} routes withdrawn from 4 peers", f"{withdrawn:.2f} s", "<= 6 s"
     yield "bulk_lost", "sessions with hold time 3 s lost meanwhile", str(lost), "0"
@@ -108,10 +123,7 @@ def _count(router: Daemon, neighbor: str = "") -> int:
 
 
 async def _until(holds: Callable[[], bool], what: str) -> None:
-    async def look() -> bool | None:
-        return await asyncio.to_thread(holds) or None  # Querying a router blocks, and our side must keep running.
-
-    await until_async(look, limit_s=LIMIT_S, what=what, logs=ROOT / ".lab")
+    await until(lambda: asyncio.to_thread(holds), what)  # Querying a router blocks, and our side must keep running.
 
 
 # In a lab
@@ -178,7 +190,7 @@ async def crowd(stage: Stage, _: int) -> AsyncIterator[Row]:
 async def _create(stage: Stage, count: int) -> float:
     """Create Services concurrently; return the time of the last create.
 
-    The EndpointSlices are created first, so that the lab's controller manager is not the bottleneck.
+    The EndpointSlices are created first, so that kube-controller-manager is not the bottleneck.
     """
     turns = asyncio.Semaphore(AT_A_TIME)
 
@@ -218,7 +230,7 @@ async def _restart(fabric: BgpStage, bird: Daemon) -> float:
         found = stage.speakers().get(node.name)
         return found if found != before else None
 
-    pid = await until_async(other, limit_s=LIMIT_S, what=f"another speaker on {node.name}", logs=stage.paths.logs)
+    pid = await until(other, f"another speaker on {node.name}")
     await _until(lambda: _count(bird, node.name) == CROWD, f"{CROWD} routes from {node.name}")
     took = processes.age_s(pid)
     await asyncio.sleep(REST_S)

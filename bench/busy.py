@@ -1,8 +1,8 @@
 """Measures a speaker's CPU and memory in a busy cluster: `python -m bench.busy` (needs root; takes 15 minutes).
 
 It creates 10,000 LoadBalancer Services and changes 5,000 endpoints a minute, like constant rollouts. The Services are labeled
-for another service proxy, because the lab's proxy would need a whole core for them. With METALLB_BIN and KUBEBUILDER_ASSETS
-(see bench.versus_metallb), MetalLB is measured too.
+for another service proxy, because kube-proxy would need a whole core for them. With METALLB_BIN (see bench.versus_metallb),
+MetalLB is measured too.
 """
 
 from __future__ import annotations
@@ -26,14 +26,13 @@ from bench.versus_metallb_parts import WRITTEN, Product, install, quiet
 from kube.objects import SERVICE_NAME_LABEL
 from kube.resources import ENDPOINT_SLICES, SERVICES
 from lab.paths import Paths
-from lab.pods.cache import OTHER_PROXY_LABEL
 from lab.scenarios import many_services
 from lab.scenarios.stage import NAMESPACE, Stage
 
 ROOT: Final = Path(__file__).parents[1]
 ADDRESSES: Final = "198.18.64.1-198.18.127.254"
 ADDRESS_POOL: Final = "metallb.io/address-pool"
-LABELS: Final = {OTHER_PROXY_LABEL: "nobody"}
+LABELS: Final = {"service.kubernetes.io/service-proxy-name": "nobody"}
 
 
 def endpoints(stage: Stage, number: int, revision: int) -> list[dict[str, Any]]:
@@ -71,7 +70,7 @@ async def _fill(stage: Stage, services: int) -> None:
     async with following(stage.kube) as addresses, Writes(stage.kube, WRITTEN) as written:
         await many_services.for_each(range(services), partial(_create, stage))
         await addresses.until(lambda: sum(name.startswith("busy-") for name in addresses.got) >= services)
-        await quiet(stage, written)
+        await quiet(written)
 
 
 async def _minute(stage: Stage, services: int, changes: int, revisions: itertools.count[int]) -> str:
@@ -111,7 +110,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--changes", type=int, default=5_000, help="endpoint changes per minute, default %(default)s")
     parser.add_argument("--minutes", type=int, default=10, help="default %(default)s")
     options = parser.parse_args(argv)
-    _, products = select_products(parser)
+    products = select_products(parser)
     where = Paths(ROOT / ".lab" / "bench-busy")
     for product in products:
         with fresh_lab(where):

@@ -1,7 +1,7 @@
 """Measures the controller's speed and resource use: `python -m bench.controller [--services 1000 10000]` (needs root).
 
-The controller, with ServiceAccount files mounted as in a Pod, and the lab's API server run as separate processes. This process
-is the client, with 16 concurrent requests; it reads their CPU and memory from /proc and counts writes with watches. The three
+The controller, with ServiceAccount files mounted as in a Pod, runs against kube-apiserver, whose CPU time includes etcd's. This
+process is the client, with 16 concurrent requests; it reads their CPU and memory from /proc and counts writes with watches. All
 share the host's cores, so each one's share and the load average are printed too. Allocation is also timed on its own, without
 I/O.
 """
@@ -25,6 +25,7 @@ from typing import Any, Final, Self
 
 import yaml
 
+from bench import processes
 from config import crd
 from config.kinds import GROUP
 from config.model import Config, Pool, PoolName, ServiceKey
@@ -33,12 +34,13 @@ from controller.decide.plan import Change, Planner
 from controller.decide.world import Service
 from kube import objects
 from kube.client import EventKind, KubeClient
+from kube.errors import KubeError
 from kube.resources import EVENTS, LEASES, NAMESPACES, SERVICES, Resource
 from lab.clients.kubeconfig import admin_credentials
+from lab.waiting import until
 
 NAMESPACE: Final = "metallb-system"
 USERS: Final = 16
-TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 IDLE_S: Final = 10.0
 CUSTOM_RESOURCES: Final = Resource(
     "apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", objects.RawObject, namespaced=False
@@ -65,15 +67,13 @@ class Process:
 
     @property
     def cpu_s(self) -> float:
-        """User and system time since its start, in seconds."""
-        fields = Path(f"/proc/{self.child.pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / TICKS_PER_S
+        """User and system time since its start, in seconds, with that of its children."""
+        return sum(map(processes.cpu_s, (self.child.pid, *processes.descendants(self.child.pid))))
 
     @property
     def rss_mib(self) -> float:
         """Resident memory, in MiB."""
-        lines = Path(f"/proc/{self.child.pid}/status").read_text(encoding="ascii").splitlines()
-        return next(int(line.split()[1]) for line in lines if line.startswith("VmRSS:")) / 1024
+        return processes.rss_mib(self.child.pid)
 
     async def end(self) -> None:
         """Terminate it and wait."""
@@ -90,8 +90,8 @@ def own_cpu_s() -> float:
 
 @contextlib.asynccontextmanager
 async def api_server(state: Path) -> AsyncIterator[tuple[Process, dict[str, str]]]:
-    """Run the lab's API server; yield the process and its url, ca, token and kubeconfig."""
-    command = [sys.executable, "-m", "lab.apiserver.server", "--listen", "127.0.0.1:0", "--state", str(state)]
+    """Run etcd and kube-apiserver; yield their launcher and the url, ca, token and kubeconfig."""
+    command = [sys.executable, "-m", "lab", "apiserver", "--listen", "127.0.0.1:0", "--state", str(state)]
     child = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
     process = Process(child)
     try:
@@ -176,7 +176,7 @@ async def lab() -> AsyncIterator[Lab]:
                     "metadata": {"name": "default"},
                     "spec": {"addresses": [POOL]},
                 }
-                await client.create(POOLS, document, namespace=NAMESPACE)
+                await until(lambda: client.create(POOLS, document, namespace=NAMESPACE), "the CRDs", retry=KubeError)
                 yield Lab(server, ready, client, Path(folder))
             finally:
                 await client.close()
@@ -189,7 +189,10 @@ class Addresses:
         self._client = client
         self.seen: dict[str, float] = {}
         self.got: dict[str, float] = {}
-        self._more = asyncio.Event()
+
+    async def until(self, met: Callable[[], bool]) -> None:
+        """Wait for a condition on the recorded times."""
+        await until(met, "the Services' IPs", timeout_s=600)
 
     async def follow(self) -> None:
         """Watch until cancelled."""
@@ -205,14 +208,6 @@ class Addresses:
         self.seen.setdefault(name, now)
         if service.status.load_balancer.ingress:
             self.got.setdefault(name, now)
-            self._more.set()
-
-    async def until(self, met: Callable[[], bool]) -> None:
-        """Wait for the condition, which is checked whenever a Service gets an IP."""
-        async with asyncio.timeout(600):
-            while not met():
-                self._more.clear()
-                await self._more.wait()
 
 
 async def wait_for_events(lab: Lab, count: int) -> None:
@@ -253,7 +248,8 @@ class Writes:
         async with self._client.open_watch(resource, resource_version=version, timeout_s=3000) as events:
             began.set()
             async for event in events:
-                if event.object is not None and not (resource is SERVICES and event.kind is EventKind.ADDED):
+                ours = event.object is not None and event.object.metadata.namespace != "kube-system"
+                if ours and not (resource is SERVICES and event.kind is EventKind.ADDED):
                     self.at[resource.kind].append(time.perf_counter())
 
     def count(self, *kinds: str, since: float = 0.0) -> int:
@@ -280,13 +276,12 @@ async def following(client: KubeClient) -> AsyncIterator[Addresses]:
 
 async def until_ready(lab: Lab) -> None:
     """Return once the controller has decided everything it knows."""
-    async with asyncio.timeout(120):
-        while True:
-            with contextlib.suppress(OSError, json.JSONDecodeError):
-                said: dict[str, Any] = json.loads(await lab.ask("/status"))
-                if said["world"]["ready"] and not said["pending_writes"]:
-                    return
-            await asyncio.sleep(0.02)
+
+    async def ready() -> bool:
+        status = json.loads(await lab.ask("/status"))
+        return bool(status["world"]["ready"] and not status["pending_writes"])
+
+    await until(ready, "the controller", retry=(OSError, json.JSONDecodeError))
 
 
 async def burst(lab: Lab, count: int) -> None:
@@ -306,7 +301,7 @@ async def burst(lab: Lab, count: int) -> None:
                 group.create_task(user(), name=f"user-{number}")
         created = time.perf_counter()
         await addresses.until(lambda: len(addresses.got) >= count)
-        done = time.perf_counter()
+        done = max(addresses.got.values())
         used_s, server_used_s = controller.cpu_s - cpu_s, lab.server.cpu_s - server_cpu_s
         all_s = used_s + server_used_s + own_cpu_s() - user_cpu_s
         writes = await lab.status_writes()
@@ -351,7 +346,7 @@ async def restart(lab: Lab, count: int) -> None:
             async with lab.controller() as controller:
                 await lab.create(name)
                 await addresses.until(lambda: name in addresses.got)
-                took_s, used_s = time.perf_counter() - begun, controller.cpu_s
+                took_s, used_s = addresses.got[name] - begun, controller.cpu_s
                 server_used_s, user_used_s = lab.server.cpu_s - server_cpu_s, own_cpu_s() - user_cpu_s
                 await until_ready(lab)
                 goal = {1000: "<= 1.5 s", 10_000: "<= 3 s"}.get(count, "")

@@ -10,18 +10,55 @@ import argparse
 import json
 import threading
 import time
+from collections.abc import Iterator
+from typing import Any
 
 from cli.dashboard.page import Freshness, page
 from cli.dashboard.server import DashboardServer
 from cli.dashboard.view import view
-from tests.interop.browser import chromium
-from tests.interop.dashboard_clusters import a_cluster_with
+from cli.facts.api import facts_of, kinds
+from cli.facts.model import Facts
+from tools.browser import chromium
 
+NAMESPACE = "metallb-system"
+NODES = ("n1", "n2", "n3")
 TIMES = """new Promise(done => requestAnimationFrame(() => setTimeout(() => done({
   first: Math.round(performance.getEntriesByName('first-contentful-paint')[0].startTime),
   complete: Math.round(performance.now()),
   rows: document.querySelectorAll('#addresses tbody tr').length,
 }))))"""
+
+
+def _objects(services: int) -> Iterator[dict[str, Any]]:
+    """Yield the objects of a healthy cluster."""
+
+    def an_object(kind: str, name: str, labels: dict[str, str] | None = None, **members: object) -> dict[str, Any]:
+        return {"kind": kind, "metadata": {"name": name, "namespace": NAMESPACE, "labels": labels or {}}, **members}
+
+    yield an_object("IPAddressPool", "public", apiVersion="metallb.io/v1beta1", spec={"addresses": ["198.18.0.0/16"]})
+    yield an_object("L2Advertisement", "public", apiVersion="metallb.io/v1beta1", spec={})
+    yield from (an_object("Node", node) for node in NODES)
+    running = {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}
+    for component, node in (("controller", "n1"), *(("speaker", node) for node in NODES)):
+        pod = {"nodeName": node, "containers": [{"name": component, "image": "metallb-py"}]}
+        yield an_object("Pod", f"{component}-{node}", {"component": component}, spec=pod, status=running)
+    spec = {"type": "LoadBalancer", "clusterIPs": ["10.96.0.1"], "ipFamilies": ["IPv4"], "ports": [{"port": 80}]}
+    for number in range(services):
+        name, node, ip = f"s{number}", NODES[number % len(NODES)], f"198.18.{number // 250}.{number % 250 + 1}"
+        yield an_object("Service", name, spec=spec, status={"loadBalancer": {"ingress": [{"ip": ip}]}})
+        endpoints = [{"addresses": ["198.19.0.1"], "nodeName": node, "conditions": {"ready": True}}]
+        yield an_object("EndpointSlice", name, {"kubernetes.io/service-name": name}, endpoints=endpoints)
+        yield an_object("ServiceL2Status", name, status={"node": node, "serviceName": name, "serviceNamespace": NAMESPACE})
+
+
+def facts_with(services: int) -> Facts:
+    """Return what lbctl would read from a cluster with so many Services."""
+    objects = list(_objects(services))
+    found = {
+        kind: tuple(resource.from_mapping(one) for one in objects if one["kind"] == kind)
+        for kind, (resource, _) in kinds(NAMESPACE).items()
+    }
+    return facts_of(found, NAMESPACE, [])
 
 
 def main() -> None:
@@ -30,7 +67,7 @@ def main() -> None:
     parser.add_argument("--services", type=int, default=5000)
     parser.add_argument("--times", type=int, default=5)
     options = parser.parse_args()
-    facts = a_cluster_with(options.services)
+    facts = facts_with(options.services)
     begun = time.process_time()
     content = view(facts)
     viewed = time.process_time()

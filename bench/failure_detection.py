@@ -1,6 +1,6 @@
 """A memberlist cluster of real processes, each in its own network namespace, with links that can be cut. Needs root.
 
-It is used by benchmarks and by tests/e2e/test_cables.py. Its namespaces have a unique prefix and are removed on exit.
+`python -m bench.memberlist cables` times how fast the members notice a cut. The namespaces have a unique prefix and are removed on exit.
 """
 
 from __future__ import annotations
@@ -12,23 +12,18 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Any, Final, Self
 
+from lab.waiting import wait_for
 from memberlist import metallb_key
 
 ROOT: Final = Path(__file__).parents[1]
-_WAIT_S: Final = 60.0
-_POLL_INTERVAL_S: Final = 0.02
 _BRIDGE: Final = "br0"
 SERF_VERSIONS: Final = "2,5,4"
 """Serf's delegate versions; it rejects members with incompatible ones."""
-
-
-class NotSeenError(AssertionError):
-    """An expected state was not reached within a generous timeout."""
 
 
 def _ip(*words: str) -> None:
@@ -88,7 +83,7 @@ class Cables:
                 self.start(host)
             if self._serf is not None:
                 self._start_serf(self._serf)
-            self.until(self.converged, "all members see each other")
+            wait_for(self.converged, "all members see each other")
         except BaseException:
             self._tear_down()
             raise
@@ -133,7 +128,7 @@ class Cables:
             words += [word for other in self.hosts if other is not host for word in ("--seed", other.address)]
         self._run(host, [sys.executable, "-m", "memberlist", "join", *words])
         if host is self.hosts[0]:
-            self.until(lambda: any(line["event"] == "listening" for line in host.lines()), "the first member listens")
+            wait_for(lambda: any(line["event"] == "listening" for line in host.lines()), "the first member listens")
 
     def _start_serf(self, host: Host) -> None:
         key = base64.b64encode(metallb_key(self._secret)).decode()
@@ -173,15 +168,6 @@ class Cables:
         """Return all hosts except this one."""
         return [other for other in self.hosts if other is not host]
 
-    def until(self, holds: Callable[[], object], what: str) -> None:
-        """Wait until the condition is true."""
-        end = time.monotonic() + _WAIT_S
-        while not holds():
-            if time.monotonic() > end:
-                logs = "\n".join(f"{m.name}: {m.lines()[-5:]}" for m in self.hosts)
-                raise NotSeenError(f"not within {_WAIT_S:g} s: {what}\n{logs}")
-            time.sleep(_POLL_INTERVAL_S)
-
     def seen_by(self, host: Host) -> set[str]:
         """Return the members that this one considers alive, from its events since its last start."""
         present: set[str] = set()
@@ -215,7 +201,7 @@ class Cables:
         """Cut a link, and return the seconds until each other member reported the failure. Then restore the cluster."""
         at = self.pull(host)
         others = self.others(host)
-        self.until(lambda: all(other.event_times("left", host.name, at) for other in others), f"all others miss {host.name}")
+        wait_for(lambda: all(other.event_times("left", host.name, at) for other in others), f"all others miss {host.name}")
         times = {other.name: other.event_times("left", host.name, at)[0] - at for other in others}
         wrong = [(observer, victim) for observer, victim in self.losses(at) if host.name not in {observer, victim}]
         if wrong:
@@ -223,5 +209,5 @@ class Cables:
         self.kill(host)
         self.plug(host)
         self.start(host)
-        self.until(self.converged, f"all see {host.name} again")
+        wait_for(self.converged, f"all see {host.name} again")
         return times

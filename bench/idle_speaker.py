@@ -1,7 +1,7 @@
 """CPU and memory of idle speakers with 1,000 Services: `python -m bench.idle_speaker [COMMIT...]` (needs root).
 
 It compares HEAD with other commits, and with MetalLB if METALLB_BIN names a directory with its `speaker` and `controller`. The labs
-run at once, so that other load on the machine affects all alike. The lab has no kube-proxy, so nginx serves /healthz.
+run at once, so that other load on the machine affects all alike.
 """
 
 from __future__ import annotations
@@ -21,34 +21,21 @@ from bench import processes
 from bench.fresh_lab import fresh_lab
 from bench.versus_metallb import programs
 from bench.versus_metallb_parts import Product
-from lab.apiserver import real
 from lab.clients.kubectl import MANIFESTS, documents
-from lab.cluster import binaries
-from lab.network import netns
 from lab.paths import Paths
 from lab.scenarios import many_services
 from lab.scenarios.stage import Stage
 
 ROOT: Final = Path(__file__).parents[1]
 METALLB: Final = "MetalLB"
-HEALTHZ: Final = """daemon off; master_process off; pid nginx.pid; events {}
-http { access_log off; server { listen 127.0.0.1:10256; return 200 '{}'; } }"""
 
 
 async def lab_of(name: str, stack: AsyncExitStack, metallb: Path | None) -> Stage:
-    """Start a lab with the speakers of a commit, or with MetalLB. Beside MetalLB, every lab has a real API server."""
+    """Start a lab with the speakers of a commit, or with MetalLB."""
     (ROOT / ".lab").mkdir(exist_ok=True)
     folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=ROOT / ".lab")))
-    (folder / "nginx.conf").write_text(HEALTHZ)
     lab = stack.enter_context(fresh_lab(Paths(folder / "state")))
     stage = await stack.enter_async_context(Stage.opened(lab))
-    for node in stage.topology.nodes:
-        nginx = netns.enter(
-            stage.topology.netns(node.name), ["nginx", "-e", "/dev/null", "-p", str(folder), "-c", "nginx.conf"]
-        )
-        server = await asyncio.create_subprocess_exec(*nginx)
-        stack.push_async_callback(server.wait)
-        stack.callback(server.kill)
     stage.user.apply_documents(Product(name, metallb).manifests() if name == METALLB else _unpack(name, folder))
     await stage.until_speakers_ready()
     await stage.add_pool()
@@ -75,8 +62,6 @@ def _unpack(commit: str, folder: Path) -> list[dict[str, Any]]:
 
 async def measure(commits: list[str], seconds: float) -> None:
     """Print the mean of three speakers for each commit, for HEAD and for MetalLB."""
-    if os.environ.get("METALLB_BIN") and not real.assets():
-        os.environ[real.ASSETS_ENV] = str(binaries.install())
     metallb = programs(os.environ)
     names = [*commits, "HEAD", *([METALLB] if metallb else [])]
     async with AsyncExitStack() as stack:

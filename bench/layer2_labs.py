@@ -24,7 +24,8 @@ from kube.resources import DAEMON_SETS
 from lab.observation import daemons
 from lab.paths import Paths
 from lab.scenarios import first_service, many_services, node_death, planned_moves, speaker_death
-from lab.scenarios.stage import SYSTEM, Stage, until_async
+from lab.scenarios.stage import SYSTEM, Stage
+from lab.waiting import until
 from memberlist import configured
 from memberlist.config import detection_time_max_s
 from memberlist.safeguards import RESTART_LIMIT_S
@@ -131,12 +132,12 @@ async def _set_profile(stage: Stage, profile: str) -> None:
     await stage.kube.patch(DAEMON_SETS, "speaker", patch, namespace=SYSTEM)
     nodes = frozenset(node.name for node in stage.topology.nodes)
 
-    async def everywhere() -> bool | None:
+    async def everywhere() -> bool:
         found = await daemons.statuses(stage.paths)
         having = {one["node"] for one in found if one["component"] == "speaker" and one["gossip"].get("profile") == profile}
-        return (having == nodes and daemons.converged(found, nodes)) or None
+        return having == nodes and daemons.converged(found, nodes)
 
-    await until_async(everywhere, limit_s=120.0, what=f"all speakers with profile {profile}", logs=stage.paths.logs)
+    await until(everywhere, f"all speakers with profile {profile}", timeout_s=120.0)
 
 
 # Summaries

@@ -1,6 +1,6 @@
 """Measures controller failover: `python -m bench.leadership [--durations 2 15]`.
 
-Two controllers run against the lab's API server. A Service is created right after the leader is killed, and the time until it
+Two controllers run against kube-apiserver. A Service is created right after the leader is killed, and the time until it
 has an IP is printed, also as a fraction of the Lease duration. On SIGTERM the leader releases the Lease, so the duration does
 not matter.
 """
@@ -18,13 +18,12 @@ from collections.abc import AsyncIterator
 from statistics import median
 from typing import Final
 
-from bench.controller import NAMESPACE, Lab, Process, lab, print_row
+from bench.controller import NAMESPACE, Lab, Process, following, lab, print_row
 from kube.errors import NotFound
-from kube.objects import RawObject
-from kube.resources import LEASES, SERVICES
+from kube.resources import LEASES
+from lab.waiting import until
 
 LEASE: Final = "metallb-py-controller"
-POLL_INTERVAL_S: Final = 0.005
 GOALS_S: Final = {2: "< 3 s", 15: "<= 15 s + 2"}
 
 
@@ -46,22 +45,21 @@ async def replica(where: Lab, name: str, duration_s: int) -> AsyncIterator[Proce
 
 async def until_held_by(where: Lab, name: str) -> None:
     """Return once this replica has the lease."""
-    while True:
-        lease: RawObject | None = None
-        with contextlib.suppress(NotFound):
-            lease = await where.client.get(LEASES, LEASE, NAMESPACE)
-        if lease is not None and (lease.document.get("spec") or {}).get("holderIdentity") == name:
-            return
-        await asyncio.sleep(POLL_INTERVAL_S)
+
+    async def held() -> bool:
+        lease = await where.client.get(LEASES, LEASE, NAMESPACE)
+        return (lease.document.get("spec") or {}).get("holderIdentity") == name
+
+    await until(held, f"{name} to lead", retry=NotFound)
 
 
 async def addressed_after_s(where: Lab, name: str) -> float:
     """Create a Service; return the seconds until it has an IP."""
-    since = time.perf_counter()
-    await where.create(name)
-    while not (await where.client.get(SERVICES, name, "default")).status.load_balancer.ingress:  # noqa: ASYNC110 - as a user looks
-        await asyncio.sleep(POLL_INTERVAL_S)
-    return time.perf_counter() - since
+    async with following(where.client) as addresses:
+        since = time.perf_counter()
+        await where.create(name)
+        await addresses.until(lambda: name in addresses.got)
+        return addresses.got[name] - since
 
 
 async def takeover_s(where: Lab, number: int, duration_s: int, how: signal.Signals) -> float:
@@ -71,8 +69,7 @@ async def takeover_s(where: Lab, number: int, duration_s: int, how: signal.Signa
         await until_held_by(where, first)
         async with replica(where, second, duration_s):
             await addressed_after_s(where, f"before-{number}")
-            while not (where.path / second).exists():  # noqa: ASYNC110 - the file of a socket has no event
-                await asyncio.sleep(POLL_INTERVAL_S)
+            await until((where.path / second).exists, f"the status socket of {second}")
             await asyncio.sleep(1.0)  # Its caches are full by then.
             leader.child.send_signal(how)
             await leader.child.wait()

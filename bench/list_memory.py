@@ -1,6 +1,6 @@
 """Measures a speaker's peak memory while it lists the Nodes of a large cluster, for each list method.
 
-`python -m bench.list_memory [--nodes 5000]` fills the lab's API server with realistic Nodes, and lists them in a fresh process per
+`python -m bench.list_memory [--nodes 5000]` fills kube-apiserver with realistic Nodes, and lists them in a fresh process per
 method.
 """
 

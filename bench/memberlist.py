@@ -28,6 +28,7 @@ from typing import Final
 
 from bench.failure_detection import ROOT, Cables
 from bench.processes import cpu_s, rss_mib
+from lab.waiting import until
 from memberlist import Agent, Keyring, MemberEvent, Suspected, configured, metallb_key, packet, wire
 from memberlist.effects import Left
 from memberlist.messages import Ack, Alive, Ping, Suspect
@@ -199,9 +200,7 @@ async def flood(profile: str) -> None:
         port = agent.endpoint.port
         partners = [_member(f"m{number}", _free_port(), port, profile, key_file) for number in range(2)]
         try:
-            async with asyncio.timeout(30):
-                while len(agent.members()) < 3:  # noqa: ASYNC110  (members are other processes)
-                    await asyncio.sleep(0.1)
+            await until(lambda: len(agent.members()) == 3, "both partners to join")
             await asyncio.sleep(2.0)
             await _under_flood(agent, events, port)
         finally:

@@ -1,6 +1,6 @@
 """Measures API server load when all speakers start at once: `python -m bench.startup_api_load [--nodes 1000] [--services 1000]`.
 
-It counts one real speaker's requests and response bytes against the lab's API server, and multiplies them by the number of
+It counts one real speaker's requests and response bytes against kube-apiserver, and multiplies them by the number of
 nodes. Nodes and Pods have realistic sizes. Needs no root.
 """
 
@@ -9,25 +9,23 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
-import tempfile
 from collections import Counter
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, asynccontextmanager
 from ipaddress import ip_address
-from pathlib import Path
 from typing import Any
 
+from bench.controller import NAMESPACE, lab
 from kube.client import KubeClient
 from kube.resources import ENDPOINT_SLICES, NODES, PODS, SERVICES, Resource
 from kube.transport import CALL_LIMIT_S, Request
-from lab.apiserver import codec
-from lab.apiserver.call import Call
-from lab.apiserver.imitation import Running
 from lab.clients.kubeconfig import admin_credentials
+from lab.scenarios.many_services import for_each
+from lab.waiting import until
 from speaker import settings
 from speaker.run import Speaker
-from tests.speaker_cluster import LABELS, NAMESPACE, a_cluster
 
+LABELS = {"app": "metallb", "component": "speaker"}
 FILLING = "x" * 100
 
 
@@ -38,7 +36,7 @@ class CountingClient(KubeClient):
         super().__init__(*arguments)
         self.request_counts: Counter[str] = Counter()
         self.received_bytes: Counter[str] = Counter()
-        self.news = asyncio.Event()
+        self.watched: set[str] = set()
 
     async def call(self, request: Request, limit_s: float = CALL_LIMIT_S) -> bytes:
         """Count, and call."""
@@ -55,8 +53,8 @@ class CountingClient(KubeClient):
         """Count, and stream."""
         kind = _kind(request)
         self.request_counts[kind] += 1
-
-        self.news.set()
+        if "sendInitialEvents" not in dict(request.query):  # That is a streamed list.
+            self.watched.add(kind)
 
         async def counted(pieces: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
             async for piece in pieces:
@@ -71,83 +69,67 @@ def _kind(request: Request) -> str:
     return request.path.rpartition("/")[2]
 
 
-def fill(server: Running, nodes: int, services: int) -> None:
-    """Create the objects directly, bypassing HTTP."""
+async def fill(client: KubeClient, nodes: int, services: int) -> None:
+    """Create the Nodes with their speaker Pods, and the Services with their EndpointSlices."""
 
-    def create(resource: Resource[Any], namespace: str, name: str, **members: object) -> None:
-        found = server.api.registry.find(resource.group, resource.version, resource.plural)
-        assert found is not None
-        metadata: dict[str, object] = {"name": name, **({"namespace": namespace} if namespace else {})}
-        if "labels" in members:
-            metadata["labels"] = members.pop("labels")
+    async def create(resource: Resource[Any], namespace: str, name: str, labels: object = None, **members: object) -> None:
+        metadata = {"name": name, "labels": labels}
         document = {"apiVersion": resource.api_version, "kind": resource.kind, "metadata": metadata, **members}
-        server.api.create(found, namespace, codec.normalize(found, document, []), Call())
+        await client.create(resource, document, namespace=namespace)
 
     images = [
         {"names": [f"registry.example.com/team/image-{number}@sha256:{FILLING[:64]}"], "sizeBytes": 1} for number in range(50)
     ]
-    for number in range(nodes):
-        address = str(ip_address("10.0.0.1") + number)
-        status = {"addresses": [{"type": "InternalIP", "address": address}], "images": images}
-        create(NODES, "", f"n{number}", status=status)
-        containers = [
-            {"name": "speaker", "image": "speaker", "env": [{"name": f"E{one}", "value": FILLING} for one in range(20)]}
-        ]
-        running = {"phase": "Running", "podIP": address}
-        create(
-            PODS,
-            NAMESPACE,
-            f"speaker-{number}",
-            labels=LABELS,
-            spec={"nodeName": f"n{number}", "containers": containers},
-            status=running,
+    containers = [{"name": "speaker", "image": "speaker", "env": [{"name": f"E{one}", "value": FILLING} for one in range(20)]}]
+
+    async def node(number: int) -> None:
+        address, pod = str(ip_address("10.0.0.1") + number), f"speaker-{number}"
+        await create(
+            NODES, "", f"n{number}", status={"addresses": [{"type": "InternalIP", "address": address}], "images": images}
         )
-    ports = [{"port": 80, "protocol": "TCP"}]
-    spec = {"type": "LoadBalancer", "ports": ports, "allocateLoadBalancerNodePorts": False}  # There are 2,768 in a cluster.
-    for number in range(services):
-        create(SERVICES, "default", f"web-{number}", spec=spec)
+        await create(PODS, NAMESPACE, pod, LABELS, spec={"nodeName": f"n{number}", "containers": containers})
+        running = {"status": {"phase": "Running", "podIP": address}}
+        await client.patch(PODS, pod, running, namespace=NAMESPACE, subresource="status")
+
+    async def service(number: int) -> None:
+        spec = {"type": "LoadBalancer", "ports": [{"port": 80}], "allocateLoadBalancerNodePorts": False}  # There are 2,768.
+        await create(SERVICES, "default", f"web-{number}", spec=spec)
         endpoints = [{"addresses": ["10.1.0.1"], "nodeName": f"n{number % nodes}"}]
         labels = {"kubernetes.io/service-name": f"web-{number}"}
-        create(ENDPOINT_SLICES, "default", f"web-{number}-x", labels=labels, addressType="IPv4", endpoints=endpoints)
+        await create(ENDPOINT_SLICES, "default", f"web-{number}-x", labels, addressType="IPv4", endpoints=endpoints)
+
+    await for_each(range(nodes), node)
+    await for_each(range(services), service)
 
 
 async def measure(nodes: int, services: int) -> None:
     """Print the table."""
-    with tempfile.TemporaryDirectory() as state:
-        async with a_cluster(Path(state)) as cluster:
-            assert cluster.server is not None
-            fill(cluster.server, nodes, services)
-            client = await CountingClient.connect(admin_credentials(cluster.kubeconfig))
-            own = settings.read(
-                ["--ml-bindport=7946"],
-                {
-                    "METALLB_NODE_NAME": "n0",
-                    "METALLB_ML_BIND_ADDR": "127.0.0.1",
-                    "METALLB_ML_LABELS": ",".join(f"{k}={v}" for k, v in LABELS.items()),
-                    **os.environ,
-                },
-            )
-            reflectors = Speaker(own, client, NAMESPACE).reflectors()
-            tasks = [asyncio.create_task(one.run(), name=name) for name, one in reflectors.items()]
-            try:
-                async with asyncio.timeout(300):
-                    while (
-                        len(client.request_counts) < len(reflectors) or min(client.request_counts.values()) < 2
-                    ):  # It lists, then it watches.
-                        await client.news.wait()
-                        client.news.clear()
-            finally:
-                for task in tasks:
-                    task.cancel()
-                await client.close()
-            print(f"one speaker among {nodes} Nodes and {services} Services   requests        KiB")
-            for kind, count in client.request_counts.most_common():
-                print(f"{kind:50} {count:13} {client.received_bytes[kind] / 1024:10,.0f}")
-            total = sum(client.received_bytes.values())
-            print(f"{'all':50} {client.request_counts.total():13} {total / 1024:10,.0f}")
-            print(
-                f"{nodes} speakers at once: {nodes * client.request_counts.total():,} requests, {nodes * total / 2**30:,.1f} GiB"
-            )
+    async with lab() as cluster:
+        await fill(cluster.client, nodes, services)
+        client = await CountingClient.connect(admin_credentials(cluster.ready["kubeconfig"]))
+        own = settings.read(
+            ["--ml-bindport=7946"],
+            {
+                "METALLB_NODE_NAME": "n0",
+                "METALLB_ML_BIND_ADDR": "127.0.0.1",
+                "METALLB_ML_LABELS": ",".join(f"{k}={v}" for k, v in LABELS.items()),
+                **os.environ,
+            },
+        )
+        reflectors = Speaker(own, client, NAMESPACE).reflectors()
+        tasks = [asyncio.create_task(one.run(), name=name) for name, one in reflectors.items()]
+        try:
+            await until(lambda: len(client.watched) >= len(reflectors), "a watch of every kind", timeout_s=300)
+        finally:
+            for task in tasks:
+                task.cancel()
+            await client.close()
+        print(f"one speaker among {nodes} Nodes and {services} Services   requests        KiB")
+        for kind, count in client.request_counts.most_common():
+            print(f"{kind:50} {count:13} {client.received_bytes[kind] / 1024:10,.0f}")
+        total = sum(client.received_bytes.values())
+        print(f"{'all':50} {client.request_counts.total():13} {total / 1024:10,.0f}")
+        print(f"{nodes} speakers at once: {nodes * client.request_counts.total():,} requests, {nodes * total / 2**30:,.1f} GiB")
 
 
 def main() -> None:

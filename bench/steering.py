@@ -21,9 +21,11 @@ import yaml
 
 from bench import processes
 from bench.table import Row
-from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster, running, wait_for
+from lab.clients.kubectl import CommandError
+from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster, running
 from lab.faults.model import Loss
 from lab.network.topology import CLIENT
+from lab.waiting import wait_for
 
 IDLE_S: Final = 20.0
 ROUNDS: Final = 9
@@ -92,7 +94,7 @@ def time_to_act(cluster: Cluster, count: int) -> Row:
     ]
     cluster.kubectl("create", "--filename=-", "--validate=false", stdin="\n".join(map(json.dumps, documents)))
     for kind in ("endpointslices", "servicel2statuses.metallb.io"):
-        wait_for(lambda: cluster.kubectl("get", kind, "-A", "--no-headers").count("\n") > count, kind)  # noqa: B023
+        wait_for(lambda: cluster.kubectl("get", kind, "-A", "--no-headers").count("\n") > count, kind, retry=CommandError)  # noqa: B023
     time.sleep(5)  # For kube-proxy.
     *survivors, victim = cluster.nodes
     cut_at = time.time()
@@ -108,7 +110,7 @@ def time_to_act(cluster: Cluster, count: int) -> Row:
         return acted[0] - suspected[0] if acted else None
 
     time.sleep(5)  # Reading the logs would compete for the CPU.
-    slowest = max(wait_for(lambda: took_s(node), f"{node} to act") for node in survivors)  # noqa: B023
+    slowest = max(wait_for(lambda: took_s(node), f"{node} to act", retry=CommandError) for node in survivors)  # noqa: B023
     return Row(f"from suspicion to rules for {count:,} Services", f"{slowest:.2f} s", "1 s", (slowest,))
 
 

@@ -1,9 +1,8 @@
 """Compares metallb-py with MetalLB: `python -m bench.versus_metallb` (needs root and an idle host).
 
 METALLB_BIN is a directory with MetalLB's `speaker` and `controller`, or with one such directory per version, of which the
-newest is used. Without it only metallb-py is measured. KUBEBUILDER_ASSETS is a directory with etcd and kube-apiserver:
-MetalLB's controller writes protobuf, which the lab's API server does not read. Each run uses a fresh lab (bench/versus_metallb_parts.py),
-and the table shows medians.
+newest is used. Without it only metallb-py is measured. Each run uses a fresh lab (bench/versus_metallb_parts.py), and the table
+shows medians.
 """
 
 from __future__ import annotations
@@ -23,7 +22,6 @@ from bench.fresh_lab import fresh_lab
 from bench.host_load import HostLoad
 from bench.pod_memory import working_sets
 from bench.versus_metallb_parts import PARTS, Figures, Product, install
-from lab.apiserver import real
 from lab.paths import LabError, Paths
 from lab.scenarios.stage import Stage
 
@@ -54,14 +52,10 @@ def programs(environment: Mapping[str, str]) -> Path | None:
     """Return the directory with MetalLB's binaries; None if METALLB_BIN is unset.
 
     Raises:
-        LabError: the binaries or a real API server are missing.
+        LabError: the binaries are missing.
     """
     if not (named := environment.get("METALLB_BIN")):
         return None
-    if not environment.get(real.ASSETS_ENV):
-        raise LabError(
-            f"MetalLB's controller needs a real API server: set {real.ASSETS_ENV} to a directory with etcd and kube-apiserver"
-        )
     folder = Path(named).resolve()
     versions = sorted(folder.glob("v*/"), key=lambda one: [int(digits) for digits in re.findall(r"\d+", one.name)])
     for one in (folder, *reversed(versions)):
@@ -73,15 +67,15 @@ def programs(environment: Mapping[str, str]) -> Path | None:
     )
 
 
-def select_products(parser: argparse.ArgumentParser) -> tuple[str, list[Product]]:
-    """Return the API server (`lab` or `real`) and the products to compare; exit if the environment is invalid."""
+def select_products(parser: argparse.ArgumentParser) -> list[Product]:
+    """Return the products to compare; exit if the environment is invalid."""
     products = [Product(OURS)]
     try:
         if (folder := programs(os.environ)) is not None:
             products.append(Product(f"MetalLB ({folder.name})", folder))
-        return ("real" if real.assets() else "lab"), products
     except (LabError, OSError) as error:
         parser.error(str(error))
+    return products
 
 
 def format_medians(row: str, runs: Sequence[Figures]) -> str:
@@ -122,7 +116,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--only", nargs="+", choices=PARTS, default=list(PARTS), metavar="PART", help="of %(choices)s")
     parser.add_argument("--cluster", type=Path, metavar="KUBECONFIG", help="a real cluster with either product, for Pod memory")
     options = parser.parse_args(argv)
-    api, products = select_products(parser)
+    products = select_products(parser)
     where, runs = Paths(ROOT / ".lab" / "bench-versus-metallb"), {one.name: list[Figures]() for one in products}
     for run in range(1, options.runs + 1):
         for product in products:
@@ -133,7 +127,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     if options.cluster is not None:
         ours, pods = working_sets(options.cluster)
         runs.setdefault(next((name for name in runs if (name == OURS) == ours), "MetalLB"), []).append(pods)
-    print(f"\n| medians of {options.runs}, API server: {api} |", " | ".join(runs), "|\n|---|" + "---|" * len(runs))
+    print(f"\n| medians of {options.runs} |", " | ".join(runs), "|\n|---|" + "---|" * len(runs))
     for what, row in ROWS:
         print(f"| {what} |", " | ".join(format_medians(row, found) for found in runs.values()), "|")
     return 0

@@ -6,6 +6,7 @@ for the container commands and MetalLB's wider RBAC. bench/versus_metallb.py pri
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
 import time
@@ -20,11 +21,14 @@ from bench import processes
 from bench.controller import POOLS, STATES, Addresses, Writes, following
 from bench.layer2 import arp_socket, flood, latencies
 from kube.resources import EVENTS, SERVICE_L2_STATUSES, SERVICES, Resource
+from lab.clients import arping
 from lab.clients.kubectl import MANIFESTS, documents
+from lab.cluster.testbed import metallb_manifests
+from lab.network.topology import CLIENT
 from lab.scenarios import bgp, first_service, many_services, node_death
 from lab.scenarios.bgp_stage import peered
-from lab.scenarios.stage import SYSTEM, Stage, until, until_async
-from tests.e2e.wire import questions
+from lab.scenarios.stage import Stage
+from lab.waiting import until
 
 STABLE_S: Final = 5.0
 """An owner that is stable for this long means that memberlist has converged."""
@@ -51,34 +55,10 @@ class Product:
 
     def manifests(self) -> list[dict[str, Any]]:
         """Return the manifests that install it."""
-        found = list(documents(MANIFESTS))
         if self.programs is None:
-            return found
-        for one in found:
-            if one["kind"] in {"DaemonSet", "Deployment"}:
-                pod = one["spec"]["template"]["spec"]
-                pod["containers"] = [_metallb_container(pod["containers"][0], self.programs)]
-        return [*found, *_rbac()]
-
-
-def _metallb_container(container: Mapping[str, Any], programs: Path) -> dict[str, Any]:
-    """Return the container changed to exec MetalLB's binary through Python, since the lab has no image for it."""
-    path = str(programs / container["name"])
-    flags = [*container["args"][1:], *(["--webhook-mode=disabled"] if container["name"] == "controller" else [])]
-    script = f"import os; os.environ['METALLB_BGP_TYPE'] = 'native'; os.execv({path!r}, [{path!r}, *{flags!r}])"
-    others = {key: value for key, value in container.items() if not key.endswith("Probe") and key != "args"}
-    return others | {"command": ["python3", "-c", script]}
-
-
-def _rbac() -> list[dict[str, Any]]:
-    """Return RBAC that allows everything, because MetalLB needs more permissions than metallb-py."""
-    about = {"apiVersion": "rbac.authorization.k8s.io/v1", "metadata": {"name": "bench-versus-metallb"}}
-    subjects = [{"kind": "ServiceAccount", "name": name, "namespace": SYSTEM} for name in ("controller", "speaker")]
-    reference = {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "bench-versus-metallb"}
-    return [
-        about | {"kind": "ClusterRole", "rules": [{"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}]},
-        about | {"kind": "ClusterRoleBinding", "roleRef": reference, "subjects": subjects},
-    ]
+            return list(documents(MANIFESTS))
+        script = f"import os, sys; os.execv({str(self.programs)!r} + '/' + sys.argv[1], sys.argv[1:])"
+        return metallb_manifests(command=["python3", "-c", script])  # The lab has no image of MetalLB.
 
 
 async def install(stage: Stage, product: Product) -> str:
@@ -87,25 +67,27 @@ async def install(stage: Stage, product: Product) -> str:
     await stage.until_speakers_ready()
     await stage.add_pool()
     await stage.add_web_servers()
-    await stage.create_service("beside")
-    address = await stage.address_of("beside")
+    await stage.create_service("web")
+    address = await stage.address_of("web")
     await _owner(stage, address)
     return address
 
 
 async def _owner(stage: Stage, address: str) -> str:
-    """Wait until exactly one node has answered ARP for the IP for STAYS_S, and return it."""
-    since: tuple[float, frozenset[str]] = (time.monotonic(), frozenset())
+    """Wait until exactly one node has answered ARP for the IP for STABLE_S, and return it."""
 
-    async def settled() -> str | None:
-        nonlocal since
-        with questions(stage.topology, stage.topology.client.name) as asking:
-            macs = asking.macs_of(IPv4Address(address), within_s=0.2)
-        if macs != since[1] or len(macs) != 1:
-            since = (time.monotonic(), macs)
-        return stage.owner_by_mac(next(iter(macs))) if time.monotonic() - since[0] >= STABLE_S else None
+    def settled() -> str | None:
+        replies = [one for one in stage.client.frames if one.sender == address and not one.gratuitous]
+        recent = {one.sender_mac for one in replies if one.at > time.monotonic() - STABLE_S}
+        stable = len(recent) == 1 and replies[0].at < time.monotonic() - STABLE_S
+        return stage.owner_by_mac(recent.pop()) if stable else None
 
-    return await until_async(settled, limit_s=LIMIT_S, what=f"one node that answers for {address}", logs=stage.paths.logs)
+    stage.client.clear()
+    asking = asyncio.create_task(arping.send_requests(stage.topology, CLIENT, [address], every_s=0.2), name="ARP requests")
+    try:
+        return await until(settled, f"one node that answers for {address}", timeout_s=LIMIT_S)
+    finally:
+        asking.cancel()
 
 
 def _controller(stage: Stage) -> int:
@@ -173,22 +155,19 @@ async def _restart(stage: Stage, addresses: Addresses, written: Writes, found: F
     old, name = _controller(stage), "after-restart"
     os.kill(old, signal.SIGTERM)
     ended = Path(f"/proc/{old}")
-    await until(lambda: not ended.exists() or None, limit_s=LIMIT_S, what="the controller's end", logs=stage.paths.logs)
+    await until(lambda: not ended.exists(), "the controller's end", timeout_s=LIMIT_S)
     began = time.perf_counter()
     await stage.create_service(name)
     await addresses.until(lambda: name in addresses.got)
     found["restart_s"] = processes.age_s(_controller(stage)) - (time.perf_counter() - addresses.got[name])
-    await quiet(stage, written)
+    await quiet(written)
     found["restart_writes"] = written.count(*written.at, since=began)
 
 
-async def quiet(stage: Stage, written: Writes) -> None:
+async def quiet(written: Writes) -> None:
     """Return once nothing has been written for a while."""
     await until(
-        lambda: not written.count(*written.at, since=time.perf_counter() - QUIET_S) or None,
-        limit_s=LIMIT_S,
-        what="an end of the writes",
-        logs=stage.paths.logs,
+        lambda: not written.count(*written.at, since=time.perf_counter() - QUIET_S), "an end of the writes", timeout_s=LIMIT_S
     )
 
 
@@ -199,21 +178,20 @@ async def routed(stage: Stage, address: str, found: Figures) -> None:
     async with peered(stage, bfd=None) as fabric:
         router, before, lost = fabric.routers[ROUTER], stage.speakers(), set[str]()
 
-        def back() -> bool | None:
+        def back() -> bool:
             now = router.sessions()
             lost.update(name for name, up in now.items() if not up)
-            return (len(lost) == len(now) == len(before) and all(now.values())) or None
+            return len(lost) == len(now) == len(before) and all(now.values())
 
         _end(before)
-        await until(back, limit_s=LIMIT_S, what="a session of every speaker again", logs=stage.paths.logs)
+        await until(back, "a session of every speaker again", timeout_s=LIMIT_S)
         found["sessions_s"] = max(map(processes.age_s, stage.speakers().values()))
     before = stage.speakers()
     _end(before)  # Restart them, so that BGP state does not count in later memory figures.
     await until(
-        lambda: (len(now := stage.speakers()) == len(before) and not set(now.values()) & set(before.values())) or None,
-        limit_s=LIMIT_S,
-        what="a new speaker on every node",
-        logs=stage.paths.logs,
+        lambda: len(now := stage.speakers()) == len(before) and not set(now.values()) & set(before.values()),
+        "a new speaker on every node",
+        timeout_s=LIMIT_S,
     )
     await stage.until_speakers_ready()
     await _owner(stage, address)

@@ -31,8 +31,8 @@ EVERY_S: Final = 0.01
 LIMIT_S: Final = 0.25
 PORTS: Final = range(10_000, 60_000)
 PORTS_PER_S: Final = 300
-"""Above the connection rate, so each connection gets a port that has been unused for minutes. A node that loses an IP never sees its connections close, and its stale conntrack entries would send a reused port to a backend that may be gone.
-end of its connections. For a minute or two it sends a new one from the same port to the old one's server, which may be gone.
+"""Above the connection rate, so each connection gets a port that has been unused for minutes. A node that loses an IP never
+sees its connections close, and its stale conntrack entries would send a reused port to a backend that may be gone.
 """
 ETH_P_ARP: Final = 0x0806
 _LINGER_ZERO: Final = struct.pack(
@@ -45,9 +45,9 @@ _ARP: Final = struct.Struct("!6s6sHHHBBH6s4s6s4s")
 
 
 class StartRequests(msgspec.Struct, frozen=True, kw_only=True, tag="ask"):
-    """Command: send requests to this address until stopped, or until `good` of them have succeeded."""
+    """Command: send requests to each of these addresses until stopped, or until `good` of them have succeeded."""
 
-    address: str
+    addresses: tuple[str, ...]
     port: int = 80
     good: int = 0
     every_s: float = EVERY_S
@@ -151,23 +151,18 @@ def source_ports(clock: Callable[[], float] = time.monotonic) -> Iterator[int]:
 _ports: Final = source_ports()
 
 
-def new_socket(family: socket.AddressFamily = socket.AF_INET) -> socket.socket:
-    """Return a non-blocking TCP socket with the next source port."""
+def new_socket(family: socket.AddressFamily = socket.AF_INET, ports: Iterator[int] = _ports) -> socket.socket:
+    """Return a non-blocking TCP socket with the next free source port."""
     connection = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_ZERO)
-    _bind(connection)
-    return connection
-
-
-def _bind(connection: socket.socket) -> None:
-    for port in _ports:
+    while True:
         try:
-            connection.bind(("", port))
+            connection.bind(("", next(ports)))
         except OSError as error:
             if error.errno != errno.EADDRINUSE:
                 raise
         else:
-            return
+            return connection
 
 
 async def request_once(address: str, port: int, limit_s: float) -> Attempt:
@@ -202,9 +197,9 @@ async def _send_requests(command: StartRequests) -> None:
     done = asyncio.Event()
     good = 0
 
-    async def one() -> None:
+    async def one(address: str) -> None:
         nonlocal good
-        attempt = await request_once(command.address, command.port, command.limit_s)
+        attempt = await request_once(address, command.port, command.limit_s)
         _emit(attempt)
         good += attempt.good
         if command.good and good >= command.good:
@@ -213,7 +208,8 @@ async def _send_requests(command: StartRequests) -> None:
     async with asyncio.TaskGroup() as group:
         due = loop.time()
         while not done.is_set():
-            group.create_task(one(), name="attempt")
+            for address in command.addresses:
+                group.create_task(one(address), name="attempt")
             due += command.every_s
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout_at(due):

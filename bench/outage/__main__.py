@@ -23,9 +23,10 @@ import msgspec
 from bench.outage import report
 from bench.outage.measurement import Result, measure
 from bench.outage.scenarios import BGP, LAYOUTS, PRODUCTS, SCENARIOS
-from bench.outage.testbed import Testbed, install, install_metallb
+from bench.outage.testbed import Testbed
 from lab.clients.kubectl import CommandError
 from lab.cluster.handle import running
+from lab.cluster.testbed import install, install_metallb
 from lab.paths import LabError
 
 COMPONENTS: Final = {

@@ -8,10 +8,14 @@ from typing import Final
 
 import msgspec
 
-from bench.outage.client import RATE, Client, clean_for_s
+from bench.outage.open_connections import OpenConnections
 from bench.outage.scenarios import SCENARIOS, Scenario
 from bench.outage.testbed import Testbed
-from lab.cluster.handle import wait_for
+from lab.clients.kubectl import CommandError
+from lab.clients.traffic_runner import Traffic, clean_for_s
+from lab.cluster.testbed import RATE
+from lab.network.topology import CLIENT
+from lab.waiting import wait_for
 
 CLEAN_S: Final = 3.0
 """A run may end when no new connection has failed for this long."""
@@ -47,14 +51,18 @@ def measure(bed: Testbed, product: str, name: str) -> list[Result]:
     # The kubelet delays every restart of a container but the first. New Pods are quicker than waiting for either back-off.
     if bed.backing_off() or (name == "killed" and bed.victim in bed.restarted_speakers()):
         bed.replace_speakers()
-        wait_for(lambda: not bed.backing_off(), "the speakers to use their configured profile")
-    with bed.steady_client(targets, clean_s=STEADY_S, timeout_s=scenario.timeout_s) as client:
-        client.hold()
-        wait_for(lambda: client.all_answered(since=0), "the open connections")
+        wait_for(lambda: not bed.backing_off(), "the speakers to use their configured profile", retry=CommandError)
+    with (
+        bed.traffic(targets, clean_s=STEADY_S, timeout_s=scenario.timeout_s) as traffic,
+        OpenConnections(
+            bed.cluster.topology.netns(CLIENT), {name: bed.ips[name] for name in targets}, scenario.timeout_s
+        ) as held,
+    ):
+        wait_for(lambda: held.all_answered(since=0), "the open connections")
         before, began = bed.entry_nodes(), time.monotonic()
         with scenario.fault(bed):
             applied = time.monotonic()
-            while not _over(bed, scenario, client, applied):
+            while not _over(bed, scenario, traffic, held, applied):
                 for target, nodes in bed.entry_nodes().items():
                     if nodes and before[target] - nodes:
                         moved_s.setdefault(target, round(time.monotonic() - began, 1))
@@ -67,23 +75,23 @@ def measure(bed: Testbed, product: str, name: str) -> list[Result]:
                     load=round(os.getloadavg()[0], 1),
                     recovered=clean_for_s({target: attempts}, applied, scenario.timeout_s) >= CLEAN_S / 2,
                     moved_s=moved_s.get(target),
-                    broken=client.broken(target, silent_since=time.monotonic() - CLEAN_S),
+                    broken=held.broken(target, silent_since=time.monotonic() - CLEAN_S),
                     failed_at=sorted(round(one.start - began, 2) for one in attempts if not one.good and one.end > began),
                 )
-                for target, attempts in client.traffic.items()
+                for target, attempts in traffic.items()
             ]
 
 
-def _over(bed: Testbed, scenario: Scenario, client: Client, applied: float) -> bool:
+def _over(bed: Testbed, scenario: Scenario, traffic: Traffic, held: OpenConnections, applied: float) -> bool:
     now = time.monotonic()
     if now > applied + scenario.limit_s:
         return True
-    if now < applied + scenario.watch_s or clean_for_s(client.traffic, applied, scenario.timeout_s) < CLEAN_S:
+    if now < applied + scenario.watch_s or clean_for_s(traffic, applied, scenario.timeout_s) < CLEAN_S:
         return False
     if scenario.lasting:
         return True
-    if not bed.on_usual_nodes(client.traffic):
+    if not bed.on_usual_nodes(traffic):
         return False
     returned = time.monotonic()  # A return may just have reset the open connections.
     time.sleep(0.5)
-    return client.all_answered(since=returned)
+    return held.all_answered(since=returned)

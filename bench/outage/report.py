@@ -8,9 +8,9 @@ from collections.abc import Iterator, Sequence
 from statistics import median, median_high
 from typing import Final
 
-from bench.outage.client import RATE
 from bench.outage.measurement import Result
 from bench.outage.scenarios import PRODUCTS, SCENARIOS
+from lab.cluster.testbed import RATE
 
 ROWS: Final = {
     "on that node, `Local`": ("l2-local",),

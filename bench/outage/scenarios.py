@@ -9,11 +9,13 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from bench.outage.client import TIMEOUT_S
 from bench.outage.testbed import Testbed
-from lab.cluster.handle import NAMESPACE, wait_for
+from lab.clients.kubectl import CommandError
+from lab.cluster.handle import NAMESPACE
+from lab.cluster.testbed import TIMEOUT_S
 from lab.faults import model as faults
 from lab.network.topology import CONTROL_PLANE, SWITCH
+from lab.waiting import wait_for
 
 PRODUCTS: Final = {
     "default": "metallb-py",
@@ -98,7 +100,7 @@ def _slow_link(bed: Testbed) -> Iterator[None]:
 @contextmanager
 def _speaker_killed(bed: Testbed) -> Iterator[None]:
     bed.cluster.kill_container(bed.victim, "speaker")
-    wait_for(lambda: bed.victim in bed.restarted_speakers(), "the restart")
+    wait_for(lambda: bed.victim in bed.restarted_speakers(), "the restart", retry=CommandError)
     bed.cluster.wait_installed()
     yield
 

@@ -15,8 +15,9 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
-from bench.outage.testbed import Testbed, install_fast_failover
+from bench.outage.testbed import Testbed
 from lab.cluster.handle import running
+from lab.cluster.testbed import install_fast_failover
 
 RESTART_EVERY_S: Final = 20
 STEADY_S: Final = 10

@@ -54,8 +54,9 @@ from lab.faults.model import Kill
 from lab.network.topology import FIRST_POOL_OFFSET, Topology
 from lab.observation import capture, daemons
 from lab.paths import LAB_COMMAND, LabError, Paths
-from lab.scenarios.stage import NAMESPACE, SYSTEM, Stage, until_async
+from lab.scenarios.stage import NAMESPACE, SYSTEM, Stage
 from lab.supervision import control, lifecycle
+from lab.waiting import WaitTimeoutError, until
 
 ARP_INTERVAL_S: Final = 0.005
 ARP_ROUNDS_PER_CALM: Final = 3
@@ -118,7 +119,7 @@ def chaos(paths: Paths, *, length_s: float, seed: int, nodes: int, services: int
     launch.up(paths, nodes=nodes)
     try:
         found = asyncio.run(_run(paths, rounds, services))
-    except (KubeError, TimeoutError, KeyboardInterrupt) as error:
+    except (KubeError, WaitTimeoutError, KeyboardInterrupt) as error:
         raise LabError(f"chaos: {str(error) or 'interrupted'}; logs are in {paths.logs}") from error
     finally:
         lifecycle.down(paths)
@@ -207,9 +208,7 @@ async def _make_services(stage: Stage, count: int) -> dict[str, list[str]]:
         found = await _addresses(stage)
         return found if len(found) >= count and all(found.values()) else None
 
-    return await until_async(
-        all_have, limit_s=RECOVER_S, what=f"an address for each of {count} Services", logs=stage.paths.logs
-    )
+    return await until(all_have, f"an address for each of {count} Services", timeout_s=RECOVER_S)
 
 
 async def _addresses(stage: Stage) -> dict[str, list[str]]:
@@ -250,13 +249,13 @@ async def _round(stage: Stage, record: Record, steps: Round) -> None:
     for step in done:
         if isinstance(step.action, ApiAction):
 
-            async def undone(action: Action = step.action) -> bool | None:
+            async def undone(action: Action = step.action) -> bool:
                 with contextlib.suppress(KubeError):
                     await _apply(stage, action, undo=True)
                     return True
-                return None
+                return False
 
-            await until_async(undone, limit_s=RECOVER_S, what=f"{step.action} to be undone", logs=stage.paths.logs)
+            await until(undone, f"{step.action} to be undone", timeout_s=RECOVER_S)
             record.log("ended", deed=str(step.action))
 
 
@@ -297,10 +296,10 @@ async def _until_converged(stage: Stage, limit_s: float) -> None:
     """Wait until the speakers report that they agree."""
     nodes = frozenset(node.name for node in stage.topology.nodes)
 
-    async def converged() -> bool | None:
-        return daemons.converged(await daemons.statuses(stage.paths), nodes) or None
+    async def converged() -> bool:
+        return daemons.converged(await daemons.statuses(stage.paths), nodes)
 
-    await until_async(converged, limit_s=limit_s, what="the speakers to converge", logs=stage.paths.logs)
+    await until(converged, "the speakers to converge", timeout_s=limit_s)
 
 
 async def _calm(stage: Stage, record: Record, addresses: int) -> None:
@@ -309,26 +308,26 @@ async def _calm(stage: Stage, record: Record, addresses: int) -> None:
     await asyncio.sleep(AGREE_S)
     await stage.until_speakers_ready()
 
-    async def healthy() -> bool | None:
+    async def healthy() -> bool:
         views = (status.get("health") or {} for status in await daemons.statuses(stage.paths))
-        return not any(node.get("faults") for view in views for node in view.values()) or None
+        return not any(node.get("faults") for view in views for node in view.values())
 
-    await until_async(healthy, limit_s=HOLD_DOWN_S, what="all nodes healthy", logs=stage.paths.logs)
+    await until(healthy, "all nodes healthy", timeout_s=HOLD_DOWN_S)
     with contextlib.suppress(LabError):  # If they never agree, the verdicts say what is wrong.
         await _until_converged(stage, SETTLE_S)
-    begin, end = await _probe_all(stage, record, addresses)
+    begin, end = await _probe_all(record, addresses)
     record.calms.append((begin, end))
     record.log("calm", settled_after_s=round(begin - healed, 1))
 
 
-async def _probe_all(stage: Stage, record: Record, addresses: int) -> tuple[float, float]:
+async def _probe_all(record: Record, addresses: int) -> tuple[float, float]:
     """Wait until the client has sent ARP requests for every address; return the time span."""
     begin, enough = time.monotonic(), record.arp_requests + addresses * ARP_ROUNDS_PER_CALM
 
-    async def asked() -> bool | None:
-        return record.arp_requests >= enough or None
+    async def asked() -> bool:
+        return record.arp_requests >= enough
 
-    await until_async(asked, limit_s=RECOVER_S, what="ARP requests for every IP", logs=stage.paths.logs)
+    await until(asked, "ARP requests for every IP", timeout_s=RECOVER_S)
     return begin, time.monotonic()
 
 
@@ -337,19 +336,19 @@ async def _record_reports(stage: Stage, record: Record, services: Sequence[str],
     sample = [services[(len(record.reports) * EXPLAINED + at) % len(services)] for at in range(EXPLAINED)]
     reports: list[Report] = []
 
-    async def settled() -> bool | None:
+    async def settled() -> bool:
         reports[:] = await reported.conditions(stage)
         if any(one.announced != announced for one in reports):
-            return None
+            return False
         explained = await reported.explanations(stage, sample)
         reports.extend(explained)
-        return len({(one.address, one.announced, one.node) for one in explained}) == len(set(sample)) or None
+        return len({(one.address, one.announced, one.node) for one in explained}) == len(set(sample))
 
     try:
-        await until_async(settled, limit_s=RECOVER_S, what="settled statuses", logs=stage.paths.logs)
+        await until(settled, "settled statuses", timeout_s=RECOVER_S)
     except LabError:  # The verdicts name what is wrong.
         reports[:] = [*await reported.conditions(stage), *await reported.explanations(stage, sample)]
-    record.reports.append((await _probe_all(stage, record, len(services)), reports))
+    record.reports.append((await _probe_all(record, len(services)), reports))
     record.log("reports", announced=f"{sum(one.announced for one in reports)} of {len(reports)} say announced")
 
 
@@ -364,11 +363,11 @@ async def _outage(stage: Stage, record: Record, services: Sequence[str]) -> None
         body = {"apiVersion": resource.api_version, "kind": resource.kind, "metadata": {"name": "absent"}, "spec": spec}
         await stage.kube.create(resource, body, namespace=SYSTEM)
 
-    async def moved() -> bool | None:
+    async def moved() -> bool:
         found, _ = await stage.kube.list(SERVICE_L2_STATUSES, namespace=SYSTEM)
-        return [one.document.get("status", {}).get("node") for one in found] == [victim] * len(services) or None
+        return [one.document.get("status", {}).get("node") for one in found] == [victim] * len(services)
 
-    await until_async(moved, limit_s=RECOVER_S, what=f"all IPs on {victim}", logs=stage.paths.logs)
+    await until(moved, f"all IPs on {victim}", timeout_s=RECOVER_S)
     stage.inject(Kill(victim))
     record.log("outage", deed=str(Kill(victim)))
     await _record_reports(stage, record, services, announced=False)

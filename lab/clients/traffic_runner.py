@@ -1,47 +1,56 @@
-"""Runs lab.traffic in the client's namespace and collects its observations. Scenarios, the demos and end-to-end tests use it."""
+"""Runs lab.traffic in the client's namespace and collects its observations, for scenarios, demos, tests and benchmarks."""
 
 from __future__ import annotations
 
-import asyncio
+import subprocess
 import sys
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
-from typing import TypeVar
+import threading
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from typing import Self, TypeVar
 
 import msgspec
 
 from lab.network import netns
-from lab.network.topology import Topology
+from lab.network.topology import CLIENT, Topology
 from lab.paths import REPO_ROOT
 from lab.traffic import EVERY_S, LIMIT_S, ArpSeen, Attempt, Command, Neighbour, Observation, StartRequests, StopRequests
+from lab.waiting import TIMEOUT_S, WaitTimeoutError, until
 
 T = TypeVar("T")
+Traffic = Mapping[str, list[Attempt]]
+"""The attempts so far, by IP address or by the name of its Service."""
 
 
 class TrafficClient:
-    """Controls lab.traffic on the client. Observations accumulate in `attempts`, `frames` and `neighbours`."""
+    """Controls lab.traffic within its context. A thread adds the observations to the lists, so callers may block or await."""
 
-    def __init__(self, process: asyncio.subprocess.Process) -> None:
+    def __init__(self, topology: Topology) -> None:
         self.attempts: list[Attempt] = []
+        self.by_address = defaultdict[str, list[Attempt]](list)
         self.frames: list[ArpSeen] = []
         self.neighbours: list[Neighbour] = []
-        self._process = process
-        self._changed = asyncio.Event()
+        self._command = netns.enter(topology.netns(CLIENT), [sys.executable, "-m", "lab.traffic"])
+        self._collector = threading.Thread(target=self._collect, daemon=True)
+
+    def __enter__(self) -> Self:
+        self._process = subprocess.Popen(self._command, cwd=REPO_ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        self._collector.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with self._process:
+            self._process.kill()
+            self._collector.join()
 
     def clear(self) -> None:
-        """Clear the lists, but keep the last entry of the neighbour table for every address."""
-        self.attempts.clear()
-        self.frames.clear()
-        self.neighbours[:] = list({each.address: each for each in self.neighbours}.values())
+        """Forget the attempts and frames."""
+        for observations in (self.attempts, self.by_address, self.frames):
+            observations.clear()
 
-    def _send(self, command: Command) -> None:
-        """Send a command."""
-        assert self._process.stdin is not None
-        self._process.stdin.write(msgspec.json.encode(command) + b"\n")
-
-    def start(self, address: str, *, port: int = 80, good: int = 0, every_s: float = EVERY_S, limit_s: float = LIMIT_S) -> None:
-        """Send an HTTP request every `every_s` seconds until `good` have succeeded (0: until stop())."""
-        self._send(StartRequests(address=address, port=port, good=good, every_s=every_s, limit_s=limit_s))
+    def start(self, *addresses: str, port: int = 80, good: int = 0, every_s: float = EVERY_S, limit_s: float = LIMIT_S) -> None:
+        """Send an HTTP request to each address every `every_s` seconds until `good` have succeeded (0: until stop())."""
+        self._send(StartRequests(addresses=addresses, port=port, good=good, every_s=every_s, limit_s=limit_s))
 
     def stop(self) -> None:
         """Stop the requests."""
@@ -51,67 +60,41 @@ class TrafficClient:
         """Return the MAC address that the client's kernel last had for an IP address."""
         return next((each.mac for each in reversed(self.neighbours) if each.address == address), None)
 
-    async def until(self, found: Callable[[], T | None], *, limit_s: float, what: str) -> T:
-        """Wait until `found` returns something, and return that.
-
-        Raises:
-            TimeoutError: it returned nothing within the limit; the message says what was expected.
-        """
+    async def until(self, found: Callable[[], T | None], what: str, *, limit_s: float = TIMEOUT_S) -> T:
+        """Like lab.waiting.until(), but a timeout also says why the last request failed."""
         try:
-            async with asyncio.timeout(limit_s):
-                while (result := found()) is None:
-                    self._changed.clear()
-                    await self._changed.wait()
-                return result
-        except TimeoutError:
+            return await until(found, what, timeout_s=limit_s)
+        except WaitTimeoutError as error:
             last = next((attempt.detail for attempt in reversed(self.attempts) if not attempt.good), "none")
-            raise TimeoutError(f"timed out after {limit_s:g} s waiting for {what}; last error: {last}") from None
+            raise WaitTimeoutError(f"{error}; last error: {last}") from None
 
-    async def first_good(self, *, after: float, limit_s: float) -> Attempt:
+    async def first_good(self, *, after: float, limit_s: float = TIMEOUT_S) -> Attempt:
         """Wait for the first successful request that started at or after `after`."""
         return await self.until(
             lambda: next((each for each in self.attempts if each.good and each.start >= after), None),
+            "a successful request",
             limit_s=limit_s,
-            what="a successful request",
         )
 
-    async def collect(self) -> None:
-        """Read observations until the program ends."""
-        assert self._process.stdout is not None
-        while line := await self._process.stdout.readline():
+    def _send(self, command: Command) -> None:
+        assert self._process.stdin is not None
+        self._process.stdin.write(msgspec.json.encode(command) + b"\n")
+        self._process.stdin.flush()
+
+    def _collect(self) -> None:
+        for line in self._process.stdout or ():
             match msgspec.json.decode(line, type=Observation):
                 case Attempt() as attempt:
                     self.attempts.append(attempt)
+                    self.by_address[attempt.address].append(attempt)
                 case ArpSeen() as frame:
                     self.frames.append(frame)
                 case Neighbour() as neighbour:
                     self.neighbours.append(neighbour)
-            self._changed.set()
 
 
-@asynccontextmanager
-async def on_client(topology: Topology) -> AsyncIterator[TrafficClient]:
-    """Yield a TrafficClient within the context."""
-    process = await asyncio.create_subprocess_exec(
-        *netns.enter(topology.netns(topology.client.name), [sys.executable, "-m", "lab.traffic"]),
-        cwd=REPO_ROOT,
-        stdin=asyncio.subprocess.PIPE,
-        stdout=asyncio.subprocess.PIPE,
-    )
-    machine = TrafficClient(process)
-    try:
-        async with asyncio.TaskGroup() as group:
-            collecting = group.create_task(machine.collect(), name="collect")
-            yield machine
-            assert process.stdin is not None
-            process.stdin.close()
-            await collecting
-            await process.wait()
-    except BaseExceptionGroup as errors:  # The task group is an internal detail: raise what the body raised.
-        if len(errors.exceptions) > 1:
-            raise
-        raise errors.exceptions[0] from None
-    finally:
-        if process.returncode is None:
-            process.kill()
-        await process.wait()
+def clean_for_s(traffic: Traffic, since: float, timeout_s: float = 1.0) -> float:
+    """Return for how long after `since` no new connection has failed. The latest are undecided: they have not timed out."""
+    last_failure = max((one.start for attempts in traffic.values() for one in attempts if not one.good), default=since)
+    latest = min(attempts[-1].start if attempts else since for attempts in traffic.values())
+    return latest - timeout_s - max(since, last_failure)

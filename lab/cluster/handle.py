@@ -17,18 +17,16 @@ import shutil
 import ssl
 import subprocess
 import sys
-import threading
-import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import urlsplit
 
-import msgspec
 import yaml
 
 from lab.clients.kubectl import GO_ENV, CommandError
+from lab.clients.traffic_runner import TrafficClient
 from lab.cluster import binaries, images, preflight
 from lab.cluster.host import Host, Service
 from lab.faults.model import AnyFault, ApiStop
@@ -40,36 +38,15 @@ from lab.routers.model import Bfd, Kind
 from lab.routers.process import Daemon
 from lab.runtime.processes import BASE_PATH
 from lab.supervision import control, lifecycle
-from lab.traffic import Attempt, Observation, StartRequests
-
-T = TypeVar("T")
+from lab.traffic import Attempt
+from lab.waiting import TIMEOUT_S, wait_for
 
 PROXY_MODES: Final = ("iptables", "nftables")
 NAMESPACE: Final = "metallb-system"
 MANIFESTS: Final = REPO_ROOT / "manifests"
 WEB_MANIFEST: Final = Path(__file__).with_name("web.yaml")
 INGRESS_MANIFEST: Final = Path(__file__).with_name("ingress.yaml")
-TIMEOUT_S: Final = 180.0
 COMMAND_TIMEOUT_S: Final = 600.0
-
-
-def wait_for(condition: Callable[[], T | None], what: str, *, timeout_s: float = TIMEOUT_S) -> T:
-    """Poll until the condition returns a true value, and return that. A command that fails is retried.
-
-    Raises:
-        LabError: the timeout expired.
-    """
-    deadline = time.monotonic() + timeout_s
-    while True:
-        began, failure = time.monotonic(), ""
-        try:
-            if value := condition():
-                return value
-        except CommandError as error:
-            failure = f": {error}"
-        if began > deadline:
-            raise LabError(f"timed out after {timeout_s:g} s waiting for {what}{failure}")
-        time.sleep(min(2.0, 0.2 + 2 * (time.monotonic() - began)))  # Poll less often on a busy machine.
 
 
 def up(
@@ -100,7 +77,7 @@ def up(
         cluster.wait_nodes()
         for archive in archives:
             cluster.load_image(archive)
-        wait_for(lambda: cluster.get("serviceaccount/default"), "kube-controller-manager")
+        wait_for(lambda: cluster.get("serviceaccount/default"), "kube-controller-manager", retry=CommandError)
         probe = (
             "curl",
             "-sS",
@@ -112,7 +89,12 @@ def up(
             "/run/disk/ca.crt",
             f"https://{KUBERNETES_SERVICE}/livez",
         )
-        wait_for(lambda: cluster.run(cluster.nodes[0], *probe), f"kube-proxy's rules (logs: {paths.logs})", timeout_s=60)
+        wait_for(
+            lambda: cluster.run(cluster.nodes[0], *probe),
+            f"kube-proxy's rules (logs: {paths.logs})",
+            timeout_s=60,
+            retry=CommandError,
+        )
     except BaseException:
         lifecycle.down(paths)
         raise
@@ -242,7 +224,7 @@ class Cluster:
         def all_usable() -> bool:
             return {node["metadata"]["name"] for node in self.items("/api/v1/nodes") if usable(node)}.issuperset(self.nodes)
 
-        wait_for(all_usable, f"the nodes (logs: {self.paths.logs})")
+        wait_for(all_usable, f"the nodes (logs: {self.paths.logs})", retry=CommandError)
 
     def wait_installed(self, namespace: str = NAMESPACE) -> None:
         """Wait until the workloads of a namespace are rolled out, and their Pods are running and Ready."""
@@ -256,8 +238,8 @@ class Cluster:
             pods = self.items(f"/api/v1/namespaces/{namespace}/pods?fieldSelector=status.phase=Running")
             return all(_is_ready(pod) and self._status_is_current(pod) for pod in pods)
 
-        wait_for(rolled_out, f"the rollouts in {namespace}", timeout_s=4 * TIMEOUT_S)
-        wait_for(ready, f"the Pods in {namespace}")
+        wait_for(rolled_out, f"the rollouts in {namespace}", timeout_s=4 * TIMEOUT_S, retry=CommandError)
+        wait_for(ready, f"the Pods in {namespace}", retry=CommandError)
 
     def _status_is_current(self, pod: Any) -> bool:
         reported = {
@@ -267,7 +249,9 @@ class Cluster:
 
     def deploy_web(self) -> str:
         """Apply web.yaml; return the external IP of Service `web` once it answers."""
-        wait_for(lambda: self.apply(self._one_replica_per_node(WEB_MANIFEST)), "the webhook to accept the pool")
+        wait_for(
+            lambda: self.apply(self._one_replica_per_node(WEB_MANIFEST)), "the webhook to accept the pool", retry=CommandError
+        )
         self.wait_installed("default")
         ip = self.external_ip("web")
         wait_for(lambda: self.curl(ip), f"an answer from {ip}")
@@ -296,7 +280,9 @@ class Cluster:
     def external_ip(self, service: str, namespace: str = "default") -> str:
         """Wait for the first external IP of a Service."""
         output = "--output=jsonpath={.status.loadBalancer.ingress[0].ip}"
-        return wait_for(lambda: self.kubectl("get", "service", service, "-n", namespace, output), f"an IP for {service}")
+        return wait_for(
+            lambda: self.kubectl("get", "service", service, "-n", namespace, output), f"an IP for {service}", retry=CommandError
+        )
 
     # The client, which is not a node
 
@@ -313,27 +299,9 @@ class Cluster:
     @contextlib.contextmanager
     def traffic(self, ip: str, *, port: int = 80, rate: float = 20, timeout_s: float = 1) -> Iterator[list[Attempt]]:
         """Open `rate` HTTP connections a second within the context; yield a list that grows as they end."""
-        attempts: list[Attempt] = []
-        command = netns.enter(self.topology.netns(CLIENT), [sys.executable, "-m", "lab.traffic"])
-        with subprocess.Popen(command, cwd=REPO_ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
-            assert process.stdin is not None
-
-            def collect() -> None:
-                for line in process.stdout or ():
-                    if isinstance(observation := msgspec.json.decode(line, type=Observation), Attempt):
-                        attempts.append(observation)  # noqa: PERF401 - The caller reads the list meanwhile.
-
-            collector = threading.Thread(target=collect)
-            collector.start()
-            try:
-                process.stdin.write(
-                    msgspec.json.encode(StartRequests(address=ip, port=port, every_s=1 / rate, limit_s=timeout_s)) + b"\n"
-                )
-                process.stdin.flush()
-                yield wait_for(lambda: attempts, "the client's first connection")
-            finally:
-                process.stdin.close()
-                collector.join()
+        with TrafficClient(self.topology) as client:
+            client.start(ip, port=port, every_s=1 / rate, limit_s=timeout_s)
+            yield wait_for(lambda: client.attempts, "the client's first connection")
 
     # Faults and routers
 

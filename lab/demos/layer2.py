@@ -9,9 +9,10 @@ from pathlib import Path
 from typing import Final
 
 from lab.clients.kubectl import INGRESS_MANIFESTS, TUTORIAL
-from lab.demos.runner import WAIT_S, Demo, Reporter, StepError, curl_until, install, show_services
+from lab.demos.runner import Demo, Reporter, StepError, curl_until, install, show_services
 from lab.scenarios import node_death
-from lab.scenarios.stage import SYSTEM, Stage, until
+from lab.scenarios.stage import SYSTEM, Stage
+from lab.waiting import until
 
 SERVICE: Final = "nginx-service"
 INGRESS_NAMESPACE: Final = "ingress-nginx"
@@ -39,12 +40,7 @@ async def _show_service(stage: Stage, reporter: Reporter) -> str:
     title = next((line.strip() for line in page.splitlines() if "<title>" in line), "")
     reporter.print(f"client$ curl http://{address}/    {title}")
     reporter.print(f"client$ ip neigh show {address}    {stage.run_on('client', 'ip', 'neigh', 'show', address).strip()}")
-    owner = await until(
-        lambda: stage.owner_by_mac(stage.client.mac_of(address)),
-        limit_s=WAIT_S,
-        what=f"the MAC address of a node for {address}",
-        logs=stage.paths.logs,
-    )
+    owner = await until(lambda: stage.owner_by_mac(stage.client.mac_of(address)), f"the MAC address of a node for {address}")
     reporter.print(f"That MAC address belongs to node {owner}")
     return address
 
@@ -62,11 +58,11 @@ async def _show_ingress(stage: Stage, reporter: Reporter) -> str:
     await curl_until(stage, asked, lambda text: text.endswith("404") and "404 Not Found" in text, "404 for an unknown host")
     reporter.print(f"client$ curl -H 'Host: nobody.example.com' http://{address}/    404 Not Found")
 
-    def written() -> bool | None:
+    def written() -> bool:
         status = stage.user.get("Ingress", "cafe", namespace="default").get("status", {})
-        return {"ip": address} in status.get("loadBalancer", {}).get("ingress", []) or None
+        return {"ip": address} in status.get("loadBalancer", {}).get("ingress", [])
 
-    await until(written, limit_s=WAIT_S, what=f"{address} in the Ingress' status", logs=stage.paths.logs)
+    await until(written, f"{address} in the Ingress' status")
     reporter.print(f"ingress/cafe has {address} in its status")
     return address
 

@@ -15,9 +15,10 @@ from kube.errors import KubeError
 from lab.clients.kubectl import MANIFESTS
 from lab.cluster import launch
 from lab.paths import LAB_COMMAND, REPO_ROOT, LabError, Paths
-from lab.scenarios.stage import Stage, until
+from lab.scenarios.stage import Stage
 from lab.supervision import lifecycle
 from lab.supervision.cleanup import leftovers
+from lab.waiting import until
 
 WAIT_S: Final = 30.0
 
@@ -128,7 +129,7 @@ async def curl_until(stage: Stage, words: list[str], good: Callable[[str], bool]
         return seen if good(seen) else None
 
     try:
-        return await until(poll, limit_s=WAIT_S, what=what, logs=stage.paths.logs)
+        return await until(poll, what)
     except LabError as error:
         raise StepError(f"{error}; curl {' '.join(words)} printed: {seen.strip()[:300]}") from None
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Any, Final
@@ -31,28 +31,14 @@ class Table:
 
     def __init__(self) -> None:
         self.changes: list[Change] = []
-        self._changed = asyncio.Event()
 
     def now(self, prefix: str) -> frozenset[str]:
         """Return the next hops of a prefix after its last change."""
         return next((one.hops for one in reversed(self.changes) if one.prefix == prefix), frozenset())
 
-    async def until(self, holds: Callable[[Change], bool], *, after: float, limit_s: float, what: str) -> Change:
-        """Wait for the first change after `after` that satisfies `holds`.
-
-        Raises:
-            TimeoutError: there was none within the limit.
-        """
-        try:
-            async with asyncio.timeout(limit_s):
-                while True:
-                    self._changed.clear()
-                    for change in self.changes:
-                        if change.at >= after and holds(change):
-                            return change
-                    await self._changed.wait()
-        except TimeoutError:
-            raise TimeoutError(f"timed out after {limit_s:g} s waiting for {what}; last changes: {self.changes[-3:]}") from None
+    def first(self, prefix: str, hops: frozenset[str], *, after: float) -> Change | None:
+        """Return the first change since `after` that gave a prefix exactly these next hops."""
+        return next((one for one in self.changes if one.at >= after and (one.prefix, one.hops) == (prefix, hops)), None)
 
     def note(self, message: Any) -> None:
         """Record a message of rtnetlink."""
@@ -62,7 +48,6 @@ class Table:
         several = message.get("multipath") or [message]
         hops = frozenset() if message["event"] == _GONE else frozenset(one.get("gateway") for one in several)
         self.changes.append(Change(time.monotonic(), f"{destination}/{message['dst_len']}", hops - {None}))
-        self._changed.set()
 
 
 @asynccontextmanager

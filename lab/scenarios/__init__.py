@@ -24,6 +24,7 @@ from lab.scenarios import bgp, first_service, many_services, node_death, planned
 from lab.scenarios.result import Result
 from lab.scenarios.stage import Stage
 from lab.supervision import control, lifecycle
+from lab.waiting import WaitTimeoutError
 
 SCENARIOS: Final[Mapping[str, Callable[[Stage, int], AsyncIterator[Result]]]] = {
     "bgp_ecmp": bgp.ecmp,
@@ -56,7 +57,7 @@ def run(paths: Paths, scenario: str, *, runs: int, output: str, drawn: Path | No
     with _running_lab(paths):
         try:
             results = asyncio.run(_run(paths, scenario, runs, output))
-        except (KubeError, TimeoutError) as error:
+        except (KubeError, TimeoutError, WaitTimeoutError) as error:
             raise LabError(f"{scenario}: {error}; logs are in {paths.logs}") from error
         _print_summary(paths, scenario, results, verbose=output == "text", drawn=drawn)
     return 0

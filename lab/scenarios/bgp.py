@@ -25,8 +25,9 @@ from lab.pods.kinds import DEPLOYMENTS, PODS
 from lab.routers.model import Bfd
 from lab.scenarios.bgp_stage import FAST_BFD, FROM_POOL, BgpStage, peered
 from lab.scenarios.planned_moves import EVERY_S, GRACEFUL, LIMIT_S, SLOW_S, add_graceful, remove_graceful
-from lab.scenarios.stage import NAMESPACE, Stage, until_async
+from lab.scenarios.stage import NAMESPACE, Stage
 from lab.traffic import Attempt
+from lab.waiting import until
 
 WAIT_S: Final = 30.0
 AFTER_S: Final = 1.0
@@ -223,15 +224,15 @@ async def replace_pods(fabric: BgpStage, address: str, index: int) -> RollingUpd
     """Change the Pod template and wait for the rollout while the client sends requests."""
     kube = fabric.stage.kube
 
-    async def replaced() -> bool | None:
+    async def replaced() -> bool:
         pods, _ = await kube.list(PODS, namespace=NAMESPACE)
         found = [pod for pod in pods if (pod.metadata.labels or {}).get("app") == GRACEFUL]
-        return all((pod.metadata.labels or {}).get(ROLLOUT) == str(index) for pod in found) or None
+        return all((pod.metadata.labels or {}).get(ROLLOUT) == str(index) for pod in found)
 
     async def replace() -> None:
         template = {"metadata": {"labels": {ROLLOUT: str(index)}}}
         await kube.patch(DEPLOYMENTS, GRACEFUL, {"spec": {"template": template}}, namespace=NAMESPACE)
-        await until_async(replaced, limit_s=2 * WAIT_S, what="all Pods replaced", logs=fabric.stage.paths.logs)
+        await until(replaced, "all Pods replaced")
 
     return await _rolling(fabric, address, index, "all Pods replaced", replace)
 
@@ -354,14 +355,14 @@ async def _attempts(stage: Stage, began: float) -> Sequence[Attempt]:
 async def restarted(fabric: BgpStage, address: str, node: str, pid: int) -> None:
     """Wait until a node has a new speaker process with all its sessions, and the routers forward to it again."""
 
-    async def back() -> bool | None:
+    async def back() -> bool:
         if fabric.stage.speakers().get(node, pid) == pid:
-            return None
+            return False
         output = [one for one in await daemons.statuses(fabric.stage.paths) if one.get("node") == node]
         up = [peer["up"] for one in output for peer in one["bgp"]["peers"].values()]
-        return (len(up) == len(fabric.routers) and all(up) and fabric.by_all(address)) or None
+        return len(up) == len(fabric.routers) and all(up) and fabric.by_all(address)
 
-    await until_async(back, limit_s=WAIT_S, what=f"both routers to forward to {node} again", logs=fabric.stage.paths.logs)
+    await until(back, f"both routers to forward to {node} again")
 
 
 def _forwarded(stage: Stage, router: str) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 
 from kube.errors import NotFound
@@ -15,8 +16,9 @@ from lab.routers import fabric
 from lab.routers.model import Bfd
 from lab.routers.process import Daemon
 from lab.routers.watch import Table, watching
-from lab.scenarios.stage import READY_S, SYSTEM, Stage, until
+from lab.scenarios.stage import SYSTEM, Stage
 from lab.supervision import control
+from lab.waiting import TIMEOUT_S, until
 
 POOL: Final = "routed"
 ADDRESSES: Final = "203.0.113.0/24"
@@ -43,7 +45,7 @@ class BgpStage:
         """Wait until all BGP and BFD sessions are up."""
         what = "all BGP and BFD sessions"
         try:
-            await until(lambda: not self._missing() or None, limit_s=READY_S, what=what, logs=self.stage.paths.logs)
+            await until(lambda: not self._missing(), what)
         except LabError as error:
             raise LabError(f"{error}; missing: {', '.join(self._missing())}") from None
 
@@ -64,22 +66,16 @@ class BgpStage:
         """Wait until every router forwards an address to all nodes, and every session is up."""
         await self.established()
         what = f"{address} via all nodes on every router"
-        await until(lambda: self.by_all(address) or None, limit_s=READY_S, what=what, logs=self.stage.paths.logs)
+        await until(lambda: self.by_all(address), what)
 
-    async def routed(self, address: str, hops: frozenset[str], *, after: float, limit_s: float = READY_S) -> dict[str, float]:
+    async def routed(self, address: str, hops: frozenset[str], *, after: float, limit_s: float = TIMEOUT_S) -> dict[str, float]:
         """Return the time after `after` at which each router installed exactly these next hops."""
         prefix = f"{address}/32"
         what = f"{prefix} via {', '.join(sorted(hops)) or 'no next hop'}"
-        found = {}
-        for name, table in self.tables.items():
-            change = await table.until(
-                lambda change: change.prefix == prefix and change.hops == hops,
-                after=after,
-                limit_s=limit_s,
-                what=f"{name}: {what}",
-            )
-            found[name] = change.at
-        return found
+        return {
+            name: (await until(partial(table.first, prefix, hops, after=after), f"{name}: {what}", timeout_s=limit_s)).at
+            for name, table in self.tables.items()
+        }
 
 
 def objects(routers: Sequence[Machine], bfd: Bfd | None, *, twice: bool, addresses: str) -> list[dict[str, Any]]:

@@ -18,7 +18,8 @@ from kube.errors import KubeError
 from kube.resources import SERVICES
 from lab.network import netns
 from lab.observation.timeline import TimelineEvent
-from lab.scenarios.stage import NAMESPACE, Stage, until
+from lab.scenarios.stage import NAMESPACE, Stage
+from lab.waiting import until
 
 LIMIT_S = 60.0
 REQUEST_INTERVAL_S = 0.002
@@ -146,7 +147,7 @@ async def _logged(stage: Stage, daemon: str, event: str, after: float) -> float:
     def poll() -> float | None:
         return next((line.mono for line in stage.lines(daemon, after=after) if line.event == event), None)
 
-    return await until(poll, limit_s=LIMIT_S, what=f"{event} of the {daemon}", logs=stage.paths.logs)
+    return await until(poll, f"{event} of the {daemon}")
 
 
 def _forget_neighbour(stage: Stage, address: str) -> None:

@@ -19,7 +19,8 @@ import msgspec
 from kube.errors import KubeError
 from kube.resources import EVENTS, IP_ADDRESS_POOLS, L2_ADVERTISEMENTS, SERVICE_L2_STATUSES, Resource
 from lab.observation.timeline import TimelineEvent
-from lab.scenarios.stage import NAMESPACE, SYSTEM, Stage, until
+from lab.scenarios.stage import NAMESPACE, SYSTEM, Stage
+from lab.waiting import until
 
 T = TypeVar("T")
 
@@ -119,12 +120,7 @@ async def _once(stage: Stage, index: int, writes: _Writes) -> ManyServices:
         NAMES,
         lambda name: stage.create_service(name, {"metallb.io/address-pool": POOL}, allocateLoadBalancerNodePorts=False),
     )
-    await until(
-        lambda: len(writes.announced) >= SERVICES or None,
-        limit_s=APPEAR_S,
-        what=f"{SERVICES} Services announced",
-        logs=stage.paths.logs,
-    )
+    await until(lambda: len(writes.announced) >= SERVICES, f"{SERVICES} Services announced", timeout_s=APPEAR_S)
     took = time.monotonic() - began
     await asyncio.sleep(ANNOUNCED_S)
     after, written, at = _cpu_s(speakers), writes.count, time.monotonic()

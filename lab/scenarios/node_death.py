@@ -13,8 +13,9 @@ import msgspec
 from lab.faults.model import Kill
 from lab.observation.timeline import TimelineEvent
 from lab.paths import LabError
-from lab.scenarios.stage import NAMESPACE, LogLine, Stage, until
+from lab.scenarios.stage import NAMESPACE, LogLine, Stage
 from lab.traffic import ArpSeen, Outage, longest_gap
+from lab.waiting import until
 
 SETTLE_S = 60.0
 TAKEOVER_S = 30.0
@@ -118,11 +119,8 @@ async def outage(stage: Stage, address: str, before: str) -> tuple[float, Outage
     try:
         await client.until(
             lambda: (
-                (
-                    stage.owner_by_mac(client.mac_of(address)) == before
-                    and len([each for each in client.attempts if each.good]) >= GOOD_BEFORE
-                )
-                or None
+                stage.owner_by_mac(client.mac_of(address)) == before
+                and len([each for each in client.attempts if each.good]) >= GOOD_BEFORE
             ),
             limit_s=SETTLE_S,
             what=f"responses from {before}, which announces {address}",
@@ -130,7 +128,7 @@ async def outage(stage: Stage, address: str, before: str) -> tuple[float, Outage
         pulled: float = stage.inject(Kill(before))["unplugged"]
         first = await client.first_good(after=pulled + 0.001, limit_s=TAKEOVER_S)
         await client.until(
-            lambda: len([a for a in client.attempts if a.good and a.start >= first.start]) >= GOOD_AFTER or None,
+            lambda: len([a for a in client.attempts if a.good and a.start >= first.start]) >= GOOD_AFTER,
             limit_s=TAKEOVER_S,
             what=f"{GOOD_AFTER} responses after the takeover",
         )
@@ -155,7 +153,7 @@ async def _build_result(
         found = stage.speaker_lines(after=pulled)
         return found if any(_is_takeover(line, address) for line in found) else None
 
-    seen = await until(lines, limit_s=TAKEOVER_S, what=f"a speaker to log that it announces {address}", logs=stage.paths.logs)
+    seen = await until(lines, f"a speaker to log that it announces {address}")
     garp = next(
         (f for f in client.frames if f.at >= pulled and f.sender == address and f.gratuitous and f.sender_mac == mac), None
     )

@@ -31,8 +31,9 @@ from lab.observation.frames import Arp, Frame
 from lab.observation.timeline import TimelineEvent
 from lab.paths import LabError
 from lab.pods.kinds import DEPLOYMENTS, PODS
-from lab.scenarios.stage import BACKENDS, NAMESPACE, READY_S, SYSTEM, Stage, until, until_async
+from lab.scenarios.stage import BACKENDS, NAMESPACE, SYSTEM, Stage
 from lab.traffic import Attempt
+from lab.waiting import until
 
 EVERY_S: Final = 0.005
 ARP_INTERVAL_S: Final = 0.01
@@ -123,7 +124,7 @@ class WatchedService:
         """Wait until the client's ARP entry points to this node."""
         client, stage = self.stage.client, self.stage
         await client.until(
-            lambda: stage.owner_by_mac(client.mac_of(self.address)) == node or None,
+            lambda: stage.owner_by_mac(client.mac_of(self.address)) == node,
             limit_s=MOVED_S,
             what=f"{self.address} at {node}",
         )
@@ -159,12 +160,12 @@ class WatchedService:
     async def restarted(self, node: str, pid: int) -> None:
         """Wait until a node has a new speaker process, and all agree again."""
 
-        async def other() -> bool | None:
+        async def other() -> bool:
             with contextlib.suppress(LabError):
-                return self.speaker(node) != pid or None
-            return None
+                return self.speaker(node) != pid
+            return False
 
-        await until_async(other, limit_s=MOVED_S, what=f"another speaker on {node}", logs=self.stage.paths.logs)
+        await until(other, f"another speaker on {node}")
         await self.stage.settled_owner(self.key)
 
     async def label(self, node: str, value: str | None) -> None:
@@ -429,10 +430,10 @@ async def remove_graceful(stage: Stage) -> None:
     with contextlib.suppress(NotFound):
         await stage.kube.delete(DEPLOYMENTS, GRACEFUL, namespace=NAMESPACE)
 
-    def gone() -> bool | None:
-        return not [pod for pod in stage.status()["pods"] if pod["name"].startswith(f"{GRACEFUL}-")] or None
+    def gone() -> bool:
+        return not [pod for pod in stage.status()["pods"] if pod["name"].startswith(f"{GRACEFUL}-")]
 
-    await until(gone, limit_s=READY_S, what="no graceful web server", logs=stage.paths.logs)
+    await until(gone, "no graceful web server")
 
 
 async def add_graceful(stage: Stage) -> None:
@@ -447,9 +448,9 @@ async def add_graceful(stage: Stage) -> None:
     await remove_graceful(stage)
     stage.deploy(GRACEFUL, container)
 
-    def ready() -> bool | None:
+    def ready() -> bool:
         pods = stage.status()["pods"]
         on = {pod["node"] for pod in pods if pod["name"].startswith(f"{GRACEFUL}-") and pod["ready"]}
-        return on == {node.name for node in stage.topology.nodes} or None
+        return on == {node.name for node in stage.topology.nodes}
 
-    await until(ready, limit_s=READY_S, what="a graceful web server on every node", logs=stage.paths.logs)
+    await until(ready, "a graceful web server on every node")

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import subprocess
-import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 from config.crd import WEBHOOK_SERVICE
 from kube.client import KubeClient
@@ -19,24 +17,19 @@ from kube.objects import SERVICE_NAME_LABEL
 from kube.resources import ENDPOINT_SLICES, IP_ADDRESS_POOLS, L2_ADVERTISEMENTS, NAMESPACES, SERVICES
 from lab.clients.kubeconfig import admin_credentials
 from lab.clients.kubectl import MANIFESTS, Kubectl
-from lab.clients.traffic_runner import TrafficClient, on_client
+from lab.clients.traffic_runner import TrafficClient
 from lab.faults.model import AnyFault
 from lab.network import netns
 from lab.network.topology import FIRST_POOL_OFFSET, Topology
 from lab.observation import daemons, timeline
-from lab.paths import LabError, Paths
+from lab.paths import Paths
 from lab.supervision import control, lifecycle
-
-T = TypeVar("T")
+from lab.waiting import until
 
 SYSTEM: Final = "metallb-system"
 NAMESPACE: Final = "lab-scenarios"
 BACKENDS: Final = "backend"
-READY_S: Final = 60.0
 COMMAND_TIMEOUT_S: Final = 60.0
-POLL_INTERVAL_S: Final = 0.05
-POLL_BACKOFF: Final = 3.0
-"""The pause after a poll is at least this many times its duration, so that polling stays cheap on a busy host."""
 NO_ANNOTATIONS: Final[Mapping[str, str]] = MappingProxyType({})
 
 
@@ -66,7 +59,7 @@ class Stage:
         topology = lifecycle.running_topology(paths)
         kube = await KubeClient.connect(admin_credentials(paths.kubeconfig), user_agent="lab-scenario")
         try:
-            async with on_client(topology) as client:
+            with TrafficClient(topology) as client:
                 yield cls(paths, topology, Kubectl(paths.kubeconfig), kube, client)
         finally:
             await kube.close()
@@ -88,18 +81,16 @@ class Stage:
 
     async def until_configurable(self) -> None:
         """Wait until the API server can reach the controller's webhooks."""
-        await until_async(
-            lambda: configurable(self.kube), limit_s=READY_S, what="the controller to be ready", logs=self.paths.logs
-        )
+        await until(lambda: configurable(self.kube), "the controller to be ready")
 
     async def until_speakers_ready(self) -> None:
         """Wait until the speakers of all nodes and the controller report that they are ready."""
 
-        def ready() -> bool | None:
+        def ready() -> bool:
             pods = [pod for pod in self.status()["pods"] if pod["namespace"] == SYSTEM and pod["ready"]]
-            return sum(pod["name"].startswith("speaker-") for pod in pods) >= len(self.topology.nodes) or None
+            return len([pod for pod in pods if pod["name"].startswith("speaker-")]) >= len(self.topology.nodes)
 
-        await until(ready, limit_s=READY_S, what="all speakers to be ready", logs=self.paths.logs)
+        await until(ready, "all speakers to be ready")
         await self.until_configurable()
 
     async def add_pool(self) -> None:
@@ -130,11 +121,11 @@ class Stage:
         }
         self.deploy(BACKENDS, container)
 
-        def ready() -> bool | None:
-            servers = sum(pod["namespace"] == NAMESPACE and pod["ready"] for pod in self.status()["pods"])
-            return True if servers >= len(self.topology.nodes) else None
+        def ready() -> bool:
+            servers = len([pod for pod in self.status()["pods"] if pod["namespace"] == NAMESPACE and pod["ready"]])
+            return servers >= len(self.topology.nodes)
 
-        await until(ready, limit_s=READY_S, what="the web servers to be ready", logs=self.paths.logs)
+        await until(ready, "the web servers to be ready")
 
     def deploy(self, name: str, container: Mapping[str, Any]) -> None:
         """Create a Deployment with as many Pods as there are nodes, labelled `app` with its name."""
@@ -183,7 +174,7 @@ class Stage:
                 return None
             return next((each.ip for each in service.status.load_balancer.ingress or () if each.ip), None)
 
-        return await until_async(poll, limit_s=READY_S, what=f"an address for Service {namespace}/{name}", logs=self.paths.logs)
+        return await until(poll, f"an address for Service {namespace}/{name}")
 
     async def settled_owner(self, service: str) -> str:
         """Return the node that announces a Service (namespace/name), once all speakers see each other and agree."""
@@ -192,7 +183,7 @@ class Stage:
         async def poll() -> str | None:
             return daemons.settled_owner(await daemons.statuses(self.paths), service, nodes)
 
-        return await until_async(poll, limit_s=READY_S, what=f"one speaker that announces {service}", logs=self.paths.logs)
+        return await until(poll, f"one speaker that announces {service}")
 
     def owner_by_mac(self, mac: str | None) -> str | None:
         """Return the node with a MAC address."""
@@ -234,40 +225,15 @@ class Stage:
         return sorted(found, key=lambda line: line.mono)
 
 
-async def configurable(kube: KubeClient) -> bool | None:
+async def configurable(kube: KubeClient) -> bool:
     """Return True once the webhook Service has a ready endpoint; until then, configuration changes are rejected."""
     mine = f"{SERVICE_NAME_LABEL}={WEBHOOK_SERVICE['name']}"
     with suppress(KubeError):
         slices, _ = await kube.list(ENDPOINT_SLICES, namespace=SYSTEM, label_selector=mine)
-        return any(endpoint.is_ready for one in slices for endpoint in one.endpoints or ()) or None
-    return None
+        return any(endpoint.is_ready for one in slices for endpoint in one.endpoints or ())
+    return False
 
 
 def read_log(file: Path) -> Iterator[LogLine]:
     """The lines of a log that are JSON objects with a time."""
     return (LogLine(facts["mono"], facts["msg"], facts) for facts in timeline.lines(file))
-
-
-async def until(found: Callable[[], T | None], *, limit_s: float, what: str, logs: Path) -> T:
-    """Poll `found` until it returns something other than None.
-
-    Raises:
-        LabError: the time limit was reached.
-    """
-
-    async def poll() -> T | None:
-        return found()
-
-    return await until_async(poll, limit_s=limit_s, what=what, logs=logs)
-
-
-async def until_async(found: Callable[[], Awaitable[T | None]], *, limit_s: float, what: str, logs: Path) -> T:
-    """Like until(), for an async condition."""
-    deadline = time.monotonic() + limit_s
-    began = time.monotonic()
-    while (result := await found()) is None:
-        if (now := time.monotonic()) > deadline:
-            raise LabError(f"timed out after {limit_s:g} s waiting for {what}; logs are in {logs}")
-        await asyncio.sleep(max(POLL_INTERVAL_S, POLL_BACKOFF * (now - began)))
-        began = time.monotonic()
-    return result

@@ -14,9 +14,9 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
-from bench.outage.testbed import install_metallb
 from lab.clients.kubectl import CommandError
 from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster
+from lab.cluster.testbed import install_metallb
 from lab.waiting import wait_for
 from release.chart import CHART
 from speaker.layer2.defense import FOREIGN_AFTER_S

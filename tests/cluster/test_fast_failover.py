@@ -13,10 +13,11 @@ from typing import Any
 import pytest
 from kubernetes.client import ApiException, CoreV1Api
 
-from bench.outage.testbed import Testbed, clean_for_s, install, install_fast_failover
 from lab.clients.kubectl import CommandError
+from lab.clients.traffic_runner import clean_for_s
 from lab.cluster import binaries, images
 from lab.cluster.handle import INGRESS_MANIFEST, MANIFESTS, NAMESPACE, Cluster
+from lab.cluster.testbed import Testbed, install, install_fast_failover
 from lab.faults import model as faults
 from lab.network import netns
 from lab.waiting import wait_for

@@ -16,9 +16,9 @@ from typing import Any
 import pytest
 import yaml
 
-from bench.outage.testbed import clean_for_s
 from config.model import EXCLUDE_LABEL
 from lab.clients.kubectl import CommandError
+from lab.clients.traffic_runner import clean_for_s
 from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster
 from lab.faults import model as faults
 from lab.network import netns

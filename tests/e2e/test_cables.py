@@ -1,19 +1,18 @@
-"""Five real member processes in namespaces: what the simulation shows happens on real sockets and real clocks too.
+"""Five real memberlist processes in namespaces: failure detection works on real sockets and clocks, as in the simulation."""
 
-Times are measured by `python -m bench.memberlist cables` on a quiet machine; here only what happens counts.
-"""
-
-from pathlib import Path
+import subprocess
+import sys
 
 import pytest
 
-from bench.failure_detection import Cables
+from lab.paths import REPO_ROOT
 
 pytestmark = pytest.mark.needs("root")
 
 
-def test_every_pulled_cable_is_noticed_by_all_others_and_nobody_else_is_taken_for_dead(tmp_path: Path) -> None:
-    with Cables(5, tmp_path, profile="subsecond") as ring:
-        for number in (3, 0, 4):
-            times = ring.crash(ring.hosts[number])  # Raises when somebody else is reported lost.
-            assert len(times) == 4
+def test_every_pulled_cable_is_noticed_by_all_others_and_nobody_else_is_taken_for_dead() -> None:
+    """The benchmark fails in either case. Its times do not count here."""
+    command = [sys.executable, "-m", "bench.memberlist", "cables", "--kills=3"]
+    done = subprocess.run(command, cwd=REPO_ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    assert "5 members, 3 kills" in done.stdout

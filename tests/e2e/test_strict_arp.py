@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from lab.clients.traffic_runner import on_client
+from lab.clients.traffic_runner import TrafficClient
 from lab.network import netns
 from lab.supervision.cleanup import leftovers
 from lab.waiting import wait_for
@@ -31,7 +31,7 @@ def balanced(lab: Lab) -> None:
 async def who_answers(lab: Lab) -> set[str]:
     """The nodes that answer ARP for the address while the client's kernel asks, until that has an answer or gives up."""
     nodes = {node.mac: node.name for node in lab.topology.nodes}
-    async with on_client(lab.topology) as client:
+    with TrafficClient(lab.topology) as client:
         client.start(ADDRESS, good=1)
         await client.until(lambda: client.attempts or None, limit_s=PATIENCE_S, what="that the client asks")
         asking = netns.enter(lab.topology.netns("client"), ["curl", "--silent", "--max-time", "10", f"http://{ADDRESS}/"])

@@ -1,5 +1,6 @@
 """The import contracts of pyproject.toml hold; a breach prints the chain of imports that broke them."""
 
+import re
 import subprocess
 import sys
 import tomllib
@@ -17,6 +18,18 @@ def lint(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
 def test_import_contracts_are_kept() -> None:
     result = lint(ROOT)
     assert result.returncode == 0, result.stdout[-4000:] + result.stderr[-1000:]
+
+
+def test_benchmarks_and_tests_do_not_import_each_other() -> None:
+    """Only the unit tests of the benchmarks may. What both need is in lab/ or tools/."""
+    found = [
+        str(file.relative_to(ROOT))
+        for package, other in (("bench", "tests"), ("tests", "bench"))
+        for file in (ROOT / package).rglob("*.py")
+        if re.search(rf"^\s*(from|import) {other}\b", file.read_text(), re.MULTILINE)
+    ]
+    assert [file for file in found if not file.startswith("tests/unit/bench/")] == []
+    assert found
 
 
 def test_a_decider_that_reaches_a_clock_is_found_even_through_a_shell_beside_it(tmp_path: Path) -> None:

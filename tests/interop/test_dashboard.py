@@ -8,8 +8,8 @@ from collections.abc import Iterator
 import pytest
 
 from cli.dashboard.server import DashboardServer
-from tests.interop.browser import Browser, chromium
 from tests.interop.dashboard_clusters import a_cluster_with
+from tools.browser import Browser, chromium
 
 pytestmark = pytest.mark.offered("Chromium")
 

@@ -9,8 +9,6 @@ import pytest
 from bench.versus_metallb import format_medians, programs
 from lab.paths import LabError
 
-SERVER = {"KUBEBUILDER_ASSETS": "/anywhere"}
-
 
 def put(folder: Path, *names: str) -> Path:
     folder.mkdir(parents=True)
@@ -29,13 +27,11 @@ def test_metallbs_programs_are_in_a_named_folder_or_in_that_of_the_newest_versio
     for version in ("v0.9.3", "v0.16.2", "v0.16.10"):
         put(tmp_path / version, "speaker", "controller")
     put(tmp_path / "v0.17.0", "speaker")
-    assert programs(SERVER | {"METALLB_BIN": str(tmp_path)}) == tmp_path / "v0.16.10"
-    assert programs(SERVER | {"METALLB_BIN": str(tmp_path / "v0.9.3")}) == tmp_path / "v0.9.3"
-    assert programs(SERVER) is None
+    assert programs({"METALLB_BIN": str(tmp_path)}) == tmp_path / "v0.16.10"
+    assert programs({"METALLB_BIN": str(tmp_path / "v0.9.3")}) == tmp_path / "v0.9.3"
+    assert programs({}) is None
 
 
 def test_what_metallb_lacks_is_named(tmp_path: Path) -> None:
     with pytest.raises(LabError, match=r"METALLB_BIN=.* has no speaker and controller binaries"):
-        programs(SERVER | {"METALLB_BIN": str(tmp_path)})
-    with pytest.raises(LabError, match="set KUBEBUILDER_ASSETS"):
         programs({"METALLB_BIN": str(tmp_path)})

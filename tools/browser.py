@@ -15,7 +15,7 @@ from select import select
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from tests.patience import PATIENCE_S
+from lab.waiting import TIMEOUT_S
 
 FLAGS = (
     "--headless=new",
@@ -67,8 +67,8 @@ class Browser:
     def _next(self) -> dict[str, Any]:
         """Return the next message; they end with a zero byte."""
         while b"\0" not in self._unread:
-            readable, _, _ = select([self._answers], [], [], PATIENCE_S)
-            assert readable, f"the browser has said nothing for {PATIENCE_S:g} s"
+            readable, _, _ = select([self._answers], [], [], TIMEOUT_S)
+            assert readable, f"the browser has said nothing for {TIMEOUT_S:g} s"
             more = os.read(self._answers, 1 << 20)
             assert more, "the browser has ended"
             self._unread += more
@@ -123,7 +123,7 @@ def chromium() -> Iterator[Browser]:
             os.close(asks)  # Then it ends.
             os.close(answers)
             try:
-                running.wait(PATIENCE_S)
+                running.wait(TIMEOUT_S)
             except subprocess.TimeoutExpired:
                 running.kill()
                 running.wait()

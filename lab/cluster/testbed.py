@@ -1,0 +1,239 @@
+"""Prepares a cluster for measuring outages: a load balancer, and one Service for each path that traffic can take.
+
+The Services share the Pods of lab/cluster/web.yaml, except the one for the ingress controller. The node that fails, the victim,
+is the one that runs the load balancer's controller, or in a stacked cluster the one that leads kube-controller-manager.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import tempfile
+import time
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from lab.clients import kubectl
+from lab.clients.traffic_runner import Traffic, TrafficClient, clean_for_s
+from lab.cluster import images
+from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster
+from lab.network.setns import inside
+from lab.network.topology import CLIENT
+from lab.routers.fabric import ROUTER_AS, SPEAKER_AS
+from lab.waiting import wait_for
+
+RATE: Final = 20
+"""New connections a second to each Service."""
+TIMEOUT_S: Final = 1.0
+"""A new connection fails if it has no answer after this time."""
+BFD_MS: Final = 100
+NETWORKS: Final = {"default": "192.168.20", "nic": "198.51.100", "bgp": "203.0.113"}
+"""The /24 of each IPAddressPool."""
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """A Service: its pool, its externalTrafficPolicy, the node that announces it (0 is the victim), and its Pods."""
+
+    pool: str
+    policy: str
+    node: int = 0
+    app: str = "web"
+
+
+TARGETS: Final = {
+    "l2-local": Target("default", "Local"),
+    "l2-cluster": Target("default", "Cluster"),
+    "l2-elsewhere": Target("default", "Cluster", node=1),
+    "l2-third": Target("default", "Cluster", node=2),
+    "nic-cluster": Target("nic", "Cluster"),
+    "nic-elsewhere": Target("nic", "Cluster", node=1),
+    "nic-third": Target("nic", "Cluster", node=2),
+    "bgp-local": Target("bgp", "Local"),
+    "bgp-cluster": Target("bgp", "Cluster"),
+    "ingress": Target("default", "Local", app="ingress"),
+}
+
+
+def install(cluster: Cluster, *components: str) -> None:
+    """Install metallb-py with components of manifests/components."""
+    with tempfile.TemporaryDirectory() as folder:
+        base = os.path.relpath(MANIFESTS, folder)
+        overlay = {"resources": [base], "components": [f"{base}/components/{name}" for name in components]}
+        Path(folder, "kustomization.yaml").write_text(json.dumps(overlay), encoding="utf-8")
+        cluster.install(Path(folder))
+
+
+def install_fast_failover(cluster: Cluster) -> None:
+    """Install metallb-py with the fast-failover component."""
+    install(cluster, "fast-failover")
+
+
+def metallb_manifests(**overrides: object) -> list[dict[str, Any]]:
+    """Return our manifests changed for MetalLB: native BGP mode, no webhooks, no probes, every permission.
+
+    `overrides` are the fields that make a container run MetalLB's program, which is its first argument.
+    """
+    documents = [one for one in kubectl.documents(kubectl.MANIFESTS) if one["kind"] != "ValidatingWebhookConfiguration"]
+    for pod in (one["spec"]["template"]["spec"] for one in documents if one["kind"] in {"DaemonSet", "Deployment"}):
+        container = {key: value for key, value in pod["containers"][0].items() if not key.endswith("Probe")}
+        container["args"] += ["--webhook-mode=disabled"] if container["name"] == "controller" else []
+        container["env"].append({"name": "METALLB_BGP_TYPE", "value": "native"})
+        pod["containers"] = [container | overrides]
+    binding = {
+        "apiVersion": "rbac.authorization.k8s.io/v1",
+        "kind": "ClusterRoleBinding",
+        "metadata": {"name": "metallb"},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"kind": "ServiceAccount", "name": name, "namespace": NAMESPACE} for name in ("controller", "speaker")],
+    }
+    return [binding, *documents]
+
+
+def install_metallb(cluster: Cluster, programs: Path) -> None:
+    """Run MetalLB's `controller` and `speaker` from a directory."""
+    image = "localhost/metallb:bench"
+    cluster.load_image(images.from_host(image, [str(programs / name) for name in ("controller", "speaker")], []))
+    cluster.apply(*metallb_manifests(image=image))
+    cluster.wait_installed()
+
+
+class Testbed:
+    """Creates the named TARGETS in a cluster that has a load balancer and the web Pods."""
+
+    __test__ = False
+
+    def __init__(self, cluster: Cluster, targets: Collection[str]) -> None:
+        self.cluster = cluster
+        self.victim = ""
+        self.ips: dict[str, str] = {}
+        self._targets = {name: TARGETS[name] for name in targets}
+        self._pools = {one.pool for one in self._targets.values()}
+        if "bgp" in self._pools:
+            self._add_router()
+        if "ingress" in targets:
+            cluster.deploy_ingress()
+        self.choose_victim()
+
+    def choose_victim(self) -> None:
+        """Find the victim, and give each Service an IP on the node that it asks for."""
+        if self.cluster.control_planes == self.cluster.nodes:
+            victim = self.cluster.leader()
+        else:
+            victim = self.pods("controller")[0]["spec"]["nodeName"]
+        if victim != self.victim:
+            self.victim, taken = victim, set(self.ips.values())
+            for name, target in self._targets.items():
+                self.ips[name] = self._free_ip(target, taken | set(self.ips.values()))
+            self.cluster.apply(*(_service(name, ip) for name, ip in self.ips.items()))
+
+    def pods(self, component: str) -> list[Any]:
+        """Return the Pods of the controller or the speaker."""
+        return self.cluster.items(f"/api/v1/namespaces/{NAMESPACE}/pods?labelSelector=component={component}")
+
+    def wait_ready(self) -> None:
+        """Wait until all nodes and Pods are Ready."""
+        self.cluster.wait_nodes()
+        self.cluster.wait_installed()
+        self.cluster.wait_installed("default")
+
+    @contextmanager
+    def traffic(self, targets: Collection[str], *, clean_s: float, timeout_s: float = TIMEOUT_S) -> Iterator[Traffic]:
+        """Open new connections while the body runs.
+
+        It starts when all Pods are Ready, and the Services have used their usual nodes and lost nothing for `clean_s`.
+        """
+        self.wait_ready()
+        with TrafficClient(self.cluster.topology) as client:
+            traffic, since = {name: client.by_address[self.ips[name]] for name in targets}, time.monotonic()
+            client.start(*(self.ips[name] for name in targets), every_s=1 / RATE, limit_s=timeout_s)
+
+            def settled() -> bool:
+                nonlocal since
+                if not self.on_usual_nodes(targets):
+                    # A node that announced an IP by mistake keeps its traffic for as long as the client's ARP cache is in use.
+                    self.ip(CLIENT, "neighbour flush all")
+                    since = time.monotonic()
+                    time.sleep(5 / RATE)  # The next connections fill the cache again.
+                return clean_for_s(traffic, since) >= clean_s
+
+            wait_for(settled, "steady traffic through the usual nodes", timeout_s=400)
+            yield traffic
+
+    def on_usual_nodes(self, targets: Collection[str]) -> bool:
+        """Return whether the traffic of these Services enters where it does in a healthy cluster."""
+        entry = self.entry_nodes()
+        return all(entry[name] == self._usual_nodes(TARGETS[name], self.ips[name]) for name in targets)
+
+    def entry_nodes(self) -> dict[str, set[str]]:
+        """Return where each Service's traffic enters the cluster, according to the client's ARP cache and the router's routes."""
+        topology, found = self.cluster.topology, {}
+        with inside(topology.netns(CLIENT)):
+            neighbours = Path("/proc/thread-self/net/arp").read_text(encoding="ascii").splitlines()
+        for ip, _, flags, mac, *_ in map(str.split, neighbours):
+            found[ip] = {node.name for node in topology.nodes if mac == node.mac and flags != "0x0"}
+        routes = self.cluster.run(topology.routers[0].name, "ip", "-json", "route") if "bgp" in self._pools else "[]"
+        for route in json.loads(routes):
+            gateways = {hop.get("gateway") for hop in route.get("nexthops", [route])}
+            found[route["dst"]] = {node.name for node in topology.nodes if str(node.ip) in gateways}
+        return {name: found.get(ip, set()) for name, ip in self.ips.items()}
+
+    def _usual_nodes(self, target: Target, ip: str) -> set[str]:
+        """Return all nodes for BGP, else the winner of the layer 2 election, which is the same in both products."""
+        nodes = self.cluster.nodes
+        return (
+            set(nodes)
+            if target.pool == "bgp"
+            else {min(nodes, key=lambda one: hashlib.sha256(f"{one}#{ip}".encode()).digest())}
+        )
+
+    def _free_ip(self, target: Target, taken: Collection[str]) -> str:
+        node = sorted(self.cluster.nodes, key=lambda one: one != self.victim)[target.node]
+        free = (ip for host in range(50, 100) if (ip := f"{NETWORKS[target.pool]}.{host}") not in taken)
+        return next(ip for ip in free if node in self._usual_nodes(target, ip))
+
+    def _add_router(self) -> None:
+        self.cluster.start_bird(bfd_ms=BFD_MS)
+        router = str(self.cluster.topology.routers[0].ip)
+        self.cluster.apply(
+            address_pool("bgp"),
+            custom_resource("BFDProfile", "bgp", receiveInterval=BFD_MS, transmitInterval=BFD_MS, detectMultiplier=3),
+            custom_resource(
+                "BGPPeer", "bgp", "v1beta2", myASN=SPEAKER_AS, peerASN=ROUTER_AS, peerAddress=router, bfdProfile="bgp"
+            ),
+            custom_resource("BGPAdvertisement", "bgp", ipAddressPools=["bgp"]),
+        )
+
+    def ip(self, machine: str, arguments: str) -> None:
+        """Run an iproute2 command on a machine or the switch."""
+        self.cluster.run(machine, "ip", *arguments.split())
+
+
+def custom_resource(kind: str, name: str, version: str = "v1beta1", **spec: object) -> dict[str, Any]:
+    """Return a custom resource of MetalLB."""
+    return {
+        "apiVersion": f"metallb.io/{version}",
+        "kind": kind,
+        "metadata": {"name": name, "namespace": NAMESPACE},
+        "spec": spec,
+    }
+
+
+def address_pool(name: str) -> dict[str, Any]:
+    """Return the IPAddressPool of one of the NETWORKS."""
+    return custom_resource("IPAddressPool", name, addresses=[f"{NETWORKS[name]}.50-{NETWORKS[name]}.99"], autoAssign=False)
+
+
+def _service(name: str, ip: str) -> dict[str, Any]:
+    metadata = {"name": name, "annotations": {"metallb.io/loadBalancerIPs": ip}}
+    spec = {
+        "type": "LoadBalancer",
+        "externalTrafficPolicy": TARGETS[name].policy,
+        "selector": {"app": TARGETS[name].app},
+        "ports": [{"port": 80}],
+    }
+    return {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec}
