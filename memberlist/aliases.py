@@ -11,7 +11,7 @@ from functools import wraps
 from operator import attrgetter
 from typing import Any, Final
 
-from memberlist import agent, config, core, extensions, keying, probe, profile_fallback, profiles, rng, suspicion_resolver
+from memberlist import config, core, extensions, keying, probe, profile_fallback, profiles, rng, suspicion_resolver
 
 _MODULES: Final = {"chance": rng, "judge": suspicion_resolver, "measures": extensions, "pace": profile_fallback}
 _NAMES: Final = {
@@ -43,7 +43,7 @@ def install() -> None:
     for old, module in _MODULES.items():
         sys.modules[f"memberlist.{old}"] = module
         setattr(sys.modules["memberlist"], old, module)
-    for module in (agent, config, core, probe, profiles, *_MODULES.values()):
+    for module in [one for name, one in sys.modules.copy().items() if name.startswith("memberlist.")]:
         vars(module).update({old: getattr(module, new) for old, new in _NAMES.items() if hasattr(module, new)})
     for owner, name, old, new in _KEYWORDS:
         setattr(owner, name, _with_keyword(getattr(owner, name), old, new))
