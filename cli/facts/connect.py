@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 import sys
 from collections.abc import Awaitable, Callable
 
+from cli.facts import interruptible
 from cli.facts.api import cluster_name
 from cli.options import RETRY_FOR_S, credentials
 from kube.auth import Credentials
@@ -26,4 +26,4 @@ def run(subcommand: str, action: Callable[[KubeClient, Credentials], Awaitable[i
         finally:
             await client.close()
 
-    return asyncio.run(connected())
+    return interruptible.run(connected())
