@@ -41,7 +41,7 @@ from kube.status_verb import StatusUpdater
 from kube.store import Store
 from kube.worker import Worker
 from kube.workqueue import QueueLimits
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 PACE: Final = QueueLimits(concurrent=4, delay_s=1.0, first_retry_s=1.0)
 RECHECK_S: Final = 60.0

@@ -23,7 +23,7 @@ from controller.observe import Stores
 from kube import configuration_state
 from kube.error_isolation import Failures
 from kube.objects import ObjectKey, ObjectReference
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 DANGLING_FOR_S: Final = 10.0
 """How long a reference to a missing object is tolerated: objects that are applied together arrive one by one."""

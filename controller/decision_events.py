@@ -14,7 +14,7 @@ from controller.decide.decision import Decision, Outcome
 from controller.decide.reason import ServiceEvent
 from controller.decide.world import Service
 from controller.decide.writes import Write
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 
 class DecisionReporter:

@@ -19,7 +19,7 @@ from kube.errors import AlreadyExists, NotFound
 from kube.resources import DEPLOYMENTS, SECRETS
 from kube.worker import Worker
 from kube.workqueue import QueueLimits
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 KEY_NAME: Final = "secretkey"
 KEY_BYTES: Final = 16

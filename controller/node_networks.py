@@ -25,12 +25,12 @@ from kube.configuration_state import STATES
 from kube.error_isolation import Failures
 from kube.errors import Forbidden, KubeError, NotFound
 from kube.informer import Reflector
-from kube.log import Logger
 from kube.objects import KeyedObject, ObjectKey
 from kube.rbac import MATCH_NOTHING
 from kube.resources import NODES, Resource
 from kube.retry import Outcome
 from kube.store import Store
+from telemetry.log_protocol import Logger
 
 RECHECK_SOON_S: Final = 0.5
 """The interval between permission checks while allocation is waiting for the result."""

@@ -22,7 +22,7 @@ from kube.resources import IP_ADDRESS_POOLS
 from kube.status_verb import StatusUpdater
 from kube.worker import Worker
 from kube.workqueue import QueueLimits
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 PACE: Final = QueueLimits(concurrent=8, delay_s=DELAY_S, between_s=0.5, first_retry_s=1.0)
 INT64_MAX: Final = 2**63 - 1

@@ -33,7 +33,7 @@ from kube import configuration_state
 from kube.client import KubeClient
 from kube.configuration_state import StateWriter
 from kube.errors import KubeError
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 OWN_KINDS: Final = frozenset({"IPAddressPool", "Community"})
 """The kinds that the controller's ConfigurationState covers; the speakers report on peers and advertisements."""

@@ -32,7 +32,7 @@ from kube.rbac import lacks_permission
 from kube.resources import CONFIG_MAPS
 from kube.worker import Worker
 from kube.workqueue import QueueLimits
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 NAME: Final = "metallb-py-remembered-addresses"
 FIELD_MANAGER: Final = "metallb-controller"

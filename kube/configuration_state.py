@@ -21,13 +21,13 @@ from kube import objects
 from kube.client import KubeClient, PatchKind
 from kube.errors import AlreadyExists, NotFound
 from kube.informer import Reflector
-from kube.log import Logger
 from kube.objects import ObjectKey
 from kube.own_pod import OwnPod
 from kube.resources import metallb
 from kube.store import Store, full_fingerprint
 from kube.worker import Worker
 from kube.workqueue import QueueLimits
+from telemetry.log_protocol import Logger
 
 STATES: Final = metallb("configurationstates", "ConfigurationState")
 LIMITS: Final = QueueLimits(between_s=0.5, first_retry_s=1.0)

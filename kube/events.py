@@ -21,11 +21,11 @@ from msgspec.structs import replace
 from config.text import sanitize
 from kube.client import KubeClient
 from kube.errors import AlreadyExists, Invalid, KubeError, NotFound
-from kube.log import Logger
 from kube.objects import ObjectReference
 from kube.resources import EVENTS
 from kube.worker import Worker
 from kube.workqueue import QueueLimits
+from telemetry.log_protocol import Logger
 
 EventType = Literal["Normal", "Warning"]
 

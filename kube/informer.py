@@ -20,12 +20,12 @@ from kube.decode import EventKind, Undecoded, WatchEvent
 from kube.error_isolation import Failures
 from kube.errors import KubeError, Unreachable
 from kube.lists import Lister
-from kube.log import Logger
 from kube.objects import KeyedObject, ObjectKey
 from kube.resources import Resource
 from kube.retry import START, Backoff, NextStep, Outcome, Step, StepResult, next_step, outcome_of
 from kube.staleness import Freshness
 from kube.store import Fingerprint, Store
+from telemetry.log_protocol import Logger
 
 T = TypeVar("T", bound=KeyedObject)
 

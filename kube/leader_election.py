@@ -18,10 +18,10 @@ from typing import Any, Final
 from kube.client import KubeClient
 from kube.errors import AlreadyExists, Conflict, Forbidden, KubeError, NotFound
 from kube.lease import Candidate, ClockReading, LeaseRecord, LeaseTiming, Probe, Put, Read, Wait
-from kube.log import Logger
 from kube.objects import RawObject
 from kube.rbac import is_rbac_ready
 from kube.resources import LEASES
+from telemetry.log_protocol import Logger
 
 CALL_LIMIT_S: Final = 5.0
 SLOW_CALL_S: Final = 2.0

@@ -8,9 +8,9 @@ from typing import Any, Final
 
 from kube.client import KubeClient
 from kube.errors import Forbidden, NotFound
-from kube.log import Logger
 from kube.rbac import lacks_permission
 from kube.resources import PODS
+from telemetry.log_protocol import Logger
 
 RETRY_S: Final = 60.0
 """How long to cache that the Pod is missing or that reading it is forbidden."""

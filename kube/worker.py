@@ -16,8 +16,8 @@ from typing import Any, Final, Generic
 
 from kube.client import KubeClient
 from kube.errors import KubeError
-from kube.log import Logger
 from kube.workqueue import K, QueueLimits, WorkQueue
+from telemetry.log_protocol import Logger
 
 LOGGED_MAX: Final = 100
 FINISH_S: Final = 1.0

@@ -27,7 +27,7 @@ from speaker.layer2.probe.prober import Prober
 from speaker.layer2.probe.tcp import connect
 from speaker.layer2.responder.engine import FrameSocket
 from speaker.layer2.responder.ping_policy import TokenBucket
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 
 class ProbeApi:

@@ -37,7 +37,7 @@ from speaker.observe import Observer
 from speaker.status import StatusReporter
 from speaker.steering.runner import Steering
 from speaker.timer import Timer
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 
 class Reconciler:

@@ -32,7 +32,7 @@ from speaker.cache_transform import SERVICE_BGP_STATUSES, SERVICE_L2_STATUSES
 from speaker.decide.plan import Announce, Decision
 from speaker.decide.reason import Reason
 from speaker.metrics import Metrics
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 WRITE_LIMITS = QueueLimits(concurrent=4, delay_s=DELAY_S, first_retry_s=0.5)
 CLEANUP_LIMITS = QueueLimits(delay_s=0.5, between_s=5.0, first_retry_s=1.0)

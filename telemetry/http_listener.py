@@ -20,7 +20,7 @@ from typing import Final
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 Handler = Callable[[web.BaseRequest, bytes], Awaitable[web.StreamResponse]]
 """Answers a request whose body has already been read."""

@@ -21,6 +21,8 @@ import msgspec
 import structlog
 from structlog.typing import EventDict, WrappedLogger
 
+from telemetry.log_protocol import Logger
+
 LEVELS: Final[Mapping[str, int]] = {
     "all": logging.DEBUG,
     "debug": logging.DEBUG,
@@ -70,25 +72,6 @@ def configure(
     # Libraries log at WARNING or above: their info messages do not help operators.
     root.setLevel(max(threshold, logging.WARNING) if level != "all" else logging.DEBUG)
     logging.captureWarnings(capture=True)
-
-
-class Logger(Protocol):
-    """The logger that most code needs: an event as a constant name in the past tense, and fields.
-
-    Code with I/O takes one as a parameter, so that a test can read the log.
-    """
-
-    def debug(self, event: str, /, **fields: Any) -> Any:
-        """Log a detail."""
-
-    def info(self, event: str, /, **fields: Any) -> Any:
-        """Log a change."""
-
-    def warning(self, event: str, /, **fields: Any) -> Any:
-        """Log something that an operator should see."""
-
-    def error(self, event: str, /, **fields: Any) -> Any:
-        """Log a failure."""
 
 
 class BoundLogger(Logger, Protocol):

@@ -54,7 +54,7 @@ class _NullLogger:
     def error(self, event: str, /, **facts: object) -> None:
         """Ignore undecodable objects; the speakers log them."""
 
-    info = warning = error
+    debug = info = warning = error
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,7 +22,7 @@ from kube.events import EventType
 from kube.objects import ObjectKey, ObjectReference, timestamp
 from kube.worker import Worker
 from kube.workqueue import QueueLimits
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 PACE: Final = QueueLimits(concurrent=4, delay_s=1.0, first_retry_s=1.0)
 """Delayed, because a Gateway's Service is created shortly after the Gateway."""

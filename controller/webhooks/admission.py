@@ -30,7 +30,7 @@ from kube.client import KubeClient
 from kube.errors import KubeError
 from kube.resources import NODES, resource_of
 from telemetry.http_listener import HttpListener, listen
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 Json = dict[str, Any]
 Document = Mapping[str, Any]

@@ -41,7 +41,8 @@ from kube.resources import SECRETS, Resource
 from kube.store import Store, full_fingerprint
 from kube.worker import Worker
 from kube.workqueue import QueueLimits
-from telemetry.log import Logger, get_logger
+from telemetry.log import get_logger
+from telemetry.log_protocol import Logger
 from telemetry.tls import TlsOptions, load_from_memory, server_context
 
 VALIDATORS: Final = Resource(

@@ -28,7 +28,7 @@ from speaker.bfd.messages import (
     StatusRequest,
 )
 from speaker.children.child import LostError, Spawner, restart_with_backoff, streams, until_lost
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 READY_TIMEOUT_S: Final = 15.0
 POLL_INTERVAL_S: Final = 1.0

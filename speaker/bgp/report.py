@@ -18,7 +18,7 @@ from speaker.bgp.routes import BgpDecision
 from speaker.decide.world import Service
 from speaker.metrics import BGP, Metrics
 from speaker.status import StatusReporter, desired_bgp_status
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 ROUTE_KB = 2
 """ExaBGP's memory per route and session."""

@@ -19,7 +19,7 @@ import msgspec
 from config.model import InterfaceName
 from speaker.bgp.discovery import ADVERTISEMENT_TYPE, HOP_LIMIT, Discovery, Send
 from speaker.timer import wait_until
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 MESSAGES_PER_WAKE: Final = 16
 RETRY_S: Final = 5.0

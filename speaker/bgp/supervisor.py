@@ -30,7 +30,7 @@ from speaker.bgp.sessions import GRACEFUL_SHUTDOWN_S, Command, Effect, Rejected,
 from speaker.bgp.state import Routes
 from speaker.children.child import Child, LostError, Spawner, restart_with_backoff, streams, until_lost
 from speaker.timer import Timer
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 READY_TIMEOUT_S: Final = 15.0
 PING_INTERVAL_S: Final = 10.0

@@ -14,7 +14,7 @@ from config.model import IPAddress, NodeName
 from memberlist.agent import Agent
 from speaker.gossip.joining import Effect, Join, JoinEnded, JoinState, MembersChanged, PodsListed, ReleaseCause, Released
 from speaker.gossip.key_mismatch import KeyMismatches, mismatch_message
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 UNANSWERED_LOGGED_MAX: Final = 16
 """The most unresponsive Pods to log."""

@@ -35,7 +35,7 @@ from speaker.gossip.peers import LocalInfo, Peers
 from speaker.gossip.sticky import StickyTable
 from speaker.settings import AUTO, MEMBERLIST_OVERRIDES, MemberlistSettings
 from speaker.timer import wait_until
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 BIND_RETRY_S = 2.0
 """The pause before binding the memberlist port again, for instance while the node's IP is not up yet."""

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from speaker.gossip.partition_guard import Event, NodeReadEnded, PartitionGuard, ReadNode
 from speaker.timer import Timer
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 NODE_READ_LIMIT_S = 3.0
 """The timeout for reading the Node."""

@@ -14,7 +14,7 @@ from speaker.decide.world import Link, World
 from speaker.health.messages import Interface, StandInRequest
 from speaker.layer2.packets.sockets import PacketSocket, Protocol
 from speaker.layer2.responder.engine import Counters, Engine
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 
 class CannotAnswerError(Exception):

@@ -22,7 +22,7 @@ from speaker.layer2.responder import engine
 from speaker.layer2.responder.engine import Engine, FrameSocket
 from speaker.layer2.responder.state_machine import Claimed
 from speaker.timer import Timer
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 
 class SpeakerSource(Protocol):

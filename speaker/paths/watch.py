@@ -26,7 +26,7 @@ from speaker.bgp.session_metrics import COUNTER, FRR_K8S, GAUGE, peer_labels
 from speaker.children.child import Spawner
 from speaker.paths.bfd_gate import PROBE_INTERVAL_S, BfdGate
 from speaker.timer import Timer
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 
 class BgpSessions(Protocol):

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import heapq
 from collections.abc import Collection, Iterable, Mapping
-from contextlib import suppress
 from functools import cache
 from typing import Final
 
@@ -27,6 +26,7 @@ from speaker.steering.moves import Moves
 from speaker.steering.reporter import Reporter
 from speaker.steering.ruleset import Chains, Frontend, Hop
 from speaker.steering.table import Table
+from speaker.timer import wait_until
 
 TICK_S: Final = 0.5
 RETRY_S: Final = 10.0
@@ -118,9 +118,7 @@ class Steering:
                 self._wake.clear()
                 await self._tick()
                 busy = self._moves.passing() or self.hosts.missing or self._broken_since
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(TICK_S if busy else RETRY_S if self._moves else None):
-                        await self._wake.wait()
+                await wait_until(self._wake, self._now() + (TICK_S if busy else RETRY_S) if busy or self._moves else None)
         finally:
             while self._tables:
                 self._tables.popitem()[1].close()

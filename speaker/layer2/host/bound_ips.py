@@ -16,7 +16,7 @@ from config.model import InterfaceAddress, InterfaceName, IPAddress, ServiceKey
 from speaker.decide.plan import Plan
 from speaker.decide.world import World
 from speaker.layer2.host.strict_arp import CHECK_INTERVAL_S, IPVS_INTERFACE
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 REASON: Final = "addressConflict"
 

@@ -22,7 +22,7 @@ from config.networks import Network
 from speaker.decide.world import Link
 from speaker.layer2.host.addresses import Addresses, AddressWatch
 from speaker.layer2.host.reverse_path import source_address
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 # Interface flags of linux/if.h.
 IFF_UP = 0x1

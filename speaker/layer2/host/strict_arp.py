@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from config.model import InterfaceAddress, InterfaceName, IPAddress
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 ARP_IGNORE: Final = Path("/proc/sys/net/ipv4/conf/all/arp_ignore")
 CHECK_INTERVAL_S: Final = 15.0

@@ -27,7 +27,7 @@ from speaker.layer2.probe.prober import Prober
 from speaker.layer2.probe.split_brain import SPLIT_BRAIN_SCHEDULE, SplitBrainGuard
 from speaker.layer2.responder.engine import FrameSocket
 from speaker.timer import Timer
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 FIRST_WRITE_S: Final = 15.0
 """A starting speaker decides before it has written its ConfigurationState. For this long, that is no sign of a missing permission."""

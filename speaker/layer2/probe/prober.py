@@ -13,7 +13,7 @@ from speaker.layer2.packets.sockets import PacketSocket, Protocol
 from speaker.layer2.probe.arp_probe import Effect, Probe, ProbeResult, ProbeSchedule, ProbeScheduler
 from speaker.layer2.responder.engine import PRECISE_FILTER_MAX, FrameSocket
 from speaker.timer import Timer
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 _Key = tuple[InterfaceName, Protocol]
 _PROTOCOLS: Final = {4: Protocol.ARP, 6: Protocol.NDP}

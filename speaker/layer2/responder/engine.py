@@ -37,7 +37,7 @@ from speaker.layer2.responder.state_machine import (
     StopAnnouncing,
 )
 from speaker.timer import Timer
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 PRECISE_FILTER_MAX = 64
 """Up to this many addresses a filter compiles within a fifth of a millisecond, so every change gets a precise one."""

@@ -14,7 +14,7 @@ from config.model import Config
 from speaker.layer2.packets import echo
 from speaker.layer2.packets.sockets import PacketSocket, Protocol
 from speaker.layer2.responder.ping_policy import Key, Owned, TokenBucket, targets
-from telemetry.log import Logger
+from telemetry.log_protocol import Logger
 
 SYNC_INTERVAL_S: Final = 1.0
 """How soon a node replies for an IP that it has taken over. It stops immediately when it loses the IP."""
