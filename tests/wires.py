@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-import time
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -15,7 +14,6 @@ from scapy.layers.l2 import ARP, Ether
 
 from config.model import InterfaceName
 from speaker.layer2.packets.sockets import Protocol
-from tests.patience import PATIENCE_S
 
 
 class RecordingWire:
@@ -113,14 +111,6 @@ class Lines:
     def facts(self, event: str) -> list[Mapping[str, Any]]:
         """The facts of each line with this event."""
         return [facts for one, facts in self.lines if one == event]
-
-
-async def until(condition: Callable[[], object], what: str, *, limit_s: float = PATIENCE_S) -> None:
-    """Let the loop turn until a condition holds; fail with `what` if it never does."""
-    deadline = time.monotonic() + limit_s
-    while not condition():
-        assert time.monotonic() < deadline, f"after {limit_s:g} s still not: {what}"
-        await asyncio.sleep(0.001)
 
 
 @asynccontextmanager

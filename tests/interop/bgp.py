@@ -14,12 +14,12 @@ from pathlib import Path
 
 from pyroute2 import netns
 
+from lab.waiting import TIMEOUT_S, WaitTimeoutError, until
 from speaker.bgp.model import Neighbor, NeighborKey, Prefix, Route
 from speaker.bgp.supervisor import Supervisor
 from speaker.children.child import NOBODY, Spawner
 from speaker.spawner import CONFIGURATION
 from tests.interop.peers import US
-from tests.patience import PATIENCE_S
 from tests.wires import Lines, at_work
 
 
@@ -60,13 +60,11 @@ class Running:
     def want(self, neighbors: list[Neighbor], routes: Mapping[NeighborKey, Mapping[Prefix, Route]]) -> None:
         self.supervisor.want(neighbors, routes)
 
-    async def until(self, holds: Callable[[], object], what: str, limit_s: float = PATIENCE_S) -> None:
+    async def until(self, holds: Callable[[], object], what: str, limit_s: float = TIMEOUT_S) -> None:
         """Wait for what a router shows; it has to be asked."""
         try:
-            async with asyncio.timeout(limit_s):
-                while not holds():  # noqa: ASYNC110  (the router tells nobody)
-                    await asyncio.sleep(0.05)
-        except TimeoutError:
+            await until(holds, what, timeout_s=limit_s)
+        except WaitTimeoutError:
             raise AssertionError(f"never: {what}; log: {self.log.lines}") from None
 
     def children(self) -> dict[str, int]:

@@ -8,16 +8,15 @@ import json
 import os
 import socket
 import subprocess
-import time
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
 
 from pyroute2 import netns
 
 from config.model import InterfaceName, IPAddress
+from lab.waiting import until
 from speaker.layer2.host.links import LinkWatch
 from speaker.layer2.responder.engine import Engine
-from tests.patience import PATIENCE_S, rest_s
 from tests.wires import Lines
 
 PORT = InterfaceName("uplink")
@@ -85,15 +84,6 @@ class Wire:
         """Return whether the kernel has an answer or has given up. It soon forgets the latter, if the machine has many neighbours."""
         entries = json.loads(ip("-n", self.client, "-j", "neigh", "show", "to", str(address)) or "[]")
         return not entries or any({"REACHABLE", "STALE", "DELAY", "FAILED"} & set(entry["state"]) for entry in entries)
-
-
-async def until(condition: Callable[[], bool], what: str) -> None:
-    """Wait for a condition, with a deadline."""
-    deadline = (began := time.monotonic()) + PATIENCE_S
-    while not condition():
-        assert time.monotonic() < deadline, f"after {PATIENCE_S:g} s: {what}"
-        await asyncio.sleep(rest_s(began))
-        began = time.monotonic()
 
 
 @contextlib.contextmanager

@@ -7,11 +7,8 @@ from __future__ import annotations
 
 import os
 import subprocess
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
-
-from tests.patience import PATIENCE_S
 
 PREFIX = f"peers{os.getpid()}"
 US, FRR_NS, BIRD_NS, GOBGP_NS = f"{PREFIX}us", f"{PREFIX}frr", f"{PREFIX}bird", f"{PREFIX}gobgp"
@@ -47,10 +44,3 @@ def wired() -> Iterator[None]:
     finally:
         for name in made:
             run("ip", "netns", "del", name)
-
-
-def wait(holds: Callable[[], object], what: str) -> None:
-    deadline = time.monotonic() + PATIENCE_S
-    while not holds():
-        assert time.monotonic() < deadline, what
-        time.sleep(0.02)

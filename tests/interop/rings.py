@@ -12,7 +12,6 @@ import json
 import os
 import signal
 import sys
-from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -20,6 +19,7 @@ from typing import Any, Final, Self
 
 import msgpack
 
+from lab.waiting import until
 from memberlist import Agent, Cause, Joined, Keyring, Left, MemberEvent, lan, profiles
 from memberlist.effects import MessageReceived
 from tests.patience import PATIENCE_S
@@ -29,20 +29,6 @@ ROOT: Final = Path(__file__).parents[2]
 DELEGATE_VERSIONS: Final = (2, 5, 4)  # serf's own protocol on top of memberlist's; it refuses members that do not speak it.
 _TAGS: Final = b"\xff"
 _LEAVE, _USER_EVENT = 0, 3
-
-
-class NotSeenError(AssertionError):
-    """Something that should have come about did not, in a time that is long enough for any machine."""
-
-
-async def eventually(claim: str, holds: Callable[[], Awaitable[bool]]) -> None:
-    """Wait until something holds."""
-    try:
-        async with asyncio.timeout(PATIENCE_S):
-            while not await holds():  # noqa: ASYNC110  (serf cannot set an event of ours)
-                await asyncio.sleep(0.2)
-    except TimeoutError:
-        raise NotSeenError(f"not within {PATIENCE_S:g} s: {claim}") from None
 
 
 def written(host: str, port: int) -> str:
@@ -125,7 +111,7 @@ class Serf:
         async def answers() -> bool:
             return bool(await self.members())
 
-        await eventually(f"{self.name} answers its RPC", answers)
+        await until(answers, f"{self.name} answers its RPC")
 
     async def run(self, *words: str, timeout_s: float = PATIENCE_S) -> tuple[int, str]:
         """Run a serf command against this agent."""

@@ -11,6 +11,7 @@ import json
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +19,8 @@ import pytest
 
 from lab.routers.model import Kind, Router, RouterError
 from lab.routers.process import daemon
-from tests.interop.peers import BIRD_NS, FRR_NS, US, run, wait, wired
+from lab.waiting import until, wait_for
+from tests.interop.peers import BIRD_NS, FRR_NS, US, run, wired
 from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.needs("root", "vtysh", "bird")
@@ -200,8 +202,8 @@ async def test_sessions_with_frr_and_bird_come_up_in_all_forms_go_down_for_each_
     async with ours() as us:
         await us.order(say="sessions", sessions=everything)
         await us.until(lambda: all_up(us.states(), 8), "eight sessions are up")
-        wait(lambda: all_up(daemons.frr_states(), 4), "FRR sees four up")
-        wait(lambda: daemons.bird_states() == ["up"] * 4, "BIRD sees four up")
+        wait_for(lambda: all_up(daemons.frr_states(), 4), "FRR sees four up")
+        wait_for(lambda: daemons.bird_states() == ["up"] * 4, "BIRD sees four up")
         status = await us.status()
         assert {(one["transmit_interval_ms"], one["detection_time_ms"]) for one in status["sessions"]} == {(100.0, 300.0)}
 
@@ -214,7 +216,7 @@ async def test_sessions_with_frr_and_bird_come_up_in_all_forms_go_down_for_each_
         await us.until(lambda: all_up(us.states(), 8), "FRR's sessions are back")
 
         # The peer ends a session on purpose.
-        wait(lambda: all_up(daemons.frr_states(), 4), "FRR sees four up again")
+        wait_for(lambda: all_up(daemons.frr_states(), 4), "FRR sees four up again")
         daemons.frr.query("configure\nbfd\npeer 192.0.2.10 interface port\nshutdown")
         await us.until(lambda: us.states()["192.0.2.1", False] == "down", "FRR shuts a session down")
         assert us.last("state")["192.0.2.1", False]["diagnostic"] == "neighbor_signaled_down"
@@ -227,25 +229,26 @@ async def test_sessions_with_frr_and_bird_come_up_in_all_forms_go_down_for_each_
         await us.until(lambda: {us.states()[key] for key in bird} == {"up"}, "BIRD's sessions are back")
 
         # Timers are changed while the sessions are up: nobody goes down.
+
+        async def agreed_on(sends_ms: float, waits_ms: float) -> list[dict[str, Any]] | None:
+            sessions = (await us.status())["sessions"]
+            up = [one for one in sessions if one["state"] == "up"]
+            agreed = {(one["transmit_interval_ms"], one["detection_time_ms"]) for one in up}
+            return sessions if len(up) == 7 and agreed == {(sends_ms, waits_ms)} else None
+
         downs = []
         for sends_ms, waits_ms in ((2000.0, 6000.0), (1600.0, 5400.0)):
             slower = {"transmit_interval_ms": int(sends_ms), "receive_interval_ms": int(waits_ms) // 3}
             await us.order(say="sessions", sessions=[one | slower for one in everything])
-            async with asyncio.timeout(PATIENCE_S):
-                while True:
-                    status = await us.status()
-                    up = [one for one in status["sessions"] if one["state"] == "up"]
-                    agreed = {(one["transmit_interval_ms"], one["detection_time_ms"]) for one in up}
-                    if len(up) == 7 and agreed == {(sends_ms, waits_ms)}:
-                        break
-            downs.append(sum(one["downs"] for one in status["sessions"]))
+            sessions = await until(partial(agreed_on, sends_ms, waits_ms), "all sessions to take the slower intervals")
+            downs.append(sum(one["downs"] for one in sessions))
         assert downs[0] == downs[1]
 
         # We end all on purpose.
         await us.order(say="sessions", sessions=[])
         await us.until(lambda: us.last("over").keys() == frr | bird, "all sessions are over")
-        wait(lambda: set(daemons.bird_states()) == {"down"}, "BIRD hears of it")
-        wait(lambda: set(daemons.frr_states().values()) <= {"down", "shutdown"}, "FRR hears of it")
+        wait_for(lambda: set(daemons.bird_states()) == {"down"}, "BIRD hears of it")
+        wait_for(lambda: set(daemons.frr_states().values()) <= {"down", "shutdown"}, "FRR hears of it")
         reasons = {
             peer["remote-diagnostic"] for peer in json.loads(daemons.frr.query("show bfd peers json")) if "downtime" in peer
         }

@@ -13,11 +13,12 @@ from msgspec.structs import replace
 from lab.routers.model import Kind, Router
 from lab.routers.model import Neighbor as Speaker
 from lab.routers.process import started
+from lab.waiting import wait_for
 from speaker.bgp.health import likely_cause
 from speaker.bgp.model import Neighbor
 from speaker.bgp.probe import probe
 from tests.interop.bgp import running
-from tests.interop.peers import FRR_NS, US, run, wait, wired
+from tests.interop.peers import FRR_NS, US, run, wired
 
 pytestmark = [pytest.mark.needs("root", "vtysh")]
 
@@ -72,7 +73,7 @@ def router(tmp_path: Path) -> Iterator[None]:
         run("ip", "netns", "exec", US, "sysctl", "-qw", "net.ipv4.neigh.frr.retrans_time_ms=200")  # Absence is noticed sooner.
         with started(ROUTER, FRR_NS, tmp_path / "frr") as frr:
             # A new neighbour is idle for a second, and one that was shut down for ever; connections of idle ones are closed.
-            wait(lambda: frr.query("show bgp neighbors json").count('"bgpState":"Idle"') == 1, "FRR expects the others")
+            wait_for(lambda: frr.query("show bgp neighbors json").count('"bgpState":"Idle"') == 1, "FRR expects the others")
             yield
 
 

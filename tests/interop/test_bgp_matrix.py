@@ -16,6 +16,7 @@ import pytest_asyncio
 from prometheus_client import CollectorRegistry
 
 from lab.routers.model import Kind
+from lab.waiting import wait_for
 from speaker.bgp.health import likely_cause
 from speaker.bgp.probe import probe
 from speaker.bgp.session_metrics import SessionMetrics
@@ -24,7 +25,7 @@ from speaker.paths.watch import PathMetrics
 from tests.builders_speaker import a_service
 from tests.interop.chaos import AGREEMENT_S
 from tests.interop.matrix import ADVERTISED, OUR_AS, ROUTER_AS, UNKNOWN, Matrix, ends, fabric, name_of, peers
-from tests.interop.peers import US, run, wait
+from tests.interop.peers import US, run
 
 pytestmark = [
     pytest.mark.needs("root", "vtysh", "bird", "gobgpd"),
@@ -397,7 +398,7 @@ async def test_routers_keep_the_routes_of_a_speaker_that_restarts_until_it_has_s
     await matrix.fall_silent()
     for kind in Kind:
         for way in ("four", "six"):
-            wait(lambda: not matrix.heard(way, kind), f"{kind} drops what is not to be kept")  # noqa: B023
+            wait_for(lambda: not matrix.heard(way, kind), f"{kind} drops what is not to be kept")  # noqa: B023
         assert [matrix.heard(way, kind).keys() for way in ways] == [{FOUR, SIX, OTHER}] * len(ways)
     await matrix.speak(
         WEB, ways=("four", "six", *ways)

@@ -17,9 +17,10 @@ from msgspec.structs import replace
 from lab.routers.model import Kind, ReceivedRoute, Router
 from lab.routers.model import Neighbor as Speaker
 from lab.routers.process import Daemon, started
+from lab.waiting import wait_for
 from tests.interop.bgp import Running, running
 from tests.interop.neighbors import FOUR, SIX, TO_BIRD, TO_FRR, route, table
-from tests.interop.peers import BIRD_NS, FRR_NS, US, run, wait, wired
+from tests.interop.peers import BIRD_NS, FRR_NS, US, run, wired
 
 pytestmark = [pytest.mark.needs("root", "vtysh", "bird")]
 
@@ -102,7 +103,7 @@ async def test_routes_of_both_families_reach_routers_over_sessions_of_either_and
         privileges_are_dropped(children["exabgp"], us.user or 0)
         secrets_are_kept(children.values(), us, tmp_path / "run" / "exabgp.conf")
     assert not us.children()
-    wait(lambda: not frr.routes(), "FRR has no route once nobody speaks to it")
+    wait_for(lambda: not frr.routes(), "FRR has no route once nobody speaks to it")
 
 
 def privileges_are_dropped(pid: int, user: int) -> None:

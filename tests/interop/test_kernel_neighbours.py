@@ -19,12 +19,13 @@ import pytest
 from pyroute2 import AsyncIPRoute, netns
 
 from config.model import AddressRange, Config, InterfaceName, IPAddress, Pool, PoolName
+from lab.waiting import until
 from speaker.layer2.host.links import LinkWatch
 from speaker.layer2.packets.arp import ArpRequest, read
 from speaker.layer2.packets.sockets import FRAMES_PER_WAKE, PacketSocket, Protocol, max_instructions
 from speaker.layer2.responder.request_sampler import RequestSampler
 from speaker.layer2.responder.state_machine import ANNOUNCE_GAP_S
-from tests.interop.cable import HERE, NOWHERE, PORT, SPEAKER_MAC, STRANGER_MAC, Wire, a_cable, ip, until
+from tests.interop.cable import HERE, NOWHERE, PORT, SPEAKER_MAC, STRANGER_MAC, Wire, a_cable, ip
 from tests.patience import PATIENCE_S
 from tests.wires import Lines
 
@@ -51,39 +52,42 @@ async def test_the_kernel_learns_us_from_our_answer(wire: Wire) -> None:
 async def test_the_kernel_changes_its_entry_when_we_take_an_address_over(wire: Wire) -> None:
     ip("-n", wire.client, "neigh", "replace", str(VIP), "lladdr", STRANGER_MAC, "dev", "eth0", "nud", "stale")
     wire.engine.own({VIP: HERE})
-    await until(lambda: wire.neighbour(VIP) == SPEAKER_MAC, "the old owner is still in the neighbour table")
+    await until(lambda: wire.neighbour(VIP) == SPEAKER_MAC, "the new owner in the neighbour table")
     assert wire.tally.asked == 0, "the client had to ask"
 
 
 async def test_the_kernel_changes_a_young_reachable_entry_by_a_repeated_announcement(wire: Wire) -> None:
     ip("-n", wire.client, "neigh", "replace", str(VIP), "lladdr", STRANGER_MAC, "dev", "eth0", "nud", "reachable")
     wire.engine.own({VIP: HERE})
-    await until(lambda: wire.neighbour(VIP) == SPEAKER_MAC, f"not even the round after {ANNOUNCE_GAP_S} s was believed")
+    await until(lambda: wire.neighbour(VIP) == SPEAKER_MAC, f"the round after {ANNOUNCE_GAP_S} s to be believed")
 
 
 @BOTH_FAMILIES
 async def test_a_link_that_comes_back_announces_again(wire: Wire, target: IPAddress) -> None:
     wire.engine.own({target: HERE})
     ip("-n", wire.speaker, "link", "set", PORT, "down")
-    await until(lambda: not any(link.name == PORT and link.up for link in wire.links.links), "netlink did not say down")
+    await until(lambda: not any(link.name == PORT and link.up for link in wire.links.links), "netlink to say down")
     wire.engine.set_links(wire.links.links)
     ip("-n", wire.speaker, "link", "set", PORT, "up")
-    await until(lambda: any(link.name == PORT and link.carrier for link in wire.links.links), "netlink did not say up")
+    await until(lambda: any(link.name == PORT and link.carrier for link in wire.links.links), "netlink to say up")
     if target.version == 6:  # Only now: the kernel takes the address of before away after it has said that the link is down.
-        await until(lambda: any(link.name == PORT and link.link_local for link in wire.links.links), "no link-local address")
+        await until(lambda: any(link.name == PORT and link.link_local for link in wire.links.links), "a link-local address")
     # Not earlier: the client's kernel empties its table when it notices the loss of its carrier, which may take it a second.
     ip("-n", wire.client, "neigh", "replace", str(target), "lladdr", STRANGER_MAC, "dev", "eth0", "nud", "stale")
     wire.engine.set_links(wire.links.links)
-    await until(lambda: wire.neighbour(target) == SPEAKER_MAC, "the returned link was not announced")
+    await until(lambda: wire.neighbour(target) == SPEAKER_MAC, "an announcement on the returned link")
 
 
 async def test_a_link_with_a_new_mac_address_announces_it(wire: Wire) -> None:
     wire.engine.own({VIP: HERE})
     await wire.ask(VIP)
     ip("-n", wire.speaker, "link", "set", PORT, "address", "02:00:00:00:10:02")
-    await until(lambda: any(link.mac.hex(":") == "02:00:00:00:10:02" for link in wire.links.links), "netlink kept the old MAC")
+    await until(
+        lambda: any(link.mac.hex(":") == "02:00:00:00:10:02" for link in wire.links.links),
+        "netlink to report the new MAC address",
+    )
     wire.engine.set_links(wire.links.links)
-    await until(lambda: wire.neighbour(VIP) == "02:00:00:00:10:02", "the new MAC address was not announced")
+    await until(lambda: wire.neighbour(VIP) == "02:00:00:00:10:02", "an announcement of the new MAC address")
 
 
 class Deafened(AsyncIPRoute):  # type: ignore[misc]  # pyroute2 has no types.

@@ -8,8 +8,9 @@ from ipaddress import IPv6Address
 
 import pytest
 
+from lab.waiting import until
 from speaker.layer2.packets.ndp import solicited_node
-from tests.interop.cable import HERE, NOWHERE, PORT, SPEAKER_MAC, STRANGER_MAC, Wire, a_cable, ip, until
+from tests.interop.cable import HERE, NOWHERE, PORT, SPEAKER_MAC, STRANGER_MAC, Wire, a_cable, ip
 
 pytestmark = pytest.mark.needs("root")
 
@@ -39,7 +40,7 @@ async def test_the_kernel_learns_us_from_our_answer(wire: Wire) -> None:
 async def test_the_kernel_changes_its_entry_when_we_take_an_address_over(wire: Wire, state: str) -> None:
     ip("-n", wire.client, "neigh", "replace", str(VIP), "lladdr", STRANGER_MAC, "dev", "eth0", "nud", state)
     wire.engine.own({VIP: HERE})
-    await until(lambda: wire.neighbour(VIP) == SPEAKER_MAC, "the old owner is still in the neighbour table")
+    await until(lambda: wire.neighbour(VIP) == SPEAKER_MAC, "the new owner in the neighbour table")
     assert wire.tally.asked == 0, "the client had to ask"
 
 
@@ -53,7 +54,7 @@ async def test_a_probe_for_reachability_is_answered(wire: Wire) -> None:
         (entry,) = json.loads(ip("-n", wire.client, "-j", "neigh", "show", "to", str(VIP)))
         return "REACHABLE" in entry["state"]
 
-    await until(reachable, "the client does not hear from us")
+    await until(reachable, "the client to hear from us")
 
 
 @pytest.mark.rfc("4862", "5.4")
@@ -61,10 +62,13 @@ async def test_a_client_that_wants_our_address_finds_it_taken(wire: Wire) -> Non
     wire.engine.own({VIP: HERE})
     ip("netns", "exec", wire.client, "sh", "-c", "echo 1 > /proc/sys/net/ipv6/conf/eth0/accept_dad")
     ip("-n", wire.client, "address", "add", f"{VIP}/64", "dev", "eth0")
-    await until(lambda: "dadfailed" in ip("-n", wire.client, "-6", "address", "show", "dev", "eth0"), "it thinks it is free")
+    await until(
+        lambda: "dadfailed" in ip("-n", wire.client, "-6", "address", "show", "dev", "eth0"),
+        "the client to find the address taken",
+    )
     ip("-n", wire.client, "address", "add", f"{OTHER}/64", "dev", "eth0")
     free = ("-n", wire.client, "-6", "address", "show", "dev", "eth0", "to", str(OTHER))
-    await until(lambda: str(OTHER) in ip(*free, "-tentative"), "an address that nobody owns is refused too")
+    await until(lambda: str(OTHER) in ip(*free, "-tentative"), "the client to take an address that nobody owns")
 
 
 async def test_the_groups_of_owned_addresses_are_joined_and_left(wire: Wire) -> None:

@@ -20,9 +20,10 @@ import pytest
 from pyroute2 import netns
 
 from config.model import InterfaceName, IPAddress
+from lab.waiting import until
 from speaker.decide.world import Link
 from speaker.layer2.responder.engine import Engine
-from tests.interop.cable import Tally, ip, namespaces, until
+from tests.interop.cable import Tally, ip, namespaces
 from tests.wires import Lines
 
 pytestmark = pytest.mark.needs("root")
@@ -155,7 +156,7 @@ async def segment() -> AsyncIterator[Segment]:
         made = Segment(names, {})
         try:
             for name in ("s1", "s2"):
-                await until(lambda name=name: link_local(names[name]) != b"", f"{name} has no link-local address")  # type: ignore[misc]
+                await until(lambda name=name: link_local(names[name]) != b"", f"a link-local address on {name}")  # type: ignore[misc]
                 with inside(names[name]):
                     made.engines[name] = Engine(Tally(), Lines(), on_claim=lambda _: None)
                     index = socket.if_nametoindex(PORT)
@@ -189,7 +190,7 @@ async def test_a_client_believes_the_new_owner_and_its_traffic_gets_there(
         entry = (str(address), "lladdr", mac("s1"), "dev", PORT, "nud", state)
         ip("-n", segment.names[client], "neigh", "replace", *entry)
     segment.move(address)
-    await until(lambda: segment.neighbour(client, address) == mac("s2"), f"an entry that was {state} is still the old owner's")
+    await until(lambda: segment.neighbour(client, address) == mac("s2"), f"the new owner in an entry that was {state}")
     at_the_old, at_the_new = segment.echoes("s1", address), segment.echoes("s2", address)
     for _ in range(3):
         await segment.ping(client, address)

@@ -12,9 +12,9 @@ from typing import Final
 import pytest
 
 from config.model import AddressRange, Config, IPAddress, Pool, PoolName
+from lab.waiting import until
 from speaker.layer2.responder.ping import PingResponder
 from tests.interop.cable import HERE, a_cable
-from tests.patience import PATIENCE_S
 from tests.wires import Lines
 
 pytestmark = pytest.mark.needs("root")
@@ -42,20 +42,16 @@ async def test_ping_is_answered_while_the_address_is_here_and_its_pool_allows_it
     async with a_cable() as wire:
         pings = asyncio.create_task(PingResponder(wire.engine.owned, lambda: now, Lines()).run())
 
-        async def until(*, wanted: bool) -> None:
-            """Ask until there is an answer, or none."""
+        async def answered(*, wanted: bool) -> bool:
             command = ("ip", "netns", "exec", wire.client, sys.executable, "-c", PING, str(address))
-            async with asyncio.timeout(PATIENCE_S):
-                while True:
-                    process = await asyncio.create_subprocess_exec(*command, stderr=asyncio.subprocess.DEVNULL)
-                    if (await process.wait() == 0) is wanted:
-                        return
+            process = await asyncio.create_subprocess_exec(*command, stderr=asyncio.subprocess.DEVNULL)
+            return (await process.wait() == 0) is wanted
 
         try:
             wire.engine.own({address: HERE})
-            await until(wanted=True)
+            await until(lambda: answered(wanted=True), "an answer")
             now = silent
-            await until(wanted=False)
+            await until(lambda: answered(wanted=False), "silence")
         finally:
             pings.cancel()
             with contextlib.suppress(asyncio.CancelledError):

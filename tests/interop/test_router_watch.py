@@ -11,9 +11,10 @@ import pytest
 from pyroute2 import netns
 
 from config.model import InterfaceName
+from lab.waiting import until
 from speaker.bgp import discovery
 from speaker.bgp.router_watch import RouterWatch
-from tests.interop.cable import ip, namespaces, until
+from tests.interop.cable import ip, namespaces
 from tests.wires import Lines
 
 pytestmark = pytest.mark.needs("root")

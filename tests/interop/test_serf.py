@@ -4,15 +4,15 @@ import asyncio
 import base64
 import json
 import signal
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
 
+from lab.waiting import until
 from memberlist import Agent, Cause, Joined, Keyring, Left, MemberEvent, Suspected, lan, metallb_key
-from tests.patience import PATIENCE_S
 from tests.ports import free_port
 
 KEY = metallb_key(b"AAECAwQFBgcICQoLDA0ODw")
@@ -56,15 +56,6 @@ class Serf:
         return {member["name"]: member["status"] for member in json.loads(output)["members"]} if asked.returncode == 0 else {}
 
 
-async def eventually(claim: str, holds: Callable[[], Awaitable[bool]]) -> None:
-    try:
-        async with asyncio.timeout(PATIENCE_S):
-            while not await holds():  # noqa: ASYNC110  (serf cannot set an event of ours)
-                await asyncio.sleep(0.1)
-    except TimeoutError:
-        pytest.fail(f"not within {PATIENCE_S:g} s: {claim}")
-
-
 @asynccontextmanager
 async def running_serf(tmp_path: Path, *, key: bytes) -> AsyncIterator[Serf]:
     port, rpc, log = free_port(), f"127.0.0.1:{free_port()}", tmp_path / "serf.log"
@@ -86,7 +77,7 @@ async def running_serf(tmp_path: Path, *, key: bytes) -> AsyncIterator[Serf]:
         async def answers() -> bool:
             return bool(await serf.statuses())
 
-        await eventually("serf answers its RPC", answers)
+        await until(answers, "serf answers its RPC")
         yield serf
     finally:
         if process.returncode is None:
@@ -140,13 +131,13 @@ async def test_serf_and_our_members_live_and_die_in_one_encrypted_ring(tmp_path:
         async def we_see_serf() -> bool:
             return all(ours.saw("serf", Joined) for ours in ring.values())
 
-        await eventually("serf sees all of us alive", serf_sees_us_alive)
-        await eventually("all of us see serf alive", we_see_serf)
+        await until(serf_sees_us_alive, "serf sees all of us alive")
+        await until(we_see_serf, "all of us see serf alive")
 
         async def each_probed_each() -> bool:  # Two rounds over three others, with gossip in between.
             return all(ours.agent.probes_answered() >= 6 for ours in ring.values())
 
-        await eventually("serf answers our probes, and we answer each other's", each_probed_each)
+        await until(each_probed_each, "serf answers our probes, and we answer each other's")
         assert await serf_sees_us_alive()
         assert not any(ours.saw("serf", Suspected) for ours in ring.values())
         assert "uspect" not in serf.log.read_text()
@@ -160,8 +151,8 @@ async def test_serf_and_our_members_live_and_die_in_one_encrypted_ring(tmp_path:
         async def we_see_it_failed() -> bool:
             return all(ring[name].saw_fail("ours-3") for name in ("ours-1", "ours-2"))
 
-        await eventually("serf reports our dead member as failed", serf_sees_one_failed)
-        await eventually("our others report it too", we_see_it_failed)
+        await until(serf_sees_one_failed, "serf reports our dead member as failed")
+        await until(we_see_it_failed, "our others report it too")
 
         serf.process.send_signal(signal.SIGKILL)
         await serf.process.wait()
@@ -169,7 +160,7 @@ async def test_serf_and_our_members_live_and_die_in_one_encrypted_ring(tmp_path:
         async def we_see_serf_failed() -> bool:
             return all(ring[name].saw_fail("serf") for name in ("ours-1", "ours-2"))
 
-        await eventually("we report the killed serf as failed", we_see_serf_failed)
+        await until(we_see_serf_failed, "we report the killed serf as failed")
         assert [member.name for member in ring["ours-1"].agent.members()] == ["ours-1", "ours-2"]
 
 
@@ -186,7 +177,7 @@ async def test_serf_takes_a_member_of_ours_back_after_it_came_again(tmp_path: Pa
         async def serf_sees_it_gone() -> bool:  # serf calls a leave without its own farewell a failure.
             return (await serf.statuses()).get("ours") == "failed"
 
-        await eventually("serf hears the leave", serf_sees_it_gone)
+        await until(serf_sees_it_gone, "serf hears the leave")
         second = Agent(config, keyring=Keyring(KEY), on_event=events.append)
         await second.start()
         try:
@@ -195,7 +186,7 @@ async def test_serf_takes_a_member_of_ours_back_after_it_came_again(tmp_path: Pa
             async def serf_sees_it_back() -> bool:
                 return (await serf.statuses()).get("ours") == "alive"
 
-            await eventually("serf sees the member again", serf_sees_it_back)
+            await until(serf_sees_it_back, "serf sees the member again")
         finally:
             await second.stop()
 

@@ -12,9 +12,10 @@ from pathlib import Path
 import pytest
 
 from config.model import NodeName
+from lab.waiting import until
 from memberlist import KeyRefused, metallb_keyring
 from speaker.decide.election import elect
-from tests.interop.rings import Ours, Rings, Serf, eventually
+from tests.interop.rings import Ours, Rings, Serf
 
 pytestmark = [pytest.mark.needs("serf"), pytest.mark.timeout(300)]
 
@@ -58,7 +59,7 @@ class Ring:
             }
             return len(owners) == 1 and frozenset.union(*seen.values()) == seen.keys()
 
-        await eventually(f"one owner for each address: {step}", one_owner_each)
+        await until(one_owner_each, f"one owner for each address: {step}")
 
     async def probe_each_other(self) -> None:
         """Until every one of ours has probed all others several times."""
@@ -68,7 +69,7 @@ class Ring:
         async def probed() -> bool:
             return all(agent.probes_answered() >= count + 9 for agent, count in zip(agents, before, strict=True))
 
-        await eventually("probes are answered", probed)
+        await until(probed, "probes are answered")
 
 
 async def joined(serf: Serf, ours: Ours) -> None:

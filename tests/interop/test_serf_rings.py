@@ -17,8 +17,9 @@ from pathlib import Path
 
 import pytest
 
+from lab.waiting import until
 from memberlist import Cause, Keyring, metallb_key
-from tests.interop.rings import Ours, Process, Rings, Serf, eventually, farewell, read_tags, user_event
+from tests.interop.rings import Ours, Process, Rings, Serf, farewell, read_tags, user_event
 
 SECRET = b"AAECAwQFBgcICQoLDA0ODw"
 KEY, NEW_KEY = metallb_key(SECRET), bytes(range(32, 64))
@@ -69,7 +70,7 @@ class Six:
             serfs = await asyncio.gather(*(serf.statuses() for name, serf in self.serfs.items() if name in alive))
             return all({name: seen.get(name) for name in wanted} == wanted for seen in serfs)
 
-        await eventually(f"all see {wanted}", holds)
+        await until(holds, f"all see {wanted}")
 
 
 async def live_and_die(folder: Path, host: str, key: bytes | None) -> None:
@@ -118,7 +119,7 @@ async def messages_pass_both_ways(six: Six) -> None:
         assert (await six.serfs["s1"].run("event", "-coalesce=false", "from-serf", "payload"))[0] == 0
         return all(("from-serf", b"payload") in ours.user_events() for ours in six.ours.values())
 
-    await eventually("our members hear serf's user event", ours_heard)
+    await until(ours_heard, "our members hear serf's user event")
     assert six.o1.agent is not None
     agent, clock = six.o1.agent, count(5000)
 
@@ -126,7 +127,7 @@ async def messages_pass_both_ways(six: Six) -> None:
         agent.broadcast(user_event("from-ours", b"hello\n", next(clock)))
         return all("hello" in serf.events for serf in six.serfs.values())
 
-    await eventually("serf's handlers are given our user event", serfs_heard)
+    await until(serfs_heard, "serf's handlers are given our user event")
 
 
 async def a_killed_member_of_ours_is_missed_and_comes_back(six: Six) -> None:
@@ -173,13 +174,13 @@ async def a_key_is_changed_without_losing_a_member(six: Six) -> None:
             await s1.run("keys", f"{verb}={word}")  # Fails by its status, since our members do not answer serf's queries.
             return all(f"Received {verb[1:]}-key query" in serf.log for serf in six.serfs.values())
 
-        await eventually(f"all serfs carried out {verb}", carried_out)
+        await until(carried_out, f"all serfs carried out {verb}")
     counts = {name: ours.agent.probes_answered() for name, ours in six.ours.items() if ours.agent is not None}
 
     async def probed_under_the_new_key() -> bool:
         return all(ours.agent is not None and ours.agent.probes_answered() >= counts[n] + 8 for n, ours in six.ours.items())
 
-    await eventually("everybody answers probes under the new key alone", probed_under_the_new_key)
+    await until(probed_under_the_new_key, "everybody answers probes under the new key alone")
     await six.all_see({name: "failed" if name == "o3" else "alive" for name in NAMES})
     assert [name for name, _ in six.o1.lost()] == ["o3", "s3", "o3"]
 
@@ -198,7 +199,7 @@ async def serf_and_ours_leave(six: Six) -> None:
         agent.broadcast(farewell("o2", next(clock)))
         return (await six.serfs["s1"].statuses())["o2"] == "leaving" and (await six.serfs["s3"].statuses())["o2"] == "leaving"
 
-    await eventually("serf understands our farewell", serf_expects_it)
+    await until(serf_expects_it, "serf understands our farewell")
     await six.o2.agent.leave(timeout_s=10)
     await six.o2.stop()
     await six.all_see({"o1": "alive", "o2": "left", "s1": "alive", "s2": "left", "s3": "alive"})

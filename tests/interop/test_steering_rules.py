@@ -15,13 +15,14 @@ import pytest
 from pyroute2 import netns
 
 from config.model import InterfaceName, IPAddress
+from lab.waiting import until
 from memberlist.effects import Cause, Joined, Left, Member
 from memberlist.messages import State
 from speaker.steering import conntrack, ruleset, support
 from speaker.steering.hosts import Hosts
 from speaker.steering.ruleset import Chains, Frontend, Hop
 from speaker.steering.table import Table
-from tests.interop.cable import ip, namespaces, until
+from tests.interop.cable import ip, namespaces
 
 pytestmark = pytest.mark.needs("root")
 
@@ -115,7 +116,7 @@ async def test_a_packet_that_no_node_knows_does_not_loop(net: Network, previous:
 
     with inside("client"), socket.socket(FAMILY[net.version], socket.SOCK_RAW, socket.IPPROTO_TCP) as raw:
         raw.sendto(struct.pack("!HHIIBBHI", 40000, 80, 1, 1, 5 << 4, 0x11, 1000, 0), (str(net.vip), 0))  # FIN, ACK
-    await until(lambda: counted("stayed") == 1, "no node has kept the packet")
+    await until(lambda: counted("stayed") == 1, "a node to keep the packet")
     assert counted("arrived") == arrivals
 
 
@@ -129,18 +130,18 @@ async def test_udp_flows_reach_all_live_endpoints_masqueraded_and_old_flows_afte
     dead, live = net.udp("b", 53), [net.udp("b", 5353), net.udp("c", 53), net.udp("c", 5353)]
     frontend, old = Frontend(net.vip, "udp", 53), net.udp("client")
     kube_proxy(net, net.address(2))
-    await until(lambda: bool(net.arrives(old, dead)), "the flow has not reached its first endpoint")
+    await until(lambda: bool(net.arrives(old, dead)), "the flow to reach its first endpoint")
 
     backends = ((net.address(2), 5353), (net.address(3), 53), (net.address(3), 5353))
     await net.load("a", ruleset.live_endpoints(net.version, {frontend: backends}))
     for one in live:
-        await until(lambda: net.arrives(net.udp("client"), one) == str(net.address(1)), "no new flow has arrived")  # noqa: B023
+        await until(lambda: net.arrives(net.udp("client"), one) == str(net.address(1)), "a new flow to arrive")  # noqa: B023
 
     await net.load("a", ruleset.live_endpoints(net.version, {frontend: ((net.address(3), 54),)}))
     with inside("a"):
         await conntrack.delete_udp_flows([(frontend, net.address(2))])
     last = net.udp("c", 54)
-    await until(lambda: bool(net.arrives(old, last)), "the old flow has not moved")
+    await until(lambda: bool(net.arrives(old, last)), "the old flow to move")
 
 
 async def test_rules_stop_matching_without_renewal_and_go_with_their_process(
@@ -150,10 +151,10 @@ async def test_rules_stop_matching_without_renewal_and_go_with_their_process(
     kube_proxy(net, net.address(2))
     usual = net.udp("b", 53)
     await net.load("a", ruleset.live_endpoints(net.version, {Frontend(net.vip, "udp", 53): ((net.address(3), 53),)}))
-    await until(lambda: bool(net.arrives(net.udp("client"), usual)), "the rules still match")
+    await until(lambda: bool(net.arrives(net.udp("client"), usual)), "the rules to stop matching")
     assert ruleset.NAME in nft("a", "list tables")
     await net.load("a", {})
-    await until(lambda: ruleset.NAME not in nft("a", "list tables"), "the table is still there")
+    await until(lambda: ruleset.NAME not in nft("a", "list tables"), "the table to go")
 
 
 async def test_only_packets_since_the_rule_was_added_count_as_clients(net: Network) -> None:
@@ -161,7 +162,7 @@ async def test_only_packets_since_the_rule_was_added_count_as_clients(net: Netwo
     counting = {**others, **ruleset.clients(net.version, [InterfaceName("eth0")], [net.vip])}
     await net.load("a", counting)
     net.udp("client").sendto(b"x", (str(net.vip), 53))
-    await until(lambda: "packets 1 " in nft("a", "list counters"), "the packet has not arrived")
+    await until(lambda: "packets 1 " in nft("a", "list counters"), "the packet to arrive")
     await net.load("a", counting)
     assert net.tables["a"].client_packets == 1
     await net.load("a", others)
@@ -178,7 +179,7 @@ async def test_a_node_that_was_cut_off_forgets_the_others_silence_when_the_first
             probing = group.create_task(hosts.run())
             for member in (b, c):
                 hosts.on_event(Left(member, Cause.FAILED, "a"))
-            await until(lambda: len(hosts.silent_since) == 2, "the hosts are not silent")
+            await until(lambda: len(hosts.silent_since) == 2, "the hosts to be silent")
             hosts.on_event(Joined(b))
             assert not hosts.silent_since
             probing.cancel()

@@ -7,7 +7,6 @@ import contextlib
 import os
 import socket
 import subprocess
-import time
 from collections.abc import AsyncIterator, Iterator
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
@@ -15,11 +14,11 @@ from pathlib import Path
 from config.model import IPAddress
 from lab.network import namespaces
 from lab.network.setns import inside
+from lab.waiting import until
 from speaker.layer2.host.links import LinkWatch
 from speaker.layer2.packets import arp, ndp
 from speaker.layer2.responder.engine import Engine
-from tests.interop.cable import Tally, until
-from tests.patience import PATIENCE_S
+from tests.interop.cable import Tally
 from tests.wires import Lines, at_work
 
 VIP4, VIP6 = VIPS = IPv4Address("192.0.2.200"), IPv6Address("2001:db8::200")
@@ -83,7 +82,7 @@ async def responder() -> AsyncIterator[tuple[Engine, LinkWatch]]:
 
     with contextlib.closing(engine):
         async with at_work(watch.run()), at_work(follow()):
-            await until(lambda: watch.synced, "the interfaces are not listed")
+            await until(lambda: watch.synced, "the list of interfaces")
             yield engine, watch
 
 
@@ -118,9 +117,12 @@ async def repliers(address: IPAddress) -> list[str]:
 
 
 async def until_repliers(address: IPAddress, expected: list[str]) -> None:
-    deadline = time.monotonic() + PATIENCE_S
-    while (found := await repliers(address)) != expected:
-        assert time.monotonic() < deadline, f"{found} reply for {address}, not {expected}"
+    async def as_expected() -> bool:
+        found = await repliers(address)
+        assert found == expected, f"{found} reply"
+        return True
+
+    await until(as_expected, f"replies for {address} from {expected}", retry=AssertionError)
 
 
 async def until_delivered(*addresses: IPAddress) -> None:
@@ -139,13 +141,13 @@ async def until_delivered(*addresses: IPAddress) -> None:
                     return bool(server.recv(1))
                 return False
 
-            await until(arrived, f"no traffic to {address} arrives")
+            await until(arrived, f"traffic to {address}")
 
 
 async def until_client_uses(mac: str) -> None:
     """Wait until the client's neighbor cache has this MAC address for both VIPs, without sending anything."""
     show = f"neighbor show {VIP4}; neighbor show {VIP6}"
-    await until(lambda: ip(CLIENT, show).count(mac) == 2, f"the client has not learned {mac}")
+    await until(lambda: ip(CLIENT, show).count(mac) == 2, f"the client to learn {mac}")
 
 
 def seed_client_cache(mac: str, state: str = "stale") -> None:

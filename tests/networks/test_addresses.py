@@ -7,9 +7,9 @@ from ipaddress import IPv4Address, IPv6Address, ip_interface
 
 import pytest
 
+from lab.waiting import until
 from speaker.layer2.host.addresses import MESSAGES_PER_TURN
 from speaker.layer2.host.links import LinkWatch
-from tests.interop.cable import until
 from tests.networks import rack
 from tests.networks.rack import MAC1, NODE, SWITCH, VIP4, ip
 from tests.wires import Lines, at_work
@@ -26,7 +26,7 @@ async def test_ten_thousand_addresses_are_learned_in_small_steps() -> None:
         rack.announce_on(engine, "eth1")
         # The loop is blocked meanwhile, so the netlink socket overflows.
         ip(NODE, ";".join(f"address add {IPv4Address('10.96.0.1') + n}/32 dev kube-ipvs0" for n in range(MANY)))
-        await until(lambda: len(watch.addresses["kube-ipvs0"]) == MANY, "addresses are missing")
+        await until(lambda: len(watch.addresses["kube-ipvs0"]) == MANY, "all addresses")
         await rack.until_repliers(VIP4, [MAC1])
 
     restarted, turns = LinkWatch(asyncio.Event(), Lines()), 0
@@ -48,9 +48,9 @@ async def test_addresses_come_and_go_and_tentative_ones_do_not_count() -> None:
             address add 192.0.2.1 peer 192.0.2.2/32 dev eth1; address add 198.51.100.1/24 dev eth1""",
         )
         usable = set(map(ip_interface, ("fe80::2/64", "192.0.2.1/32", "198.51.100.1/24")))  # Without carrier DAD never ends.
-        await until(lambda: set(watch.addresses["eth1"]) == usable, "the addresses differ")
+        await until(lambda: set(watch.addresses["eth1"]) == usable, "exactly the usable addresses")
         (link,) = (one for one in watch.links if one.name == "eth1")
         assert link.link_locals == (IPv6Address("fe80::2").packed,)
         assert list(map(str, link.subnets)) == ["198.51.100.0/24"]
         ip(NODE, "address flush dev eth1")
-        await until(lambda: not watch.addresses["eth1"], "addresses are left")
+        await until(lambda: not watch.addresses["eth1"], "all addresses to go")

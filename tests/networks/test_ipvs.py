@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import shutil
 import socket
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -17,17 +16,16 @@ import pytest
 from kube.resources import ENDPOINT_SLICES, L2_ADVERTISEMENTS, NODES
 from lab.cluster import binaries
 from lab.network.setns import inside
+from lab.waiting import until
 from speaker.layer2.host import strict_arp
 from tests.networks import rack
 from tests.networks.rack import CLIENT, MAC1, NODE, POD, SWITCH, VIP4, ip
-from tests.patience import PATIENCE_S
 from tests.programs import skip_if_missing
 from tests.speaker_cluster import NAMESPACE, a_cluster
 
 pytestmark = [pytest.mark.needs("root"), pytest.mark.kernel("ipvs")]
 
 POD_IP = "198.18.0.2"
-STARTUP_S = 3 * PATIENCE_S
 
 
 @contextmanager
@@ -58,13 +56,6 @@ def connects() -> bool:
         return client.connect_ex((str(VIP4), 80)) == 0
 
 
-async def eventually(condition: Callable[[], bool]) -> None:
-    """Poll slowly, which leaves the guest's one CPU to the starting programs."""
-    async with asyncio.timeout(STARTUP_S):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.5)
-
-
 async def test_the_kernel_replies_beside_the_speaker_until_strict_arp_is_set(kube_proxy: Path, tmp_path: Path) -> None:
     ip(SWITCH, "link set port1 up master core")
     ip(
@@ -90,14 +81,14 @@ async def test_the_kernel_replies_beside_the_speaker_until_strict_arp_is_set(kub
             backend = socket.create_server(("", 80))
         with backend, running(*speaker, log=log):
             with running(*proxy, log=tmp_path / "proxy.log"):
-                await eventually(connects)
-                await eventually(lambda: "strict_arp_off" in log.read_text())
+                await until(connects)
+                await until(lambda: "strict_arp_off" in log.read_text())
                 await rack.until_repliers(VIP4, [MAC1, MAC1])
             with running(*proxy, "--ipvs-strict-arp", log=tmp_path / "proxy.log"):
-                await eventually(lambda: not strict_arp.kernel_replies())
+                await until(lambda: not strict_arp.kernel_replies())
                 await rack.until_repliers(VIP4, [MAC1])
                 ip(CLIENT, "neighbor flush all")
-                await eventually(connects)
+                await until(connects)
                 await cluster.client.delete(L2_ADVERTISEMENTS, "default", namespace=NAMESPACE)
-                await eventually(lambda: "address_withdrawn" in log.read_text())
+                await until(lambda: "address_withdrawn" in log.read_text())
                 assert await rack.repliers(VIP4) == []

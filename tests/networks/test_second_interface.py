@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.interop.cable import until
+from lab.waiting import until
 from tests.networks import rack
 from tests.networks.rack import MAC1, MAC2, NODE, SWITCH, VIP4, VIPS, ip
 
@@ -41,7 +41,7 @@ async def test_only_the_interface_that_accepts_the_traffic_replies(setup: str, w
     for host, name in enumerate(with_ips, 11):
         rack.add_node_ips(name, host)
     async with rack.responder() as (engine, watch):
-        await until(lambda: sum(bool(link.link_local) for link in watch.links) == 2, "an interface is not ready")
+        await until(lambda: sum(bool(link.link_local) for link in watch.links) == 2, "both interfaces to be ready")
         rack.announce_on(engine, "eth1", "eth2")
         await rack.until_client_uses(expected)
         await rack.until_delivered(*VIPS)
@@ -53,7 +53,7 @@ async def test_only_the_interface_that_accepts_the_traffic_replies(setup: str, w
 async def test_clients_learn_the_remaining_interface_without_asking(change: str) -> None:
     rack.add_node_ips("eth1")
     async with rack.responder() as (engine, watch):
-        await until(lambda: sum(bool(link.link_local) for link in watch.links) == 2, "an interface is not ready")
+        await until(lambda: sum(bool(link.link_local) for link in watch.links) == 2, "both interfaces to be ready")
         rack.announce_on(engine, "eth1", "eth2")
         await rack.repliers(VIP4)
         await rack.until_client_uses(MAC1)

@@ -8,12 +8,13 @@ from pathlib import Path
 
 import pytest
 
+from lab.waiting import until
 from speaker.bfd import child as module
 from speaker.bfd.child import BfdProcess
 from speaker.bfd.messages import SessionSpec
 from speaker.children import child as children
 from speaker.children.child import Spawner
-from tests.wires import Lines, at_work, until
+from tests.wires import Lines, at_work
 
 pytestmark = pytest.mark.needs("root")
 

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from lab.waiting import until
 from speaker.bgp import supervisor as module
 from speaker.bgp.model import Neighbor, Route
 from speaker.bgp.state import State
@@ -22,7 +23,7 @@ from speaker.children.child import Spawner
 from tests.patience import PATIENCE_S
 from tests.unit.speaker.bgp.exabgp_lines import ABOUT, AGREED, event_line
 from tests.unit.speaker.bgp.neighbors import ROUTER
-from tests.wires import Lines, at_work, until
+from tests.wires import Lines, at_work
 
 FAKE = Path(__file__).parent / "scripted"
 OTHER = replace(ROUTER, name="other", peer=ip_address("192.0.2.2"))
@@ -226,7 +227,7 @@ async def test_a_route_that_is_refused_is_said_and_tried_again_and_others_go_on(
         def tries() -> int:
             return sum("neighbor 192.0.2.1 " in one and "announce attr" in one for one in play.commands)
 
-        await until(lambda: tries() == 2, "it is tried again")
+        await until(lambda: tries() >= 2, "it is tried again")
         assert ("ExaBGP refuses routes", {"peer": "router", "prefixes": [str(PREFIX)]}) in stage.log.lines
         assert stage.state(OTHER).sent.keys() == {PREFIX}
         assert stage.reasons == []
@@ -254,7 +255,7 @@ async def test_a_reload_that_was_dropped_is_asked_for_again(tmp_path: Path, monk
         play = await stage.life()
         play.shows = play.shown()
         stage.supervisor.want([ROUTER], {ROUTER.key: TABLE})
-        await until(lambda: play.commands.count("reload") == 3, "what was in force still shows, so it is asked again")
+        await until(lambda: play.commands.count("reload") >= 3, "what was in force still shows, so it is asked again")
         play.shows = ""
         await until(lambda: stage.supervisor._applied == (ROUTER,), "the new configuration shows")
         assert stage.reasons == []

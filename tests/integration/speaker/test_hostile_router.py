@@ -13,12 +13,13 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from lab.waiting import until
 from speaker.bgp.model import Family, Neighbor
 from speaker.bgp.supervisor import Supervisor
 from speaker.children.child import Spawner
 from speaker.spawner import ENVIRONMENT
 from tests.unit.speaker.bgp.neighbors import ROUTER
-from tests.wires import Lines, until
+from tests.wires import Lines
 
 TEXTS: Mapping[str, bytes] = {
     "quotes and braces": b'"} }, "type": "state", "x": {"',

@@ -18,11 +18,11 @@ from pathlib import Path
 
 import pytest
 
+from lab.waiting import until
 from speaker.children import child as children
 from speaker.children.child import CANNOT_CHANGE_USER, NOBODY, LostError, Spawner
 from speaker.spawner import CONFIGURATION
 from tests.patience import PATIENCE_S
-from tests.wires import until
 
 pytestmark = pytest.mark.needs("root")
 

@@ -13,8 +13,8 @@ import pytest
 
 from kube import access_review
 from kube.access_review import ALLOWED_TTL_S, DENIED_TTL_S, MAX_CONCURRENT, AccessReviewer
+from lab.waiting import WaitTimeoutError, until
 from tests.unit.kube.responder import Line, Request, connected, responding
-from tests.wires import until
 
 
 class Cluster:
@@ -110,8 +110,8 @@ async def test_many_made_up_tokens_are_asked_about_a_few_at_a_time_and_known_one
         cluster.awake.clear()
         cluster.asked.clear()
         guesses = [group.create_task(reviewer.authorize(f"guess-{number}", "/metrics")) for number in range(50)]
-        with pytest.raises(AssertionError):
-            await until(lambda: len(cluster.asked) > MAX_CONCURRENT, "more than that", limit_s=0.5)
+        with pytest.raises(WaitTimeoutError):
+            await until(lambda: len(cluster.asked) > MAX_CONCURRENT, "more than that", timeout_s=0.5)
         assert await reviewer.authorize("good", "/metrics") is HTTPStatus.OK
         cluster.awake.set()
         assert {await guess for guess in guesses} == {HTTPStatus.UNAUTHORIZED}

@@ -3,12 +3,13 @@
 import asyncio
 import socket
 import struct
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 
 import pytest
 
+from lab.waiting import until
 from memberlist import wire
 from memberlist.agent import Agent
 from memberlist.config import Config, lan
@@ -74,22 +75,16 @@ async def running(*names: str, key: bytes | None = KEY, config: Config = FAST) -
             await ours.agent.stop()
 
 
-async def eventually(holds: Callable[[], object], within_s: float = PATIENCE_S) -> None:
-    async with asyncio.timeout(within_s):
-        while not holds():  # noqa: ASYNC110  (members are not made to set events for tests)
-            await asyncio.sleep(0.01)
-
-
 @pytest.mark.parametrize("key", [None, KEY])
 async def test_members_join_probe_and_bury_each_other_over_real_sockets(key: bytes | None) -> None:
     async with running("a", "b", "c", key=key) as (a, b, c):
         assert await b.agent.join([a.address]) == 1
         assert await c.agent.join([a.address, b.address]) == 2
-        await eventually(lambda: all(ours.names() == ["a", "b", "c"] for ours in (a, b, c)))
-        await eventually(lambda: all(ours.agent.probes_answered() >= 3 for ours in (a, b, c)))
+        await until(lambda: all(ours.names() == ["a", "b", "c"] for ours in (a, b, c)))
+        await until(lambda: all(ours.agent.probes_answered() >= 3 for ours in (a, b, c)))
         assert not any(ours.saw(Left) for ours in (a, b, c))
         await c.agent.stop()
-        await eventually(lambda: a.names() == b.names() == ["a", "b"])
+        await until(lambda: a.names() == b.names() == ["a", "b"])
         (left,) = a.saw(Left)
         assert isinstance(left, Left)
         assert (left.member.name, left.cause) == ("c", Cause.FAILED)
@@ -102,7 +97,7 @@ async def test_who_leaves_is_no_failure() -> None:
         await b.agent.join([a.address])
         await b.agent.leave(timeout_s=5.0)
         await b.agent.stop()
-        await eventually(lambda: a.saw(Left))
+        await until(lambda: a.saw(Left))
         assert [event.cause for event in a.events if isinstance(event, Left)] == [Cause.LEFT]
 
 
@@ -116,7 +111,7 @@ async def test_new_metadata_reaches_the_others() -> None:
     async with running("a", "b") as (a, b):
         await b.agent.join([a.address])
         b.agent.update_meta(b"synced")
-        await eventually(lambda: a.saw(Updated))
+        await until(lambda: a.saw(Updated))
         assert a.agent.members()[1].meta == b"synced"
 
 
@@ -129,7 +124,7 @@ async def test_only_seeds_that_answer_count() -> None:
             silent.listen()
             seeds = [a.address, b.address, c.address, foreign.address, silent.getsockname(), ("no.such.host.invalid", 1)]
             joining = asyncio.create_task(c.agent.join(seeds, timeout_s=PATIENCE_S))
-            await eventually(lambda: c.names() == ["a", "c"] and bool(foreign.events))
+            await until(lambda: c.names() == ["a", "c"] and bool(foreign.events))
             assert not joining.done()
         assert await joining == 1  # Now the silent one has hung up.
         assert [type(event) for event in foreign.events] == [Rejected]
@@ -149,7 +144,7 @@ async def test_a_member_that_cannot_reach_anything_goes_on() -> None:
         await b.agent.join([a.address])
         assert await b.agent.join([("240.0.0.1", 1), ("255.255.255.255", 9), ("ff02::1", 9)], timeout_s=1.0) == 0
         await a.agent.stop()
-        await eventually(lambda: b.names() == ["b"])
+        await until(lambda: b.names() == ["b"])
         assert b.agent.members()
 
 
@@ -181,7 +176,7 @@ async def test_run_starts_and_returns_when_the_member_is_stopped() -> None:
     agent = Agent(replace(FAST, name="a"), on_event=print)
     async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as group:
         group.create_task(agent.run(), name="gossip")
-        await eventually(agent.members)
+        await until(agent.members)
         await agent.stop()
     assert await agent.join([("127.0.0.1", 1)]) == 0
     await agent.leave(timeout_s=1.0)
@@ -237,7 +232,7 @@ async def test_many_members_join_at_once() -> None:
     async with running(*[f"m{number}" for number in range(12)], config=patient) as ring:
         answers = await asyncio.gather(*(ours.agent.join([ring[0].address]) for ours in ring[1:]))
         assert answers == [1] * 11
-        await eventually(lambda: all(len(ours.names()) == 12 for ours in ring))
+        await until(lambda: all(len(ours.names()) == 12 for ours in ring))
         assert {type(event) for ours in ring for event in ours.events} == {Joined}
 
 
@@ -246,11 +241,11 @@ async def test_a_ring_of_the_fast_profile_finds_a_crash_out_over_real_sockets() 
     async with running("a", "b", "c", config=configured("subsecond", "any", "127.0.0.1", 0)) as (a, b, c):
         await b.agent.join([a.address])
         await c.agent.join([a.address])
-        await eventually(lambda: all(len(ours.names()) == 3 for ours in (a, b, c)))
+        await until(lambda: all(len(ours.names()) == 3 for ours in (a, b, c)))
         assert {ours.agent.profile for ours in (a, b, c)} == {"subsecond"}
-        await eventually(lambda: all(ours.agent.counters()["probes_answered"] >= 3 for ours in (a, b, c)))
+        await until(lambda: all(ours.agent.counters()["probes_answered"] >= 3 for ours in (a, b, c)))
         await c.agent.stop()
-        await eventually(lambda: a.names() == b.names() == ["a", "b"])
+        await until(lambda: a.names() == b.names() == ["a", "b"])
         assert not a.agent.isolated
     assert (c.agent.profile, c.agent.isolated, c.agent.counters()) == ("", False, {})
 
@@ -258,9 +253,9 @@ async def test_a_ring_of_the_fast_profile_finds_a_crash_out_over_real_sockets() 
 async def test_a_foreign_member_is_seen_to_slow_the_ring_down() -> None:
     async with running("a", config=configured("ring", "any", "127.0.0.1", 0)) as (a,), running("go") as (foreign,):
         await foreign.agent.join([a.address])
-        await eventually(lambda: a.agent.profile == "balanced")
+        await until(lambda: a.agent.profile == "balanced")
         await foreign.agent.leave(timeout_s=5.0)
-        await eventually(lambda: a.agent.profile == "ring")
+        await until(lambda: a.agent.profile == "ring")
         assert [event.profile for event in a.saw(ProfileChanged) if isinstance(event, ProfileChanged)] == ["balanced", "ring"]
 
 
@@ -272,7 +267,7 @@ async def test_the_application_talks_over_all_three_ways() -> None:
         b.agent.send_reliably(to_a, b"stream" * 50_000)
         b.agent.broadcast(b"gossip")
         expected = {b"packet", b"stream" * 50_000, b"gossip"}
-        await eventually(lambda: {e.payload for e in a.saw(MessageReceived) if isinstance(e, MessageReceived)} == expected)
+        await until(lambda: {e.payload for e in a.saw(MessageReceived) if isinstance(e, MessageReceived)} == expected)
         b.agent.set_user_state(b"state")
         assert await a.agent.join([b.address]) == 1
         (received,) = a.saw(UserStateReceived)
@@ -306,7 +301,7 @@ async def test_kernels_answer_refuse_or_are_silent() -> None:
                 (Endpoint.of(*listening.getsockname()), closed, Endpoint.of(*full.getsockname()), unroutable, other_family)
             ):
                 transport.check_liveness(number, to, 0.2)
-            await eventually(lambda: len(reported) == 5)
+            await until(lambda: len(reported) == 5)
     found = {answer.check: answer.outcome for answer in reported if isinstance(answer, LivenessChecked)}
     silent = dict.fromkeys((2, 3, 4), Liveness.SILENT)
     assert found == {0: Liveness.ANSWERED, 1: Liveness.REFUSED} | silent
@@ -351,7 +346,7 @@ async def test_what_the_system_will_not_send_is_reported_and_not_raised() -> Non
     assert reported.pop() == PacketRefused(other_family)
     transport.open_stream(-1, Endpoint.of("ff02::1", 9), b"x")
     transport.open_stream(-2, Endpoint.of("127.0.0.1", 1), b"x")
-    await eventually(lambda: len(reported) == 4)
+    await until(lambda: len(reported) == 4)
     assert StreamEnded(-2, Failure.REFUSED) in reported
     transport.close()
 
@@ -367,7 +362,7 @@ async def test_a_peer_that_breaks_off_is_reported() -> None:
             await loop.sock_connect(peer, ("127.0.0.1", transport.port))
             if linger:
                 peer.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)  # Closing sends a reset.
-    await eventually(lambda: StreamEnded(1) in reported and StreamEnded(2, Failure.BROKEN) in reported)
+    await until(lambda: StreamEnded(1) in reported and StreamEnded(2, Failure.BROKEN) in reported)
     transport.close()
 
 
@@ -379,7 +374,7 @@ async def test_a_peer_that_reads_nothing_does_not_block_a_closing_stream() -> No
     with socket.socket() as peer:
         peer.setblocking(False)
         await loop.sock_connect(peer, ("127.0.0.1", transport.port))
-        await eventually(lambda: reported)
+        await until(lambda: reported)
         transport.write_stream(1, bytes(50_000_000))
         transport.close_stream(1)
         transport.write_stream(1, b"too late")

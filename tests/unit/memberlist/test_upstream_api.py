@@ -1,13 +1,13 @@
 """hashicorp/memberlist's own tests of what an application sees, on real sockets of loopback, named after what Go promises."""
 
-import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
 from ipaddress import ip_address, ip_network
 from typing import Any
 
 import pytest
 
+from lab.waiting import until
 from memberlist import Agent, Config, ConfigError, Conflicted, Joined, Keyring, Left, MemberEvent, Updated, lan
 from memberlist.__main__ import _endpoint
 from memberlist.effects import Cause, Endpoint, MessageReceived, PingCompleted, UserStateReceived
@@ -51,12 +51,6 @@ async def running(*members: Member) -> AsyncIterator[tuple[Member, ...]]:
     finally:
         for member in members:
             await member.agent.stop()
-
-
-async def until(holds: Callable[[], object]) -> None:
-    async with asyncio.timeout(PATIENCE_S):
-        while not holds():  # noqa: ASYNC110  (what is waited for sets no event)
-            await asyncio.sleep(0.005)
 
 
 async def never(told: Awaitable[int]) -> None:

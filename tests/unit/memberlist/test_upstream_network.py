@@ -6,6 +6,7 @@ import socket
 
 import pytest
 
+from lab.waiting import until
 from memberlist import packet, wire
 from memberlist.effects import (
     CloseStream,
@@ -30,7 +31,6 @@ from memberlist.effects import (
 from memberlist.keyring import Keyring
 from memberlist.messages import Ack, Alive, IndirectPing, Message, Nack, NodeState, Ping, PushPull, State, UserMessage
 from memberlist.transport import Transport
-from tests.patience import PATIENCE_S
 from tests.unit.memberlist.machine import KEY, STRANGER, VSN, Machine, X, Y
 
 PROBING = {"probe_interval_s": 1.0, "probe_timeout_s": 0.5}
@@ -190,9 +190,7 @@ async def test_a_listener_without_file_descriptors_pauses_and_accepts_when_there
             await asyncio.sleep(0)
         assert not any(isinstance(event, StreamAccepted) for event in accepted)
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
-        async with asyncio.timeout(PATIENCE_S):
-            while not any(isinstance(event, StreamAccepted) for event in accepted):  # noqa: ASYNC110  (what is waited for sets no event)
-                await asyncio.sleep(0.01)
+        await until(lambda: any(isinstance(event, StreamAccepted) for event in accepted))
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
         client.close()

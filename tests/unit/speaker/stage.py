@@ -14,6 +14,7 @@ from kube.error_isolation import Failures
 from kube.events import EventRecorder
 from kube.objects import ObjectKey, RawObject, View
 from kube.store import Store
+from lab.waiting import until
 from speaker.decide import interfaces
 from speaker.decide.plan import Plan
 from speaker.decide.world import Link, Speakers
@@ -28,7 +29,7 @@ from speaker.status import StatusReporter
 from speaker.stores import Stores, config_fingerprint, node_fingerprint, service_fingerprint, slice_fingerprint
 from tests.builders_speaker import a_link, nodes
 from tests.unit.speaker.objects import advertisement, node, pool
-from tests.wires import Lines, Wires, until
+from tests.wires import Lines, Wires
 
 WEB = ServiceKey("default/web")
 ME = NodeName("a")

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from bootstrap.flags import FlagError
 from config.model import IPAddress, NodeName
+from lab.waiting import until
 from memberlist import effects
 from memberlist.agent import Agent
 from memberlist.config import lan
@@ -24,7 +25,7 @@ from speaker.gossip.sticky import StickyTable
 from speaker.settings import MemberlistSettings
 from tests.builders_speaker import nodes
 from tests.ports import free_port
-from tests.wires import Lines, until
+from tests.wires import Lines
 
 
 def a_gossip(

@@ -13,6 +13,7 @@ from scapy.layers.l2 import ARP, Ether
 from config.model import EXCLUDE_LABEL, NodeName, ServiceKey
 from kube.objects import RawObject
 from kube.resources import L2_ADVERTISEMENTS
+from lab.waiting import until
 from speaker.decide.backlog import SERVICES_PER_BATCH
 from speaker.decide.election import elect
 from speaker.decide.plan import decide
@@ -24,7 +25,6 @@ from speaker.layer2.responder.state_machine import Claimed
 from tests.builders_speaker import ETH0, OTHER_MAC, VIP, a_link, nodes
 from tests.unit.speaker.objects import Unreadable, advertisement, endpoints, node, pool, service
 from tests.unit.speaker.stage import ME, WEB, Stage
-from tests.wires import until
 
 
 async def test_nothing_happens_before_everything_has_been_listed(stage: Stage) -> None:

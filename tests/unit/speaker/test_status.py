@@ -20,6 +20,7 @@ from kube.informer import Reflector
 from kube.objects import RawObject, Service
 from kube.resources import EVENTS, SERVICE_L2_STATUSES, SERVICES
 from kube.store import Store
+from lab.waiting import until
 from speaker.decide.plan import Announce, Decision
 from speaker.decide.reason import Reason
 from speaker.metrics import Metrics
@@ -28,7 +29,7 @@ from speaker.stores import service_fingerprint
 from tests.patience import PATIENCE_S
 from tests.speaker_cluster import NAMESPACE, Cluster, a_cluster
 from tests.unit.kube.responder import Line, Request, connected, responding
-from tests.wires import Lines, until
+from tests.wires import Lines
 
 WEB = ServiceKey("default/web")
 VIP = IPv4Address("192.0.2.10")

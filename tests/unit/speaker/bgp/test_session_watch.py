@@ -15,13 +15,13 @@ import msgspec
 import pytest
 
 from config.model import InterfaceName, Peer, PeerName
+from lab.waiting import until
 from speaker.bgp import health
 from speaker.bgp.exabgp_api import Ack, Negotiated, StateChange
 from speaker.bgp.model import Family
 from speaker.bgp.session_watch import MAX_CONCURRENT_PROBES, SessionWatch
 from tests.unit.speaker.bgp.builders import SITE, web
 from tests.unit.speaker.bgp.stage import WEB, Stage
-from tests.wires import until
 
 ONE = PeerName("one")
 ONE_PEER = Peer(ONE, 65000, 65001, address=ip_address("192.0.2.1"))

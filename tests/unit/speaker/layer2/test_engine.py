@@ -13,12 +13,13 @@ from scapy.layers.inet6 import ICMPv6ND_NS, ICMPv6NDOptSrcLLAddr, IPv6
 from scapy.layers.l2 import ARP, Ether
 
 from config.model import InterfaceName, NodeName
+from lab.waiting import until
 from speaker.layer2.responder import engine as module
 from speaker.layer2.responder.engine import MAX_INTERFACES, PRECISE_FILTER_MAX, Engine
 from speaker.layer2.responder.state_machine import Claimed
 from speaker.metrics import Metrics
 from tests.builders_speaker import ETH0, ETH1, MAC, OTHER_MAC, VIP, a_link
-from tests.wires import Lines, Wires, until
+from tests.wires import Lines, Wires
 
 NOWHERE: frozenset[InterfaceName] = frozenset()
 ANNOUNCED = [(1, str(VIP)), (2, str(VIP))]

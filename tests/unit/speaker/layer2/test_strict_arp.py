@@ -7,10 +7,11 @@ from pathlib import Path
 import pytest
 
 from config.model import InterfaceName
+from lab.waiting import until
 from speaker.layer2.host import strict_arp
 from speaker.layer2.host.strict_arp import find_bound_ip
 from tests.patience import PATIENCE_S
-from tests.wires import Lines, at_work, until
+from tests.wires import Lines, at_work
 
 IPVS, ETH0 = InterfaceName("kube-ipvs0"), InterfaceName("eth0")
 
