@@ -44,6 +44,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     except (LabError, TopologyError, FaultError) as error:
         print(f"lab: {error}", file=sys.stderr)
         return 1
+    except KeyboardInterrupt:
+        return 130
     except BrokenPipeError:  # The reader of our output has closed it.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 1

@@ -91,7 +91,7 @@ class Supervisor:
         self._paths = paths
         self._topology = plan
         self._options = options
-        self._ended = asyncio.Event()
+        self._task: asyncio.Task[Any] | None = None
         self._fabric = Fabric(plan)
         self._control_planes = plan.nodes if options.stacked else (plan.control_plane,)
         self._hosts = {
@@ -102,21 +102,22 @@ class Supervisor:
     async def main(self) -> int:
         """Run the lab. The first line on standard output is `ready`, or the reason why not; logs go to standard error."""
         telemetry_log.configure("info", component="lab", stream=sys.stderr.buffer)
+        self._task = asyncio.current_task()
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, self._end, number.name)
         try:
             if self._options.owner:
                 self._end_with(self._options.owner)
-            with self._paths.lock():
+            async with contextlib.AsyncExitStack() as stack:
+                stack.enter_context(self._paths.lock())
                 clear(self._paths, self._topology.lab_id)
-                try:
-                    self._write_state()
-                    await netns.build(self._topology)
-                    async with contextlib.AsyncExitStack() as stack:
-                        await self._run(stack)
-                finally:
-                    await self._fabric.stop()
-                    clear(self._paths, self._topology.lab_id)
+                stack.callback(clear, self._paths, self._topology.lab_id)
+                stack.push_async_callback(self._fabric.stop)
+                self._write_state()
+                await netns.build(self._topology)
+                await self._run(stack)
+        except asyncio.CancelledError:
+            _report("the lab was stopped while it started")
         except (LabError, KubeError, OSError, NetlinkError, ExceptionGroup) as error:
             cause = error.exceptions[0] if isinstance(error, ExceptionGroup) else error
             log.exception("lab_failed", error=str(cause))
@@ -148,7 +149,7 @@ class Supervisor:
         await stack.enter_async_context(control.serving(paths, self._handler(faults, api, cache)))
         log.info("lab_ready", nodes=len(plan.nodes), kubeconfig=str(paths.kubeconfig))
         _report("ready")
-        await self._ended.wait()
+        await asyncio.Event().wait()
 
     async def _start_control_plane(self, stack: contextlib.AsyncExitStack) -> _ApiServer:
         """Prepare all hosts, boot those of the control plane, and make the API server reachable on loopback."""
@@ -191,9 +192,6 @@ class Supervisor:
                 case "routers":
                     await self._fabric.replace(request.routers)
                     return {}
-                case "down":
-                    self._end("down")
-                    return {}
             raise LabError(f"unknown control request {request.verb!r}")
 
         return handle
@@ -213,8 +211,11 @@ class Supervisor:
         self._paths.state.write_bytes(msgspec.json.encode(state))
 
     def _end(self, cause: str) -> None:
-        log.info("lab_ends", cause=cause)
-        self._ended.set()
+        """Stop the lab, also while it starts. A second request must not interrupt the cleanup."""
+        if self._task is not None:
+            log.info("lab_ends", cause=cause)
+            self._task.cancel()
+            self._task = None
 
     def _end_with(self, pid: int) -> None:
         loop, process = asyncio.get_running_loop(), os.pidfd_open(pid)
@@ -227,8 +228,9 @@ class Supervisor:
 
 
 def _report(text: str) -> None:
-    """Write the only line of standard output."""
-    print(text, flush=True)
+    """Write the only line of standard output. Later ones are discarded."""
+    with contextlib.suppress(BrokenPipeError):  # `up` was killed.
+        print(text, flush=True)
     devnull = os.open(os.devnull, os.O_WRONLY)
     os.dup2(devnull, sys.stdout.fileno())
     os.close(devnull)

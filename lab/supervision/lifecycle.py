@@ -11,7 +11,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Network
 from pathlib import Path
@@ -22,7 +21,8 @@ from lab.network.topology import Topology
 from lab.paths import LAB_COMMAND, REPO_ROOT, LabError, Paths, State
 from lab.runtime.images import NGINX
 from lab.runtime.processes import BASE_PATH
-from lab.supervision import cleanup, control
+from lab.supervision import cleanup
+from lab.waiting import WaitTimeoutError, wait_for
 
 STOP_TIMEOUT_S: Final = 20.0
 CONTAINERS_STOP_TIMEOUT_S: Final = 180.0
@@ -90,7 +90,11 @@ def start_supervisor(paths: Paths, module: str, flags: Sequence[str]) -> None:
         process = subprocess.Popen(command, cwd=REPO_ROOT, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log)
     with process:
         assert process.stdout is not None
-        line = process.stdout.readline().decode().strip()
+        try:
+            line = process.stdout.readline().decode().strip()
+        except KeyboardInterrupt:
+            down(paths)
+            raise
     if line != "ready":
         if (left := paths.read_state()) is not None:
             _wait_ended(left, STOP_TIMEOUT_S)
@@ -109,10 +113,11 @@ def down(paths: Paths) -> bool:
         return False
     running = _is_locked(paths)
     if running:
-        state = paths.read_state()
+        state = _state_of_lock_holder(paths)
         limit_s = CONTAINERS_STOP_TIMEOUT_S if state and state.containers else STOP_TIMEOUT_S
-        with contextlib.suppress(LabError):
-            control.call(paths, "down")
+        if state is not None and _is_supervisor(state.pid):
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(state.pid, signal.SIGTERM)
         if not _wait_unlocked(paths, limit_s):
             _kill_supervisor(paths)
         if state is not None:
@@ -120,6 +125,13 @@ def down(paths: Paths) -> bool:
     with paths.lock():
         cleanup.clear(paths, topology.lab_id(paths.root))
     return running
+
+
+def _state_of_lock_holder(paths: Paths) -> State | None:
+    """Return the State, which a supervisor writes a moment after it took the lock."""
+    with contextlib.suppress(WaitTimeoutError):
+        wait_for(lambda: paths.read_state() or not _is_locked(paths), timeout_s=STOP_TIMEOUT_S)
+    return paths.read_state()
 
 
 def _is_locked(paths: Paths) -> bool:
@@ -131,12 +143,10 @@ def _is_locked(paths: Paths) -> bool:
 
 
 def _wait_unlocked(paths: Paths, limit_s: float) -> bool:
-    deadline = time.monotonic() + limit_s
-    while _is_locked(paths):
-        if time.monotonic() > deadline:
-            return False
-        time.sleep(0.02)
-    return True
+    try:
+        return wait_for(lambda: not _is_locked(paths), timeout_s=limit_s)
+    except WaitTimeoutError:
+        return False
 
 
 def _is_supervisor(pid: int) -> bool:
@@ -148,9 +158,8 @@ def _is_supervisor(pid: int) -> bool:
 
 def _wait_ended(state: State, limit_s: float) -> None:
     """Wait for the processes: a supervisor releases its lock a moment before it ends, and its guardian ends after it."""
-    deadline = time.monotonic() + limit_s
-    while any(_is_supervisor(pid) for pid in (state.pid, state.guardian)) and time.monotonic() < deadline:
-        time.sleep(0.02)
+    with contextlib.suppress(WaitTimeoutError):
+        wait_for(lambda: not any(map(_is_supervisor, (state.pid, state.guardian))), timeout_s=limit_s)
 
 
 def _kill_supervisor(paths: Paths) -> None:

@@ -5,9 +5,8 @@ making a directory, renaming or removing something, binding or connecting a sock
 process with SIGKILL before the action, as when a machine runs out of memory; `fail` lets the action end with an error, as with
 a full disk. Standard error lists every action, so a run with action 0, which never comes, shows how many there are.
 
-Only the actions of the set-up count, which are the same in every run. They end when the lab can answer and the cluster makes
-its first connection to the API server. After that, the number of actions depends on how fast the lab answers. The product knows
-nothing of this.
+Only the actions up to the boot of the control plane count, which are the same in every run. They end with the first connection
+to the API server, and a line says so. After that, the number of actions depends on how fast Kubernetes starts.
 """
 
 from __future__ import annotations
@@ -30,7 +29,6 @@ ACTIONS = {
     "os.chmod",
     "shutil.rmtree",
     "socket.bind",
-    "socket.connect",
 }
 
 
@@ -41,7 +39,6 @@ class Fate:
         self.how = how
         self.number = number
         self.armed = False
-        self.asked = False  # The lab can answer; further actions belong to the cluster.
         self.count = 0
 
     def arm(self) -> None:
@@ -52,12 +49,13 @@ class Fate:
         """The audit hook."""
         if not self.armed or details[:1] == (os.devnull,):
             return
+        if event == "socket.connect":
+            self.armed = False
+            os.write(2, b"no more actions\n")
         writes = event == "open" and isinstance(details[2], int) and bool(details[2] & (os.O_WRONLY | os.O_RDWR | os.O_CREAT))
         enters = event == "open" and "/ns/net" in str(details[0])
         if not (writes or enters or event in ACTIONS):
             return
-        self.armed = not self.asked
-        self.asked = event == "os.chmod" and str(details[0]).endswith("/control.sock")
         self.count += 1
         os.write(2, f"action {self.count}: {event} {details[:1]}\n".encode())
         if self.count == self.number:

@@ -40,16 +40,18 @@ async def who_answers(lab: Lab) -> set[str]:
         return {nodes[each.sender_mac] for each in client.frames if each.operation == 2 and each.sender == ADDRESS}
 
 
-@pytest.mark.parametrize(("mode", "answering"), [("ipvs", {"n1", "n2"}), ("ipvs-strict-arp", set())], ids=["trap", "remedy"])
-def test_in_ipvs_mode_every_kernel_answers_for_every_service_unless_arp_is_strict(mode: str, answering: set[str]) -> None:
-    lab = a_lab(mode)
+def test_in_ipvs_mode_every_kernel_answers_for_every_service_unless_arp_is_strict() -> None:
+    lab = a_lab("ipvs")
     lab.command("down")
-    lab.command("up", "--nodes", str(NODES), "--proxy-mode", mode)
+    lab.command("up", "--nodes", str(NODES), "--proxy-mode", "ipvs-strict-arp")
     try:
         balanced(lab)
         names = [node.name for node in lab.topology.nodes]
         wait_for(lambda: all(ADDRESS in lab.run_on(each, "ip", "address", "show", "lo").stdout for each in names), "on lo")
-        assert asyncio.run(who_answers(lab)) == answering
+        assert asyncio.run(who_answers(lab)) == set()
+        for name in names:  # The only difference of the mode `ipvs`.
+            lab.run_on(name, "sysctl", "net.ipv4.conf.all.arp_ignore=0")
+        assert asyncio.run(who_answers(lab)) == set(names)
     finally:
         lab.command("down")
     assert leftovers(lab.paths) == []

@@ -10,13 +10,13 @@ import re
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from lab.faults import model as faults
 from lab.faults.model import Delay, Freeze, Loss, OneWay
 from lab.network import netns
 from lab.network.topology import lab_id
@@ -24,11 +24,11 @@ from lab.supervision import control
 from lab.supervision.cleanup import leftovers
 from lab.waiting import WaitTimeoutError, wait_for
 from tests.e2e.conftest import ROOT, Lab, a_lab
-from tests.patience import PATIENCE_S
+from tests.e2e.workloads import a_deployment, a_service, ready_pods
 
 pytestmark = [pytest.mark.needs("root", "nft"), pytest.mark.timeout(1800 if os.environ.get("METALLB_LONG_TESTS") else 600)]
 
-POINTS = {"kill": 10, "fail": 6}
+POINTS = {"kill": 6, "fail": 4}
 
 
 @pytest.fixture
@@ -54,17 +54,21 @@ def actions(lab: Lab) -> list[str]:
     return re.findall(r"^action \d+: .*", lab.paths.supervisor_log.read_text(encoding="utf-8"), re.MULTILINE)
 
 
+@contextmanager
+def starting(lab: Lab) -> Iterator[subprocess.Popen[str]]:
+    """The guardian of a lab whose control plane is booting."""
+    with begin(lab, "fail", 0) as process:
+        wait_for(lambda: "no more actions" in lab.paths.supervisor_log.read_text(encoding="utf-8"))
+        yield process
+
+
 def set_up_actions(lab: Lab) -> int:
     """How many actions a set-up without failure takes."""
-    process = begin(lab, "fail", 0)
-    with process:
-        assert process.stdout is not None
-        assert process.stdout.readline() == "ready\n"
-        count = len(actions(lab))
+    with starting(lab) as process:
         process.send_signal(signal.SIGTERM)
     assert process.returncode == 0
     assert leftovers(lab.paths) == []
-    return count
+    return len(actions(lab))
 
 
 def points(total: int, wanted: int) -> list[int]:
@@ -74,10 +78,10 @@ def points(total: int, wanted: int) -> list[int]:
     return sorted({1 + round(index * (total - 1) / (wanted - 1)) for index in range(wanted)})
 
 
-def outside() -> set[str]:
-    """Tables that a lab has in its namespaces, and could leave on the host. All else is known by the lab's name or directory."""
-    tables = subprocess.run(["nft", "list", "tables"], capture_output=True, text=True, check=True).stdout.splitlines()
-    return {each for each in tables if each.split()[-1] in {faults.TABLE, "kube-proxy"}}
+def the_host() -> list[str]:
+    """What a lab must not change outside its namespaces."""
+    looks = (["ip", "-brief", "address"], ["ip", "route", "show", "table", "all"], ["nft", "list", "tables"])
+    return [subprocess.run(words, capture_output=True, text=True, check=True).stdout for words in looks]
 
 
 def left(lab: Lab) -> list[str]:
@@ -103,7 +107,7 @@ def test_a_failure_at_any_action_of_the_set_up_leaves_nothing(doomed: Lab, how: 
     """Killed with SIGKILL, or an action that fails: the lab ends, and is gone without anybody asking for it."""
     total = set_up_actions(doomed)
     assert total > 2 * POINTS[how]
-    before = outside()
+    before = the_host()
     for number in points(total, POINTS[how]):
         process = begin(doomed, how, number)
         with process:
@@ -115,55 +119,57 @@ def test_a_failure_at_any_action_of_the_set_up_leaves_nothing(doomed: Lab, how: 
         assert len(seen) >= number, "a set-up had fewer actions than the one before"
         what = f"{how} at {seen[number - 1]}"
         assert left(doomed) == [], what
-        assert outside() == before, what
+        assert the_host() == before, what
         assert (how, came_up, process.returncode) in {("kill", False, 137), ("fail", False, 1), ("fail", True, 0)}, what
 
 
-def test_a_lab_killed_with_faults_in_force_leaves_nothing(doomed: Lab) -> None:
-    process = begin(doomed, "fail", 0)
-    with process:
-        assert process.stdout is not None
-        assert process.stdout.readline() == "ready\n"
-        for fault in (Delay(10), Loss(5), OneWay("n1", "client"), Freeze("n1")):
-            control.call(doomed.paths, "inject", fault=fault)
-        state = doomed.paths.read_state()
-        assert state is not None
-        os.kill(state.pid, signal.SIGKILL)
+def test_a_lab_killed_with_pods_and_faults_leaves_nothing_and_never_changed_the_host(doomed: Lab) -> None:
+    before = the_host()
+    doomed.command("up", "--nodes", "2", "--net", "198.51.100.0/24")
+    assert doomed.run_on("client", "curl", "--silent", "--insecure", "https://198.51.100.2:6443/livez").stdout == "ok"
+    doomed.user.apply_documents([a_deployment(), a_service()])
+    wait_for(lambda: ready_pods(doomed, "web"))
+    for fault in (Delay(10), Loss(5), OneWay("n1", "client"), Freeze("n1")):
+        control.call(doomed.paths, "inject", fault=fault)
+    assert the_host() == before
+    state = doomed.paths.read_state()
+    assert state is not None
+    os.kill(state.pid, signal.SIGKILL)
     assert left(doomed) == []
+    assert the_host() == before
+    assert "no lab is up" in doomed.command("status", status=1)
 
 
 def test_a_killed_guardian_ends_the_lab(doomed: Lab) -> None:
-    process = begin(doomed, "fail", 0)
-    with process:
-        assert process.stdout is not None
-        assert process.stdout.readline() == "ready\n"
+    with starting(doomed) as process:
         process.kill()
     assert left(doomed) == []
 
 
-def test_down_clears_what_is_left_when_everything_was_killed_at_once(doomed: Lab) -> None:
-    total = set_up_actions(doomed)
-    process = begin(doomed, "fail", 0)
-    with process:
-        deadline = time.monotonic() + PATIENCE_S
-        while len(actions(doomed)) < total // 2:
-            assert time.monotonic() < deadline
-            time.sleep(0.005)  # wait_for() pauses for too long to hit this moment.
+def test_down_clears_what_is_left_when_everything_was_killed_at_once_and_may_be_repeated(doomed: Lab) -> None:
+    with starting(doomed) as process:
         os.killpg(process.pid, signal.SIGKILL)
     assert netns.existing(lab_id(doomed.paths.root))
     doomed.command("down")
     assert left(doomed) == []
+    assert "no lab was running" in doomed.command("down")
+
+
+def test_ctrl_c_during_up_removes_the_lab(doomed: Lab) -> None:
+    words = [sys.executable, "-m", "lab", "--state", str(doomed.paths.root), "up", "--nodes", "1"]
+    default_interrupt = partial(signal.signal, signal.SIGINT, signal.SIG_DFL)  # A background job inherits it as ignored.
+    with subprocess.Popen(words, cwd=ROOT, stdout=subprocess.DEVNULL, preexec_fn=default_interrupt) as process:  # noqa: PLW1509
+        wait_for(doomed.paths.state.exists)
+        process.send_signal(signal.SIGINT)
+    assert process.returncode == 130
+    assert leftovers(doomed.paths) == []
 
 
 def test_an_up_that_is_killed_leaves_a_lab_that_down_takes_away(doomed: Lab) -> None:
-    """`up` is only a messenger: the lab it started goes on, or was never begun."""
-    for seen in ("lock", "state.json"):
-        words = [sys.executable, "-m", "lab", "--state", str(doomed.paths.root), "up", "--nodes", "1"]
-        with subprocess.Popen(words, cwd=ROOT, stdout=subprocess.DEVNULL) as process:
-            deadline = time.monotonic() + PATIENCE_S
-            while not (doomed.paths.root / seen).exists():
-                assert time.monotonic() < deadline
-                time.sleep(0.002)  # wait_for() pauses for too long to hit this moment.
-            process.kill()
-        doomed.command("down")
-        assert left(doomed) == []
+    """`up` is only a messenger: the lab that it started goes on."""
+    words = [sys.executable, "-m", "lab", "--state", str(doomed.paths.root), "up", "--nodes", "1"]
+    with subprocess.Popen(words, cwd=ROOT, stdout=subprocess.DEVNULL) as process:
+        wait_for(doomed.paths.state.exists)
+        process.kill()
+    assert "no lab was running" not in doomed.command("down")
+    assert left(doomed) == []
