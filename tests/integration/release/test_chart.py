@@ -43,7 +43,13 @@ prometheus:
   prometheusRule: {enabled: true}
   dashboard: {enabled: true}
 """
-OTHERS = {"logLevel": "debug", "naming": "metallb-py", "validationFailurePolicy": "Fail", "thresholds": [{"percent": 50}]}
+OTHERS = {
+    "scope": "LoadBalancer",
+    "logLevel": "debug",
+    "naming": "metallb-py",
+    "validationFailurePolicy": "Fail",
+    "thresholds": [{"percent": 50}],
+}
 
 
 @functools.cache
@@ -153,21 +159,20 @@ def with_value(values: Values, path: tuple[str, ...], value: object) -> Values:
 
 
 def test_every_value_has_an_effect() -> None:
-    base = yaml.safe_load(EVERYTHING) | {
-        "naming": "metallb",
-        "fastFailover": {},
-        "trafficSteering": {},
-        "crds": {"enabled": False},
-    }
-    before = template(base)
-    current = dict(leaves(yaml.safe_load((CHART / "values.yaml").read_text()))) | dict(leaves(base))
-    tested_below = {"frr-k8s", "fastFailover", "trafficSteering", "confirm"}
+    everything = yaml.safe_load(EVERYTHING) | {"naming": "metallb", "crds": {"enabled": False}}
+    need_memberlist = {"fastFailover": {}, "trafficSteering": {}}
+    without = everything | need_memberlist
+    current = dict(leaves(yaml.safe_load((CHART / "values.yaml").read_text()))) | dict(leaves(everything))
+    tested_below = {"frr-k8s", "confirm"}
     changed = {
-        path: with_value(base, path, another(path[-1], value)) for path, value in current.items() if not tested_below & {*path}
+        path: with_value(everything if path[0] in need_memberlist else without, path, another(path[-1], value))
+        for path, value in current.items()
+        if not tested_below & {*path}
     }
+    before = {True: template(everything), False: template(without)}
     with ThreadPoolExecutor(2) as pool:
         rendered = zip(changed, pool.map(template, changed.values()), strict=True)
-        assert [path for path, text in rendered if text == before or ignored(text)] == []
+        assert [path for path, text in rendered if text == before[path[0] in need_memberlist] or ignored(text)] == []
 
 
 def test_of_metallbs_values_only_those_for_frr_are_ignored() -> None:
