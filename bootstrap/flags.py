@@ -159,6 +159,13 @@ def _normalize(name: str) -> str:
     return re.sub("[-_.]", "", name).lower()
 
 
+def is_on(name: str, arguments: Iterable[str]) -> bool:
+    """Return whether a boolean flag is on in another program's command line, as parse() would read it."""
+    found = (one.lstrip("-").partition("=") for one in arguments if one.startswith("-"))
+    values = [text if equals else "true" for flag, equals, text in found if flag == name]
+    return bool(values) and values[-1] in _TRUE
+
+
 def _is_typo(one: str, other: str) -> bool:
     """Whether two strings differ by at most one character or one transposition."""
     for _ in range(2):  # Strip the common prefix, then (reversed) the common suffix.

@@ -18,9 +18,11 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from config import node_addresses
+from config.eligibility import node_obstacle
 from config.kinds.service_l2_status import LABEL_NODE, LABEL_SERVICE_NAME, LABEL_SERVICE_NAMESPACE
 from config.lb_class import serves
-from config.model import ServiceKey
+from config.model import NodeName, ServiceKey
 from controller import observe
 from controller.apply import Recorder, reference
 from controller.configuration import Configuration
@@ -198,7 +200,9 @@ class AnnouncedConditions:
         # MetalLB's speakers have ConfigurationStates only since 0.15.3.
         self._any_speaker_running = has_states or bool(self._service_of) or not self._any_state_seen
         nodes = self._stores.node_stores.nodes.snapshot().values()
-        self._any_node_eligible = not nodes or not all(one.excluded for one in nodes) or not self._honour_exclude_label()
+        honour = self._honour_exclude_label()
+        excluded = (node_obstacle(has_exclude_label=one.excluded, honour_exclude_label=honour) for one in nodes)
+        self._any_node_eligible = not nodes or not all(excluded)
 
     def _honour_exclude_label(self) -> bool:
         return not any(one.ignores_exclude_label for one in self._pods.snapshot().values())
@@ -320,7 +324,15 @@ class AnnouncedConditions:
             return desired
         found = await self._endpoints(service.key) if view.spec.external_traffic_policy == "Local" else None
         serving = None if found is None else frozenset(one.node_name for one in found if one.node_name)
-        reasons = refusals(service, self._configuration.compiled.config, Nodes(labels, serving, self._honour_exclude_label()))
+        views = self._stores.node_stores.nodes.snapshot().values()
+        nodes = Nodes(
+            labels,
+            serving,
+            self._honour_exclude_label(),
+            frozenset(one.key for one in views if one.network_unavailable),
+            node_addresses.owners((NodeName(one.key), one.addresses) for one in views),
+        )
+        reasons = refusals(service, self._configuration.compiled.config, nodes)
         return replace(desired, message=f"not announced: {reasons}") if reasons else desired
 
     async def _labels_of_nodes(self) -> Mapping[str, Mapping[str, str]]:

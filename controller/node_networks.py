@@ -52,6 +52,7 @@ class NodeView(msgspec.Struct, frozen=True):
     """Whether a label excludes it from load balancing."""
     unreachable: bool = False
     """Whether its kubelet has stopped reporting (Ready=Unknown)."""
+    network_unavailable: bool = False
 
 
 class StateView(msgspec.Struct, frozen=True):
@@ -74,7 +75,8 @@ def node_view(node: objects.Node) -> NodeView:
     """Reduce a Node to the fields that are cached."""
     addresses = node_addresses.read((one.type, one.address) for one in node.status.addresses or ())
     unreachable = any(one.type == "Ready" and one.status == "Unknown" for one in node.status.conditions or ())
-    return NodeView(node.key, node.uid, node.version, addresses, EXCLUDE_LABEL in (node.metadata.labels or {}), unreachable)
+    excluded = EXCLUDE_LABEL in (node.metadata.labels or {})
+    return NodeView(node.key, node.uid, node.version, addresses, excluded, unreachable, node.network_unavailable)
 
 
 def state_view(state: objects.RawObject) -> StateView:

@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from bootstrap.flags import is_on
 from controller.decide.evidence import Speakers
 from controller.node_networks import NodeView, StateView
 from kube.objects import ObjectKey, RawObject
@@ -40,7 +41,7 @@ def pod_view(pod: RawObject) -> PodView:
     """Return the cached part of a Pod."""
     spec, status = pod.document.get("spec") or {}, _speaker_status(pod.document)
     speakers = [one for one in spec.get("containers") or () if one.get("name") == "speaker"]
-    flags = {str(flag).lstrip("-").removesuffix("=true") for one in speakers for flag in one.get("args") or ()}
+    arguments = (str(word) for one in speakers for word in one.get("args") or ())
     starting = not status.get("ready") and not status.get("restartCount")
     in_rollout = bool(speakers) and (starting or bool(pod.metadata.deletion_timestamp))
     return PodView(
@@ -50,7 +51,7 @@ def pod_view(pod: RawObject) -> PodView:
         spec.get("nodeName", ""),
         speaker_running(pod.document),
         in_rollout,
-        "ignore-exclude-lb" in flags,
+        is_on("ignore-exclude-lb", arguments),
     )
 
 

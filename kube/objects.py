@@ -8,7 +8,7 @@ limit which daemon modules may import this one.
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import Any, NewType, Protocol
+from typing import Any, Final, NewType, Protocol
 
 import msgspec
 
@@ -187,6 +187,9 @@ class EndpointSlice(View, frozen=True, kw_only=True):
         return (self.metadata.labels or {}).get(SERVICE_NAME_LABEL, "")
 
 
+NETWORK_UNAVAILABLE: Final = "NetworkUnavailable"
+
+
 class NodeAddress(ApiStruct, frozen=True, kw_only=True):
     """An address of a Node: InternalIP, Hostname and so on."""
 
@@ -220,6 +223,11 @@ class Node(View, frozen=True, kw_only=True):
 
     spec: NodeSpec = NodeSpec()
     status: NodeStatus = NodeStatus()
+
+    @property
+    def network_unavailable(self) -> bool:
+        """Whether its NetworkUnavailable condition is True."""
+        return any(one.type == NETWORK_UNAVAILABLE and one.status == "True" for one in self.status.conditions or ())
 
 
 class Namespace(View, frozen=True, kw_only=True):

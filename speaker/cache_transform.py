@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from config.rules import PREFIXES
 from kube import resources
 from kube.objects import (
+    NETWORK_UNAVAILABLE,
     SERVICE_NAME_LABEL,
     Condition,
     Endpoint,
@@ -35,7 +36,6 @@ from kube.objects import (
 )
 from speaker.conditions import while_unannounced
 
-NETWORK_UNAVAILABLE: Final = "NetworkUnavailable"
 READY: Final = "Ready"
 SHUTTING_DOWN: Final = "node is shutting down"
 DRAINING_TAINTS: Final = ("ToBeDeletedByClusterAutoscaler", "node.kubernetes.io/out-of-service")

@@ -49,7 +49,6 @@ from speaker.stores import (
     SHARE_ANNOTATIONS,
     Stores,
     is_draining,
-    network_unavailable,
     probe_port,
     service_of_slice,
 )
@@ -90,7 +89,7 @@ class Observer:
         self._count_endpoints = False
         self.endpoint_changes = 0
         """Increases whenever the endpoints of a LoadBalancer Service change."""
-        self.world = World(me, Cluster(honour_exclude_label=honour_exclude_label))
+        self.world = World(me, Cluster(honour_exclude_label=honour_exclude_label), excluded=excluded)
 
     def resync(self) -> None:
         """Convert everything again in the next observe(), because the last one may have failed halfway."""
@@ -138,7 +137,16 @@ class Observer:
         if cluster is before.cluster and not changed and not own and holders is before.holders and not resync:
             return Changes()
         self.world = World(
-            before.me, cluster, services, sharers, current_links, join_wait, isolation, owned_at_isolation, holders
+            before.me,
+            cluster,
+            services,
+            sharers,
+            current_links,
+            join_wait,
+            isolation,
+            owned_at_isolation,
+            holders,
+            self._excluded,
         )
         lost, all_services = _compare(before.cluster, cluster)
         all_services |= resync
@@ -351,7 +359,7 @@ def node_of(view: objects.Node) -> Node:
     return Node(
         NodeName(view.metadata.name),
         MappingProxyType(labels),
-        network_unavailable(view),
+        view.network_unavailable,
         EXCLUDE_LABEL in labels,
         node_addresses.read((one.type, one.address) for one in view.status.addresses or ()),
         is_draining(view),

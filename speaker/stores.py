@@ -18,7 +18,7 @@ from kube import objects
 from kube.objects import ObjectKey
 from kube.store import Store, generation_fingerprint
 from speaker.bgp.node_facts import SecretView
-from speaker.cache_transform import DRAINING_TAINTS, NETWORK_UNAVAILABLE, READY, SHUTTING_DOWN
+from speaker.cache_transform import DRAINING_TAINTS, READY, SHUTTING_DOWN
 
 COMMUNITIES = f"{OWN_PREFIX}bgp-communities"
 """The Service annotation with comma-separated BGP communities for its routes."""
@@ -52,7 +52,7 @@ def slice_fingerprint(view: objects.EndpointSlice) -> object:
 
 def node_fingerprint(view: objects.Node) -> object:
     """Return the part of a Node that a speaker's decisions read; heartbeats do not count."""
-    return (view.metadata.labels, network_unavailable(view), view.status.addresses, is_draining(view))
+    return (view.metadata.labels, view.network_unavailable, view.status.addresses, is_draining(view))
 
 
 def namespace_fingerprint(view: objects.Namespace) -> object:
@@ -117,11 +117,6 @@ class Stores(msgspec.Struct, frozen=True):
 def service_of_slice(view: objects.EndpointSlice) -> ServiceKey | None:
     """Return the Service that an EndpointSlice belongs to; None if it names none."""
     return ServiceKey(f"{view.metadata.namespace}/{view.service_name}") if view.service_name else None
-
-
-def network_unavailable(view: objects.Node) -> bool:
-    """Return whether the Node's NetworkUnavailable condition is True."""
-    return any(one.type == NETWORK_UNAVAILABLE and one.status == "True" for one in view.status.conditions or ())
 
 
 def is_not_ready(view: objects.Node) -> bool:

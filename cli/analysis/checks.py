@@ -17,7 +17,7 @@ from cli.analysis.findings import Finding
 from cli.analysis.members import members
 from cli.analysis.pools import all_known, pools
 from cli.analysis.pools import findings as pool_findings
-from cli.analysis.prediction import compiled, gateway_requests, honours_exclude_label, lb_class
+from cli.analysis.prediction import compiled, excluded_nodes, gateway_requests, lb_class
 from cli.facts.model import Facts, PodInfo
 from config.model import EXCLUDE_LABEL, ServiceKey
 from config.node_addresses import read as addresses_in
@@ -216,8 +216,8 @@ def _check_legacy_config(facts: Facts) -> CheckOutput:
 def _check_exclude_label(facts: Facts) -> CheckOutput:
     if facts.nodes is None:
         return None
-    excluded = [one for one in facts.nodes if EXCLUDE_LABEL in (one.metadata.labels or {})]
-    every = excluded and len(excluded) == len(facts.nodes) and honours_exclude_label(facts)
+    excluded = excluded_nodes(facts)
+    every = excluded and len(excluded) == len(facts.nodes)
     return [Finding("LB065", f"all {len(excluded)} nodes have the label {EXCLUDE_LABEL}")] if every else []
 
 
@@ -313,7 +313,7 @@ def _check_pools(facts: Facts) -> CheckOutput:
 
 def _check_gateways(facts: Facts) -> CheckOutput:
     """Compute each Gateway's condition: some Gateway controllers remove the one in its status."""
-    if facts.daemons is not None and not any(one.argument("gateway-addresses") == "true" for one in facts.daemons):
+    if facts.daemons is not None and not facts.has_gateway_addresses:
         return "Gateway addresses are not enabled"
     if facts.gateways is None or facts.services is None:
         return None

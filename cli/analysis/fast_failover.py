@@ -17,7 +17,7 @@ def check(facts: Facts) -> list[Finding] | str | None:
     """Return what would keep it from acting; a string if it is off; None if that is unknown."""
     pods, reports = facts.daemons_of("speaker"), _reports(facts)
     speakers = {one.node for one in pods if one.node} | facts.speakers.keys()
-    enabled = {one.node for one in pods if one.argument("fast-failover").lower() in {"true", "t", "1"}} | reports.keys()
+    enabled = {one.node for one in pods if one.is_on("fast-failover")} | reports.keys()
     if not enabled:
         return "fast failover is off" if speakers else None
     # A speaker without memberlist reports None. One that was not queried, or is an older release, is taken to vote if it is ready.

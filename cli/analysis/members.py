@@ -6,8 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from cli.analysis import node_health
+from cli.analysis.prediction import excluded_nodes
 from cli.facts.model import Facts
-from config.model import EXCLUDE_LABEL, NodeName
+from config.model import NodeName
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +49,7 @@ def members(facts: Facts) -> list[Member]:
         for one in view:
             seen.setdefault(one["name"], {}).setdefault(one["state"], []).append(viewer)
     pods = {one.node: one for one in facts.daemons_of("speaker")}
-    excluded = {one.metadata.name for one in facts.nodes or () if EXCLUDE_LABEL in (one.metadata.labels or {})}
+    excluded = excluded_nodes(facts)
     names = {*seen, *pods, *facts.speakers}
     health = node_health.health(facts)
     found = []

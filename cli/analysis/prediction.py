@@ -19,8 +19,9 @@ from cli.analysis.announcements import live_members
 from cli.facts.model import Facts, labels_of
 from config.compile import Compiled, compile_config
 from config.cross_validation import ValidationContext
+from config.eligibility import node_obstacle
 from config.kinds import ConfigObject
-from config.model import IPAddress, NodeName, ObjectRef, ServiceKey
+from config.model import EXCLUDE_LABEL, IPAddress, NodeName, ObjectRef, ServiceKey
 from config.networks import NETWORKS
 from config.text import TextError
 from config.values import parse_address
@@ -200,7 +201,17 @@ def lb_class(facts: Facts) -> str:
 
 def honours_exclude_label(facts: Facts) -> bool:
     """Return whether speakers respect the label that excludes a node from load balancing."""
-    return not any(one.argument("ignore-exclude-lb") == "true" for one in facts.daemons_of("speaker"))
+    return not any(one.is_on("ignore-exclude-lb") for one in facts.daemons_of("speaker"))
+
+
+def excluded_nodes(facts: Facts) -> frozenset[str]:
+    """Return the nodes that a label excludes from load balancing."""
+    honour = honours_exclude_label(facts)
+    return frozenset(
+        name
+        for name, labels in labels_of(facts.nodes).items()
+        if node_obstacle(has_exclude_label=EXCLUDE_LABEL in labels, honour_exclude_label=honour)
+    )
 
 
 def members(facts: Facts) -> frozenset[NodeName] | None:

@@ -70,6 +70,15 @@ def render(found: Outcome | None, output: str) -> int:
     return EXIT_PROBLEM if found.effects or found.problems else EXIT_OK
 
 
+def preview(facts: Facts, changes: Sequence[Mapping[str, Any]], output: str, *, delete: bool = False) -> int:
+    """Print the effects of applying or deleting objects; return the exit status."""
+    may_matter = facts.daemons is None or facts.has_gateway_addresses
+    if may_matter and facts.gateways is None and any(one.get("kind") == "Gateway" for one in changes):
+        print("lbctl: cannot predict the result without read access to Gateways and Pods")
+        return EXIT_ERROR
+    return render(outcome(facts, (deleted if delete else applied)(facts, changes)), output)
+
+
 def read_objects(names: Sequence[str], subcommand: str) -> list[Mapping[str, Any]] | None:
     """Return the objects in the files; None if one cannot be read, with the reasons on standard error."""
     read, unreadable = repository.read(names, recursive=False)
@@ -121,8 +130,4 @@ def run(options: argparse.Namespace) -> int:
     changes = read_objects(options.filename, "diff")
     if changes is None:
         return EXIT_ERROR
-
-    def show(facts: Facts) -> int:
-        return render(outcome(facts, (deleted if options.delete else applied)(facts, changes)), options.output)
-
-    return collect.run("diff", show, options)
+    return collect.run("diff", lambda facts: preview(facts, changes, options.output, delete=options.delete), options)

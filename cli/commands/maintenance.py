@@ -118,7 +118,7 @@ async def _forwarded_connections(client: KubeClient, node: str, namespace: str) 
     except KubeError:  # Maintenance does not need this permission.
         return ""
     facts = api.facts_of({"Pod": tuple(pods.items)}, namespace)
-    if not any(one.argument("traffic-steering") == "true" for one in facts.daemons_of("speaker")):
+    if not any(one.is_on("traffic-steering") for one in facts.daemons_of("speaker")):
         return ""
     for _ in range(COUNT_ATTEMPTS):
         found = await daemons.query(client, facts)

@@ -110,7 +110,7 @@ async def read(client: KubeClient, *, lb_namespace: str, namespace: str) -> Fact
     if reader.failure is not None and not reader.answered:
         raise reader.failure
     found = {kind: one.result() for kind, one in tasks.items()}
-    if any(one.argument("gateway-addresses") == "true" for one in _parse_all(found["Pod"], parse_daemon) or ()):
+    if any(one.is_on("gateway-addresses") for one in _parse_all(found["Pod"], parse_daemon) or ()):
         found[GATEWAYS.kind] = await reader.all(GATEWAYS, None)
     some = facts_of(reader.partial, lb_namespace)
     return replace(

@@ -14,6 +14,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any, Literal
 
+from bootstrap.flags import is_on
 from kube import objects
 
 Status = Mapping[str, Any]
@@ -44,6 +45,10 @@ class Daemon:
     image: str = ""
     running: bool | None = None
     """Whether its speaker container runs; None if it reports none."""
+
+    def is_on(self, flag: str) -> bool:
+        """Return whether a boolean command-line flag is on."""
+        return is_on(flag, self.arguments)
 
     def argument(self, flag: str) -> str:
         """Return the value of a command-line flag: empty if unset, "true" for a boolean flag."""
@@ -160,6 +165,11 @@ class Facts:
     def has_all_config(self) -> bool:
         """Whether all configuration kinds and the Namespaces were read."""
         return self.namespaces is not None and bool(self.configuration) and None not in self.configuration.values()
+
+    @property
+    def has_gateway_addresses(self) -> bool:
+        """Whether a controller is known to run with --gateway-addresses."""
+        return any(one.is_on("gateway-addresses") for one in self.daemons or ())
 
     @property
     def visible_services(self) -> tuple[objects.Service, ...]:

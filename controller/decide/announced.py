@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 import msgspec
 
 from config import codes
+from config.eligibility import selecting
 from config.model import BgpAdvertisement, Config, L2Advertisement
-from config.selectors import selects
 from controller.decide.evidence import Evidence
 from controller.decide.world import AnnouncedCondition, Service
 
@@ -46,18 +46,19 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
 class Advertisements(NamedTuple):
     """The advertisements that select a Service and its pool, on whichever nodes."""
 
-    layer2: list[L2Advertisement]
-    bgp: list[BgpAdvertisement]
+    layer2: tuple[L2Advertisement, ...] = ()
+    bgp: tuple[BgpAdvertisement, ...] = ()
 
 
 def advertisements_of(service: Service, config: Config) -> Advertisements:
     """Return the advertisements that select a Service."""
     pool = config.pool_of(service.recorded.addresses)
-
-    def applies(one: L2Advertisement | BgpAdvertisement) -> bool:
-        return pool is not None and pool.name in one.pools and selects(one.service_selectors, service.labels)
-
-    return Advertisements([*filter(applies, config.l2_advertisements)], [*filter(applies, config.bgp_advertisements)])
+    if pool is None:
+        return Advertisements()
+    return Advertisements(
+        selecting(config.l2_advertisements, pool.name, service.labels),
+        selecting(config.bgp_advertisements, pool.name, service.labels),
+    )
 
 
 def condition_for(service: Service, facts: Facts) -> AnnouncedCondition:

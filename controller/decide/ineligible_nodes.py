@@ -1,7 +1,7 @@
 """Explains why each node cannot announce a Service, when the nodes have different reasons.
 
 controller/announced_condition.py puts the text into the notAnnounced Event. The speakers decide independently; these are the
-reasons that can be inferred from API objects. Pure.
+reasons that their rules (config/eligibility.py) give for the API objects. Pure.
 """
 
 from __future__ import annotations
@@ -11,7 +11,8 @@ from typing import Final
 
 import msgspec
 
-from config.model import EXCLUDE_LABEL, Config
+from config.eligibility import Obstacle, node_obstacle, service_obstacle
+from config.model import EXCLUDE_LABEL, Config, IPAddress, NodeName
 from config.selectors import selects
 from config.text import join_limited
 from controller.decide.announced import advertisements_of
@@ -21,6 +22,14 @@ NO_CANDIDATE: Final = "NoCandidate"
 """The reason of the Announced condition when no single cause applies to all nodes."""
 NAMED_MAX: Final = 5
 """How many nodes are named for one reason: an Event holds 1024 characters."""
+_TEXTS: Final = {
+    Obstacle.EXCLUDED: "excluded from load balancing by a label",
+    Obstacle.NETWORK_UNAVAILABLE: "has the condition NetworkUnavailable",
+    Obstacle.NOT_SELECTED: "not selected by any advertisement's nodeSelectors",
+    Obstacle.ADDRESS_OF_NODE: "the IP is another Node's own address",
+    Obstacle.NO_LOCAL_ENDPOINT: "no ready local endpoint, which externalTrafficPolicy: Local requires",
+    None: "eligible according to the API server (see the speaker's log)",
+}
 
 
 class Nodes(msgspec.Struct, frozen=True):
@@ -30,23 +39,29 @@ class Nodes(msgspec.Struct, frozen=True):
     serving: frozenset[str] | None = None
     honour_exclude_label: bool = True
     """False if the speakers run with --ignore-exclude-lb."""
+    network_unavailable: frozenset[str] = frozenset()
+    owners: Mapping[IPAddress, NodeName] = {}
+    """The Nodes' own addresses."""
 
 
 def refusals(service: Service, config: Config, nodes: Nodes) -> str:
     """Return each reason with its nodes; empty if there are no nodes."""
     layer2, bgp = advertisements_of(service, config)
     selectors = [one.node_selectors for some in (layer2, bgp) for one in some]
+    node_ips = {one: nodes.owners[one] for one in service.recorded.addresses if one in nodes.owners}
     by_reason: dict[str, list[str]] = {}
     for name, labels in sorted(nodes.labels.items()):
-        if EXCLUDE_LABEL in labels and nodes.honour_exclude_label:
-            reason = "excluded from load balancing by a label"
-        elif not any(selects(one, labels) for one in selectors):
-            reason = "not selected by any advertisement's nodeSelectors"
-        elif not layer2 and not any(selects(peer.node_selectors, labels) for peer in config.peers):
+        obstacle = node_obstacle(
+            has_exclude_label=EXCLUDE_LABEL in labels,
+            honour_exclude_label=nodes.honour_exclude_label,
+            network_unavailable=name in nodes.network_unavailable,
+        ) or service_obstacle(
+            NodeName(name), selected=any(selects(one, labels) for one in selectors), node_ips=node_ips, serving=nodes.serving
+        )
+        has_peer = any(selects(peer.node_selectors, labels) for peer in config.peers)
+        if obstacle in {None, Obstacle.NO_LOCAL_ENDPOINT} and not layer2 and not has_peer:
             reason = "not selected by any BGPPeer's nodeSelectors"
-        elif nodes.serving is not None and name not in nodes.serving:
-            reason = "no ready local endpoint, which externalTrafficPolicy: Local requires"
         else:
-            reason = "eligible according to the API server (see the speaker's log)"
+            reason = _TEXTS[obstacle]
         by_reason.setdefault(reason, []).append(name)
     return "; ".join(f"{join_limited(names, NAMED_MAX)}: {reason}" for reason, names in by_reason.items())

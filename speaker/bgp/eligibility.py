@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
 from itertools import combinations
 
+from config.eligibility import selecting
 from config.model import BgpAdvertisement, NodeName, Peer, PeerName, PoolName
 from config.selectors import selects
 from speaker.decide import election
@@ -24,7 +25,7 @@ def applicable_advertisements(service: Service, cluster: Cluster, node: NodeName
     if not here:
         text = f"no BGPAdvertisement for pool {pool} includes node {node}"
         return Ineligible(Reason.NO_MATCHING_BGP_ADVERTISEMENT, text)
-    found = tuple(one for one in here if selects(one.service_selectors, service.labels))
+    found = selecting(here, pool, service.labels)
     if not found:
         text = f"the serviceSelectors of {', '.join(one.name for one in here)} do not match {service.key}"
         return Ineligible(Reason.NO_MATCHING_BGP_ADVERTISEMENT, text)
@@ -35,10 +36,9 @@ def applicable_advertisements(service: Service, cluster: Cluster, node: NodeName
     fit = election.check_node(cluster.nodes.get(node, Node(node)), cluster)
     if isinstance(fit, Ineligible):
         return fit
-    if (not_here := election.check_node_ips(election.node_ips(service, cluster), node)) is not None:
-        return not_here
-    if service.policy is TrafficPolicy.LOCAL and node not in service.ready_nodes:
-        return Ineligible(Reason.NO_LOCAL_ENDPOINT, f"{service.key} has no ready endpoint on {node}")
+    fit = election.check_service(service, node, election.node_ips(service, cluster))
+    if isinstance(fit, Ineligible):
+        return fit
     if not service.ready:
         return Ineligible(Reason.NO_READY_ENDPOINT, f"none of the endpoints of {service.key} is ready")
     return found

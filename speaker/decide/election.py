@@ -3,12 +3,12 @@
 Speakers do not coordinate. Each runs this on the same inputs and must get the same result, or one IP would have two MAC
 addresses. It therefore uses no clock, randomness, set iteration order or local state; plan.decide() considers this node's
 interfaces and startup state afterwards. The hash is MetalLB's, so both kinds of speakers can share a cluster. BGP has no
-election and uses only the eligibility checks. `/status` and lbctl show the verdicts.
+election and uses only the eligibility checks, whose rules are in config/eligibility.py. `/status` and lbctl show the verdicts.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from hashlib import sha256
 from heapq import nsmallest
@@ -16,6 +16,7 @@ from heapq import nsmallest
 import msgspec
 
 from config import node_addresses
+from config.eligibility import Obstacle, node_obstacle, selecting, service_obstacle
 from config.model import EXCLUDE_LABEL, IPAddress, L2Advertisement, NodeName, PoolName
 from config.selectors import matches, selects
 from speaker.decide.reason import Reason
@@ -95,10 +96,14 @@ def _node_verdict(name: NodeName, cluster: Cluster) -> Verdict:
 
 def check_node(node: Node, cluster: Cluster) -> Verdict:
     """Return whether a Node may take part in load balancing at all."""
-    if node.excluded and cluster.honour_exclude_label:
-        text = f"{node.name} has the label {EXCLUDE_LABEL}"
-        return Ineligible(Reason.NODE_EXCLUDED, text)
-    if node.network_unavailable:
+    obstacle = node_obstacle(
+        has_exclude_label=node.excluded,
+        honour_exclude_label=cluster.honour_exclude_label,
+        network_unavailable=node.network_unavailable,
+    )
+    if obstacle is Obstacle.EXCLUDED:
+        return Ineligible(Reason.NODE_EXCLUDED, f"{node.name} has the label {EXCLUDE_LABEL}")
+    if obstacle is Obstacle.NETWORK_UNAVAILABLE:
         return Ineligible(Reason.NODE_NETWORK_UNAVAILABLE, f"{node.name} has the condition NetworkUnavailable")
     return ELIGIBLE
 
@@ -126,9 +131,7 @@ def match_advertisements(service: Service, cluster: Cluster) -> Match | Ineligib
         return pool
     if not service.ready:
         return Ineligible(Reason.NO_READY_ENDPOINT, f"none of the endpoints of {service.key} is ready")
-    selected = tuple(
-        one for one in cluster_index(cluster).advertisements.get(pool, ()) if selects(one.service_selectors, service.labels)
-    )
+    selected = selecting(cluster_index(cluster).advertisements.get(pool, ()), pool, service.labels)
     if service.may_share and (restricted := [one.name for one in selected if one.service_selectors]):
         return Ineligible(Reason.SHARED_WITH_SERVICE_SELECTOR, f"L2Advertisement {restricted[0]} has serviceSelectors")
     if not selected:
@@ -142,17 +145,24 @@ def node_ips(service: Service, cluster: Cluster) -> Mapping[IPAddress, NodeName]
     return {address: known[address] for address in service.addresses if address in known}
 
 
-def check_node_ips(owned: Mapping[IPAddress, NodeName], node: NodeName) -> Ineligible | None:
-    """Return why `node` may not announce the IPs in `owned`, which are Nodes' own addresses; None if it may.
+def check_service(
+    service: Service, node: NodeName, owned: Mapping[IPAddress, NodeName], not_selected_by: Sequence[L2Advertisement] = ()
+) -> Verdict:
+    """Return whether a node may announce this Service. `owned` is from node_ips().
 
-    Answering for another Node's address would cut that Node off, so this applies whatever the Service's status says.
+    `not_selected_by` are the Service's advertisements if none of them selects the node.
     """
-    for address, owner in owned.items():
-        if owner != node:
-            return Ineligible(
-                Reason.ADDRESS_OF_NODE, f"{address} is the address of node {owner}, so {node} must not answer for it"
-            )
-    return None
+    serving = service.ready_nodes if service.policy is TrafficPolicy.LOCAL else None
+    obstacle = service_obstacle(node, selected=not not_selected_by, node_ips=owned, serving=serving)
+    if obstacle is Obstacle.NOT_SELECTED:
+        names = ", ".join(one.name for one in not_selected_by)
+        return Ineligible(Reason.NO_MATCHING_ADVERTISEMENT, f"the nodeSelectors of {names} do not match {node}")
+    if obstacle is Obstacle.ADDRESS_OF_NODE:
+        address, owner = next((address, owner) for address, owner in owned.items() if owner != node)
+        return Ineligible(Reason.ADDRESS_OF_NODE, f"{address} is the address of node {owner}, so {node} must not answer for it")
+    if obstacle is Obstacle.NO_LOCAL_ENDPOINT:
+        return Ineligible(Reason.NO_LOCAL_ENDPOINT, f"{service.key} has no ready endpoint on {node}")
+    return ELIGIBLE
 
 
 def pool_for(service: Service, cluster: Cluster) -> PoolName | Ineligible:
@@ -181,12 +191,8 @@ def _eligibility(match: Match, service: Service, node: NodeName, cluster: Cluste
     verdict = index.verdicts.get(node, Ineligible(Reason.NODE_UNKNOWN, f"{node} is neither a Node nor a memberlist member"))
     if isinstance(verdict, Ineligible):
         return verdict
-    if not any(node in index.selected_nodes[one.name] for one in match.advertisements):
-        names = ", ".join(one.name for one in match.advertisements)
-        return Ineligible(Reason.NO_MATCHING_ADVERTISEMENT, f"the nodeSelectors of {names} do not match {node}")
-    if service.policy is TrafficPolicy.LOCAL and node not in service.ready_nodes:
-        return Ineligible(Reason.NO_LOCAL_ENDPOINT, f"{service.key} has no ready endpoint on {node}")
-    return (check_node_ips(match.node_ips, node) if match.node_ips else None) or ELIGIBLE
+    selected = any(node in index.selected_nodes[one.name] for one in match.advertisements)
+    return check_service(service, node, match.node_ips, () if selected else match.advertisements)
 
 
 def candidates(match: Match, service: Service, cluster: Cluster) -> tuple[NodeName, ...]:

@@ -73,18 +73,27 @@ def requested_names(named: Iterable[frozenset[InterfaceName]]) -> frozenset[Inte
     return union
 
 
-def select(links: Sequence[Link], names: frozenset[InterfaceName] | None, version: int) -> Selection:
-    """Select the named interfaces (None: all) that can announce IPs of this version. Names may be glob patterns."""
+def select(
+    links: Sequence[Link], names: frozenset[InterfaceName] | None, version: int, excluded: re.Pattern[str] | None = None
+) -> Selection:
+    """Select the named interfaces (None: all) that can announce IPs of this version. Names may be glob patterns.
+
+    `excluded` is the pattern that `links` were filtered with; it explains why a name is missing.
+    """
     check = unusable_reason if version == 4 else unusable_reason_ipv6
     present = {link.name: check(link) for link in links}
     relevant = sorted(present if names is None else {one for name in names for one in _expand(name, present)})
     usable = frozenset(name for name in relevant if name in present and present[name] is None)
-    problems = [f"{name} {present.get(name, 'does not exist')}" for name in relevant if name not in usable]
+    problems = [f"{name} {present.get(name) or _why_missing(name, excluded)}" for name in relevant if name not in usable]
     if len(problems) > NAMED_MAX:
         problems[NAMED_MAX:] = [f"and {len(problems) - NAMED_MAX} others"]
     if not relevant:
         return Selection(usable, "this node has no interface to announce on")
     return Selection(usable, ", ".join(problems))
+
+
+def _why_missing(name: InterfaceName, excluded: re.Pattern[str] | None) -> str:
+    return "is excluded by announcedInterfacesToExclude" if excluded is not None and excluded.search(name) else "does not exist"
 
 
 def _expand(name: InterfaceName, present: Iterable[InterfaceName]) -> Sequence[InterfaceName]:

@@ -198,7 +198,8 @@ def _local_outcome(
     reach = election.cluster_index(world.cluster).selected_nodes
     wanted = interfaces.requested_names([one.interfaces for one in advertisements if world.me in reach[one.name]])
     selections = {
-        version: interfaces.select(world.links, wanted, version) for version in {one.version for one in service.addresses}
+        version: interfaces.select(world.links, wanted, version, world.excluded)
+        for version in {one.version for one in service.addresses}
     }
     served = tuple(address for address in service.addresses if selections[address.version].usable)
     if not served:

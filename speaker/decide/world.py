@@ -6,6 +6,7 @@ separate from local state (the rest of World): an election that used local state
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -154,7 +155,8 @@ class World(msgspec.Struct, frozen=True, eq=False):
 
     `sharers` maps an IP to the Services that have it as their first. `join_wait` is why this speaker must not announce yet, or
     empty. `isolation` is why it must not take over IPs, or empty; it then announces only `owned_at_isolation`, the IPs that it
-    owned when the isolation began. `holders` has the current node of each IP with a sticky election.
+    owned when the isolation began. `holders` has the current node of each IP with a sticky election. `excluded` matches the
+    interfaces that are left out of `links`.
     """
 
     me: NodeName
@@ -166,3 +168,4 @@ class World(msgspec.Struct, frozen=True, eq=False):
     isolation: str = ""
     owned_at_isolation: frozenset[IPAddress] = frozenset()
     holders: Mapping[IPAddress, NodeName] = msgspec.field(default_factory=lambda: MappingProxyType({}))
+    excluded: re.Pattern[str] | None = None

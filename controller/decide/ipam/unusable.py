@@ -62,17 +62,19 @@ def find_unusable(config: Config, nodes: Nodes) -> UnusableByPool:
     own, taken = sorted(nodes.addresses, key=_order), sorted(nodes.conflicts, key=_order)
     by_layer2 = _networks(config, nodes)
     by_bgp = frozenset(name for one in config.bgp_advertisements for name in one.pools)
-    coverages = {networks: _NetworkCoverage(networks) for networks in by_layer2.values()}
+    everywhere = frozenset(network for _, network in nodes.networks)
+    coverages = {networks: _NetworkCoverage(networks) for networks in {*by_layer2.values(), everywhere}}
     found: dict[PoolName, Unusable] = {}
     for pool in config.pools.values():
-        coverage = coverages.get(by_layer2.get(pool.name, frozenset()))
         here = dict.fromkeys(_within(taken, pool.ranges), Reason.ADDRESS_TAKEN)
         here |= dict.fromkeys(_within(own, (one for one in pool.ranges if one.size > 1)), Reason.ADDRESS_OF_NODE)
         outside: tuple[AddressRange, ...] = ()
-        if coverage is not None:
+        if (networks := by_layer2.get(pool.name)) is not None:
+            coverage = coverages[networks]
             here |= {address: coverage.edges[address] for address in _within(coverage.in_order, pool.ranges)}
             if nodes.networks_complete and pool.name not in by_bgp:
-                outside = tuple(coverage.outside(pool))
+                # Interfaces without a subnet, such as lo or a misspelt name, say nothing about the IPs.
+                outside = tuple(coverages[networks or everywhere].outside(pool))
         if here or outside:
             found[pool.name] = Unusable(
                 MappingProxyType({address: here[address] for address in sorted(here, key=_order)}), outside

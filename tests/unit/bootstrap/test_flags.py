@@ -2,7 +2,7 @@
 
 import pytest
 
-from bootstrap.flags import UNKNOWN, Flag, FlagError, HelpRequested, parse, parse_or_exit, usage
+from bootstrap.flags import UNKNOWN, Flag, FlagError, HelpRequested, is_on, parse, parse_or_exit, usage
 
 TABLE = (
     Flag(name="port", default=9120, help="Metrics port.", low=0, high=65535),
@@ -114,3 +114,9 @@ def test_main_exits_0_when_help_is_asked(capsys: pytest.CaptureFixture[str]) -> 
     assert caught.value.code == 0
     assert capsys.readouterr().out.startswith("Usage: speaker [flags]\n")
     assert parse_or_exit("speaker", TABLE, ["--port=1"], {}).integer("port") == 1
+
+
+@pytest.mark.parametrize("line", ["", "--x", "-x", "--x=1", "--x=True", "--x=0", "--x --x=false", "--x=f --x", "--mode x"])
+def test_another_programs_boolean_flag_is_read_as_that_program_reads_it(line: str) -> None:
+    table = (Flag(name="x", default=False, help="A switch."), Flag(name="mode", help="How."))
+    assert is_on("x", line.split()) is parse(table, line.split(), {}).boolean("x")

@@ -13,7 +13,7 @@ from speaker.bgp import node_facts_status
 from speaker.bgp.neighbors import NodeFacts
 from speaker.decide.health import Check, Fault, NodeHealth, peer_id
 from speaker.health import status as health_status
-from tests.unit.cli.clusters import a_cluster, a_pool, a_service, an_advertisement, an_object, announced, endpoints
+from tests.unit.cli.clusters import a_cluster, a_pod, a_pool, a_service, an_advertisement, an_object, announced, endpoints
 
 BY_BGP = (a_pool(), an_advertisement("bgp", "BGPAdvertisement"), a_service(), endpoints())
 
@@ -117,6 +117,16 @@ def test_a_gateway_moves_its_service_only_where_the_controller_reads_gateways() 
     ]
     off = a_cluster(*cluster, unread="Gateway")
     assert outcome(off, applied(off, [a_gateway("192.0.2.15")])) == Outcome(())
+
+
+@pytest.mark.parametrize(("arguments", "status"), [(("--gateway-addresses",), 2), ((), 0)])
+def test_a_gateway_diff_is_unknown_without_permission_to_list_gateways(
+    arguments: tuple[str, ...], status: int, capsys: pytest.CaptureFixture[str]
+) -> None:
+    facts = a_cluster(a_pool(), a_pod("controller", "n1", arguments=arguments), unread="Gateway")
+    assert diff.preview(facts, [a_gateway("192.0.2.15")], "text") == status
+    assert ("read access to Gateways" in capsys.readouterr().out) is bool(status)
+    assert diff.preview(facts, [a_pool("other", "198.51.100.0/28")], "text") == 0
 
 
 def test_a_value_of_the_wrong_type_is_named_with_its_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

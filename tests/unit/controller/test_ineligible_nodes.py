@@ -41,7 +41,9 @@ def test_thousands_of_nodes_fit_into_an_event() -> None:
     assert text == "n0000, n0001, n0002, n0003, n0004 and 4995 more: not selected by any advertisement's nodeSelectors"
 
 
-@pytest.mark.parametrize(("flag", "blamed"), [("--ignore-exclude-lb", False), ("--ignore-exclude-lb=false", True)])
+@pytest.mark.parametrize(
+    ("flag", "blamed"), [("--ignore-exclude-lb", False), ("--ignore-exclude-lb=1", False), ("--ignore-exclude-lb=false", True)]
+)
 def test_the_exclusion_label_is_not_blamed_if_the_speakers_ignore_it(flag: str, *, blamed: bool) -> None:
     pod = pod_view(PODS.raw().from_mapping(a_pod("speaker", "n1", arguments=(flag,))))
     nodes = Nodes({"n1": {"rack": "1", EXCLUDE_LABEL: ""}}, honour_exclude_label=not pod.ignores_exclude_label)
@@ -53,3 +55,12 @@ def test_a_node_without_a_bgp_peer_is_not_called_eligible() -> None:
     peer = {"apiVersion": "metallb.io/v1beta2"} | an_object("BGPPeer", "tor", spec=spec)
     config = compile_config([a_pool_document(), an_l2_document() | {"kind": "BGPAdvertisement"}, peer], {}, {}).config
     assert refusals(SERVICE, config, Nodes({"n1": {}})) == "n1: not selected by any BGPPeer's nodeSelectors"
+
+
+def test_network_unavailable_and_a_node_ip_are_named_as_the_speakers_name_them() -> None:
+    labels = {name: {"rack": "1"} for name in ("n1", "n2")}
+    nodes = Nodes(labels, network_unavailable=frozenset({"n1"}), owners=dict.fromkeys(SERVICE.recorded.addresses, "n1"))
+    assert refusals(SERVICE, CONFIG, nodes).split("; ") == [
+        "n1: has the condition NetworkUnavailable",
+        "n2: the IP is another Node's own address",
+    ]

@@ -15,7 +15,7 @@ from kube.error_isolation import Failures
 from kube.objects import ObjectKey, View
 from kube.resources import L2_ADVERTISEMENTS, resource_of
 from kube.store import Store
-from speaker.decide import interfaces
+from speaker.decide import interfaces, plan
 from speaker.decide.backlog import Changes
 from speaker.decide.world import Node, TrafficPolicy
 from speaker.observe import Observer, node_of, service_of
@@ -330,6 +330,20 @@ def test_links_and_the_leave_to_announce_concern_this_node() -> None:
     harness.join_wait = "wait"
     assert harness.observe() == Changes(own_services=True)
     assert harness.observer.world.join_wait == "wait"
+
+
+def test_an_excluded_interface_is_not_reported_as_missing() -> None:
+    harness = ObserverHarness(excluded=interfaces.exclude_pattern(["^lo$"]))
+    harness.members, harness.links = nodes("a"), (a_link(), a_link("lo", 1))
+    harness.put(harness.stores.pools, pool("default", "192.0.2.0/24"), by=config_fingerprint)
+    harness.put(harness.stores.advertisements, advertisement("all", interfaces=["lo", "eth9"]), by=config_fingerprint)
+    harness.services(service("web", "192.0.2.10"))
+    harness.slices(endpoints("a"))
+    harness.observe()
+    world = harness.observer.world
+    assert (
+        plan.decide(world.services[WEB], world).detail == "eth9 does not exist, lo is excluded by announcedInterfacesToExclude"
+    )
 
 
 def test_a_cni_interface_is_used_once_an_advertisement_names_it() -> None:

@@ -80,6 +80,19 @@ def test_only_the_interfaces_of_the_advertisement_count() -> None:
     assert [show_range(one) for one in found.outside] == ["192.168.20.255/32"]
 
 
+def test_an_interface_without_a_subnet_does_not_put_the_pool_outside_the_nodes_subnets() -> None:
+    assert limits(announced("192.168.20.0/24", interfaces="lo"), LAN) == ALL_USABLE
+    assert [show_range(one) for one in limits(announced("198.51.100.0/24", interfaces="lo"), LAN).outside] == [
+        "198.51.100.0/24"
+    ]
+
+
+def test_a_pool_without_an_l2_advertisement_gets_no_warning_because_of_another_pool() -> None:
+    elsewhere = L2Advertisement("ad", frozenset({"other"}), interfaces=frozenset({InterfaceName("lo")}))
+    config = msgspec.structs.replace(announced("198.51.100.0/24"), l2_advertisements=(elsewhere,))
+    assert limits(config, LAN) == ALL_USABLE
+
+
 def test_what_no_network_of_the_nodes_has_is_given_out_with_a_warning_that_names_no_node() -> None:
     config = announced("192.168.20.250-192.168.21.4", "198.51.100.0/24", "2001:db8::/120")
     found = limits(config, LAN)
