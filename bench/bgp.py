@@ -42,7 +42,7 @@ from lab.scenarios.stage import NAMESPACE, Stage
 from lab.waiting import until
 from speaker.bgp.model import Neighbor, Prefix, Route
 from speaker.bgp.supervisor import Supervisor
-from speaker.children.child import Starter
+from speaker.children.child import Spawner
 from telemetry.log import get_logger
 
 ROOT: Final = Path(__file__).parents[1]
@@ -94,7 +94,7 @@ async def bulk(folder: Path) -> AsyncIterator[Row]:
             for router in plan.routers
             for peer, local in ((router.ip, node.ip), (router.ip6, node.ip6))
         ]
-        exabgp = Supervisor(Starter(folder / "run", user=None), get_logger("bench"), on_change=lambda: None)
+        exabgp = Supervisor(Spawner(folder / "run", user=None), get_logger("bench"), on_change=lambda: None)
 
         async def moved(prefixes: Sequence[Prefix]) -> float:
             routes = {one.key: {prefix: Route(prefix, node.ip) for prefix in prefixes} for one in neighbors}
