@@ -90,7 +90,8 @@ async def listed(way: str, kubeconfig: str) -> None:
     before = reset_peak_mib()
     task = asyncio.create_task(reflector.run(), name="reflector")
     await dirty.wait()
-    print(json.dumps([round(peak_mib() - before), round(peak_mib("VmRSS") - before), len(stores.nodes)]))
+    refused = way == "stream" and reflector._lister._stream_at > 0  # noqa: SLF001
+    print(json.dumps([round(peak_mib() - before), round(peak_mib("VmRSS") - before), len(stores.nodes), refused]))
     task.cancel()
     await client.close()
 
@@ -110,9 +111,12 @@ async def compare(count: int) -> None:
                 command = [sys.executable, "-m", "bench.list_memory", "--way", way, "--kubeconfig", ready["kubeconfig"]]
                 child = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
                 output, _ = await child.communicate()
-                most, after, found = json.loads(output)
+                most, after, found, refused = json.loads(output)
                 assert found == count
-                print(f"{most:5} peak, {after:4} afterwards: {text}")
+                result = (
+                    "refused by the API server, whose etcd is too old" if refused else f"{most:5} peak, {after:4} afterwards"
+                )
+                print(f"{result}: {text}")
 
 
 def main() -> None:

@@ -366,7 +366,7 @@ def _timeline(where: Paths, arguments: argparse.Namespace) -> int:
     plan = topology.plan(topology.lab_id(where.root), nodes=nodes, network=network)
     since = time.monotonic() - arguments.last if arguments.last is not None else float("-inf")
     frames = (timeline.from_capture(file, plan) for file in arguments.capture)
-    events = timeline.merged(*timeline.logs(where.logs), *frames, since=since)
+    events = timeline.merged(*timeline.logs(where.logs, where.hosts), *frames, since=since)
     if not events:
         raise LabError(f"no events: no logs in {where.logs}{' in that period' if arguments.last is not None else ''}")
     zero = next((event.at for event in events if event.kind == "fault"), events[0].at)

@@ -8,10 +8,10 @@ from collections.abc import Collection
 from contextlib import suppress
 from typing import Final
 
-from lab.clients.kubectl import CommandError
+from lab.clients.kubectl import CommandError, custom_resource
 from lab.cluster import testbed
 from lab.cluster.handle import NAMESPACE, Cluster
-from lab.cluster.testbed import NETWORKS, address_pool, custom_resource
+from lab.cluster.testbed import NETWORKS, address_pool
 from lab.network.topology import CLIENT, SWITCH
 from lab.waiting import wait_for
 

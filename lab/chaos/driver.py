@@ -18,6 +18,7 @@ import signal
 import time
 from collections.abc import AsyncIterator, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,7 +27,7 @@ import msgspec
 from config.model import EXCLUDE_LABEL
 from kube.errors import KubeError
 from kube.objects import RawObject, Service
-from kube.resources import L2_ADVERTISEMENTS, NODES, PODS, SERVICE_L2_STATUSES, SERVICES, Resource, resource_of
+from kube.resources import L2_ADVERTISEMENTS, NODES, PODS, SERVICE_L2_STATUSES, SERVICES, Resource
 from lab.chaos import status as reported
 from lab.chaos import verdicts
 from lab.chaos.plan import (
@@ -49,13 +50,14 @@ from lab.chaos.plan import (
 )
 from lab.chaos.verdicts import Report, Sample
 from lab.clients import arping
+from lab.clients.kubectl import custom_resource
 from lab.cluster import launch
 from lab.faults.model import Kill
-from lab.network.topology import FIRST_POOL_OFFSET, Topology
+from lab.network.topology import API_PORT, CONTROL_PLANE, FIRST_POOL_OFFSET, Topology
 from lab.observation import capture, daemons
 from lab.paths import LAB_COMMAND, LabError, Paths
 from lab.scenarios.stage import NAMESPACE, SYSTEM, Stage
-from lab.supervision import control, lifecycle
+from lab.supervision import lifecycle
 from lab.waiting import WaitTimeoutError, until
 
 ARP_INTERVAL_S: Final = 0.005
@@ -248,26 +250,18 @@ async def _round(stage: Stage, record: Record, steps: Round) -> None:
     stage.heal()
     for step in done:
         if isinstance(step.action, ApiAction):
-
-            async def undone(action: Action = step.action) -> bool:
-                with contextlib.suppress(KubeError):
-                    await _apply(stage, action, undo=True)
-                    return True
-                return False
-
-            await until(undone, f"{step.action} to be undone", timeout_s=RECOVER_S)
+            await until(partial(_apply, stage, step.action, undo=True), f"{step.action} to be undone", retry=KubeError)
             record.log("ended", deed=str(step.action))
 
 
-async def _apply(stage: Stage, action: Action, *, undo: bool) -> None:
+async def _apply(stage: Stage, action: Action, *, undo: bool) -> bool:
+    """Apply or undo an action. It returns True for until()."""
     match action:
         case KillProcess(node, name):
-            there = [pod["node"] for pod in stage.status()["pods"] if node in {ANYWHERE, pod["node"]} and name in pod["pids"]]
-            for each in there[:1]:
-                control.call(stage.paths, "kill-process", node=each, name=name)
+            for there in [pod["node"] for pod in stage.pods() if node in {ANYWHERE, pod["node"]} and name in pod["pids"]][:1]:
+                stage.kill_container(there, name)
         case BreakStreams():
-            await stage.kube.list(NODES)  # Check that the API server is up: SIGUSR1 would kill one that is starting.
-            os.kill(stage.status()["api"]["pid"], signal.SIGUSR1)
+            stage.execute(CONTROL_PLANE, "ss", "--tcp", "--kill", "state", "established", f"sport = :{API_PORT}", check=True)
         case Forbid(daemon):
             subjects = [{"kind": "ServiceAccount", "name": daemon, "namespace": SYSTEM}] if undo else []
             for name, resource in ((daemon, BINDINGS["RoleBinding"]), (f"{SYSTEM}:{daemon}", BINDINGS["ClusterRoleBinding"])):
@@ -290,11 +284,12 @@ async def _apply(stage: Stage, action: Action, *, undo: bool) -> None:
             await stage.kube.patch(L2_ADVERTISEMENTS, "default", {"spec": spec}, namespace=SYSTEM)
         case _:
             (stage.heal if undo else stage.inject)(action)
+    return True
 
 
 async def _until_converged(stage: Stage, limit_s: float) -> None:
     """Wait until the speakers report that they agree."""
-    nodes = frozenset(node.name for node in stage.topology.nodes)
+    nodes = frozenset(stage.nodes)
 
     async def converged() -> bool:
         return daemons.converged(await daemons.statuses(stage.paths), nodes)
@@ -323,11 +318,7 @@ async def _calm(stage: Stage, record: Record, addresses: int) -> None:
 async def _probe_all(record: Record, addresses: int) -> tuple[float, float]:
     """Wait until the client has sent ARP requests for every address; return the time span."""
     begin, enough = time.monotonic(), record.arp_requests + addresses * ARP_ROUNDS_PER_CALM
-
-    async def asked() -> bool:
-        return record.arp_requests >= enough
-
-    await until(asked, "ARP requests for every IP", timeout_s=RECOVER_S)
+    await until(lambda: record.arp_requests >= enough, "ARP requests for every IP")
     return begin, time.monotonic()
 
 
@@ -354,14 +345,14 @@ async def _record_reports(stage: Stage, record: Record, services: Sequence[str],
 
 async def _outage(stage: Stage, record: Record, services: Sequence[str]) -> None:
     """Cause an outage that leaves misleading status objects: the only eligible node dies, and a BGP peer is absent."""
-    controllers = {pod["node"] for pod in stage.status()["pods"] if "controller" in pod["pids"]}
+    controllers = {pod["node"] for pod in stage.pods() if "controller" in pod["pids"]}
     victim = next(node.name for node in stage.topology.nodes if node.name not in controllers)
     only = {"nodeSelectors": [{"matchLabels": {"kubernetes.io/hostname": victim}}]}
     await stage.kube.patch(L2_ADVERTISEMENTS, "default", {"spec": only}, namespace=SYSTEM)
     peer = {"myASN": 64512, "peerASN": 64513, "peerAddress": str(stage.topology.client.ip)}
-    for resource, spec in ((resource_of("BGPPeer"), peer), (resource_of("BGPAdvertisement"), {})):
-        body = {"apiVersion": resource.api_version, "kind": resource.kind, "metadata": {"name": "absent"}, "spec": spec}
-        await stage.kube.create(resource, body, namespace=SYSTEM)
+    stage.user.apply_documents(
+        [custom_resource("BGPPeer", "absent", "v1beta2", **peer), custom_resource("BGPAdvertisement", "absent")]
+    )
 
     async def moved() -> bool:
         found, _ = await stage.kube.list(SERVICE_L2_STATUSES, namespace=SYSTEM)
@@ -391,7 +382,7 @@ async def _in_background(**parts: Coroutine[Any, Any, None]) -> AsyncIterator[No
 async def _sample(stage: Stage, record: Record) -> None:
     """Sample the memory, file descriptors and tasks of metallb-py's processes every few seconds."""
     while True:
-        for pod in stage.status()["pods"]:
+        for pod in stage.pods():
             if pod["namespace"] == SYSTEM and pod["pids"]:
                 status = await daemons.status_below(Path(pod["directory"]))
                 for container, pid in pod["pids"].items():

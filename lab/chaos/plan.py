@@ -78,7 +78,7 @@ class Write(msgspec.Struct, frozen=True, tag_field="fault", tag="write"):
 
 
 class BreakStreams(msgspec.Struct, frozen=True, tag_field="fault", tag="break-streams"):
-    """Every watch gets an error page, and then nothing more."""
+    """Every connection to the API server is reset, as by a load balancer that restarts."""
 
     def __str__(self) -> str:
         return "break-streams"

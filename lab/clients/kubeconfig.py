@@ -24,13 +24,13 @@ def write_kubeconfig(directory: Path, url: str, ca: bytes, token: str) -> Path:
     return path
 
 
+def admin_access(kubeconfig: str | Path) -> Access:
+    """Read a kubeconfig that the lab wrote. Its form is known, so this needs no official client."""
+    document = yaml.safe_load(Path(kubeconfig).read_text(encoding="utf-8"))
+    cluster, user = document["clusters"][0]["cluster"], document["users"][0]["user"]
+    return Access(cluster["server"], f"Bearer {user['token']}", ca=base64.b64decode(cluster["certificate-authority-data"]))
+
+
 def admin_credentials(kubeconfig: str | Path) -> Credentials:
-    """Return the credentials in a kubeconfig that the lab wrote. Its form is known, so this needs no official client."""
-
-    def read() -> Access:
-        document = yaml.safe_load(Path(kubeconfig).read_text(encoding="utf-8"))
-        cluster, user = document["clusters"][0]["cluster"], document["users"][0]["user"]
-        ca = base64.b64decode(cluster["certificate-authority-data"])
-        return Access(cluster["server"], f"Bearer {user['token']}", ca=ca)
-
-    return Credentials(read)
+    """Return the same as credentials for a KubeClient."""
+    return Credentials(lambda: admin_access(kubeconfig))

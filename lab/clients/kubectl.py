@@ -1,34 +1,35 @@
-"""Applies manifests and reads objects with kubectl, or through the API if kubectl is not installed."""
+"""The administrator's blocking access to a lab: kubectl, and direct requests, which take a fraction of its CPU."""
 
 from __future__ import annotations
 
-import base64
 import functools
 import os
-import shutil
 import ssl
 import subprocess
-import urllib.error
-import urllib.request
+import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
+from http import HTTPStatus
+from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 import msgspec
-import yaml
 
 from config import yaml_text
-from lab.paths import FILES, LabError
+from kube.auth import Access
+from lab.clients.kubeconfig import admin_access
+from lab.paths import FILES, REPO_ROOT, LabError, Paths
 from lab.runtime.processes import BASE_PATH
 
 MANIFESTS: Final = tuple((FILES / "manifests" / name).resolve() for name in ("crds", "base"))
 INGRESS_MANIFESTS: Final = (FILES / "manifests" / "ingress-nginx").resolve()
 TUTORIAL: Final = (FILES / "tutorial").resolve()
-COMMAND_TIMEOUT_S: Final = 180.0
+COMMAND_TIMEOUT_S: Final = 600.0
+REQUEST_TIMEOUT_S: Final = 60.0
 GO_ENV: Final = {"GOGC": "400"}
 """Less garbage collection: kubectl and helm are short-lived."""
-NOT_FOUND: Final = 404
-ALREADY_EXISTS: Final = 409
 
 _CLUSTER_SCOPED: Final = {
     "Namespace",
@@ -43,7 +44,7 @@ _PLURAL_ES: Final = ("s", "x", "ch")
 
 
 class CommandError(LabError):
-    """kubectl or the API server returned an error. `status` is the HTTP status, or 0 without one."""
+    """A command or the API server returned an error. `status` is the HTTP status, or 0 without one."""
 
     def __init__(self, message: str, status: int = 0) -> None:
         super().__init__(message)
@@ -51,43 +52,48 @@ class CommandError(LabError):
 
 
 class Kubectl:
-    """Cluster access through a kubeconfig. `kubectl` is the path of the binary, or None to use the API directly."""
+    """Access to the lab in a state directory. `env` is the environment in which kubectl, helm and lbctl find it."""
 
-    def __init__(self, kubeconfig: Path) -> None:
-        self.kubeconfig = kubeconfig
-        self.kubectl = shutil.which("kubectl", path=f"{os.environ.get('PATH', '')}:{BASE_PATH}")
+    def __init__(self, paths: Paths) -> None:
+        self.kubeconfig = paths.kubeconfig
+        self.kubectl = paths.binaries / "kubectl"
+        caches = ("KUBECACHEDIR", "HELM_CACHE_HOME", "HELM_CONFIG_HOME", "HELM_DATA_HOME")  # Not in the home directory.
+        self.env = {
+            **os.environ,
+            **GO_ENV,
+            **dict.fromkeys(caches, str(paths.api / "cache")),
+            "KUBECONFIG": str(self.kubeconfig),
+            "PATH": f"{paths.binaries}:{Path(sys.executable).parent}:{BASE_PATH}",
+        }
 
-    def run(self, *words: str) -> str:
-        """Return the output of kubectl.
-
-        Raises:
-            CommandError: kubectl failed or is not installed.
-        """
-        if self.kubectl is None:
-            raise CommandError("kubectl is not installed")
-        # The default cache would write to the home directory.
-        command = [
-            self.kubectl,
-            f"--kubeconfig={self.kubeconfig}",
-            f"--cache-dir={self.kubeconfig.parent}/kubectl-cache",
-            *words,
-        ]
+    def execute(self, command: Sequence[str | Path], stdin: str = "", *, check: bool) -> subprocess.CompletedProcess[str]:
+        """Run a program; raise CommandError if it times out, or with `check` if it fails."""
+        line = " ".join(map(str, command))
         try:
             done = subprocess.run(
-                command, capture_output=True, text=True, check=False, timeout=COMMAND_TIMEOUT_S, env=os.environ | GO_ENV
+                command,
+                input=stdin,
+                env=self.env,
+                cwd=REPO_ROOT,
+                capture_output=True,
+                text=True,
+                timeout=COMMAND_TIMEOUT_S,
+                check=False,
             )
         except subprocess.TimeoutExpired:
-            raise CommandError(f"kubectl {' '.join(words)} timed out after {COMMAND_TIMEOUT_S:g} s") from None
-        if done.returncode:
-            raise CommandError(f"kubectl {' '.join(words)}: {done.stderr.strip() or done.stdout.strip()}")
-        return done.stdout
+            raise CommandError(f"{line} timed out after {COMMAND_TIMEOUT_S:g} s") from None
+        if check and done.returncode:
+            raise CommandError(f"{line}: {done.stderr.strip() or done.stdout.strip()}")
+        return done
+
+    def run(self, *words: str | Path, stdin: str = "", check: bool = True) -> str:
+        """Return the output of kubectl."""
+        return self.execute(["kubectl", *words], stdin, check=check).stdout
 
     def apply(self, *paths: Path, namespace: str = "") -> list[str]:
         """Apply files or directories of manifests; return a line for every object."""
         words = [f"--filename={path}" for path in paths]
-        if self.kubectl is not None:
-            return self.run("apply", *words, *([f"--namespace={namespace}"] if namespace else [])).splitlines()
-        return self.send(*paths, namespace=namespace)
+        return self.run("apply", *words, *([f"--namespace={namespace}"] if namespace else [])).splitlines()
 
     def send(self, *paths: Path, namespace: str = "") -> list[str]:
         """Apply manifests without kubectl, in a tenth of the time. Fields set by other managers are kept."""
@@ -105,7 +111,7 @@ class Kubectl:
             try:
                 self._call("DELETE", _path(document, meta.get("namespace") or "default", meta["name"]))
             except CommandError as error:
-                if error.status != NOT_FOUND:
+                if error.status != HTTPStatus.NOT_FOUND:
                     raise
 
     def apply_documents(
@@ -124,7 +130,7 @@ class Kubectl:
             try:
                 self._call("POST", _path(document, inside, "").rstrip("/"), body)
             except CommandError as error:
-                if error.status != ALREADY_EXISTS:
+                if error.status != HTTPStatus.CONFLICT:
                     raise
                 path = _path(document, inside, meta["name"])
                 if merged_by_server:
@@ -148,36 +154,33 @@ class Kubectl:
     def list(self, kind: str, *, namespace: str = "", query: str = "") -> Sequence[dict[str, Any]]:
         """Return all objects of a kind in a namespace."""
         where = _path({"apiVersion": _API_VERSION.get(kind, "v1"), "kind": kind}, namespace, "").rstrip("/")
-        items: list[dict[str, Any]] = msgspec.json.decode(self._call("GET", f"{where}{query and '?' + query}"))["items"]
+        return self.items(f"{where}{query and '?' + query}")
+
+    def items(self, path: str) -> Sequence[Any]:
+        """Return the objects at a path of the API."""
+        items: Sequence[Any] = msgspec.json.decode(self._call("GET", path))["items"]
         return items
 
     @functools.cached_property
-    def _access(self) -> tuple[str, str, ssl.SSLContext]:
-        """The server URL, token and TLS context from the kubeconfig."""
-        config = yaml.safe_load(self.kubeconfig.read_text(encoding="utf-8"))
-        cluster, user = config["clusters"][0]["cluster"], config["users"][0]["user"]
-        encoded = cluster.get("certificate-authority-data")
-        ca = base64.b64decode(encoded).decode() if encoded else None
-        return (
-            cluster["server"],
-            user["token"],
-            ssl.create_default_context(cafile=cluster.get("certificate-authority"), cadata=ca),
-        )
+    def _access(self) -> tuple[Access, ssl.SSLContext]:
+        access = admin_access(self.kubeconfig)
+        return access, ssl.create_default_context(cadata=(access.ca or b"").decode())
 
     def _call(self, method: str, path: str, body: bytes | None = None, content_type: str = "application/json") -> bytes:
         """Make one request with the kubeconfig's credentials."""
-        server, token, context = self._access
-        request = urllib.request.Request(server + path, data=body, method=method)  # noqa: S310
-        request.add_header("Content-Type", content_type)
-        request.add_header("Authorization", f"Bearer {token}")
-        try:
-            with urllib.request.urlopen(request, timeout=COMMAND_TIMEOUT_S, context=context) as response:  # noqa: S310
-                content: bytes = response.read()
-                return content
-        except urllib.error.HTTPError as error:
-            raise CommandError(f"{method} {path}: {error.code} {_message(error.read())}", error.code) from None
-        except OSError as error:
-            raise CommandError(f"{method} {path}: {error}") from None
+        access, context = self._access
+        with closing(HTTPSConnection(urlsplit(access.server).netloc, timeout=REQUEST_TIMEOUT_S, context=context)) as connection:
+            try:
+                connection.request(
+                    method, path, body, {"Content-Type": content_type, "Authorization": access.authorization or ""}
+                )
+                response = connection.getresponse()
+                content = response.read()
+            except (OSError, HTTPException) as error:
+                raise CommandError(f"{method} {path}: {error!r}") from None
+        if response.status >= HTTPStatus.BAD_REQUEST:
+            raise CommandError(f"{method} {path}: {response.status} {_message(content)}", response.status)
+        return content
 
 
 _API_VERSION: Final = {
@@ -206,6 +209,12 @@ def _path(document: Mapping[str, Any], namespace: str, name: str) -> str:
     base = f"/apis/{version}" if "/" in version else f"/api/{version}"
     inside = "" if kind in _CLUSTER_SCOPED or not namespace else f"/namespaces/{namespace}"
     return f"{base}{inside}/{plural}/{name}"
+
+
+def custom_resource(kind: str, name: str, version: str = "v1beta1", /, **spec: object) -> dict[str, Any]:
+    """Return a custom resource of MetalLB."""
+    metadata = {"name": name, "namespace": "metallb-system"}
+    return {"apiVersion": f"metallb.io/{version}", "kind": kind, "metadata": metadata, "spec": spec}
 
 
 def documents(paths: Iterable[Path]) -> Iterator[dict[str, Any]]:

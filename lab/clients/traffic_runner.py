@@ -7,7 +7,7 @@ import sys
 import threading
 from collections import defaultdict
 from collections.abc import Callable, Mapping
-from typing import Self, TypeVar
+from typing import Final, Self, TypeVar
 
 import msgspec
 
@@ -18,6 +18,7 @@ from lab.traffic import EVERY_S, LIMIT_S, ArpSeen, Attempt, Command, Neighbour, 
 from lab.waiting import TIMEOUT_S, WaitTimeoutError, until
 
 T = TypeVar("T")
+STEADY: Final = 200
 Traffic = Mapping[str, list[Attempt]]
 """The attempts so far, by IP address or by the name of its Service."""
 
@@ -74,6 +75,14 @@ class TrafficClient:
             lambda: next((each for each in self.attempts if each.good and each.start >= after), None),
             "a successful request",
             limit_s=limit_s,
+        )
+
+    async def steady(self) -> None:
+        """Wait for STEADY requests in a row that reach a server: every kube-proxy applies a change at its own time."""
+        enough = len(self.attempts) + STEADY
+        await self.until(
+            lambda: len(self.attempts) >= enough and all(one.good or one.late for one in self.attempts[-STEADY:]),
+            "steady traffic",
         )
 
     def _send(self, command: Command) -> None:

@@ -7,37 +7,28 @@ with running(state_directory) as cluster:
 
 from __future__ import annotations
 
-import base64
 import contextlib
-import itertools
 import json
 import os
 import shlex
 import shutil
-import ssl
 import subprocess
-import sys
-from collections.abc import Iterator, Mapping, Sequence
-from http.client import HTTPException, HTTPSConnection
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
-from urllib.parse import urlsplit
 
-import yaml
-
-from lab.clients.kubectl import GO_ENV, CommandError
+from lab.clients.kubectl import COMMAND_TIMEOUT_S, CommandError
 from lab.clients.traffic_runner import TrafficClient
 from lab.cluster import binaries, images, preflight
-from lab.cluster.host import Host, Service
-from lab.faults.model import AnyFault, ApiStop
-from lab.network import netns
-from lab.network.topology import CLIENT, CONTROL_PLANE, KUBERNETES_SERVICE
+from lab.cluster.host import Service
+from lab.faults.model import ApiStop
+from lab.handle import Handle
+from lab.network.topology import CLIENT, KUBERNETES_SERVICE
 from lab.paths import REPO_ROOT, LabError, Paths
 from lab.routers import fabric
 from lab.routers.model import Bfd, Kind
 from lab.routers.process import Daemon
-from lab.runtime.processes import BASE_PATH
-from lab.supervision import control, lifecycle
+from lab.supervision import lifecycle
 from lab.traffic import Attempt
 from lab.waiting import TIMEOUT_S, wait_for
 
@@ -46,7 +37,6 @@ NAMESPACE: Final = "metallb-system"
 MANIFESTS: Final = REPO_ROOT / "manifests"
 WEB_MANIFEST: Final = Path(__file__).with_name("web.yaml")
 INGRESS_MANIFEST: Final = Path(__file__).with_name("ingress.yaml")
-COMMAND_TIMEOUT_S: Final = 600.0
 
 
 def up(
@@ -78,23 +68,9 @@ def up(
         for archive in archives:
             cluster.load_image(archive)
         wait_for(lambda: cluster.get("serviceaccount/default"), "kube-controller-manager", retry=CommandError)
-        probe = (
-            "curl",
-            "-sS",
-            "--noproxy",
-            "*",
-            "-m",
-            "2",
-            "--cacert",
-            "/run/disk/ca.crt",
-            f"https://{KUBERNETES_SERVICE}/livez",
-        )
-        wait_for(
-            lambda: cluster.run(cluster.nodes[0], *probe),
-            f"kube-proxy's rules (logs: {paths.logs})",
-            timeout_s=60,
-            retry=CommandError,
-        )
+        probe = ("curl", "-sS", "--noproxy", "*", "-m2", "--cacert", "/run/disk/ca.crt", f"https://{KUBERNETES_SERVICE}/livez")
+        rules = f"kube-proxy's rules (logs: {paths.logs})"
+        wait_for(lambda: cluster.run(cluster.nodes[0], *probe), rules, timeout_s=60, retry=CommandError)
     except BaseException:
         lifecycle.down(paths)
         raise
@@ -111,24 +87,13 @@ def running(state: Path, **options: Any) -> Iterator[Cluster]:
         cluster.down()
 
 
-class Cluster:
-    """The cluster that runs in a state directory. A command that fails raises CommandError, unless `check` is false."""
+class Cluster(Handle):
+    """A lab with containerd, for blocking code. A command that fails raises CommandError, unless `check` is false."""
 
     def __init__(self, state: Path) -> None:
-        self.paths = Paths(state.resolve())
-        self.topology = lifecycle.running_topology(self.paths)
+        super().__init__(Paths(state.resolve()))
         self.kubeconfig = self.paths.kubeconfig
-        self.nodes = [node.name for node in self.topology.nodes]
-        self.control_planes = [CONTROL_PLANE] if (self.paths.hosts / CONTROL_PLANE).exists() else self.nodes
-        self.hosts = {name: Host(self.paths, self.topology, name) for name in (*self.control_planes, *self.nodes)}
-        caches = ("KUBECACHEDIR", "HELM_CACHE_HOME", "HELM_CONFIG_HOME", "HELM_DATA_HOME")
-        self.env = {
-            **os.environ,
-            **GO_ENV,
-            **dict.fromkeys(caches, str(self.paths.api / "cache")),
-            "KUBECONFIG": str(self.kubeconfig),
-            "PATH": f"{self.paths.binaries}:{Path(sys.executable).parent}:{BASE_PATH}",
-        }
+        self.kubectl, self.items = self.user.run, self.user.items
 
     def down(self) -> None:
         """Remove the cluster; its logs stay."""
@@ -136,38 +101,17 @@ class Cluster:
 
     # Commands
 
-    def _execute(self, command: Sequence[str | Path], stdin: str = "", *, check: bool) -> subprocess.CompletedProcess[str]:
-        done = subprocess.run(
-            command,
-            input=stdin,
-            env=self.env,
-            cwd=REPO_ROOT,
-            capture_output=True,
-            text=True,
-            timeout=COMMAND_TIMEOUT_S,
-            check=False,
-        )
-        if check and done.returncode:
-            raise CommandError(f"{' '.join(map(str, command))}: {done.stderr.strip() or done.stdout.strip()}")
-        return done
-
-    def kubectl(self, *arguments: str | Path, stdin: str = "", check: bool = True) -> str:
-        """Return the output of kubectl."""
-        return self._execute(["kubectl", *arguments], stdin, check=check).stdout
-
     def helm(self, *arguments: str | Path, stdin: str = "", check: bool = True) -> str:
         """Return the output of helm."""
-        return self._execute(["helm", *arguments], stdin, check=check).stdout
+        return self.user.execute(["helm", *arguments], stdin, check=check).stdout
 
     def lbctl(self, *arguments: str | Path) -> subprocess.CompletedProcess[str]:
         """Run lbctl as on a workstation, which reaches nothing but the API server."""
-        return self._execute(["lbctl", *arguments], check=False)
+        return self.user.execute(["lbctl", *arguments], check=False)
 
     def run(self, machine: str, *command: str, stdin: str = "", check: bool = True) -> str:
         """Return the output of a command on a node, the control plane, the client or a router."""
-        host = self.hosts.get(machine)
-        entered = host.enter(command) if host else netns.enter(self.topology.netns(machine), command)
-        return self._execute(entered, stdin, check=check).stdout
+        return self.execute(machine, *command, stdin=stdin, check=check).stdout
 
     def apply(self, *documents: str | Mapping[str, Any]) -> str:
         """Apply YAML texts or objects."""
@@ -177,18 +121,6 @@ class Cluster:
     def get(self, *arguments: str) -> Any:
         """Return the decoded output of `kubectl get`."""
         return json.loads(self.kubectl("get", "--output=json", *arguments))
-
-    def items(self, path: str) -> list[Any]:
-        """Return the objects at a path of the API. Polling with this takes a fraction of kubectl's CPU."""
-        config = yaml.safe_load(self.kubeconfig.read_bytes())
-        server, token = config["clusters"][0]["cluster"], config["users"][0]["user"]["token"]
-        context = ssl.create_default_context(cadata=base64.b64decode(server["certificate-authority-data"]).decode())
-        with contextlib.closing(HTTPSConnection(urlsplit(server["server"]).netloc, timeout=30, context=context)) as connection:
-            try:
-                connection.request("GET", path, headers={"Authorization": f"Bearer {token}"})
-                return list(json.load(connection.getresponse())["items"])
-            except (OSError, HTTPException, ValueError, KeyError) as error:
-                raise CommandError(f"cannot list {path}: {error!r}") from error
 
     def api(self) -> Any:
         """Return an ApiClient of the `kubernetes` package, which is a context manager."""
@@ -216,36 +148,11 @@ class Cluster:
 
     def wait_nodes(self) -> None:
         """Wait until every node is Ready and has lost the taints of one that is not."""
-
-        def usable(node: Any) -> bool:
-            taints = {taint["key"].removeprefix("node.kubernetes.io/") for taint in node["spec"].get("taints", ())}
-            return _is_ready(node) and not taints & {"not-ready", "unreachable"}
-
-        def all_usable() -> bool:
-            return {node["metadata"]["name"] for node in self.items("/api/v1/nodes") if usable(node)}.issuperset(self.nodes)
-
-        wait_for(all_usable, f"the nodes (logs: {self.paths.logs})", retry=CommandError)
+        wait_for(self.nodes_usable, f"the nodes (logs: {self.paths.logs})", retry=CommandError)
 
     def wait_installed(self, namespace: str = NAMESPACE) -> None:
         """Wait until the workloads of a namespace are rolled out, and their Pods are running and Ready."""
-
-        def rolled_out() -> bool:
-            workloads = (self.items(f"/apis/apps/v1/namespaces/{namespace}/{kind}") for kind in ("deployments", "daemonsets"))
-            return all(map(_is_rolled_out, itertools.chain.from_iterable(workloads)))
-
-        def ready() -> bool:
-            # After a short power cut the API server still shows the status from before, so ask the node too.
-            pods = self.items(f"/api/v1/namespaces/{namespace}/pods?fieldSelector=status.phase=Running")
-            return all(_is_ready(pod) and self._status_is_current(pod) for pod in pods)
-
-        wait_for(rolled_out, f"the rollouts in {namespace}", timeout_s=4 * TIMEOUT_S, retry=CommandError)
-        wait_for(ready, f"the Pods in {namespace}", retry=CommandError)
-
-    def _status_is_current(self, pod: Any) -> bool:
-        reported = {
-            status.get("containerID", "").removeprefix("containerd://") for status in pod["status"]["containerStatuses"]
-        }
-        return reported <= self.hosts[pod["spec"]["nodeName"]].containers().keys()
+        wait_for(lambda: self.rolled_out(namespace), f"the Pods in {namespace}", timeout_s=4 * TIMEOUT_S, retry=CommandError)
 
     def deploy_web(self) -> str:
         """Apply web.yaml; return the external IP of Service `web` once it answers."""
@@ -305,18 +212,6 @@ class Cluster:
 
     # Faults and routers
 
-    def inject(self, fault: AnyFault) -> dict[str, Any]:
-        """Apply a fault of lab.faults.model; return the times of lab.faults.injector."""
-        return control.call(self.paths, "inject", fault=fault, limit_s=TIMEOUT_S)
-
-    def heal(self, fault: AnyFault | None = None) -> None:
-        """End a fault, or all. A node that had no power starts to boot."""
-        control.call(self.paths, "heal", fault=fault, limit_s=TIMEOUT_S)
-
-    def kill_container(self, node: str, name: str) -> None:
-        """Send SIGKILL to the containers of this name, or of the Pods whose name starts with it."""
-        control.call(self.paths, "kill-process", node=node, name=name)
-
     def service(self, host: str, name: str) -> Service:
         """Return a component such as kube-proxy on a host, to stop or pause it."""
         if not (self.hosts[host].disk / "services" / name).exists():
@@ -344,7 +239,7 @@ class Cluster:
     def start_bird(self, *, bfd_ms: int | None = None, **options: Any) -> Daemon:
         """Run BIRD on r1 as the client's only gateway. `options` are those of fabric.configurations()."""
         routers = fabric.configurations(self.topology, kinds=[Kind.BIRD], bfd=Bfd(bfd_ms) if bfd_ms else None, **options)
-        control.call(self.paths, "routers", routers=routers)
+        self.set_routers(routers)
         router = self.topology.routers[0]
         for gateway in (router.ip, router.ip6):
             self.run(CLIENT, "ip", f"-{gateway.version}", "route", "replace", "default", "via", str(gateway))
@@ -352,19 +247,4 @@ class Cluster:
 
     def stop_bird(self) -> None:
         """Stop the router, if it runs."""
-        control.call(self.paths, "routers")
-
-
-def _is_rolled_out(workload: Any) -> bool:
-    """Return whether a Deployment or DaemonSet has all its Pods, and only updated and available ones."""
-    status = workload["status"]
-    if "replicas" in workload["spec"]:
-        wanted, counts = workload["spec"]["replicas"], ["replicas", "updatedReplicas", "availableReplicas"]
-    else:
-        wanted, counts = status["desiredNumberScheduled"], ["updatedNumberScheduled", "numberAvailable"]
-    observed = status.get("observedGeneration") == workload["metadata"]["generation"]
-    return observed and all(status.get(count, 0) == wanted for count in counts)
-
-
-def _is_ready(resource: Any) -> bool:
-    return any((each["type"], each["status"]) == ("Ready", "True") for each in resource["status"].get("conditions", ()))
+        self.set_routers()

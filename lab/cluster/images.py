@@ -19,13 +19,14 @@ from typing import Any, Final
 
 from lab.cluster.binaries import CACHE
 from lab.cluster.components import PAUSE_IMAGE
+from lab.handle import WEB_IMAGE
 from lab.runtime.processes import BASE_PATH
 from lab.supervision.lifecycle import PrerequisiteError
 from release import contents, oci
 from release.files import File, Tree, cached_dir, compiled, tar
 from release.product import ROOT, product
 
-WEB: Final = "localhost/web:1"
+WEB: Final = WEB_IMAGE
 """nginx on port 80; it answers `POD NODE from IP:PORT`, where NODE is the environment variable. It also has sh and sleep."""
 
 _ARCHITECTURE: Final = "arm64" if platform.machine() == "aarch64" else "amd64"

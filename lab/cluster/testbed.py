@@ -11,13 +11,14 @@ import json
 import os
 import tempfile
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
 from lab.clients import kubectl
+from lab.clients.kubectl import custom_resource
 from lab.clients.traffic_runner import Traffic, TrafficClient, clean_for_s
 from lab.cluster import images
 from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster
@@ -131,7 +132,7 @@ class Testbed:
                 self.ips[name] = self._free_ip(target, taken | set(self.ips.values()))
             self.cluster.apply(*(_service(name, ip) for name, ip in self.ips.items()))
 
-    def pods(self, component: str) -> list[Any]:
+    def pods(self, component: str) -> Sequence[Any]:
         """Return the Pods of the controller or the speaker."""
         return self.cluster.items(f"/api/v1/namespaces/{NAMESPACE}/pods?labelSelector=component={component}")
 
@@ -211,16 +212,6 @@ class Testbed:
     def ip(self, machine: str, arguments: str) -> None:
         """Run an iproute2 command on a machine or the switch."""
         self.cluster.run(machine, "ip", *arguments.split())
-
-
-def custom_resource(kind: str, name: str, version: str = "v1beta1", **spec: object) -> dict[str, Any]:
-    """Return a custom resource of MetalLB."""
-    return {
-        "apiVersion": f"metallb.io/{version}",
-        "kind": kind,
-        "metadata": {"name": name, "namespace": NAMESPACE},
-        "spec": spec,
-    }
 
 
 def address_pool(name: str) -> dict[str, Any]:

@@ -9,7 +9,6 @@ import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
 
 from kube.errors import KubeError
 from lab.clients.kubectl import MANIFESTS
@@ -19,8 +18,6 @@ from lab.scenarios.stage import Stage
 from lab.supervision import lifecycle
 from lab.supervision.cleanup import leftovers
 from lab.waiting import until
-
-WAIT_S: Final = 30.0
 
 
 class StepError(LabError):
@@ -91,8 +88,6 @@ async def _run_steps(paths: Paths, demo: Demo, reporter: Reporter, *, keep: bool
         for machine in stage.topology.machines:
             reporter.print(f"{machine.name:8} {machine.ip!s:16} {machine.mac}   namespace {stage.topology.netns(machine.name)}")
         reporter.print(f"API server {stage.kube.server}, kubeconfig {_short(paths.kubeconfig)}")
-        if stage.user.kubectl is None:
-            reporter.print("kubectl is not installed; manifests are applied through the API instead")
         return await demo.run(stage, reporter, keep)
 
 
@@ -111,12 +106,7 @@ async def install(stage: Stage, reporter: Reporter, *files: Path, namespace: str
 
 def show_services(stage: Stage, reporter: Reporter, namespace: str) -> None:
     """Print `kubectl get services`."""
-    if stage.user.kubectl is not None:
-        reporter.print(f"$ kubectl get services -n {namespace}\n{stage.user.run('get', 'services', '--namespace', namespace)}")
-        return
-    for service in stage.user.list("Service", namespace=namespace):
-        ingress = service["status"].get("loadBalancer", {}).get("ingress", [])
-        reporter.print(f"{service['metadata']['name']}: {service['spec']['type']} {', '.join(each['ip'] for each in ingress)}")
+    reporter.print(f"$ kubectl get services -n {namespace}\n{stage.user.run('get', 'services', '--namespace', namespace)}")
 
 
 async def curl_until(stage: Stage, words: list[str], good: Callable[[str], bool], what: str) -> str:

@@ -22,7 +22,8 @@ TIMEOUT = aiohttp.ClientTimeout(total=2.0)
 
 async def statuses(paths: Paths) -> list[dict[str, Any]]:
     """Return the /status document of every daemon that answers."""
-    found = [await _read(path) for path in _sockets(paths.pods)]
+    folders = (paths.pods, *paths.hosts.glob("*/lib/kubelet/pods"))
+    found = [await _read(path) for folder in folders for path in _sockets(folder)]
     return [status for status in found if status is not None]
 
 

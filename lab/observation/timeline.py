@@ -44,7 +44,7 @@ def lines(file: Path) -> Iterator[dict[str, Any]]:
     """Yield the lines of a log that are JSON objects with a time and a message."""
     for text in file.read_bytes().splitlines():
         try:
-            facts = msgspec.json.decode(text)
+            facts = msgspec.json.decode(text[text.find(b"{") :])  # containerd writes a prefix.
             if isinstance(facts["mono"], float | int) and isinstance(facts["msg"], str):
                 yield facts
         except (msgspec.DecodeError, KeyError, TypeError):
@@ -53,7 +53,7 @@ def lines(file: Path) -> Iterator[dict[str, Any]]:
 
 def from_log(file: Path) -> Iterator[TimelineEvent]:
     """Yield the events in the log of one process. A speaker's log names its node; other Pods are identified by their name."""
-    where = LAB_LANE if file.stem in {"supervisor", "apiserver"} else _pod(file.stem)
+    where = LAB_LANE if file.stem in {"supervisor", "apiserver"} else _pod(file)
     for facts in lines(file):
         if facts["msg"] == "speaker_started":
             where = str(facts["node"])
@@ -62,15 +62,20 @@ def from_log(file: Path) -> Iterator[TimelineEvent]:
         yield TimelineEvent(at=facts["mono"], where=where, kind=kind, what=facts["msg"], facts=shown)
 
 
-def logs(directory: Path) -> list[Iterator[TimelineEvent]]:
-    """Return the events of every log in a directory."""
-    return [from_log(file) for file in sorted(directory.glob("*.log"))]
+def log_files(directory: Path, hosts: Path | None = None, pattern: str = "*") -> list[Path]:
+    """Return the logs in a directory and those that kubelets keep on the hosts' disks; `pattern` matches NAMESPACE_POD."""
+    return sorted((*directory.glob(f"{pattern}.log"), *(hosts.glob(f"*/log/pods/{pattern}/*/*.log") if hosts else ())))
 
 
-def _pod(stem: str) -> str:
-    """Return the Pod's name in the name of a log: NAMESPACE_POD_CONTAINER."""
-    parts = stem.split("_")
-    return parts[1] if len(parts) == 3 else stem
+def logs(directory: Path, hosts: Path | None = None) -> list[Iterator[TimelineEvent]]:
+    """Return the events of all log_files()."""
+    return [from_log(file) for file in log_files(directory, hosts)]
+
+
+def _pod(file: Path) -> str:
+    """Return the Pod's name in the path of a log: NAMESPACE_POD_CONTAINER.log, or NAMESPACE_POD_UID/CONTAINER/RESTARTS.log."""
+    parts = (file.parents[1].name if file.stem.isdigit() else file.stem).split("_")
+    return parts[1] if len(parts) == 3 else file.stem
 
 
 def from_capture(file: Path, topology: Topology) -> Iterator[TimelineEvent]:

@@ -102,4 +102,4 @@ def _print_summary(paths: Paths, scenario: str, results: Sequence[Result], *, ve
 def events_during(paths: Paths, result: Result) -> list[TimelineEvent]:
     """Return the client's observations and all logs during a run, in order."""
     begin, end = result.span
-    return timeline.merged(result.seen(), *timeline.logs(paths.logs), since=begin - AROUND_S, until=end + AROUND_S)
+    return timeline.merged(result.seen(), *timeline.logs(paths.logs, paths.hosts), since=begin - AROUND_S, until=end + AROUND_S)

@@ -21,7 +21,7 @@ from lab.faults.model import Kill
 from lab.observation import capture, daemons
 from lab.observation.connections import Connection, forwarded
 from lab.observation.timeline import TimelineEvent
-from lab.pods.kinds import DEPLOYMENTS, PODS
+from lab.pods.kinds import DEPLOYMENTS
 from lab.routers.model import Bfd
 from lab.scenarios.bgp_stage import FAST_BFD, FROM_POOL, BgpStage, peered
 from lab.scenarios.planned_moves import EVERY_S, GRACEFUL, LIMIT_S, SLOW_S, add_graceful, remove_graceful
@@ -29,10 +29,8 @@ from lab.scenarios.stage import NAMESPACE, Stage
 from lab.traffic import Attempt
 from lab.waiting import until
 
-WAIT_S: Final = 30.0
 AFTER_S: Final = 1.0
 CONNECTIONS: Final = 600
-WHO: Final = "who"
 ROLLOUT: Final = "lab-scenarios/rollout"
 """Pod label that identifies the rollout."""
 
@@ -141,7 +139,7 @@ async def first_route(stage: Stage, runs: int, *, bfd: Bfd | None = FAST_BFD) ->
                 address = await stage.address_of(name)
                 routed = await fabric.routed(address, fabric.every_node, after=began)
                 stage.client.start(address, good=1)
-                good = await stage.client.first_good(after=began, limit_s=WAIT_S)
+                good = await stage.client.first_good(after=began)
             finally:
                 await stage.delete_service(name)
                 stage.client.stop()
@@ -209,30 +207,18 @@ async def restart_speakers(fabric: BgpStage, address: str, index: int) -> Rollin
 
 async def rollout(stage: Stage, runs: int) -> AsyncIterator[RollingUpdate]:
     """Roll out new Pods for a Service with externalTrafficPolicy Local and a Pod on every node."""
-    await remove_graceful(stage)
-    await add_graceful(stage)
-    more = {"selector": {"app": GRACEFUL}, "externalTrafficPolicy": "Local"}
-    try:
-        async with peered(stage) as fabric, service_under_load(fabric, "bgp-rollout", **more) as address:
-            for index in range(1, runs + 1):
-                yield await replace_pods(fabric, address, index)
-    finally:
-        await remove_graceful(stage)
+    async with _local_service(stage, "bgp-rollout") as (fabric, address):
+        for index in range(1, runs + 1):
+            yield await replace_pods(fabric, address, index)
 
 
 async def replace_pods(fabric: BgpStage, address: str, index: int) -> RollingUpdate:
     """Change the Pod template and wait for the rollout while the client sends requests."""
-    kube = fabric.stage.kube
-
-    async def replaced() -> bool:
-        pods, _ = await kube.list(PODS, namespace=NAMESPACE)
-        found = [pod for pod in pods if (pod.metadata.labels or {}).get("app") == GRACEFUL]
-        return all((pod.metadata.labels or {}).get(ROLLOUT) == str(index) for pod in found)
 
     async def replace() -> None:
         template = {"metadata": {"labels": {ROLLOUT: str(index)}}}
-        await kube.patch(DEPLOYMENTS, GRACEFUL, {"spec": {"template": template}}, namespace=NAMESPACE)
-        await until(replaced, "all Pods replaced")
+        await fabric.stage.kube.patch(DEPLOYMENTS, GRACEFUL, {"spec": {"template": template}}, namespace=NAMESPACE)
+        await fabric.stage.until_rolled_out(NAMESPACE)
 
     return await _rolling(fabric, address, index, "all Pods replaced", replace)
 
@@ -288,17 +274,9 @@ def _next_hops(attempt: Attempt, connections: Sequence[Connection]) -> list[str]
 
 async def ecmp(stage: Stage, runs: int) -> AsyncIterator[EcmpDistribution]:
     """Count which nodes get the connections to a Service with a Pod on every node."""
-    container = {
-        "name": WHO,
-        "image": "registry.k8s.io/e2e-test-images/agnhost:2.47",
-        "args": ["netexec", "--http-port=80"],
-        "readinessProbe": {"httpGet": {"port": 80, "path": "/healthz"}, "periodSeconds": 1},
-    }
-    stage.deploy(WHO, container)
-    more = {"selector": {"app": WHO}, "externalTrafficPolicy": "Local"}
-    async with peered(stage) as fabric, service_under_load(fabric, "bgp-ecmp", **more) as address:
+    async with _local_service(stage, "bgp-ecmp") as (fabric, address):
         stage.client.stop()
-        nodes = {pod["name"]: pod["node"] for pod in stage.status()["pods"] if pod["namespace"] == NAMESPACE}
+        nodes = {pod["name"]: pod["node"] for pod in stage.pods(GRACEFUL)}
         for index in range(1, runs + 1):
             began = time.monotonic()
             before = {name: _forwarded(stage, name) for name in fabric.routers}
@@ -306,7 +284,6 @@ async def ecmp(stage: Stage, runs: int) -> AsyncIterator[EcmpDistribution]:
                 "client", "curl", "-s", "-H", "Connection: close", f"http://{address}/hostname?[1-{CONNECTIONS}]", "-w", "\\n"
             )
             packets = {name: _forwarded(stage, name) - before[name] for name in fabric.routers}
-            by_node = Counter(nodes[name] for name in output.split())
             yield EcmpDistribution(
                 run=index,
                 address=address,
@@ -314,8 +291,20 @@ async def ecmp(stage: Stage, runs: int) -> AsyncIterator[EcmpDistribution]:
                 ended=time.monotonic(),
                 routed={},
                 by_router={name: round(CONNECTIONS * count / sum(packets.values())) for name, count in packets.items()},
-                by_node=dict(by_node),
+                by_node=dict(Counter(nodes[word] for word in output.split() if word in nodes)),
             )
+
+
+@asynccontextmanager
+async def _local_service(stage: Stage, name: str) -> AsyncIterator[tuple[BgpStage, str]]:
+    """Yield the routers and the IP of a Service under load, with externalTrafficPolicy Local and a Pod on every node."""
+    await add_graceful(stage)
+    spec = {"selector": {"app": GRACEFUL}, "externalTrafficPolicy": "Local"}
+    try:
+        async with peered(stage) as fabric, service_under_load(fabric, name, **spec) as address:
+            yield fabric, address
+    finally:
+        await remove_graceful(stage)
 
 
 @asynccontextmanager
@@ -339,7 +328,7 @@ async def under_load(fabric: BgpStage, address: str) -> AsyncIterator[None]:
     await fabric.settled(address)
     stage.client.start(address, every_s=EVERY_S, limit_s=LIMIT_S)
     try:
-        await stage.client.first_good(after=time.monotonic(), limit_s=WAIT_S)
+        await stage.client.steady()
         yield
     finally:
         stage.client.stop()
@@ -348,7 +337,7 @@ async def under_load(fabric: BgpStage, address: str) -> AsyncIterator[None]:
 async def _attempts(stage: Stage, began: float) -> Sequence[Attempt]:
     """Return the requests from `began` until AFTER_S from now."""
     quiet = time.monotonic() + AFTER_S
-    await stage.client.first_good(after=quiet + LIMIT_S, limit_s=WAIT_S)
+    await stage.client.first_good(after=quiet + LIMIT_S)
     return sorted((one for one in stage.client.attempts if began <= one.start <= quiet), key=lambda one: one.start)
 
 

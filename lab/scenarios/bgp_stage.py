@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-from kube.errors import NotFound
-from kube.resources import resource_of
+from lab.clients.kubectl import custom_resource
 from lab.network.topology import Machine
 from lab.paths import LabError
 from lab.routers import fabric
 from lab.routers.model import Bfd
 from lab.routers.process import Daemon
 from lab.routers.watch import Table, watching
-from lab.scenarios.stage import SYSTEM, Stage
-from lab.supervision import control
+from lab.scenarios.stage import Stage
 from lab.waiting import TIMEOUT_S, until
 
 POOL: Final = "routed"
@@ -81,28 +79,20 @@ class BgpStage:
 def objects(routers: Sequence[Machine], bfd: Bfd | None, *, twice: bool, addresses: str) -> list[dict[str, Any]]:
     """Return the resources for these routers: a pool, its BGPAdvertisement, and one BGPPeer per session."""
     peer: dict[str, Any] = {"myASN": fabric.SPEAKER_AS, "peerASN": fabric.ROUTER_AS}
-    found: list[tuple[str, str, str, dict[str, Any]]] = []
+    found = []
     if bfd is not None:
         intervals = {"receiveInterval": bfd.interval_ms, "transmitInterval": bfd.interval_ms}
-        found.append(("v1beta1", "BFDProfile", "quick", {**intervals, "detectMultiplier": bfd.multiplier}))
+        found.append(custom_resource("BFDProfile", "quick", **intervals, detectMultiplier=bfd.multiplier))
         peer["bfdProfile"] = "quick"
     found += [
-        ("v1beta1", "IPAddressPool", POOL, {"addresses": [addresses], "autoAssign": False}),
-        ("v1beta1", "BGPAdvertisement", POOL, {"ipAddressPools": [POOL]}),
-        *(("v1beta2", "BGPPeer", one.name, peer | {"peerAddress": str(one.ip)}) for one in routers),
+        custom_resource("IPAddressPool", POOL, addresses=[addresses], autoAssign=False),
+        custom_resource("BGPAdvertisement", POOL, ipAddressPools=[POOL]),
+        *(custom_resource("BGPPeer", one.name, "v1beta2", **peer, peerAddress=str(one.ip)) for one in routers),
     ]
-    if twice:
-        six = peer | {"dualStackAddressFamily": True}
-        found += [("v1beta2", "BGPPeer", f"{one.name}-by-ipv6", six | {"peerAddress": str(one.ip6)}) for one in routers]
-    return [
-        {
-            "apiVersion": f"metallb.io/{version}",
-            "kind": kind,
-            "metadata": {"name": name, "namespace": SYSTEM},
-            "spec": spec,
-        }
-        for version, kind, name, spec in found
-    ]
+    for one in routers if twice else ():
+        six = peer | {"dualStackAddressFamily": True, "peerAddress": str(one.ip6)}
+        found.append(custom_resource("BGPPeer", f"{one.name}-by-ipv6", "v1beta2", **six))
+    return found
 
 
 @asynccontextmanager
@@ -110,7 +100,7 @@ async def behind_routers(
     stage: Stage, *, bfd: Bfd | None = FAST_BFD, twice: bool = False, keep: bool = False
 ) -> AsyncIterator[BgpStage]:
     """Run both routers within the context, or beyond it with `keep`. No BGPPeers are created."""
-    control.call(stage.paths, "routers", routers=fabric.configurations(stage.topology, bfd=bfd, twice=twice))
+    stage.set_routers(fabric.configurations(stage.topology, bfd=bfd, twice=twice))
     try:
         async with AsyncExitStack() as watches:
             routers = fabric.running(stage.topology)
@@ -118,7 +108,7 @@ async def behind_routers(
             yield BgpStage(stage, routers, tables)
     finally:
         if not keep:
-            control.call(stage.paths, "routers")
+            stage.set_routers()
 
 
 @asynccontextmanager
@@ -131,17 +121,11 @@ async def peered(
     """
     async with behind_routers(stage, bfd=bfd, twice=twice) as found:
         documents = objects(stage.topology.routers, bfd, twice=twice, addresses=addresses)
-        await _delete(stage, documents)
+        stage.user.delete_documents(reversed(documents))
         try:
             stage.user.apply_documents(documents)
             await found.established()
             yield found
         finally:
             await stage.until_configurable()  # The controller's node may have been powered off.
-            await _delete(stage, documents)
-
-
-async def _delete(stage: Stage, documents: list[dict[str, Any]]) -> None:
-    for document in reversed(documents):
-        with suppress(NotFound):
-            await stage.kube.delete(resource_of(document["kind"]), document["metadata"]["name"], namespace=SYSTEM)
+            stage.user.delete_documents(reversed(documents))

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import subprocess
 import time
 from collections.abc import AsyncIterator
 
@@ -16,7 +15,6 @@ import msgspec
 
 from kube.errors import KubeError
 from kube.resources import SERVICES
-from lab.network import netns
 from lab.observation.timeline import TimelineEvent
 from lab.scenarios.stage import NAMESPACE, Stage
 from lab.waiting import until
@@ -122,7 +120,7 @@ async def _once(stage: Stage, seen: _AssignedIPs, index: int, name: str, *, logs
         address, assigned = await seen.address_of(name)
     stage.client.start(address, good=1, every_s=REQUEST_INTERVAL_S)
     good = await stage.client.first_good(after=created, limit_s=LIMIT_S)
-    _forget_neighbour(stage, address)
+    stage.execute("client", "ip", "neigh", "del", address, "dev", "eth0")
     phases = {"in the status": assigned, "answered": good.end}
     if logs:
         phases |= {
@@ -148,9 +146,3 @@ async def _logged(stage: Stage, daemon: str, event: str, after: float) -> float:
         return next((line.mono for line in stage.lines(daemon, after=after) if line.event == event), None)
 
     return await until(poll, f"{event} of the {daemon}")
-
-
-def _forget_neighbour(stage: Stage, address: str) -> None:
-    """Remove the client's ARP entry for an address."""
-    client = stage.topology.netns(stage.topology.client.name)
-    subprocess.run(netns.enter(client, ["ip", "neigh", "del", address, "dev", "eth0"]), check=False, capture_output=True)

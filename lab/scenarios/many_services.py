@@ -166,14 +166,7 @@ async def for_each(some: Iterable[T], act: Callable[[T], Awaitable[object]]) -> 
 
 async def add_pool(stage: Stage, addresses: str = ADDRESSES) -> None:
     """Create the Services' pool, and its L2Advertisement."""
-    specs = (
-        (IP_ADDRESS_POOLS, {"addresses": [addresses], "autoAssign": False}),
-        (L2_ADVERTISEMENTS, {"ipAddressPools": [POOL]}),
-    )
-    for resource, spec in specs:
-        meta = {"name": POOL, "namespace": SYSTEM}
-        document = {"apiVersion": resource.api_version, "kind": resource.kind, "metadata": meta, "spec": spec}
-        await stage.kube.create(resource, document, namespace=SYSTEM)
+    await stage.add_layer2_pool(POOL, addresses=[addresses], autoAssign=False)
 
 
 @contextlib.asynccontextmanager

@@ -17,8 +17,6 @@ from lab.scenarios.stage import NAMESPACE, LogLine, Stage
 from lab.traffic import ArpSeen, Outage, longest_gap
 from lab.waiting import until
 
-SETTLE_S = 60.0
-TAKEOVER_S = 30.0
 GOOD_BEFORE = 50
 GOOD_AFTER = 100
 
@@ -119,18 +117,14 @@ async def outage(stage: Stage, address: str, before: str) -> tuple[float, Outage
     try:
         await client.until(
             lambda: (
-                stage.owner_by_mac(client.mac_of(address)) == before
-                and len([each for each in client.attempts if each.good]) >= GOOD_BEFORE
+                stage.owner_by_mac(client.mac_of(address)) == before and sum(one.good for one in client.attempts) >= GOOD_BEFORE
             ),
-            limit_s=SETTLE_S,
-            what=f"responses from {before}, which announces {address}",
+            f"responses from {before}, which announces {address}",
         )
         pulled: float = stage.inject(Kill(before))["unplugged"]
-        first = await client.first_good(after=pulled + 0.001, limit_s=TAKEOVER_S)
         await client.until(
-            lambda: len([a for a in client.attempts if a.good and a.start >= first.start]) >= GOOD_AFTER,
-            limit_s=TAKEOVER_S,
-            what=f"{GOOD_AFTER} responses after the takeover",
+            lambda: sum(one.good and one.start > pulled for one in client.attempts) >= GOOD_AFTER,
+            f"{GOOD_AFTER} responses after the takeover",
         )
     finally:
         client.stop()

@@ -22,27 +22,24 @@ import msgspec
 
 from config.model import EXCLUDE_LABEL
 from config.rules import ELECTION
-from kube.errors import NotFound
 from kube.resources import L2_ADVERTISEMENTS, NODES
 from lab.clients import arping
 from lab.faults.model import Kill
+from lab.handle import WEB_IMAGE
 from lab.observation import capture, handovers
 from lab.observation.frames import Arp, Frame
 from lab.observation.timeline import TimelineEvent
 from lab.paths import LabError
-from lab.pods.kinds import DEPLOYMENTS, PODS
+from lab.pods.kinds import PODS
 from lab.scenarios.stage import BACKENDS, NAMESPACE, SYSTEM, Stage
 from lab.traffic import Attempt
 from lab.waiting import until
 
 EVERY_S: Final = 0.005
 ARP_INTERVAL_S: Final = 0.01
-MOVED_S: Final = 30.0
 BEFORE_S: Final = 0.3
 LIMIT_S: Final = 0.9
-"""Timeout for HTTP and ARP: long enough for a busy host, but below the kernel's 1 s retransmission.
-kernels ask again.
-"""
+"""Timeout for HTTP and ARP: long enough for a busy host, but below the kernel's 1 s retransmission."""
 AFTER_S: Final = 1.2 + LIMIT_S
 """Requests continue this long after the last move, to include a second round of announcements. The last ones are not judged."""
 SLOW_S: Final = 0.01
@@ -125,7 +122,6 @@ class WatchedService:
         client, stage = self.stage.client, self.stage
         await client.until(
             lambda: stage.owner_by_mac(client.mac_of(self.address)) == node,
-            limit_s=MOVED_S,
             what=f"{self.address} at {node}",
         )
 
@@ -137,7 +133,7 @@ class WatchedService:
             found = stage.owner_by_mac(client.mac_of(self.address))
             return None if found == node else found
 
-        return await client.until(moved, limit_s=MOVED_S, what=f"{self.address} away from {node}")
+        return await client.until(moved, what=f"{self.address} away from {node}")
 
     def speaker(self, node: str) -> int:
         """The process of the speaker on a node.
@@ -159,13 +155,7 @@ class WatchedService:
 
     async def restarted(self, node: str, pid: int) -> None:
         """Wait until a node has a new speaker process, and all agree again."""
-
-        async def other() -> bool:
-            with contextlib.suppress(LabError):
-                return self.speaker(node) != pid
-            return False
-
-        await until(other, f"another speaker on {node}")
+        await until(lambda: self.stage.speakers().get(node, pid) != pid, f"another speaker on {node}")
         await self.stage.settled_owner(self.key)
 
     async def label(self, node: str, value: str | None) -> None:
@@ -317,7 +307,7 @@ async def _measured(watched: WatchedService, index: int, name: str, kind: MoveKi
         first = await watched.away_from(owner)
     async with recording(watched, watched.service, first) as seen:
         expected = await kind.act(watched, owner)
-        await client.first_good(after=time.monotonic() + AFTER_S, limit_s=MOVED_S)
+        await client.first_good(after=time.monotonic() + AFTER_S)
     analysis = analyze(watched, seen, first)
     names = {node.mac: node.name for node in stage.topology.nodes}
     return PlannedMove(
@@ -371,7 +361,7 @@ async def recording(watched: WatchedService, file_name: str, owner: str) -> Asyn
     file = directory / f"{file_name}.pcap"
     client.start(watched.address, every_s=EVERY_S, limit_s=LIMIT_S)
     await watched.owned_by(owner)
-    await client.first_good(after=time.monotonic(), limit_s=MOVED_S)
+    await client.steady()
     questions = arping.send_requests(stage.topology, machine, [watched.address], every_s=ARP_INTERVAL_S, of=arping.sender_ips())
     async with capture.capturing(stage.topology, machine, file), asyncio.TaskGroup() as group:
         asked = group.create_task(questions, name="questions")
@@ -417,7 +407,7 @@ async def set_election(stage: Stage, kind: str | None) -> None:
 
 
 async def _near(stage: Stage, without: frozenset[str]) -> None:
-    """Label the web servers of all nodes but these, and wait until the Services' slices agree."""
+    """Label the web servers of all nodes but these."""
     pods, _ = await stage.kube.list(PODS, namespace=NAMESPACE)
     for pod in pods:
         if (pod.metadata.labels or {}).get("app") == BACKENDS:
@@ -427,30 +417,15 @@ async def _near(stage: Stage, without: frozenset[str]) -> None:
 
 async def remove_graceful(stage: Stage) -> None:
     """Remove the web servers that add_graceful() created."""
-    with contextlib.suppress(NotFound):
-        await stage.kube.delete(DEPLOYMENTS, GRACEFUL, namespace=NAMESPACE)
-
-    def gone() -> bool:
-        return not [pod for pod in stage.status()["pods"] if pod["name"].startswith(f"{GRACEFUL}-")]
-
-    await until(gone, "no graceful web server")
+    stage.user.delete("Deployment", GRACEFUL, namespace=NAMESPACE)
+    await until(lambda: not stage.pods(f"{GRACEFUL}-"), "no graceful web server")
 
 
 async def add_graceful(stage: Stage) -> None:
-    """Run a web server on every node that keeps serving for 2 s after SIGTERM."""
-    container = {
-        "name": "agnhost",
-        "image": "registry.k8s.io/e2e-test-images/agnhost:2.47",
-        "args": ["netexec", "--http-port=80", "--delay-shutdown=2"],
-        "ports": [{"name": "http", "containerPort": 80}],
-        "readinessProbe": {"httpGet": {"port": 80}, "periodSeconds": 1},
-    }
+    """Run a web server on every node that answers /hostname with its Pod's name, and goes on for 2 s after SIGTERM."""
     await remove_graceful(stage)
-    stage.deploy(GRACEFUL, container)
-
-    def ready() -> bool:
-        pods = stage.status()["pods"]
-        on = {pod["node"] for pod in pods if pod["name"].startswith(f"{GRACEFUL}-") and pod["ready"]}
-        return on == {node.name for node in stage.topology.nodes}
-
-    await until(ready, "a graceful web server on every node")
+    if stage.containers:
+        await stage.deploy(GRACEFUL, name="web", image=WEB_IMAGE, lifecycle={"preStop": {"exec": {"command": ["sleep", "2"]}}})
+    else:
+        arguments = ["netexec", "--http-port=80", "--delay-shutdown=2"]
+        await stage.deploy(GRACEFUL, name="agnhost", image="registry.k8s.io/e2e-test-images/agnhost:2.47", args=arguments)

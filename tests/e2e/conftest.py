@@ -13,10 +13,9 @@ from typing import Any
 import pytest
 
 from lab.clients.kubectl import Kubectl
-from lab.network import netns
+from lab.handle import Handle
 from lab.network.topology import Topology
 from lab.paths import Paths
-from lab.supervision import control, lifecycle
 from lab.supervision.cleanup import leftovers
 
 ROOT = Path(__file__).parents[2]
@@ -44,36 +43,29 @@ class Lab:
         assert done.returncode == status, f"lab {' '.join(words)}: {done.returncode}\n{done.stdout}\n{done.stderr}"
         return done.stdout + done.stderr
 
-    def status(self) -> dict[str, Any]:
-        """Return the output of `python -m lab status -o json`, without starting a program each time."""
-        return control.call(self.paths, "status")
+    @property
+    def handle(self) -> Handle:
+        """A new one each time, because a test may restart its lab."""
+        return Handle(self.paths)
 
     @property
     def topology(self) -> Topology:
-        return lifecycle.running_topology(self.paths)
+        return self.handle.topology
 
     @property
     def user(self) -> Kubectl:
-        return Kubectl(self.paths.kubeconfig)
+        return self.handle.user
+
+    def status(self) -> dict[str, Any]:
+        return self.handle.status()
 
     def run_on(self, machine: str, *words: str) -> subprocess.CompletedProcess[str]:
-        """Run a command on a machine of the lab."""
-        return subprocess.run(
-            netns.enter(self.topology.netns(machine), words),
-            capture_output=True,
-            text=True,
-            check=False,
-            timeout=COMMAND_LIMIT_S,
-        )
+        return self.handle.execute(machine, *words)
 
     def pids(self, name: str, container: str = "") -> dict[str, int]:
         """The process of every Pod whose name starts so, by Pod name, as the host counts: of this container, or of its only one."""
         return {
-            pod["name"]: pid
-            for pod in self.status()["pods"]
-            if pod["name"].startswith(name)
-            for one, pid in pod["pids"].items()
-            if one == (container or one)
+            pod["name"]: pid for pod in self.handle.pods(name) for one, pid in pod["pids"].items() if one == (container or one)
         }
 
 
