@@ -10,7 +10,6 @@ import contextlib
 import signal
 import socket
 import subprocess
-import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -21,11 +20,11 @@ import msgspec
 from lab.network import netns
 from lab.routers import bird, frr, gobgp
 from lab.routers.model import Kind, Router, RouterError, Routes, check
+from lab.waiting import WaitTimeoutError, wait_for
 
 START_S: Final = 20.0
 STOP_TIMEOUT_S: Final = 10.0
 QUERY_TIMEOUT_S: Final = 60.0
-POLL_INTERVAL_S: Final = 0.02
 _FRR: Final = Path("/usr/lib/frr")
 _FRR_WARNING: Final = 1
 """The status of a command that has nothing to show yet. Higher ones say that it was not understood."""
@@ -103,14 +102,12 @@ class Daemon(ABC):
         with file.open("ab") as log:
             process = subprocess.Popen(netns.enter(self.namespace, words), stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         self._processes[name] = process
-        deadline = time.monotonic() + START_S
-        while not ready():
-            if process.poll() is not None or time.monotonic() > deadline:
-                self.kill()
-                raise RouterError(
-                    f"{name} did not start in {self.namespace}: {file.read_text(errors='replace')[-500:]} ({file})"
-                )
-            time.sleep(POLL_INTERVAL_S)
+        with contextlib.suppress(WaitTimeoutError):
+            wait_for(lambda: process.poll() is not None or ready(), timeout_s=START_S)
+            if process.returncode is None:
+                return
+        self.kill()
+        raise RouterError(f"{name} did not start in {self.namespace}: {file.read_text(errors='replace')[-500:]} ({file})")
 
     def _end(self, number: signal.Signals) -> None:
         while self._processes:  # In reverse order, because the others need zebra.

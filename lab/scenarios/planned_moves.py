@@ -29,7 +29,6 @@ from lab.handle import WEB_IMAGE
 from lab.observation import capture, handovers
 from lab.observation.frames import Arp, Frame
 from lab.observation.timeline import TimelineEvent
-from lab.paths import LabError
 from lab.pods.kinds import PODS
 from lab.scenarios.stage import BACKENDS, NAMESPACE, SYSTEM, Stage
 from lab.traffic import Attempt
@@ -120,10 +119,7 @@ class WatchedService:
     async def owned_by(self, node: str) -> None:
         """Wait until the client's ARP entry points to this node."""
         client, stage = self.stage.client, self.stage
-        await client.until(
-            lambda: stage.owner_by_mac(client.mac_of(self.address)) == node,
-            what=f"{self.address} at {node}",
-        )
+        await client.until(lambda: stage.owner_by_mac(client.mac_of(self.address)) == node, f"{self.address} at {node}")
 
     async def away_from(self, node: str) -> str:
         """Wait until another node has the address; return it."""
@@ -135,21 +131,9 @@ class WatchedService:
 
         return await client.until(moved, what=f"{self.address} away from {node}")
 
-    def speaker(self, node: str) -> int:
-        """The process of the speaker on a node.
-
-        Raises:
-            LabError: there is none now.
-
-        """
-        pid = self.stage.speakers().get(node)
-        if pid is None:
-            raise LabError(f"{node} has no speaker")
-        return pid
-
     async def restart(self, node: str) -> None:
         """Stop a speaker, and wait until it has restarted and the speakers agree."""
-        pid = self.speaker(node)
+        pid = self.stage.speakers()[node]
         os.kill(pid, signal.SIGTERM)
         await self.restarted(node, pid)
 
@@ -380,6 +364,9 @@ def analyze(watched: WatchedService, seen: Recording, first: str) -> Analysis:
     address, until_ = watched.address, seen.ended - LIMIT_S
     history = handovers.owner_history(seen.frames, address, watched.stage.topology.node(first).mac)
     attempts = [one for one in watched.stage.client.attempts if seen.began <= one.start <= until_]
+    # Nodes ask too, when they forward a stray packet. The client does not see the replies to them.
+    client = watched.stage.topology.client.mac
+    own = [one for one in seen.frames if isinstance(one, Arp) and client in {one.from_mac, one.to_mac}]
     bad = [one for one in attempts if not (one.good or one.late)]
     cut = [one for one in bad if is_cut(one, history.moves)]
     return Analysis(
@@ -387,8 +374,8 @@ def analyze(watched: WatchedService, seen: Recording, first: str) -> Analysis:
         requests=len(attempts),
         cut=len(cut),
         failed=tuple(f"{one.start:.4f} {one.detail} after {one.end - one.start:.3f} s" for one in bad if one not in cut),
-        questions=sum(one.at < until_ for one in handovers.arp_requests(seen.frames, address)),
-        unanswered=tuple(handovers.unanswered(seen.frames, address, until=until_)),
+        questions=sum(one.at < until_ for one in handovers.arp_requests(own, address)),
+        unanswered=tuple(handovers.unanswered(own, address, until=until_)),
     )
 
 

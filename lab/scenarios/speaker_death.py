@@ -72,10 +72,10 @@ async def _once(watched: WatchedService, index: int) -> SpeakerDeath:
     owner = await stage.settled_owner(watched.key)
     async with recording(watched, f"speaker-death-{index}", owner) as seen:
         killed = time.monotonic()
-        pid = watched.speaker(owner)
+        pid = stage.speakers()[owner]
         os.kill(pid, signal.SIGKILL)
         await watched.restarted(owner, pid)
-        await stage.client.first_good(after=time.monotonic() + AFTER_S, limit_s=30.0)
+        await stage.client.first_good(after=time.monotonic() + AFTER_S)
     analysis = analyze(watched, seen, owner)
     silent = analysis.unanswered
     return SpeakerDeath(
