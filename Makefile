@@ -17,7 +17,7 @@ SET_UP_DONE := $(addprefix --assume-old=,$(SET_UP))
 .PHONY: $(SET_UP)
 .DEFAULT_GOAL := set-up
 
-# Each makes .venv and installs these groups of requirements/debian.txt.
+# Each makes .venv and installs these groups of requirements/debian.txt. Those for tests also download Kubernetes in advance.
 set-up-python:        PACKAGES :=
 set-up-demo:          PACKAGES := demo
 set-up-demo-bgp:      PACKAGES := demo routers
@@ -27,6 +27,7 @@ set-up-cluster-tests: PACKAGES := demo routers lab cluster
 set-up-tests:         PACKAGES := demo routers lab cluster tests
 $(SET_UP):
 	@sh tools/set-up.sh $(PACKAGES)
+	@$(if $(filter %-tests,$@),$(PYTHON) -m lab.cluster.binaries)
 
 demo: set-up-demo  ## the main job in the lab, from nothing to failover; KEEP=1 leaves the lab up
 	@$(PYTHON) -m lab demo $(if $(KEEP),--keep)

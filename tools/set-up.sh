@@ -72,7 +72,7 @@ wanted=yes
 while read -r package command reason; do
     case $package in
         ''|'#'*) continue ;;
-        '['*) wanted=; for group in "$@"; do [ "[$group]" != "$package" ] || wanted=yes; done; continue ;;
+        '['*) wanted=; for group in "$@"; do case $package in "[$group]"|"[$group-$(uname -m)]") wanted=yes ;; esac; done; continue ;;
     esac
     [ -n "$wanted" ] || continue
     # After a crash or a full disk, a package may have its files but not be configured.

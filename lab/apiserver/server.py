@@ -64,7 +64,7 @@ async def serving(listen: Sequence[Listen], state: Path, *flags: str) -> AsyncIt
         LabError: another server uses the directory.
         PrerequisiteError: the programs cannot be had.
     """
-    directory, logs = binaries.install(), state / "logs"
+    directory, logs = binaries.install(programs=binaries.API_SERVER), state / "logs"
     logs.mkdir(parents=True, exist_ok=True)
     async with contextlib.AsyncExitStack() as stack:
         lock = stack.enter_context((state / "lock").open("wb"))

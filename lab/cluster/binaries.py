@@ -6,6 +6,7 @@ version here, run `python -m tools.pins`, which writes the checksums to pins.txt
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import os
 import re
@@ -111,8 +112,10 @@ def _linked(programs: Mapping[str, Path], cache: Path) -> Path:
 
 if __name__ == "__main__":
     try:
-        for wanted in (LAB, CLUSTER, ("traefik",)):
-            install(programs=wanted)
+        install(programs=LAB)
+        install()
     except PrerequisiteError as problem:
         print(f"set-up: {problem}", file=sys.stderr)
         sys.exit(2)
+    with contextlib.suppress(PrerequisiteError):  # Only one test needs it, and that test reports the failure.
+        traefik()
