@@ -240,7 +240,7 @@ async def _rolling(fabric: BgpStage, address: str, index: int, what: str, act: C
         address=address,
         began=began,
         ended=attempts[-1].end,
-        routed=_after({name: table.changes[-1].at for name, table in fabric.tables.items()}, began),
+        routed=_after({name: max(began, table.changes[-1].at) for name, table in fabric.tables.items()}, began),
         requests=len(attempts),
         cut=len(bad) - len(failed),
         failed=tuple(

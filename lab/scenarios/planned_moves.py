@@ -409,10 +409,10 @@ async def remove_graceful(stage: Stage) -> None:
 
 
 async def add_graceful(stage: Stage) -> None:
-    """Run a web server on every node that answers /hostname with its Pod's name, and goes on for 2 s after SIGTERM."""
+    """Run a web server on every node that answers /hostname with its Pod's name, and goes on for 4 s after SIGTERM."""
     await remove_graceful(stage)
     if stage.containers:
-        await stage.deploy(GRACEFUL, name="web", image=WEB_IMAGE, lifecycle={"preStop": {"exec": {"command": ["sleep", "2"]}}})
+        await stage.deploy(GRACEFUL, name="web", image=WEB_IMAGE, lifecycle={"preStop": {"exec": {"command": ["sleep", "4"]}}})
     else:
-        arguments = ["netexec", "--http-port=80", "--delay-shutdown=2"]
+        arguments = ["netexec", "--http-port=80", "--delay-shutdown=4"]
         await stage.deploy(GRACEFUL, name="agnhost", image="registry.k8s.io/e2e-test-images/agnhost:2.47", args=arguments)

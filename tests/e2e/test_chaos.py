@@ -34,6 +34,7 @@ def test_the_usual_seed_has_every_kind_of_fault() -> None:
 
 def test_any_faults_leave_every_address_with_its_one_owner() -> None:
     words = ["--state", str(a_lab("chaos").paths.root), "chaos", "--minutes", str(ROUNDS * ROUND_S / 60), "--seed", SEED]
+    words += ["--services", "20"]  # Each one costs five kube-proxies CPU time.
     done = subprocess.run([sys.executable, "-m", "lab", *words], cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, f"{done.stdout}\n{done.stderr}"
     assert f"seed {SEED}: no findings" in done.stdout
