@@ -69,7 +69,6 @@ SAMPLE_EVERY_S: Final = 5.0
 RECOVER_S: Final = 90.0
 HOLD_DOWN_S: Final = 300.0
 """A node that failed a health check gets its IPs back after a hold-down of up to 240 s."""
-CREATE_BATCH: Final = 20
 EXPLAINED: Final = 2
 """How many Services `lbctl explain` is run for at each comparison."""
 OUTAGE_FROM_ROUNDS: Final = 3
@@ -202,9 +201,8 @@ def _judge(
 
 async def _make_services(stage: Stage, count: int) -> dict[str, list[str]]:
     """Create this many Services and wait for their addresses."""
-    names = [f"chaos-{number}" for number in range(1, count + 1)]
-    for batch in (names[at : at + CREATE_BATCH] for at in range(0, count, CREATE_BATCH)):
-        await asyncio.gather(*(stage.create_service(name) for name in batch))
+    for number in range(1, count + 1):  # One at a time: the API server allocates NodePorts serially anyway.
+        await stage.create_service(f"chaos-{number}")
 
     async def all_have() -> dict[str, list[str]] | None:
         found = await _addresses(stage)
