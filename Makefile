@@ -66,8 +66,8 @@ test-cluster: set-up-cluster-tests  ## on real Kubernetes; every failure costs a
 test-versions: set-up-cluster-tests  ## the same on the oldest and newest Kubernetes, with iptables and nftables, plus upgrade and rollback
 	@$(PYTHON) -m tools.version_matrix
 
-compare-apiserver: set-up-cluster  ## send the same requests to the lab's API server and a real one
-	@$(PYTHON) -m pytest tests/apiserver_comparison/compare.py
+compare-apiserver: set-up-python  ## send the same requests to the simulations' fake API server and a real one
+	@$(PYTHON) -m pytest tests/simulation/test_fake_api.py
 
 lint: set-up-python
 	@nice .venv/bin/ruff check .

@@ -1,49 +1,36 @@
-"""The lab's API server with everything a speaker needs: CRDs, namespace, Nodes, a pool, and methods for users' actions."""
+"""A real API server with methods for what a speaker needs: Nodes, Pods, a pool and Services."""
 
 from __future__ import annotations
 
-import asyncio
-import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from config import yaml_text
 from kube.client import KubeClient
-from kube.errors import NotFound
 from kube.objects import RawObject
 from kube.resources import (
     ENDPOINT_SLICES,
     IP_ADDRESS_POOLS,
     L2_ADVERTISEMENTS,
-    NAMESPACES,
     NODES,
     PODS,
     SERVICE_L2_STATUSES,
     SERVICES,
-    Resource,
 )
-from lab.apiserver.imitation import Listen, Running, start
-from lab.clients.kubeconfig import admin_credentials
-from tests.patience import PATIENCE_S, rest_s
+from tests.api_servers import Server, client_of, running_server
 
 NAMESPACE = "metallb-system"
 LABELS = {"app": "metallb", "component": "speaker"}
-CRDS = Path(__file__).parents[1] / "manifests" / "crds"
-CUSTOM_RESOURCES = Resource(
-    "apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", RawObject, namespaced=False
-)
 
 
 @dataclass
 class Cluster:
-    """An API server's kubeconfig and an administrator's client. `server` is there if it runs in this process."""
+    """An API server and an administrator's client."""
 
-    kubeconfig: Path
+    server: Server
     client: KubeClient
-    server: Running | None = None
 
     async def node(self, name: str, **labels: str) -> None:
         """Create a Node."""
@@ -99,41 +86,8 @@ class Cluster:
         return listed
 
 
-async def served(client: KubeClient, resource: Resource[Any]) -> None:
-    """Return once a custom resource can be used: a moment after its definition was accepted."""
-    async with asyncio.timeout(PATIENCE_S):
-        while True:
-            began = time.monotonic()
-            try:
-                await client.list(resource, namespace=NAMESPACE)
-            except NotFound:
-                await asyncio.sleep(rest_s(began))
-            else:
-                return
-
-
 @asynccontextmanager
-async def prepared(kubeconfig: Path) -> AsyncIterator[Cluster]:
-    """The cluster behind a kubeconfig, with CRDs and the speaker's namespace."""
-    client = await KubeClient.connect(admin_credentials(kubeconfig))
-    try:
-        for path in sorted(CRDS.glob("*.yaml")):
-            await client.create(CUSTOM_RESOURCES, yaml_text.load(path.read_text(encoding="utf-8")))
-        for resource in (IP_ADDRESS_POOLS, L2_ADVERTISEMENTS, SERVICE_L2_STATUSES):
-            await served(client, resource)
-        await client.create(NAMESPACES, {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}})
-        yield Cluster(kubeconfig, client)
-    finally:
-        await client.close()
-
-
-@asynccontextmanager
-async def a_cluster(state: Path) -> AsyncIterator[Cluster]:
-    """A new API server in this process, for the time of the block."""
-    server = await start([Listen("127.0.0.1", 0)], state)
-    try:
-        async with prepared(server.kubeconfig) as cluster:
-            cluster.server = server
-            yield cluster
-    finally:
-        await server.aclose()
+async def a_cluster(directory: Path, *, also_in: str = "") -> AsyncIterator[Cluster]:
+    """An API server with our CRDs and namespace; see running_server()."""
+    async with running_server(directory, also_in=also_in) as server, client_of(server) as client:
+        yield Cluster(server, client)

@@ -1,10 +1,1 @@
-"""A small, persistent Kubernetes API server for the lab and the tests."""
-
-import json
-from pathlib import Path
-from typing import Any
-
-
-def table(name: str) -> Any:
-    """Load one of this package's JSON data files."""
-    return json.loads(Path(__file__).with_name(name).read_text(encoding="utf-8"))
+"""Runs etcd and kube-apiserver without the rest of a cluster, for `python -m lab apiserver` and for tests."""

@@ -12,6 +12,7 @@ import contextlib
 import fcntl
 import ipaddress
 import json
+import os
 import secrets
 import signal
 import socket
@@ -19,7 +20,6 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path
 from typing import IO, Final
 
@@ -28,7 +28,7 @@ from lab.cluster import binaries, control_plane
 from lab.cluster.relay import Listen, bind, relay
 from lab.paths import LabError
 from lab.supervision.lifecycle import PrerequisiteError
-from lab.waiting import until
+from lab.waiting import wait_for
 
 ETCD_SOCKET: Final = "etcd.sock:0"
 """A Unix socket in the state directory, because etcd lets in whoever reaches it. etcd demands the colon and a number."""
@@ -44,43 +44,63 @@ _LOOPBACK_FOR: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - Loo
 
 @dataclass(frozen=True, slots=True)
 class Served:
-    """A running API server, and how its administrator reaches it."""
+    """An API server that was started, and how its administrator reaches it."""
 
     url: str
     ca_file: Path
     token: str
     kubeconfig: Path
+    listen: Listen
+    """Where kube-apiserver itself listens."""
+    relayed: Sequence[socket.socket]
+    """The sockets of the other addresses."""
     programs: Sequence[subprocess.Popen[bytes]]
+    logs: Path
+
+    async def until_ready(self) -> None:
+        """Wait until it serves, or raise OSError. This asks through a relay, because it may listen in another namespace."""
+        with bind(Listen("127.0.0.1", 0)) as probe:
+            url = _url(Listen(*probe.getsockname()))
+            async with relay(probe, lambda: self.listen):
+                await control_plane.until_ready(url, self.ca_file, self.token, self.programs, self.logs)
 
 
 @contextlib.asynccontextmanager
-async def serving(listen: Sequence[Listen], state: Path, *flags: str) -> AsyncIterator[Served]:
+async def serving(listen: Sequence[Listen], state: Path) -> AsyncIterator[Served]:
+    """Like running(), but wait until the server is ready, and relay the other addresses to it."""
+    async with contextlib.AsyncExitStack() as stack:
+        served = stack.enter_context(running(listen, state))
+        await served.until_ready()
+        for sock in served.relayed:
+            await stack.enter_async_context(relay(sock, lambda: served.listen))
+        yield served
+
+
+@contextlib.contextmanager
+def running(listen: Sequence[Listen], state: Path, *flags: str) -> Iterator[Served]:
     """Run both programs on a state directory, kube-apiserver with more `flags`. The URL is that of the first address.
 
-    They run in the first namespace that `listen` names, where they can reach webhooks. The other addresses are relayed.
+    They run in the first namespace that `listen` names, where they can reach webhooks.
 
     Raises:
-        OSError: an address cannot be bound, or the programs did not become ready.
+        OSError: an address cannot be bound.
         LabError: another server uses the directory.
         PrerequisiteError: the programs cannot be had.
     """
     directory, logs = binaries.install(programs=binaries.API_SERVER), state / "logs"
     logs.mkdir(parents=True, exist_ok=True)
-    async with contextlib.AsyncExitStack() as stack:
+    with contextlib.ExitStack() as stack:
         lock = stack.enter_context((state / "lock").open("wb"))
-        await _take(lock, state)
+        _take(lock, state)
         sockets = [stack.enter_context(_bind_first(listen[0], state)), *(stack.enter_context(bind(e)) for e in listen[1:])]
         bound = [replace(entry, port=sock.getsockname()[1]) for entry, sock in zip(listen, sockets, strict=True)]
         own = next((entry for entry in bound if entry.netns), bound[0])
-        for entry, sock in zip(bound, sockets, strict=True):
-            if entry is own:
-                sock.close()
-            else:
-                await stack.enter_async_context(relay(sock, partial(_reachable, own)))
+        sockets.pop(bound.index(own)).close()
 
         ca = control_plane.issue_keys(state, ("::1", *(entry.address for entry in listen))).certificate_path
-        token = _admin_token(state)
-        for stale in state.glob("etcd*.sock:0"):  # noqa: ASYNC240 - Nothing is served yet.
+        token, url = _admin_token(state), _url(_reachable(bound[0]))
+        kubeconfig = write_kubeconfig(state, url, ca.read_bytes(), token)
+        for stale in state.glob("etcd*.sock:0"):
             stale.unlink()
         etcd_url = f"unix://{ETCD_SOCKET}"
         commands = (
@@ -89,22 +109,17 @@ async def serving(listen: Sequence[Listen], state: Path, *flags: str) -> AsyncIt
         )
         with own.entered():
             programs = [stack.enter_context(_program(directory, command, state, lock)) for command in commands]
-        async with contextlib.AsyncExitStack() as probing:  # From this namespace, which may have no address of its own.
-            probe = probing.enter_context(bind(Listen("127.0.0.1", 0)))
-            await probing.enter_async_context(relay(probe, partial(_reachable, own)))
-            await control_plane.until_ready(_url(Listen(*probe.getsockname())), ca, token, programs, logs)
-        url = _url(_reachable(bound[0]))
-        yield Served(url, ca, token, write_kubeconfig(state, url, ca.read_bytes(), token), programs)
+        yield Served(url, ca, token, kubeconfig, _reachable(own), sockets, programs, logs)
 
 
-async def _take(lock: IO[bytes], state: Path) -> None:
+def _take(lock: IO[bytes], state: Path) -> None:
     """Lock the state directory. The programs inherit the lock, so this waits for those of a server that was just killed."""
 
     def locked() -> bool:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         return True
 
-    await until(locked, f"another API server to leave {state}", timeout_s=STOP_TIMEOUT_S, retry=BlockingIOError)
+    wait_for(locked, f"another API server to leave {state}", timeout_s=STOP_TIMEOUT_S, retry=BlockingIOError)
 
 
 def _bind_first(listen: Listen, state: Path) -> socket.socket:
@@ -140,6 +155,7 @@ def _program(directory: Path, command: Sequence[str], state: Path, lock: IO[byte
     with (state / "logs" / f"{name}.log").open("ab") as log:
         process = subprocess.Popen(
             ["setpriv", "--pdeathsig=KILL", directory / name, *arguments],
+            env={"GOGC": "200", **os.environ},  # Trade memory for CPU.
             cwd=state, stdin=subprocess.DEVNULL, stdout=log, stderr=log, pass_fds=[lock.fileno()], process_group=0, umask=0o077,
         )  # fmt: skip
     try:
@@ -153,17 +169,12 @@ def _program(directory: Path, command: Sequence[str], state: Path, lock: IO[byte
 
 
 async def _serve(listen: Sequence[Listen], state: Path) -> None:
-    task = asyncio.current_task()
-    assert task is not None
-    for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, task.cancel)
-    with contextlib.suppress(asyncio.CancelledError):
-        async with serving(listen, state) as served:
-            ready = {"url": served.url, "ca": str(served.ca_file), "token": served.token, "kubeconfig": str(served.kubeconfig)}
-            print(json.dumps(ready), flush=True)
-            while all(program.poll() is None for program in served.programs):  # noqa: ASYNC110 - Popen has no event.
-                await asyncio.sleep(0.5)
-            raise OSError(f"etcd or kube-apiserver has ended; their logs are in {state / 'logs'}")
+    async with serving(listen, state) as served:
+        ready = {"url": served.url, "ca": str(served.ca_file), "token": served.token, "kubeconfig": str(served.kubeconfig)}
+        print(json.dumps(ready), flush=True)
+        while all(program.poll() is None for program in served.programs):  # noqa: ASYNC110 - Popen has no event.
+            await asyncio.sleep(0.5)
+        raise OSError(f"etcd or kube-apiserver has ended; their logs are in {state / 'logs'}")
 
 
 def _parse_listen(text: str) -> Listen:
@@ -183,8 +194,11 @@ def main(argv: Sequence[str]) -> int:
     parser.add_argument("--state", type=Path, required=True, metavar="DIR", help="directory for objects, CA and tokens")
     parser.add_argument("--real", action="store_true", help="has no effect: the server is always the real one")
     options = parser.parse_args(argv)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         asyncio.run(_serve(options.listen or [Listen("127.0.0.1", 0)], options.state.absolute()))
+    except KeyboardInterrupt:
+        pass
     except (OSError, LabError, PrerequisiteError) as error:
         print(f"lab apiserver: {error}", file=sys.stderr)
         return 1

@@ -1,4 +1,4 @@
-"""Speakers as processes: real gossip, real sockets, the lab's API server; what they do when parts of the world are killed.
+"""Speakers as processes: real gossip, real sockets, a real API server; what they do when parts of the world are killed.
 
 Two speakers (nodes a and b) share one network namespace with a cable to a client's namespace. Which of them announces is read
 from their logs; that the client's kernel believes it is for tests/interop/test_kernel_neighbours.py to show.
@@ -26,8 +26,7 @@ from config.rules import ELECTION
 from kube.resources import EVENTS, L2_ADVERTISEMENTS, NODES
 from lab.waiting import until
 from tests.e2e.processes import ip
-from tests.ports import free_port
-from tests.speaker_cluster import NAMESPACE, Cluster, prepared
+from tests.speaker_cluster import NAMESPACE, Cluster, a_cluster
 
 pytestmark = pytest.mark.needs("root")
 
@@ -82,10 +81,8 @@ class Stage:
     """The cluster, the namespace and the speakers."""
 
     namespace: str
-    port: int
     state: Path
-    cluster: Cluster = field(init=False)
-    api: asyncio.subprocess.Process = field(init=False)
+    cluster: Cluster
     speakers: dict[str, Speaker] = field(default_factory=dict)
 
     async def begin(self, node: str, *through: str) -> Speaker:
@@ -101,30 +98,11 @@ class Stage:
             process = await asyncio.create_subprocess_exec(
                 *("ip", "netns", "exec", self.namespace, *through, sys.executable, "-m", "speaker", *arguments),
                 cwd=ROOT,
-                env={**os.environ, "KUBECONFIG": str(self.cluster.kubeconfig)},
+                env={**os.environ, "KUBECONFIG": str(self.cluster.server.kubeconfig)},
                 stdout=out,
             )
         self.speakers[node] = Speaker(node, log, process)
         return self.speakers[node]
-
-    async def begin_api(self) -> Path:
-        """Start the API server, on the same port each time; its kubeconfig once it answers."""
-        here = f"127.0.0.1:{self.port}"
-        listen = ("--listen", here, "--listen", f"{self.namespace}={here}", "--state", str(self.state / "api"))
-        self.api = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "lab", "apiserver", *listen), cwd=ROOT, stdout=subprocess.PIPE
-        )
-        assert self.api.stdout is not None
-        ready = json.loads(await self.api.stdout.readline())
-        return Path(ready["kubeconfig"])
-
-    async def api_away(self) -> None:
-        """Kill -9."""
-        self.api.kill()
-        await self.api.communicate()
-
-    async def api_back(self) -> None:
-        await self.begin_api()
 
     async def status(self, node: str) -> dict[str, Any]:
         """What a speaker says of itself on its Unix socket."""
@@ -149,24 +127,21 @@ class Stage:
 
 @asynccontextmanager
 async def a_stage(tmp_path: Path) -> AsyncIterator[Stage]:
-    port = free_port()
     (tmp_path / "secretkey").write_text("QUJDREVGR0hJSktMTU5PUA")
     with a_namespace() as namespace:
-        stage = Stage(namespace, port, tmp_path)
-        try:
-            async with prepared(await stage.begin_api()) as stage.cluster:
-                for node, address in ADDRESS.items():
-                    await stage.cluster.node(node)
-                    await stage.cluster.speaker_pod(node, address)
-                await stage.cluster.configure()
+        async with a_cluster(tmp_path / "api", also_in=namespace) as cluster:
+            stage = Stage(namespace, tmp_path, cluster)
+            for node, address in ADDRESS.items():
+                await cluster.node(node)
+                await cluster.speaker_pod(node, address)
+            await cluster.configure()
+            try:
                 yield stage
-        finally:
-            for one in stage.speakers.values():
-                if one.process.returncode is None:
-                    one.process.kill()
-                await one.process.wait()
-            if stage.api.returncode is None:
-                await stage.api_away()
+            finally:
+                for one in stage.speakers.values():
+                    if one.process.returncode is None:
+                        one.process.kill()
+                    await one.process.wait()
 
 
 @pytest.fixture
@@ -209,16 +184,16 @@ async def test_a_speaker_is_ready_only_with_its_first_plan_and_stays_so_without_
             ["ip", "netns", "exec", stage.namespace, *curl], capture_output=True, text=True, check=False
         ).stdout
 
-    await stage.api_away()
+    await stage.cluster.server.disconnect()
     first = await stage.begin("a")
     await until(lambda: get("healthz") == "ok 200", "the speaker is live")
     assert get("readyz").startswith("waiting for caches to sync")
     assert get("readyz").endswith(" 503")
-    await stage.api_back()
+    await stage.cluster.server.connect()
     await stage.begin("b")  # No Pod is Ready here, and the two still find each other.
     await until(lambda: get("readyz") == "ok 200", "the speaker is ready")
     assert first.said("announcing_allowed")
-    await stage.api_away()
+    await stage.cluster.server.disconnect()
     assert get("readyz") == "ok 200"
 
 
@@ -226,7 +201,7 @@ async def test_a_dead_speakers_address_moves_although_the_api_server_is_away(pai
     await pair.cluster.service("web", VIP)
     owner = await pair.owner(VIP)
     heir = pair.other(owner)
-    await pair.api_away()
+    await pair.cluster.server.disconnect()
     owner.kill()
     await until(lambda: heir.said("first_garp_sent", address=VIP), "the other announces")
     await until(lambda: heir.said("address_announced", address=VIP), "it says so")
@@ -234,7 +209,7 @@ async def test_a_dead_speakers_address_moves_although_the_api_server_is_away(pai
     (announced,) = heir.said("address_announced", address=VIP)
     assert (announced["was"], announced["reason"]) == (owner.node, "WON_ELECTION")
     assert heir.said("member_suspected", node=owner.node)[0]["mono"] < dead["mono"] <= announced["mono"]
-    await pair.api_back()
+    await pair.cluster.server.connect()
 
 
 async def test_a_killed_speaker_takes_its_address_back_only_after_it_has_joined(pair: Stage) -> None:
@@ -288,9 +263,9 @@ async def test_sigterm_hands_over_within_its_bound_and_ends(pair: Stage) -> None
 async def test_what_is_announced_stays_announced_while_the_api_server_is_away(pair: Stage) -> None:
     await pair.cluster.service("web", VIP)
     owner = await pair.owner(VIP)
-    await pair.api_away()
+    await pair.cluster.server.disconnect()
     await until(lambda: owner.said("watch_failed"), "it notices")
-    await pair.api_back()
+    await pair.cluster.server.connect()
     await until(lambda: owner.said("api_answers_again"), "it is back")
     await pair.cluster.service("dns", "192.0.2.11")
     await pair.owner("192.0.2.11")
@@ -299,11 +274,11 @@ async def test_what_is_announced_stays_announced_while_the_api_server_is_away(pa
 
 async def test_a_speaker_that_starts_without_an_api_server_waits_and_says_so(stage: Stage) -> None:
     await stage.cluster.service("web", VIP)
-    await stage.api_away()
+    await stage.cluster.server.disconnect()
     one = await stage.begin("a")
     await until(lambda: one.said("waiting_for_lists"), "it says so")
     assert not one.said("gossip_started"), "a member would be a candidate for the others"
-    await stage.api_back()
+    await stage.cluster.server.connect()
     await until(lambda: one.said("gossip_started"), "it goes on")
 
 

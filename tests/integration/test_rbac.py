@@ -4,83 +4,40 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import json
 import re
 from pathlib import Path
-from typing import Any
 
 import pytest
-import yaml
 from msgspec.structs import replace
 
 from config.model import InterfaceName, NodeName, ServiceKey
 from controller.observe import KEEP_ADDRESS_FOR
-from kube.client import KubeClient
-from kube.errors import KubeError, NotFound
-from kube.objects import RawObject
-from kube.resources import CONFIG_MAPS, LEASES, NODES, SECRETS, SERVICE_L2_STATUSES, SERVICES, Resource
-from lab.apiserver.auth import Attributes, Authorizer, User
-from lab.apiserver.errors import ApiError
+from kube.errors import Forbidden, KubeError
+from kube.resources import CONFIG_MAPS, LEASES, NODES, SECRETS, SERVICE_L2_STATUSES, SERVICES
+from lab.waiting import until
 from speaker.decide.plan import Announce, Decision
 from speaker.decide.reason import Reason
 from speaker.run import Speaker
 from speaker.settings import read
+from tests.api_servers import client_of
 from tests.builders import NAMESPACE, addresses
+from tests.integration.permissions import tokens
 from tests.patience import PATIENCE_S
 from tests.ports import free_port
-from tests.unit.controller.cluster import Cluster, a_cluster, client_of, until
-
-MANIFEST = Path(__file__).parents[2] / "manifests/base/10-rbac.yaml"
-RBAC = "rbac.authorization.k8s.io"
-PLURALS = {
-    "ServiceAccount": ("", "serviceaccounts", True),
-    "ClusterRole": (RBAC, "clusterroles", False),
-    "ClusterRoleBinding": (RBAC, "clusterrolebindings", False),
-    "Role": (RBAC, "roles", True),
-    "RoleBinding": (RBAC, "rolebindings", True),
-}
+from tests.unit.controller.cluster import Cluster, a_cluster
 
 
-async def tokens(cluster: Cluster) -> dict[str, str]:
-    """Create what the manifest has; a token of each service account."""
-    found = {}
-    for document in yaml.safe_load_all(MANIFEST.read_text()):
-        group, plural, namespaced = PLURALS[document["kind"]]
-        resource = Resource(group, "v1", plural, document["kind"], RawObject, namespaced)
-        await cluster.client.create(resource, document, namespace=NAMESPACE if namespaced else None)
-        if document["kind"] == "ServiceAccount":
-            name = document["metadata"]["name"]
-            request = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}
-            answer = await cluster.client.post(resource.path(namespace=NAMESPACE, name=name, subresource="token"), request)
-            found[name] = json.loads(answer)["status"]["token"]
-    return found
+async def refusals(cluster: Cluster) -> int:
+    """Return how many requests the API server has refused since it started."""
+    metrics = (await cluster.client._call("GET", "/metrics")).decode()
+    counts = dict(re.findall(r'^authorization_attempts_total\{result="(.+)"\} (\S+)$', metrics, re.MULTILINE))
+    del counts["allowed"]
+    return sum(int(float(count)) for count in counts.values())
 
 
-async def there(client: KubeClient, resource: Resource[Any], name: str) -> None:
-    async def look() -> bool:
-        try:
-            await client.get(resource, name, NAMESPACE)
-        except NotFound:
-            return False
-        return True
-
-    await until(look)
-
-
-async def test_nothing_that_the_daemons_ask_for_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    refused: list[str] = []
-    asked = Authorizer.require
-
-    def require(self: Authorizer, user: User, wanted: Attributes) -> None:
-        try:
-            asked(self, user, wanted)
-        except ApiError:
-            refused.append(f"{user.name}: {wanted}")
-            raise
-
-    monkeypatch.setattr(Authorizer, "require", require)
+async def test_nothing_that_the_daemons_ask_for_is_refused(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
-        token = await tokens(cluster)
+        token, before = await tokens(cluster), await refusals(cluster)
         await cluster.client.create(NODES, {"apiVersion": "v1", "kind": "Node", "metadata": {"name": "a"}})
         await cluster.pool()
         flags = (
@@ -90,17 +47,21 @@ async def test_nothing_that_the_daemons_ask_for_is_refused(tmp_path: Path, monke
             "--deployment=controller",
         )
         async with cluster.controlled(*flags, token=token["controller"]):
-            await there(cluster.client, SECRETS, "memberlist")
-            await there(cluster.client, SECRETS, "metallb-webhook-cert")
+            await cluster.exists(SECRETS, "memberlist")
+            await cluster.exists(SECRETS, "metallb-webhook-cert")
             await cluster.service(annotations={KEEP_ADDRESS_FOR: "1h"})
             assert await cluster.address() == "192.168.20.20"
-            await there(cluster.client, CONFIG_MAPS, "metallb-py-remembered-addresses")
-            await there(cluster.client, LEASES, "metallb-py-controller")
+            await cluster.exists(CONFIG_MAPS, "metallb-py-remembered-addresses")
+            await cluster.exists(LEASES, "metallb-py-controller")
             await cluster.event("web", "IPAllocated")
             await speak(cluster, token["speaker"])
             await cluster.client.delete(SERVICES, "web", namespace="default")
             await cluster.quiet()
-    assert refused == []
+        assert await refusals(cluster) == before
+        async with client_of(cluster.server, token["speaker"]) as speaker:
+            with pytest.raises(Forbidden):
+                await speaker.delete(NODES, "a")
+        assert await refusals(cluster) > before, "refusals are counted"
 
 
 async def speak(cluster: Cluster, token: str) -> None:

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from cli.__main__ import main
-from tests.api_servers import running_server
-from tests.integration.speaker.test_configuration_state import a_speaker
-from tests.unit.controller.cluster import a_cluster, until
+from lab.waiting import until
+from tests.integration.speaker.whole_speaker import a_speaker
+from tests.unit.controller.cluster import a_cluster
 
 GAUGE = b'metallb_k8s_client_view_stale_bool{kind="Service"} '
 
@@ -33,10 +33,10 @@ async def test_what_is_stale_shows_until_it_was_listed_again(
             return not await stale() and GAUGE + b"0.0" in await cluster.ask("/metrics")
 
         await until(complete)
-        await cluster.server.aclose()
+        await cluster.server.disconnect()
         await until(stale)
         assert GAUGE + b"1.0" in await cluster.ask("/metrics")
         await asyncio.to_thread(main, ["explain", "svc/web", "--socket", str(tmp_path / "controller.sock")])
         assert "has received no Service updates for" in capsys.readouterr().out
-        async with running_server(tmp_path / "api"):
-            await until(fresh)
+        await cluster.server.connect()
+        await until(fresh)

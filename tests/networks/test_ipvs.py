@@ -72,11 +72,10 @@ async def test_the_kernel_replies_beside_the_speaker_until_strict_arp_is_set(kub
         await cluster.service("web", str(VIP4))
         endpoints = {"endpoints": [{"addresses": [POD_IP], "nodeName": "a", "conditions": {"ready": True}}]}
         await cluster.client.patch(ENDPOINT_SLICES, "web-1", endpoints, namespace="default")
-        access, log = f"--kubeconfig={cluster.kubeconfig}", tmp_path / "speaker.log"
+        access, log = f"--kubeconfig={cluster.server.kubeconfig}", tmp_path / "speaker.log"
         speaker = [sys.executable, "-m", "speaker", access, "--node-name=a", f"--namespace={NAMESPACE}", "--port=0"]
         speaker += [f"--status-socket={tmp_path}/status"]
         proxy = [kube_proxy, access, "--hostname-override=a", "--proxy-mode=ipvs", "--conntrack-max-per-core=0"]
-        proxy += ["--kube-api-content-type=application/json"]
         with inside(POD):
             backend = socket.create_server(("", 80))
         with backend, running(*speaker, log=log):

@@ -16,10 +16,8 @@ import contextlib
 import gc
 import random
 import sys
-import tempfile
 from collections.abc import Awaitable, Callable
 from ipaddress import ip_address
-from pathlib import Path
 from typing import Any, Final
 from unittest import mock
 
@@ -32,7 +30,7 @@ from controller.reconcile import Reconciler
 from kube.informer import LONG_WATCH_S, Reflector
 from kube.resources import IP_ADDRESS_POOLS, L2_ADVERTISEMENTS, NAMESPACES
 from kube.store import generation_fingerprint
-from lab.apiserver.store import Change
+from tests.simulation.fake_api import Change
 from tests.simulation.promises import NAMES, ONLY_ASKED, Reference, seen
 from tests.simulation.virtual_time import Process, run
 from tests.simulation.wire_to_api import Cluster, Wire
@@ -109,8 +107,8 @@ class Controller:
 class History:
     """One history."""
 
-    def __init__(self, cluster: Cluster, seed: int) -> None:
-        self.cluster = cluster
+    def __init__(self, seed: int) -> None:
+        self.cluster = Cluster()
         self.rng = random.Random(seed)  # noqa: S311 - a history is its seed
         random.seed(seed)  # The controller spreads its retries by the chance of the whole process.
         self.reference = Reference()
@@ -135,7 +133,7 @@ class History:
 
     async def _during(self, acts: Callable[[asyncio.Task[None]], Awaitable[None]]) -> None:
         """Apply user actions while the controller crashes and restarts, ending in a steady state."""
-        self.cluster.store.listeners.append(self._changed)
+        self.cluster.listeners.append(self._changed)
         try:
             with mock.patch("kube.informer.WATCH_S", LONG_WATCH_S):  # Renewing idle watches would take most of the time.
                 keeper = asyncio.create_task(self._keep_running(), name="keeper")
@@ -144,21 +142,18 @@ class History:
                 keeper.cancel()
                 await self._restart_at_rest()
         finally:
-            self.cluster.store.listeners.remove(self._changed)
+            self.cluster.listeners.remove(self._changed)
             if self.controller is not None:
                 await self.controller.end()
-            for name in NAMES:
-                self.cluster.delete(f"{SERVICE_PATH}/{name}")
 
-    def _changed(self, storage: str, change: Change) -> None:
-        if storage == "services":
-            key = (change.now or change.last or change.before).key  # type: ignore[union-attr]  # one of them is there
-            if key[0] == "default" and key[1] in NAMES:
-                now = None if change.now is None else seen(change.now.body)
-                try:
-                    self.reference.happened(key[1], now, ours=self.cluster.writer is not None)
-                except AssertionError as broken:  # Whose callback this is would swallow it.
-                    self.broken.append(broken)
+    def _changed(self, change: Change) -> None:
+        collection, _, name = change.path.rpartition("/")
+        if collection == SERVICE_PATH:
+            now = None if change.type == "DELETED" else seen(change.body)
+            try:
+                self.reference.happened(name, now, ours=self.cluster.writer is not None)
+            except AssertionError as broken:  # Whose callback this is would swallow it.
+                self.broken.append(broken)
 
     def _start(self) -> Controller:
         dies_at = int(self.rng.uniform(1, 30) ** self.rng.uniform(1.0, 2.0))
@@ -276,24 +271,25 @@ class History:
         """Change pool p; q stays as it is."""
         first, last = (int(ip_address(text)) for text in REACH[reach].split("-"))
         self.reference.pools_changed(frozenset(str(ip_address(number)) for number in range(first, last + 1)))
-        if ("metallb-system", "p") in self.cluster.store.bucket("ipaddresspools.metallb.io").objects:
+        if f"{POOL_PATH}/p" in self.cluster.objects:
             self.cluster.patch(f"{POOL_PATH}/p", {"spec": {"addresses": [REACH[reach]]}})
             return
-        self.cluster.create("/api/v1/namespaces", {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": OWN}})
+        for name in ("default", OWN):
+            self.cluster.create("/api/v1/namespaces", {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
         for name, ranges, auto in (("p", REACH[reach], True), ("q", f"{ONLY_ASKED}/32", False)):
             spec = {"addresses": [ranges], "autoAssign": auto}
             document = {"apiVersion": "metallb.io/v1beta1", "kind": "IPAddressPool", "metadata": {"name": name}, "spec": spec}
             self.cluster.create(POOL_PATH, document)
 
 
-def play(cluster: Cluster, seed: int) -> History:
+def play(seed: int) -> History:
     """One history from its seed.
 
     Raises:
         AssertionError: a promise was broken; a note says how to do it again.
 
     """
-    history = History(cluster, seed)
+    history = History(seed)
     try:
         run(history.run)
     except Exception as error:
@@ -307,8 +303,8 @@ def play(cluster: Cluster, seed: int) -> History:
 class Script(History):
     """A fixed busy minute in which the controller dies once, at the await with this number."""
 
-    def __init__(self, cluster: Cluster, dies_at: int) -> None:
-        super().__init__(cluster, seed=0)
+    def __init__(self, dies_at: int) -> None:
+        super().__init__(seed=0)
         self._dies_at: int | None = dies_at
 
     async def run(self) -> None:
@@ -342,13 +338,13 @@ class Handover(Script):
         for name in ("a", "b"):
             self._write(name, 80, {})
             await self._pause(60.0, keeper)
-        self.cluster.store.listeners.append(self._somebody_has_it)
+        self.cluster.listeners.append(self._somebody_has_it)
         for giver, taker in (("a", "b"), ("b", "a")):
             self._hand_over(giver, taker)
             await self._pause(90.0, keeper)
             assert self.reference.shown[taker].addresses == {"10.0.0.0"}, self.reference.shown
             assert len(self.reference.shown[giver].addresses - {"10.0.0.0"}) == 1, self.reference.shown
-        self.cluster.store.listeners.remove(self._somebody_has_it)
+        self.cluster.listeners.remove(self._somebody_has_it)
 
     def _somebody_has_it(self, *_: object) -> None:
         if not any("10.0.0.0" in one.addresses for one in self.reference.shown.values()):
@@ -361,14 +357,10 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=0, help="of the first history")
     parser.add_argument("--runs", type=int, default=20_000, help="how many histories")
     flags = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="histories-") as state:
-        return _play_all(Cluster(Path(state)), flags.seed, flags.runs)
-
-
-def _play_all(cluster: Cluster, first: int, runs: int) -> int:
+    first, runs = flags.seed, flags.runs
     crashes = suspended = 0
     for seed in range(first, first + runs):
-        history = play(cluster, seed)
+        history = play(seed)
         crashes += history.crashes
         suspended += history.suspended
         if (seed - first + 1) % 1000 == 0:

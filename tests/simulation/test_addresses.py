@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import os
-from pathlib import Path
 
 import pytest
 
 from tests.simulation.addresses import Handover, Script, play
 from tests.simulation.virtual_time import run
-from tests.simulation.wire_to_api import Cluster
 
 HISTORIES = int(os.environ.get("HISTORIES", "330"))
 
 
-def test_no_history_breaks_a_promise(tmp_path: Path) -> None:
+def test_no_history_breaks_a_promise() -> None:
     """Random users, crashes at random awaits, and failing requests; see tests/simulation/addresses.py.
 
     It can fail. Each of these changes of the product was made once, and found:
@@ -26,31 +24,27 @@ def test_no_history_breaks_a_promise(tmp_path: Path) -> None:
 
     Not found in 2,000: a write whose answer was lost is taken for refused (tests/properties/test_controller_writes.py).
     """
-    cluster = Cluster(tmp_path)
     crashes = handovers = 0
     for seed in range(HISTORIES):
-        history = play(cluster, seed)
+        history = play(seed)
         crashes += history.crashes
         handovers += history.reference.handovers
     assert crashes > HISTORIES / 4, "hardly anything died"
     assert handovers > HISTORIES / 20, "hardly any address went to another Service"
 
 
-def test_a_history_follows_from_its_seed_whatever_was_played_before(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path)
-
+def test_a_history_follows_from_its_seed_whatever_was_played_before() -> None:
     def ends(seeds: range) -> dict[int, float]:
-        return {seed: play(cluster, seed).rng.random() for seed in seeds}  # Each message on the wire has drawn from it.
+        return {seed: play(seed).rng.random() for seed in seeds}  # Each message on the wire has drawn from it.
 
     assert ends(range(10)) == ends(range(10)[::-1])
 
 
 @pytest.mark.parametrize(("script", "awaits"), [(Script, 80), (Handover, 40)])
-def test_a_crash_at_any_await_breaks_no_promise(tmp_path: Path, script: type[Script], awaits: int) -> None:
-    cluster = Cluster(tmp_path)
+def test_a_crash_at_any_await_breaks_no_promise(script: type[Script], awaits: int) -> None:
     dies_at = 1
     while True:
-        minute = script(cluster, dies_at)
+        minute = script(dies_at)
         try:
             run(minute.run)
         except AssertionError as error:

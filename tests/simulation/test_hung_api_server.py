@@ -22,7 +22,7 @@ from kube.informer import Reflector
 from kube.resources import NODES, SERVICES
 from kube.store import Store
 from tests.simulation import virtual_time
-from tests.unit.kube.test_informer import RecordingLog
+from tests.unit.kube.logs import RecordingLog
 
 
 @dataclass

@@ -1,7 +1,7 @@
-"""The lab's API server and the network to it, in one virtual loop: KubeClient uses it as its aiohttp session.
+"""The network to a fake API server, in one virtual loop: KubeClient uses it as its aiohttp session.
 
 Requests arrive late, or not at all, or arrive although the answer is lost; watches break; the server refuses. What a process
-had sent when it died may still arrive. The verbs are those of lab.apiserver.api, so conflicts, merges and defaults are real.
+had sent when it died may still arrive.
 """
 
 from __future__ import annotations
@@ -12,8 +12,6 @@ import ssl
 from collections.abc import AsyncIterator, Mapping
 from contextvars import Context
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
-from pathlib import Path
 from typing import Any, Final, cast
 from urllib.parse import parse_qs
 
@@ -21,107 +19,22 @@ import aiohttp
 import msgspec
 from yarl import URL
 
-from config import crd
-from config.kinds import KINDS
 from kube.auth import Access, Credentials
-from kube.client import KubeClient
-from lab.apiserver import codec
-from lab.apiserver.api import Api, DeleteOptions, make_stored
-from lab.apiserver.call import Call
-from lab.apiserver.controllers import Controllers
-from lab.apiserver.errors import ApiError, conflict, expired, internal, invalid
-from lab.apiserver.resources import Registry, Resource
-from lab.apiserver.store import Store
-from lab.apiserver.watchers import Broadcaster, Watcher, event_line
+from kube.client import KubeClient, PatchKind
+from tests.simulation.fake_api import ApiError, FakeApi, Watcher
 from tests.simulation.virtual_time import Process
 
-EPOCH: Final = datetime(2026, 1, 1, tzinfo=UTC).timestamp()
 FATES: Final = (
     "no connection", "cut before", "cut after", "late", "silent", "timeout after", "409", "410", "429", "500", "500 after"
 )  # fmt: skip
 """The ways a request can fail; "after" means that the server executed it anyway."""
 
 
-class Cluster:
-    """An API server with our kinds and its state in a directory. One serves many histories: making one takes half a second."""
+class Cluster(FakeApi):
+    """The API server, which knows whose request it executes."""
 
-    def __init__(self, state: Path) -> None:
-        self.now_s = 0.0
-        self.writer: Wire | None = None
-        """The process whose request is being executed; None for a user's."""
-        registry = Registry()
-        self.store = Store(
-            state,
-            lambda storage, _key, rv, body: make_stored(registry, storage, msgspec.json.decode(body), rv, body=body),
-        )
-        self.registry = registry
-        rng = random.Random(1)  # noqa: S311 - names and uids
-        self.api = Api(self.store, registry, now=lambda: EPOCH + self.now_s, rng=rng)
-        self.hub = Broadcaster(self.store)
-        controllers = Controllers(self.api, self.hub)
-        controllers.start()
-        for kind in KINDS.values():
-            self.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", crd.definition(kind))
-        controllers.work()
-
-    def target(self, path: str) -> tuple[Resource, str | None, str, str]:
-        """Resource, namespace, name and subresource of a path."""
-        parts = path.strip("/").split("/")
-        group, version, rest = ("", parts[1], parts[2:]) if parts[0] == "api" else (parts[1], parts[2], parts[3:])
-        namespace = None
-        if rest[0] == "namespaces" and len(rest) > 2:
-            namespace, rest = rest[1], rest[2:]
-        resource = self.registry.find(group, version, rest[0])
-        assert resource is not None, path
-        return resource, namespace, rest[1] if len(rest) > 1 else "", rest[2] if len(rest) > 2 else ""
-
-    def create(self, path: str, document: Mapping[str, Any]) -> None:
-        """Create an object as a user."""
-        resource, namespace, _, _ = self.target(path)
-        self.api.create(resource, namespace or "", codec.normalize(resource, dict(document), []), Call())
-
-    def patch(self, path: str, change: Mapping[str, Any]) -> None:
-        """Apply a merge patch as a user."""
-        resource, namespace, name, sub = self.target(path)
-        self.api.patch(
-            resource, (namespace or "", name), "application/merge-patch+json", msgspec.json.encode(change), Call(), sub=sub
-        )
-
-    def delete(self, path: str) -> None:
-        """Delete an object as a user, if it exists."""
-        resource, namespace, name, _ = self.target(path)
-        if (namespace or "", name) in self.store.bucket(resource.storage).objects:
-            self.api.delete(resource, (namespace or "", name), DeleteOptions(), Call())
-
-    def forget_history(self) -> None:
-        """Compact the history, so that every resumed watch gets a 410."""
-        self.hub.end_all()
-        for storage in self.store.shelves:
-            shelf = self.store.bucket(storage)
-            shelf.history.clear()
-            shelf.compacted_rv = self.store.rv
-
-    def carry_out(self, method: str, path: str, query: Mapping[str, list[str]], data: bytes | None, media: str) -> bytes:
-        """The body that answers a request.
-
-        Raises:
-            ApiError: it is refused.
-
-        """
-        resource, namespace, name, sub = self.target(path)
-        key = (namespace or "", name)
-        match method:
-            case "GET" if name:
-                return self.api.body(resource, self.api.find(resource, key))
-            case "GET":
-                page = self.api.list(resource, namespace, (), ())
-                items = b",".join(self.api.body(resource, one) for one in page.items)
-                return b'{"metadata":{"resourceVersion":"%d"},"items":[%s]}' % (page.rv, items)
-            case "PATCH":
-                assert data is not None
-                document, _ = self.api.patch(resource, key, media, data, Call(), sub=sub)
-                return msgspec.json.encode(document)
-        raise AssertionError(f"{method} {path} is not for this simulation")
+    writer: Wire | None = None
+    """None for a user."""
 
 
 @dataclass
@@ -156,7 +69,7 @@ class _Stream:
             self.close()
 
     def close(self) -> None:
-        self.wire.cluster.hub.remove(self.watcher)
+        self.wire.cluster.stop(self.watcher)
 
 
 @dataclass
@@ -234,45 +147,42 @@ class Wire:
     def _answer(
         self, fate: str, method: str, url: URL, query: Mapping[str, list[str]], data: bytes | None, media: str
     ) -> _Answer:
-        resource, namespace, name, _ = self.cluster.target(url.path)
         self.cluster.now_s = asyncio.get_running_loop().time()
         self.cluster.writer = self
         try:
-            match fate:
-                case "409" if method == "PATCH":
-                    raise conflict(resource.group, resource.plural, name, "somebody was faster")
-                case "410" if method == "GET":
-                    raise expired("too old")
-                case "429":
-                    return _Answer(429, b"", url, {"Retry-After": str(self.rng.randint(0, 2))})
-                case "500":
-                    raise internal("no")
-            if "sendInitialEvents" in query:
-                raise invalid("meta.k8s.io", "ListOptions", "", [])  # As servers up to 1.31.
-            if "watch" in query:
-                return _Answer(200, b"", url, content=self._watch(resource, namespace, query))
-            body = self.cluster.carry_out(method, url.path, query, data, media)
-            self.writes += method != "GET"
-            if fate == "500 after":
-                raise internal("done, but the answer is lost")
-            return _Answer(200, body, url)
+            return self._attempt(fate, method, url, query, data, media)
         except ApiError as error:
-            return _Answer(error.code, msgspec.json.encode(error.status()), url, error.headers)
+            return _Answer(error.code, msgspec.json.encode(error.status), url)
         finally:
             self.cluster.writer = None
 
-    def _watch(self, resource: Resource, namespace: str | None, query: Mapping[str, list[str]]) -> _Stream:
-        cluster = self.cluster
-        since = int(query["resourceVersion"][0])
-        watcher = Watcher(cluster.api, resource, namespace, (), (), None, after_rv=since)
-        try:
-            for change in cluster.store.changes_since(resource.storage, since):
-                watcher.offer(change)
-        except ApiError as error:
-            watcher.pending.append(event_line("ERROR", msgspec.json.encode(error.status())))
-            watcher.ended = True
-        cluster.hub.add(watcher)
-        return _Stream(self, watcher, asyncio.get_running_loop().time() + float(query["timeoutSeconds"][0]))
+    def _attempt(self, fate: str, method: str, url: URL, query: Mapping[str, list[str]], data: bytes | None, media: str) -> _Answer:
+        match fate:
+            case "409" if method == "PATCH":
+                raise ApiError(409, "somebody was faster")
+            case "410" if method == "GET":
+                raise ApiError(410, "too old")
+            case "429":
+                return _Answer(429, b"", url, {"Retry-After": str(self.rng.randint(0, 2))})
+            case "500":
+                raise ApiError(500, "no")
+        if "sendInitialEvents" in query:
+            raise ApiError(422, "sendInitialEvents is forbidden")  # As servers up to 1.31.
+        if "watch" in query:
+            watcher = self.cluster.watch(url.path, int(query["resourceVersion"][0]))
+            end_s = self.cluster.now_s + float(query["timeoutSeconds"][0])
+            return _Answer(200, b"", url, content=_Stream(self, watcher, end_s))
+        body = self._carry_out(method, url.path, data, media)
+        self.writes += method != "GET"
+        if fate == "500 after":
+            raise ApiError(500, "done, but the answer is lost")
+        return _Answer(200, body, url)
+
+    def _carry_out(self, method: str, path: str, data: bytes | None, media: str) -> bytes:
+        if method == "GET":
+            return self.cluster.get(path) if "/services/" in path else self.cluster.list(path)
+        assert (method, data is None) == ("PATCH", False), f"{method} {path} is not for this simulation"
+        return self.cluster.patch(path, msgspec.json.decode(data), PatchKind(media))
 
 
 _CONTEXT: Final = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

@@ -1,4 +1,4 @@
-"""A proxy that adds port-forward to the lab's API server, which has no kubelet.
+"""A proxy that adds port-forward to the tests' API server, which has no kubelet.
 
 It speaks the kubelet's WebSocket protocol: each message starts with a channel byte, and the first one has the port. All other
 requests pass through unchanged, so RBAC applies.
@@ -15,14 +15,13 @@ import aiohttp
 from aiohttp import web
 
 from kube.transport import _tls  # The trust in that server.
-from lab.apiserver.imitation import Served
-from tests.api_servers import access_to
+from tests.api_servers import Server, access_to
 
 PROTOCOL = "v4.channel.k8s.io"
 
 
 @contextlib.asynccontextmanager
-async def forwarding(server: Served, ports: Mapping[str, int]) -> AsyncIterator[str]:
+async def forwarding(server: Server, ports: Mapping[str, int]) -> AsyncIterator[str]:
     """Yield the URL of a proxy that forwards each Pod name to a local port."""
     async with aiohttp.ClientSession(auto_decompress=False) as behind:
 
@@ -40,7 +39,7 @@ async def forwarding(server: Served, ports: Mapping[str, int]) -> AsyncIterator[
             async with behind.get(
                 url, headers=own, ssl=context
             ) as said:  # It refuses who may not, and else says that it has no kubelet.
-                if said.status != 404:
+                if said.status in {401, 403}:
                     return web.Response(status=said.status, body=await said.read())
             return await forward(request, ports[request.path.split("/")[-2]])
 

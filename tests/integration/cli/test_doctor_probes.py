@@ -10,20 +10,20 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml
 from prometheus_client import CollectorRegistry
 
 from cli.analysis.probes import CLAIM
 from kube.access_review import AccessReviewer
 from kube.resources import PODS, SERVICE_L2_STATUSES
 from telemetry.server import Listeners, TelemetryServer
+from tests.api_servers import RBAC
 from tests.builders import NAMESPACE
+from tests.integration.cli.commands import lbctl
 from tests.integration.cli.forwarding import forwarding
-from tests.integration.cli.test_status_by_port_forward import RBAC, READER, bind, create, lbctl
+from tests.integration.permissions import bind_reader, create, documents
 from tests.ports import free_port
 from tests.unit.controller.cluster import Cluster, a_cluster
 
-ASKER = READER.parents[1] / "components/asking/asker.yaml"
 SPEAKER, MAC = "speaker-2", "02:00:00:00:00:99"
 
 
@@ -35,9 +35,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
         await made.service()
         async with made.controlled():
             await made.address()
-        for document in yaml.safe_load_all(READER.read_text()):
-            await create(made, document)
-        await bind(made, "somebody")
+        await bind_reader(made, "somebody")
         containers = [{"name": "speaker", "image": "i", "ports": [{"name": "metricshttps", "containerPort": 9120}]}]
         pod = {
             "metadata": {"name": SPEAKER, "labels": {"component": "speaker"}},
@@ -80,8 +78,7 @@ async def test_the_right_to_have_speakers_ask_is_one_of_its_own(cluster: Cluster
         found = await said(url)
         assert (found["known"], found["findings"]) == (False, [])
         assert "no permission to create a token for ServiceAccount network-asker" in found["left_out"][0]
-        for document in yaml.safe_load_all(ASKER.read_text()):
-            await create(cluster, document)
+        await create(cluster, *documents("components/asking/asker.yaml"))
         reference = {"apiGroup": RBAC, "kind": "Role", "name": "asker"}
         subjects = [{"kind": "User", "name": "somebody", "apiGroup": RBAC}]
         binding = {

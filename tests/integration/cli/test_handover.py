@@ -1,4 +1,4 @@
-"""`lbctl handover` with a real controller and the lab's API server."""
+"""`lbctl handover` with a real controller and a real API server."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ from cli.__main__ import main
 from config.transfer import HAND_OVER_TO, HANDOVER, TAKE_OVER_FROM
 from kube.objects import RawObject
 from kube.resources import ENDPOINT_SLICES, NAMESPACES, SERVICES, Resource
-from tests.unit.controller.cluster import Cluster, a_cluster, ips, until
+from lab.waiting import until
+from tests.unit.controller.cluster import Cluster, a_cluster, ips
 
 RBAC = "rbac.authorization.k8s.io"
 

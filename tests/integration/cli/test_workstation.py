@@ -1,4 +1,4 @@
-"""lbctl on a workstation, with only a kubeconfig and kubectl's flags, against the lab's API server."""
+"""lbctl on a workstation, with only a kubeconfig and kubectl's flags, against a real API server."""
 
 from __future__ import annotations
 
@@ -14,14 +14,15 @@ from typing import Any
 import aiohttp
 import pytest
 
-from cli.__main__ import main
 from kube.objects import RawObject
 from kube.resources import NAMESPACES, SERVICE_L2_STATUSES, Resource
+from lab.waiting import until
+from tests.api_servers import RBAC
 from tests.builders import NAMESPACE, a_pool_document, an_l2_document
-from tests.integration.cli.test_status_by_port_forward import create
-from tests.unit.controller.cluster import Cluster, a_cluster, until
+from tests.integration.cli.commands import lbctl
+from tests.integration.permissions import create
+from tests.unit.controller.cluster import Cluster, a_cluster
 
-RBAC = "rbac.authorization.k8s.io"
 L2_ADVERTISEMENTS = Resource("metallb.io", "v1beta1", "l2advertisements", "L2Advertisement", RawObject)
 SENTENCE = "default/web has 192.168.20.20 from pool default, announced by n2: "
 
@@ -47,22 +48,13 @@ async def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncItera
         yield made
 
 
-async def lbctl(*arguments: str) -> int:
-    """The exit status."""
-    return await asyncio.to_thread(main, arguments)
-
-
 async def a_user(cluster: Cluster, *rules: dict[str, Any]) -> None:
     """Grant the user `somebody` these rules cluster-wide."""
     role = {"apiVersion": f"{RBAC}/v1", "kind": "ClusterRole", "metadata": {"name": "some"}, "rules": list(rules)}
-    await cluster.client.create(Resource(RBAC, "v1", "clusterroles", "ClusterRole", RawObject, namespaced=False), role)
     subjects = [{"kind": "User", "name": "somebody", "apiGroup": RBAC}]
     reference = {"apiGroup": RBAC, "kind": "ClusterRole", "name": "some"}
     binding = {"apiVersion": f"{RBAC}/v1", "kind": "ClusterRoleBinding", "metadata": {"name": "some"}}
-    whole = binding | {"subjects": subjects, "roleRef": reference}
-    await cluster.client.create(
-        Resource(RBAC, "v1", "clusterrolebindings", "ClusterRoleBinding", RawObject, namespaced=False), whole
-    )
+    await create(cluster, role, binding | {"subjects": subjects, "roleRef": reference})
 
 
 async def test_every_verb_answers_from_the_api_server_alone(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:

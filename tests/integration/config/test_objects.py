@@ -181,6 +181,7 @@ async def with_webhooks(tmp_path: Path) -> AsyncIterator[Hooked]:
         keeper = CertificateRotator(hooks.client, served, log, namespace=NAMESPACE, secret=SECRET, service=SERVICE)
         async with running(keeper, WebhookServer(hooks.client, served, log, NAMESPACE, hooks.port)):
             await hooks.until_served()
+            await hooks.until_converted()
             yield hooks
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -19,11 +18,12 @@ from controller.webhooks.pki import CertificateBundle, from_data
 from kube.client import KubeClient
 from kube.errors import Forbidden, KubeError
 from kube.objects import RawObject
-from kube.resources import ENDPOINT_SLICES, SECRETS, SERVICES, Resource
-from lab.apiserver import real
+from kube.resources import SECRETS, SERVICES, Resource
+from lab.waiting import until
+from tests.api_servers import try_community
 from tests.builders import NAMESPACE
 from tests.ports import free_port
-from tests.unit.controller.cluster import Cluster, a_cluster, until
+from tests.unit.controller.cluster import Cluster, a_cluster
 
 ROOT = Path(__file__).parents[3]
 MANIFEST = ROOT / "manifests" / "base" / "25-webhooks.yaml"
@@ -43,16 +43,6 @@ ADS, PROFILES, COMMUNITIES = (
     kind("BFDProfile", "bfdprofiles"),
     kind("Community", "communities"),
 )
-
-
-def own_address() -> str:
-    """Return the address where the API server reaches this process. A real server refuses endpoints on loopback."""
-    if real.assets() is None:
-        return "127.0.0.1"
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        probe.connect(("192.0.2.1", 9))  # Sends nothing: the kernel says which address it would send from.
-        address: str = probe.getsockname()[0]
-        return address
 
 
 @dataclass
@@ -84,22 +74,36 @@ class Hooked:
         return from_data((await self.client.get(SECRETS, SECRET, NAMESPACE)).data or {})
 
     async def until_served(self) -> None:
-        async def served() -> bool:
-            try:
-                await self.create(COMMUNITIES, "probe")
-            except KubeError:
-                return False
-            await self.client.delete(COMMUNITIES, "probe", namespace=NAMESPACE)
-            return True
+        """Wait until the API server asks a webhook that it trusts."""
 
-        assert await until(served)
+        async def rejects() -> bool:
+            try:
+                return not await try_community(self.client, "99999:1")
+            except Forbidden:
+                return True
+
+        await until(rejects, retry=KubeError)
+
+    async def until_converted(self) -> None:
+        """Wait until the API server trusts the conversion webhook, of which it learns apart from the others."""
+        await until(lambda: self.create(OLD_PEERS, "probe", **PEER), "a conversion", retry=KubeError)
+        await self.client.delete(PEERS, "probe", namespace=NAMESPACE)
 
     async def policy(self, policy: str) -> None:
+        """Set the failure policy while no webhook runs, and wait until it is in force."""
         raw = await self.client.get(VALIDATORS, VALIDATORS_NAME)
         document = raw.document
         for hook in document["webhooks"]:
             hook["failurePolicy"] = policy
         await self.client.update(VALIDATORS, VALIDATORS_NAME, document)
+
+        async def in_force() -> bool:
+            try:
+                return await try_community(self.client) and policy == "Ignore"
+            except KubeError:
+                return policy == "Fail"
+
+        await until(in_force)
 
 
 @asynccontextmanager
@@ -115,16 +119,24 @@ async def hooked(tmp_path: Path, *, kinds: tuple[str, ...] = tuple(CLIENTS), as_
             resource = CLIENTS[document["kind"]]
             if document["kind"] in kinds:
                 await cluster.client.create(resource, document, namespace=NAMESPACE if resource.namespaced else None)
-        endpoints = {
-            "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
-            "metadata": {"name": "webhooks", "labels": {"kubernetes.io/service-name": SERVICE}},
-            "endpoints": [{"addresses": [own_address()], "conditions": {"ready": True}}], "ports": [{"name": "webhooks", "port": port}],
-        }  # fmt: skip
-        await cluster.client.create(ENDPOINT_SLICES, endpoints, namespace=NAMESPACE)
+        await _endpoint(cluster, port)
         hooks = Hooked(cluster, port)
         if "ValidatingWebhookConfiguration" in kinds and not as_written:
             await hooks.policy("Fail")
         yield hooks
+
+
+async def _endpoint(cluster: Cluster, port: int) -> None:
+    """Give the webhooks' Service an endpoint on loopback, which the API server would reject. Before 1.34 it reads Endpoints."""
+    metadata = {"name": SERVICE, "namespace": NAMESPACE, "labels": {"kubernetes.io/service-name": SERVICE}}
+    ports = [{"name": "webhooks", "port": port}]
+    endpoints = {"apiVersion": "v1", "kind": "Endpoints", "subsets": [{"addresses": [{"ip": "127.0.0.1"}], "ports": ports}]}
+    endpoint_slice = {
+        "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
+        "endpoints": [{"addresses": ["127.0.0.1"], "conditions": {"ready": True}}], "ports": ports,
+    }  # fmt: skip
+    for folder, document in (("services/endpoints", endpoints), ("endpointslices", endpoint_slice)):
+        await cluster.server.store(f"/registry/{folder}/{NAMESPACE}/{SERVICE}", document | {"metadata": metadata})
 
 
 @asynccontextmanager

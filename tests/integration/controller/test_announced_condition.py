@@ -1,4 +1,4 @@
-"""The Announced condition and its Event, with a full controller and the lab's API server. The test acts as the speakers."""
+"""The Announced condition and its Event, with a full controller and a real API server. The test acts as the speakers."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from config.model import EXCLUDE_LABEL
 from controller import announced_condition
 from controller.observe import ADDRESS_ASSIGNED, ANNOUNCED
 from kube.configuration_state import STATES
-from kube.objects import SERVICE_NAME_LABEL, RawObject
-from kube.resources import ENDPOINT_SLICES, L2_ADVERTISEMENTS, NODES, PODS, SERVICE_BGP_STATUSES, SERVICE_L2_STATUSES, Resource
+from kube.objects import SERVICE_NAME_LABEL
+from kube.resources import ENDPOINT_SLICES, L2_ADVERTISEMENTS, NODES, PODS, SERVICE_BGP_STATUSES, SERVICE_L2_STATUSES
 from kube.workqueue import QueueLimits
+from lab.waiting import until
+from tests.api_servers import ROLES
 from tests.builders import NAMESPACE
-from tests.integration.test_rbac import RBAC, tokens
-from tests.unit.controller.cluster import Cluster, a_cluster, until
-
-ROLES = Resource(RBAC, "v1", "roles", "Role", RawObject)
+from tests.integration.permissions import set_rules, tokens
+from tests.unit.controller.cluster import Cluster, a_cluster
 
 
 @pytest.fixture(autouse=True)
@@ -102,7 +102,7 @@ async def test_without_the_right_to_read_reports_nothing_is_claimed(tmp_path: Pa
         token = (await tokens(cluster))["controller"]
         role = await cluster.client.get(ROLES, "controller", NAMESPACE)
         rules = [one for one in role.document["rules"] if "servicel2statuses" not in one["resources"]]
-        await cluster.client.patch(ROLES, "controller", {"rules": rules}, namespace=NAMESPACE)
+        await set_rules(cluster, ROLES, "controller", rules)
         await cluster.pool()
         async with cluster.controlled(token=token):
             await cluster.service()

@@ -1,4 +1,4 @@
-"""The commands of docs/how-to/backup-and-restore.md, from one real API server to a new, empty one."""
+"""The commands of docs/how-to/backup-and-restore.md, from a real API server to an empty one."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ import pytest
 from lab.cluster import binaries
 from tests.builders import NAMESPACE
 from tests.e2e.pages import ROOT, Step, run, steps
-from tests.integration.controller.test_refusals import granted
-from tests.integration.controller.test_retention_store import DAY, delete, until_stored
+from tests.integration.controller.retention import DAY, delete, until_stored
+from tests.integration.permissions import granted
 from tests.programs import skip_if_missing
 from tests.unit.controller.cluster import Cluster
 
@@ -47,7 +47,6 @@ async def test_a_restore_brings_back_the_ips_of_50_services_and_the_bgppeers_bes
 ) -> None:
     with skip_if_missing():
         programs = await asyncio.to_thread(binaries.install)
-    monkeypatch.setenv("KUBEBUILDER_ASSETS", str(programs))
     monkeypatch.setenv("PATH", str(programs), prepend=os.pathsep)
     (tmp_path / "docs").symlink_to(ROOT / "docs")
 

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from kube.configuration_state import CONTROLLER, STATES, build_status, summary_in
-from kube.errors import KubeError, NotFound
+from kube.errors import KubeError
 from kube.objects import RawObject
 from kube.resources import IP_ADDRESS_POOLS, PODS, Resource
-from tests.api_servers import own_server
+from lab.waiting import until
 from tests.builders import NAMESPACE
-from tests.unit.controller.cluster import Cluster, a_cluster, until
+from tests.unit.controller.cluster import Cluster, a_cluster
 
 COMMUNITIES = Resource("metallb.io", "v1beta1", "communities", "Community", RawObject)
 PEERS = Resource("metallb.io", "v1beta2", "bgppeers", "BGPPeer", RawObject)
@@ -118,24 +118,14 @@ async def test_nothing_is_written_over_a_restart_when_nothing_changed(tmp_path: 
         assert await state(cluster, "Valid") == before
 
 
-async def test_it_goes_with_our_pod(tmp_path: Path) -> None:
-    async with a_cluster(tmp_path, own_server) as cluster:  # The lab's server collects garbage; a bare kube-apiserver does not.
+async def test_it_is_owned_by_our_pod(tmp_path: Path) -> None:
+    async with a_cluster(tmp_path) as cluster:
         container = {"name": "controller", "image": "x"}
         body = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "me"}, "spec": {"containers": [container]}}
         pod = await cluster.client.create(PODS, body, namespace=NAMESPACE)
         async with cluster.controlled("--pod-name=me"):
             (owner,) = (await state(cluster, "Valid"))["metadata"]["ownerReferences"]
         assert (owner["kind"], owner["name"], owner["uid"]) == ("Pod", "me", pod.metadata.uid)
-        await cluster.client.delete(PODS, "me", namespace=NAMESPACE)
-
-        async def gone() -> bool:
-            try:
-                await cluster.client.get(STATES, NAME, NAMESPACE)
-            except NotFound:
-                return True
-            return False
-
-        assert await until(gone)
 
 
 async def test_a_broken_peer_is_told_with_an_event_and_is_not_the_controllers_fault(tmp_path: Path) -> None:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -16,49 +14,20 @@ from cli.__main__ import main
 from controller import node_networks
 from controller.gateways import status
 from controller.gateways.observe import CONDITION, GATEWAYS
-from controller.gateways.ownership import FULL_LABELS, NAME_LABEL
+from controller.gateways.ownership import FULL_LABELS
 from kube.client import PatchKind
 from kube.errors import NotFound
-from kube.objects import RawObject
 from kube.resources import PODS, SERVICES
+from lab.waiting import until
+from tests.api_servers import define
 from tests.builders import NAMESPACE
 from tests.e2e.pages import ROOT, run, steps
-from tests.integration.controller.test_refusals import KINDS, Granted, granted
+from tests.integration.controller.gateways import DEFINITION, gateway, grant, prepared, service_of
+from tests.integration.permissions import granted
 from tests.unit.cli.clusters import a_pod
-from tests.unit.controller.cluster import Cluster, define, until
+from tests.unit.controller.cluster import Cluster
 
-DEFINITION = yaml.safe_load(Path("tests/recorded/gateway-api/gateways.yaml").read_text())
-ROLE = Path("manifests/components/gateway-addresses/role.yaml").read_text()
-LISTENER = {"name": "http", "port": 80, "protocol": "HTTP"}
 Condition = dict[str, Any]
-
-
-async def grant(cluster: Cluster) -> None:
-    for document in yaml.safe_load_all(ROLE):
-        await cluster.client.create(KINDS[document["kind"]], document)
-
-
-@asynccontextmanager
-async def prepared(tmp_path: Path, *ranges: str) -> AsyncIterator[Granted]:
-    """A cluster with a pool, the Gateway CRD, and permission to read Gateways."""
-    async with granted(tmp_path) as account:
-        await define(account.cluster.client, DEFINITION)
-        await grant(account.cluster)
-        await account.cluster.pool("default", *ranges)
-        yield account
-
-
-async def gateway(cluster: Cluster, *values: str, name: str = "web") -> RawObject:
-    spec = {"gatewayClassName": "any", "listeners": [LISTENER], "addresses": [{"value": one} for one in values]}
-    body = {"apiVersion": GATEWAYS.api_version, "kind": "Gateway", "metadata": {"name": name}, "spec": spec}
-    return await cluster.client.create(GATEWAYS, body, namespace="default")
-
-
-async def service_of(cluster: Cluster, gateway: str, name: str, **more: object) -> None:
-    """Create a Gateway's Service, as its controller would."""
-    spec = {"type": "LoadBalancer", "ports": [{"port": 80}], **more}
-    body = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": name, "labels": {NAME_LABEL: gateway}}, "spec": spec}
-    await cluster.client.create(SERVICES, body, namespace="default")
 
 
 async def conditions(cluster: Cluster, name: str = "web") -> dict[str, Condition]:

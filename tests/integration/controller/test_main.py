@@ -3,51 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import json
-import os
 import signal
 import socket
-import sys
-from asyncio.subprocess import PIPE
-from collections.abc import AsyncIterator, Iterable
-from contextlib import asynccontextmanager
 from pathlib import Path
 
-from lab.apiserver.imitation import Served
+from lab.waiting import until
 from tests.builders import NAMESPACE
+from tests.integration.controller.processes import ended, messages, process
 from tests.patience import PATIENCE_S
-from tests.unit.controller.cluster import a_cluster, ips, until
-
-ROOT = Path(__file__).parents[3]
-
-
-@asynccontextmanager
-async def process(tmp_path: Path, *flags: str, kubeconfig: Path | None) -> AsyncIterator[asyncio.subprocess.Process]:
-    """A controller process that does not outlive the block."""
-    own = [f"--status-socket={tmp_path / 'controller.sock'}", "--port=0", "--health-probe-port=0"]
-    environment = {key: value for key, value in os.environ.items() if not key.startswith(("METALLB_", "KUBE"))}
-    environment |= {"HOME": str(tmp_path)} | ({"KUBECONFIG": str(kubeconfig)} if kubeconfig else {})
-    running = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "controller", *own, *flags, cwd=ROOT, env=environment, stdout=PIPE, stderr=PIPE
-    )
-    try:
-        yield running
-    finally:
-        if running.returncode is None:
-            running.kill()
-            await running.communicate()
-
-
-async def ended(running: asyncio.subprocess.Process) -> tuple[int, list[str], str]:
-    """Return the exit status, the log messages and stderr."""
-    async with asyncio.timeout(PATIENCE_S):
-        out, err = await running.communicate()
-    assert running.returncode is not None
-    return running.returncode, messages(out.splitlines()), err.decode()
-
-
-def messages(lines: Iterable[bytes]) -> list[str]:
-    return [json.loads(line)["msg"] for line in lines]
+from tests.unit.controller.cluster import a_cluster, ips
 
 
 async def test_it_serves_until_sigterm_and_exits_0(tmp_path: Path) -> None:
@@ -94,7 +58,7 @@ async def test_killed_at_any_moment_it_goes_on_where_it_was(tmp_path: Path) -> N
 
 async def test_without_an_api_server_it_says_so_waits_and_still_ends_on_sigterm(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
-        server: Served = cluster.server
+        server = cluster.server
     async with process(tmp_path, f"--namespace={NAMESPACE}", kubeconfig=server.kubeconfig) as running:
         assert running.stdout is not None
         async with asyncio.timeout(PATIENCE_S):

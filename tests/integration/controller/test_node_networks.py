@@ -12,13 +12,13 @@ from config.networks import NETWORKS
 from controller import node_networks
 from kube.client import PatchKind
 from kube.configuration_state import STATES
-from kube.objects import RawObject
-from kube.resources import L2_ADVERTISEMENTS, NODES, Resource
+from kube.resources import L2_ADVERTISEMENTS, NODES
+from lab.waiting import until
+from tests.api_servers import CLUSTER_ROLES
 from tests.builders import NAMESPACE
-from tests.integration.test_rbac import RBAC, tokens
-from tests.unit.controller.cluster import Cluster, a_cluster, until
+from tests.integration.permissions import set_rules, tokens
+from tests.unit.controller.cluster import Cluster, a_cluster
 
-CLUSTER_ROLES = Resource(RBAC, "v1", "clusterroles", "ClusterRole", RawObject, namespaced=False)
 ROLE = "metallb-system:controller"
 HEAD = {"apiVersion": "metallb.io/v1beta1"}
 
@@ -35,7 +35,7 @@ async def grant_on_nodes(cluster: Cluster, *verbs: str) -> None:
     rules: list[dict[str, Any]] = [one for one in role.document["rules"] if one["resources"] != ["nodes"]]
     if verbs:
         rules.append({"apiGroups": [""], "resources": ["nodes"], "verbs": list(verbs)})
-    await cluster.client.patch(CLUSTER_ROLES, ROLE, {"rules": rules})
+    await set_rules(cluster, CLUSTER_ROLES, ROLE, rules)
 
 
 async def test_no_service_gets_the_address_of_a_node(tmp_path: Path) -> None:

@@ -13,8 +13,9 @@ from controller.pool_status import INT64_MAX, counters
 from kube.client import PatchKind
 from kube.objects import RawObject
 from kube.resources import IP_ADDRESS_POOLS
+from lab.waiting import until
 from tests.builders import NAMESPACE, a_config, a_pool, addresses
-from tests.unit.controller.cluster import Cluster, a_cluster, until
+from tests.unit.controller.cluster import Cluster, a_cluster
 
 
 @pytest.mark.parametrize(

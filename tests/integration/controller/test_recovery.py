@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import shutil
 from pathlib import Path
 
 import pytest
 
 from kube.client import PatchKind
 from kube.resources import SERVICES
-from tests.api_servers import running_server
-from tests.unit.controller.cluster import Cluster, a_cluster, client_of, controlled, ips, until
+from lab.apiserver.server import serving
+from lab.waiting import until
+from tests.unit.controller.cluster import Cluster, a_cluster, ips
 
 
 async def has(cluster: Cluster, ip: str) -> None:
@@ -21,30 +21,27 @@ async def has(cluster: Cluster, ip: str) -> None:
 
 
 async def test_after_a_restore_old_services_are_written_and_new_ones_served(tmp_path: Path) -> None:
-    state, snapshot = tmp_path / "api", tmp_path / "snapshot"
+    """This needs a second server: the revision of the shared etcd cannot go back."""
     async with a_cluster(tmp_path) as cluster:
         await cluster.pool()
         await cluster.service()
         async with cluster.controlled():
             await has(cluster, "192.168.20.20")
-        server = cluster.server
-    shutil.copytree(state, snapshot)
-    # A Lease that outlasts the restore, so that the term does not end for that reason.
-    async with controlled(server, tmp_path, "--lease-duration=1h", "--lease-retry-period=1s"):
-        async with running_server(state) as later, client_of(later) as cluster.client:
+        cluster.server.back_up(tmp_path / "backup")
+        # A Lease that outlasts the restore, so that the term does not end for that reason.
+        async with cluster.controlled("--lease-duration=1h", "--lease-retry-period=1s"):
             for number in range(100):
                 await cluster.change("web", metadata={"annotations": {"count": str(number)}})
             await cluster.change("web", metadata={"labels": {"changed": "later"}})
             await cluster.change("web", metadata={"labels": {"changed": None}})
             await cluster.service("lost")
             assert await cluster.address("lost") == "192.168.20.21"
-        shutil.rmtree(state)
-        snapshot.rename(state)
-        async with running_server(state) as restored, client_of(restored) as cluster.client:
-            await cluster.service("fresh")
-            assert await cluster.address("fresh") == "192.168.20.21"
-            await cluster.change_pool("default", addresses=["192.0.2.7/32", "192.168.20.21/32"])
-            await has(cluster, "192.0.2.7")
+            await cluster.server.disconnect()
+            async with serving(cluster.server.listen, tmp_path / "backup"):
+                await cluster.service("fresh")
+                assert await cluster.address("fresh") == "192.168.20.21"
+                await cluster.change_pool("default", addresses=["192.0.2.7/32", "192.168.20.21/32"])
+                await has(cluster, "192.0.2.7")
 
 
 async def overwrite(cluster: Cluster) -> None:

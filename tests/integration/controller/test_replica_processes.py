@@ -8,11 +8,12 @@ from pathlib import Path
 from controller.run import LEASE
 from kube.errors import NotFound
 from kube.resources import LEASES
+from lab.waiting import until
 from tests.builders import NAMESPACE
 from tests.integration.controller.hooked import COMMUNITIES, hooked
-from tests.integration.controller.test_main import ended, process
+from tests.integration.controller.processes import ended, process
 from tests.ports import free_port
-from tests.unit.controller.cluster import Cluster, ips, until
+from tests.unit.controller.cluster import Cluster, ips
 
 TERMS = "--lease-duration=2s"
 

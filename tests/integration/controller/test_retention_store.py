@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -15,41 +13,16 @@ from config.model import ServiceKey
 from controller.decide.retention import RetentionEntry, RetentionTable
 from controller.observe import ADDRESS_ASSIGNED, KEEP_ADDRESS_FOR
 from controller.retention_store import FORMAT, MAX_BYTES, NAME, RetentionStore, decoded, encoded
-from kube.errors import NotFound
-from kube.objects import ConfigMap
-from kube.resources import CONFIG_MAPS, SERVICES
+from kube.resources import CONFIG_MAPS
+from lab.waiting import until
+from tests.api_servers import ROLES, client_of
 from tests.builders import NAMESPACE, addresses
-from tests.integration.controller.test_refusals import KINDS, granted
+from tests.integration.controller.retention import DAY, delete, entries, stored, until_stored
+from tests.integration.permissions import granted, set_rules
 from tests.patience import PATIENCE_S
 from tests.recorded.first_release import remembered as first_release
-from tests.unit.controller.cluster import Cluster, a_cluster, client_of, ips, until
-from tests.unit.controller.test_apply import Heard
-
-DAY = {KEEP_ADDRESS_FOR: "24h"}
-
-
-async def entries(cluster: Cluster) -> dict[str, str]:
-    """The data of the ConfigMap, if there is one."""
-    try:
-        found: ConfigMap = await cluster.client.get(CONFIG_MAPS, NAME, NAMESPACE)
-    except NotFound:
-        return {}
-    return dict(found.data or {})
-
-
-async def stored(cluster: Cluster) -> dict[str, dict[str, Any]]:
-    """Return the decoded entries of the ConfigMap."""
-    return {name: json.loads(text) for name, text in (await entries(cluster)).items()}
-
-
-async def until_stored(cluster: Cluster, name: str, **members: object) -> None:
-    """Wait until the ConfigMap has these fields for a Service in the default namespace."""
-
-    async def there() -> bool:
-        entry = (await stored(cluster)).get(f"default.{name}")
-        return entry is not None and all((entry.get(key) is not None) == bool(value) for key, value in members.items())
-
-    await until(there)
+from tests.unit.controller.cluster import Cluster, a_cluster, ips
+from tests.unit.controller.reconcilers import Heard
 
 
 async def until_settled(cluster: Cluster) -> None:
@@ -58,10 +31,6 @@ async def until_settled(cluster: Cluster) -> None:
         return bool(annotation["world"]["ready"]) and not annotation["pending_writes"] and not annotation["pending_remembered"]
 
     await until(settled)
-
-
-async def delete(cluster: Cluster, name: str) -> None:
-    await cluster.client.delete(SERVICES, name, namespace="default")
 
 
 async def test_a_service_deleted_and_made_again_has_its_address_and_nobody_else_got_it(tmp_path: Path) -> None:
@@ -297,15 +266,14 @@ async def test_without_the_right_to_it_services_are_served_and_what_is_granted_l
         await cluster.pool()
         kept = RetentionEntry(addresses("192.168.20.20"), 60.0, 4_000_000_000.0)
         await with_entries(cluster, {"default.old": encoded(kept)})
-        roles = KINDS["Role"]
-        role = await cluster.client.get(roles, "controller", NAMESPACE)
+        role = await cluster.client.get(ROLES, "controller", NAMESPACE)
         rules = role.document["rules"]
         some = [rule for rule in rules if "configmaps" not in rule["resources"]]
-        await cluster.client.patch(roles, "controller", {"rules": some}, namespace=NAMESPACE)
+        await set_rules(cluster, ROLES, "controller", some)
         async with cluster.controlled(token=account.token):
             await cluster.service()
             assert await cluster.address() == "192.168.20.20"
-            await cluster.client.patch(roles, "controller", {"rules": rules}, namespace=NAMESPACE)
+            await set_rules(cluster, ROLES, "controller", rules)
             await cluster.service("asks", annotations=DAY)
             await until_stored(cluster, "asks")
             assert set(await stored(cluster)) == {"default.old", "default.asks"}

@@ -17,10 +17,11 @@ from controller.run import serve
 from kube.auth import Access, Credentials
 from kube.client import KubeClient
 from kube.resources import NAMESPACES
-from tests.integration.controller.test_gateways import gateway, prepared, service_of
-from tests.integration.controller.test_refusals import KINDS
+from lab.waiting import until
+from tests.api_servers import CLUSTER_ROLE_BINDINGS, client_of, rbac_in_force
+from tests.integration.controller.gateways import gateway, prepared, service_of
 from tests.ports import free_port
-from tests.unit.controller.cluster import Cluster, a_cluster, chosen, client_of, ips, until
+from tests.unit.controller.cluster import Cluster, a_cluster, chosen, ips
 
 FLAGS = ("--gateway-addresses", "--lease-retry-period=50ms")
 
@@ -121,7 +122,8 @@ async def test_a_standby_that_lost_its_permission_for_gateways_still_takes_over(
             await cluster.quiet()
             await stack.enter_async_context(standby.controlled(*FLAGS, token=account.token))
             await until_synced(standby)
-            await cluster.client.delete(KINDS["ClusterRoleBinding"], "metallb-system:gateways")
+            await cluster.client.delete(CLUSTER_ROLE_BINDINGS, "metallb-system:gateways")
+            await rbac_in_force(cluster.client)
             stop.set()
             await leader
         await cluster.service()

@@ -29,6 +29,7 @@ from controller.webhooks.certificates import (
 from controller.webhooks.pki import Renewal, renewal, renewed
 from kube.errors import Forbidden, KubeError
 from kube.resources import IP_ADDRESS_POOLS, SECRETS
+from lab.waiting import until
 from telemetry.http_listener import MAX_CONNECTIONS
 from telemetry.log import get_logger
 from telemetry.tls import TlsOptions
@@ -51,12 +52,16 @@ from tests.integration.controller.hooked import (
 )
 from tests.patience import PATIENCE_S
 from tests.ports import free_port
-from tests.unit.controller.cluster import a_cluster, until
+from tests.unit.controller.cluster import a_cluster
+
+TRUST_S = 1.0
+"""How long the API server gets to learn of a new CA."""
 
 
 async def test_broken_objects_of_every_kind_are_refused_with_the_reason(tmp_path: Path) -> None:
     async with hooked(tmp_path) as hooks, hooks.cluster.controlled(*hooks.flags()):
         await hooks.until_served()
+        await hooks.until_converted()
         await hooks.create(IP_ADDRESS_POOLS, "first", addresses=["10.0.0.0/28"])
         said = await hooks.refused(IP_ADDRESS_POOLS, "second", addresses=["10.0.0.8-10.0.0.20"])
         assert 'admission webhook "ipaddresspoolvalidationwebhook.metallb.io" denied the request' in said
@@ -106,6 +111,7 @@ async def test_a_profile_in_use_cannot_be_deleted(tmp_path: Path) -> None:
 async def test_peers_are_converted_between_their_versions(tmp_path: Path) -> None:
     async with hooked(tmp_path) as hooks, hooks.cluster.controlled(*hooks.flags()):
         await hooks.until_served()
+        await hooks.until_converted()
         await hooks.create(OLD_PEERS, "old", **PEER, nodeSelectors=[{"matchLabels": {"a": "b"}}])
         new = (await hooks.client.get(PEERS, "old", NAMESPACE)).document
         assert new["spec"] == {
@@ -128,6 +134,7 @@ async def test_our_examples_are_accepted(tmp_path: Path) -> None:
         keeper = CertificateRotator(hooks.client, server, log, namespace=NAMESPACE, secret=SECRET, service=SERVICE)
         async with running(keeper, WebhookServer(hooks.client, server, log, NAMESPACE, hooks.port)):
             await hooks.until_served()
+            await hooks.until_converted()
             for document in read([str(ROOT / "docs" / "examples")])[0]:
                 group, _, version = document.value["apiVersion"].rpartition("/")
                 if group != GROUP:
@@ -150,7 +157,14 @@ async def test_certificates_are_rotated_while_requests_come_in(tmp_path: Path, w
         await hooks.client.patch(SECRETS, SECRET, {"data": old.as_data()}, namespace=NAMESPACE)
         served, log = ServingCertificate.of(TlsOptions()), get_logger("test")
         keeper = CertificateRotator(
-            hooks.client, served, log, namespace=NAMESPACE, secret=SECRET, service=SERVICE, clock=lambda: clock[0], trust_s=0.05
+            hooks.client,
+            served,
+            log,
+            namespace=NAMESPACE,
+            secret=SECRET,
+            service=SERVICE,
+            clock=lambda: clock[0],
+            trust_s=TRUST_S,
         )
         server = WebhookServer(hooks.client, served, log, NAMESPACE, hooks.port)
         async with running(keeper, server):
@@ -221,7 +235,7 @@ async def test_no_request_fails_when_somebody_takes_the_secret_away(tmp_path: Pa
     async with hooked(tmp_path) as hooks:
         served, log = ServingCertificate.of(TlsOptions()), get_logger("test")
         keeper = CertificateRotator(
-            hooks.client, served, log, namespace=NAMESPACE, secret=SECRET, service=SERVICE, trust_s=0.05
+            hooks.client, served, log, namespace=NAMESPACE, secret=SECRET, service=SERVICE, trust_s=TRUST_S
         )
         async with running(keeper, WebhookServer(hooks.client, served, log, NAMESPACE, hooks.port)):
             await hooks.until_served()
@@ -301,23 +315,8 @@ async def test_a_bundle_that_somebody_removes_comes_back(tmp_path: Path) -> None
 
 async def test_without_a_secret_one_is_made_and_without_validators_nothing_is_waited_for(tmp_path: Path) -> None:
     async with hooked(tmp_path, kinds=("Service",)) as hooks, hooks.cluster.controlled(*hooks.flags()):
-
-        async def there() -> bool:
-            try:
-                return await hooks.secret() is not None
-            except KubeError:
-                return False
-
-        assert await until(there)
-
-        async def convertible() -> bool:
-            try:
-                await hooks.create(OLD_PEERS, "old", **PEER)
-            except KubeError:
-                return False
-            return True
-
-        assert await until(convertible)
+        await until(hooks.secret, retry=KubeError)
+        await hooks.until_converted()
 
 
 async def test_a_certificate_of_ones_own_is_served_and_followed_and_nothing_else_is_touched(tmp_path: Path) -> None:

@@ -1,9 +1,8 @@
-"""The full controller against the lab's API server, as users and other controllers see it."""
+"""The full controller against a real API server, as users and other controllers see it."""
 
 from __future__ import annotations
 
 import base64
-import json
 from pathlib import Path
 from typing import Any
 
@@ -12,18 +11,13 @@ import pytest
 from config.model import PoolName
 from controller.observe import ADDRESS_ASSIGNED
 from kube.client import PatchKind
-from kube.errors import Invalid, NotFound
+from kube.errors import Invalid
 from kube.objects import RawObject
 from kube.resources import DEPLOYMENTS, IP_ADDRESS_POOLS, NAMESPACES, SECRETS, SERVICES, Resource
-from tests.api_servers import running_server
+from lab.waiting import until
+from tests.api_servers import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, SERVICE_ACCOUNTS, rbac_in_force
 from tests.builders import NAMESPACE, an_l2_document
-from tests.unit.controller.cluster import Cluster, a_cluster, annotation, client_of, controlled, ips, until
-
-SERVICE_ACCOUNTS = Resource("", "v1", "serviceaccounts", "ServiceAccount", RawObject)
-CLUSTER_ROLES = Resource("rbac.authorization.k8s.io", "v1", "clusterroles", "ClusterRole", RawObject, namespaced=False)
-CLUSTER_ROLE_BINDINGS = Resource(
-    "rbac.authorization.k8s.io", "v1", "clusterrolebindings", "ClusterRoleBinding", RawObject, namespaced=False
-)
+from tests.unit.controller.cluster import Cluster, a_cluster, annotation, ips
 
 
 async def test_a_service_gets_an_address_an_annotation_and_an_event(tmp_path: Path) -> None:
@@ -308,9 +302,8 @@ async def test_a_role_that_has_only_the_verb_update_is_enough(tmp_path: Path) ->
         await cluster.client.create(SERVICE_ACCOUNTS, {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "controller"}}, namespace=NAMESPACE)  # fmt: skip
         await cluster.client.create(CLUSTER_ROLES, {"apiVersion": api, "kind": "ClusterRole", "metadata": {"name": "controller"}, "rules": rules})  # fmt: skip
         await cluster.client.create(CLUSTER_ROLE_BINDINGS, {"apiVersion": api, "kind": "ClusterRoleBinding", "metadata": {"name": "controller"}, "roleRef": role, "subjects": [account]})  # fmt: skip
-        path = SERVICE_ACCOUNTS.path(namespace=NAMESPACE, name="controller", subresource="token")
-        token_request = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}
-        token = json.loads(await cluster.client.post(path, token_request))["status"]["token"]
+        await rbac_in_force(cluster.client)
+        token = await cluster.client.token(NAMESPACE, "controller", valid_s=3600)
         await cluster.pool()
         await cluster.service(annotations={"example.com/mine": "kept"})
         async with cluster.controlled(token=token):
@@ -329,15 +322,15 @@ async def test_a_role_that_has_only_the_verb_update_is_enough(tmp_path: Path) ->
 async def test_the_controller_waits_for_an_api_server_and_survives_its_restart(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         await cluster.pool()
-        server = cluster.server
-    async with controlled(server, tmp_path):  # Nothing listens now.
-        async with running_server(tmp_path / "api") as again, client_of(again) as client:
-            cluster.client = client
+        await cluster.server.disconnect()
+        async with cluster.controlled():
+            await cluster.status()
+            await cluster.server.connect()
             await cluster.service()
             assert await cluster.address() == "192.168.20.20"
             await cluster.quiet()
-        async with running_server(tmp_path / "api") as again, client_of(again) as client:
-            cluster.client = client
+            await cluster.server.disconnect()
+            await cluster.server.connect()
             assert await cluster.address() == "192.168.20.20"
             await cluster.service("second")
             assert await cluster.address("second") == "192.168.20.21"
@@ -359,15 +352,8 @@ class TestMemberlistSecret:
     async def test_it_is_made_once_with_its_owner(self, tmp_path: Path) -> None:
         async with a_cluster(tmp_path) as cluster:
             deployment = await cluster.client.create(DEPLOYMENTS, a_deployment(), namespace=NAMESPACE)
-
-            async def there() -> Any:
-                try:
-                    return await cluster.client.get(SECRETS, "memberlist", NAMESPACE)
-                except NotFound:
-                    return None
-
             async with cluster.controlled(*self.FLAGS):
-                secret = await until(there)
+                secret = await cluster.exists(SECRETS, "memberlist")
             assert secret.data is not None
             key = base64.b64decode(secret.data["secretkey"]).decode("ascii")
             assert len(base64.b64decode(key + "==")) == 16
@@ -383,15 +369,7 @@ class TestMemberlistSecret:
             await cluster.status()
             namespaces = Resource("", "v1", "namespaces", "Namespace", RawObject, namespaced=False)
             await cluster.client.create(namespaces, {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "later"}})
-
-            async def there() -> bool:
-                try:
-                    await cluster.client.get(SECRETS, "memberlist", "later")
-                except NotFound:
-                    return False
-                return True
-
-            assert await until(there)
+            await cluster.exists(SECRETS, "memberlist", "later")
 
 
 def a_deployment() -> dict[str, Any]:

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import functools
-import os
 import re
 import shutil
-import subprocess
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -15,18 +12,14 @@ from typing import Any
 import pytest
 import yaml
 
-from lab.clients.kubectl import GO_ENV
-from lab.cluster import binaries
 from release.chart import CHART, generated
 from release.chart_archive import package_chart
 from release.product import product
 from tests.house.manifests import MANIFESTS, Objects, by_name, with_components
 from tests.house.newest_metallb import NEWEST
-from tests.programs import skip_if_missing
+from tests.integration.release.helm import NAMESPACE, Values, ignored, template
 
 pytestmark = pytest.mark.timeout(600)
-Values = dict[str, Any]
-NAMESPACE = "metallb-system"
 EVERYTHING = """
 fastFailover: {enabled: true, scope: All}
 trafficSteering: {enabled: true}
@@ -52,31 +45,8 @@ OTHERS = {
 }
 
 
-@functools.cache
-def helm() -> str:
-    with skip_if_missing():
-        return shutil.which("helm") or str(binaries.install() / "helm")
-
-
-def template(values: Values | str = "", *flags: str, chart: Path = CHART, release: str = "metallb") -> str:
-    done = subprocess.run(
-        [helm(), "template", release, chart, f"--namespace={NAMESPACE}", "--kube-version=1.34.0", "--values=-", *flags],
-        input=values if isinstance(values, str) else yaml.safe_dump(values),
-        env=os.environ | GO_ENV,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == 0, done.stderr[-1000:]
-    return done.stdout
-
-
 def objects(text: str) -> Objects:
     return by_name(filter(None, yaml.load_all(text, yaml.CSafeLoader)))
-
-
-def ignored(text: str) -> list[str]:
-    return re.findall(r"^# ignored value: (.*)", text, re.MULTILINE)
 
 
 def images(text: str) -> set[str]:

@@ -17,8 +17,8 @@ from release.files import cached_dir
 from release.smoke_test import smoke_test
 from tests.api_servers import access_to
 from tests.builders import NAMESPACE
+from tests.integration.permissions import tokens
 from tests.integration.release.container import RUNC, running, unpacked
-from tests.integration.test_rbac import there, tokens
 from tests.ports import free_port
 from tests.unit.controller.cluster import a_cluster
 
@@ -67,7 +67,7 @@ async def test_the_controller_gives_addresses_as_nobody_with_nothing_but_flags(r
             root, at, "30-controller.yaml", "controller",
             environment=environment, arguments=ports, mounts=mounts, own_network=False,
         ):  # fmt: skip
-            await there(cluster.client, SECRETS, "memberlist")
+            await cluster.exists(SECRETS, "memberlist")
             await cluster.pool()
             await cluster.service()
             assert await cluster.address() == "192.168.20.20"

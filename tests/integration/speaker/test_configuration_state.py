@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import functools
-import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from config.bgp_sessions import BGP_SESSIONS
 from config.ip_conflicts import TAKEN_ADDRESSES
@@ -20,33 +17,15 @@ from kube.configuration_state import STATES
 from kube.errors import NotFound
 from kube.objects import RawObject
 from kube.resources import IP_ADDRESS_POOLS, NODES, PODS, SECRETS, resource_of
+from lab.waiting import until
 from speaker.run import Speaker
-from speaker.settings import read
 from tests.builders import NAMESPACE, a_pool_document
-from tests.unit.controller.cluster import Cluster, a_cluster, client_of, until
+from tests.integration.speaker.whole_speaker import ME, a_speaker
+from tests.unit.controller.cluster import Cluster, a_cluster
 
-ME = "node-a"
 NAME = f"speaker-{ME}"
-NO_INTERFACE = re.compile("")
 PEER = {"myASN": 64512, "peerASN": 64513, "peerAddress": "192.0.2.1"}
 TAIL = "\nfailed to parse peer router password secret"
-
-
-@asynccontextmanager
-async def a_speaker(cluster: Cluster, *flags: str) -> AsyncIterator[Speaker]:
-    """Run the speaker of node-a for the duration of the block."""
-    own = [f"--node-name={ME}", "--port=0", "--health-probe-port=0", f"--status-socket={cluster.path / 'controller.sock'}"]
-    nobody = cluster.path / "nobody.sock"  # Who would speak BGP: no session is to leave this machine.
-    settings = replace(read([*own, *flags], {}), excluded=NO_INTERFACE, bgp_starter=nobody)
-    async with client_of(cluster.server) as client, asyncio.TaskGroup() as group:
-        speaker = Speaker(settings, client, NAMESPACE)
-        tasks = speaker.start(group)
-        try:
-            yield speaker
-        finally:
-            await speaker.leave()
-            for task in tasks:
-                task.cancel()
 
 
 @asynccontextmanager

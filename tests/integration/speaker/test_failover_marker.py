@@ -14,7 +14,6 @@ from kube.client import KubeClient
 from kube.errors import Forbidden, KubeError
 from kube.objects import SERVICE_NAME_LABEL, Pod
 from kube.store import full_fingerprint
-from lab.apiserver.imitation import Served
 from speaker import cache_transform
 from speaker.decide.world import World
 from speaker.failover import routed
@@ -22,7 +21,7 @@ from speaker.failover.marker import CONCURRENCY, Marker, Outcome, check_permissi
 from speaker.failover.quorum import Mark
 from speaker.failover.selection import Scope, Selection
 from speaker.stores import Stores
-from tests.api_servers import access_to, running_server
+from tests.api_servers import Server, access_to, running_server
 from tests.patience import PATIENCE_S
 
 
@@ -30,7 +29,7 @@ from tests.patience import PATIENCE_S
 class Shop:
     """A LoadBalancer Service with the Pods `a` and `b` on the dead node n1, and `c` on n2."""
 
-    server: Served
+    server: Server
     admin: KubeClient
     stores: Stores
     incident: Mark

@@ -1,66 +1,29 @@
-"""Runs the controller in-process against the lab's API server, for tests of its I/O code."""
+"""Runs the controller in-process against a real API server, for tests of its I/O code."""
 
 from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
-from config import crd
-from config.kinds import KINDS
 from config.model import PoolName
 from controller.run import serve
 from controller.settings import Settings, settings
 from kube import objects
-from kube.auth import Credentials
 from kube.client import KubeClient, PatchKind
+from kube.errors import NotFound
 from kube.objects import RawObject
-from kube.resources import EVENTS, IP_ADDRESS_POOLS, NAMESPACES, SERVICES, Resource
-from lab.apiserver.imitation import Served
-from tests.api_servers import access_to, running_server
+from kube.resources import EVENTS, IP_ADDRESS_POOLS, SERVICES, Resource
+from lab.waiting import until
+from tests.api_servers import Server, client_of, running_server
 from tests.builders import NAMESPACE, a_pool_document
-from tests.patience import PATIENCE_S
 
-CUSTOM_RESOURCES = Resource(
-    "apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", RawObject, namespaced=False
-)
 OUTPUT = "metallb.io/ip-allocated-from-pool"
-R = TypeVar("R")
-
-
-async def until(condition: Callable[[], Awaitable[R]]) -> R:
-    """Poll until the condition is truthy, and return its value."""
-    async with asyncio.timeout(PATIENCE_S):
-        while not (result := await condition()):  # noqa: ASYNC110 - there is no event to wait on
-            await asyncio.sleep(0.005)
-    return result
-
-
-async def define(client: KubeClient, *definitions: dict[str, Any]) -> None:
-    """Create CRDs, and wait until they are established."""
-    for one in definitions:
-        await client.create(CUSTOM_RESOURCES, one)
-
-    async def served() -> bool:
-        found, _ = await client.list(CUSTOM_RESOURCES)
-        conditions = ((one.document.get("status") or {}).get("conditions") or () for one in found)
-        return all(any((one["type"], one["status"]) == ("Established", "True") for one in each) for each in conditions)
-
-    await until(served)
-
-
-@asynccontextmanager
-async def client_of(server: Served, token: str | None = None) -> AsyncIterator[KubeClient]:
-    """A client as the administrator, or with another token."""
-    client = await KubeClient.connect(Credentials(lambda: access_to(server, token)))
-    try:
-        yield client
-    finally:
-        await client.close()
 
 
 def chosen(tmp_path: Path, *flags: str) -> Settings:
@@ -76,7 +39,7 @@ def chosen(tmp_path: Path, *flags: str) -> Settings:
 
 
 @asynccontextmanager
-async def controlled(server: Served, tmp_path: Path, *flags: str, token: str | None = None) -> AsyncIterator[None]:
+async def controlled(server: Server, tmp_path: Path, *flags: str, token: str | None = None) -> AsyncIterator[None]:
     """Run a controller for the duration of the block."""
     stop = asyncio.Event()
     async with client_of(server, token) as client, asyncio.TaskGroup() as group:
@@ -91,7 +54,7 @@ async def controlled(server: Served, tmp_path: Path, *flags: str, token: str | N
 class Cluster:
     """An API server with our CRDs and namespace, and helpers for user actions."""
 
-    server: Served
+    server: Server
     client: KubeClient
     path: Path
 
@@ -127,6 +90,10 @@ class Cluster:
         patch = {"metadata": metadata, "status": {"loadBalancer": {"ingress": list(ingress)}}}
         return await self.client.patch(SERVICES, name, patch, namespace="default", subresource="status", kind=PatchKind.MERGE)
 
+    async def exists(self, resource: Resource[Any], name: str, namespace: str = NAMESPACE) -> Any:
+        """Wait until an object exists, and return it."""
+        return await until(lambda: self.client.get(resource, name, namespace), f"{resource.kind} {name}", retry=NotFound)
+
     async def address(self, name: str = "web") -> str:
         """Wait until a Service has IPs, and return them."""
 
@@ -151,16 +118,8 @@ class Cluster:
 
     async def ask(self, path: str = "/status") -> bytes:
         """Return the body of a GET on the controller's status socket."""
-
-        async def connected() -> tuple[asyncio.StreamReader, asyncio.StreamWriter] | None:
-            try:
-                return await asyncio.open_unix_connection(str(self.path / "controller.sock"))
-            except OSError:
-                return None
-
-        connection = await until(connected)
-        assert connection is not None
-        reader, writer = connection
+        connect = partial(asyncio.open_unix_connection, self.path / "controller.sock")
+        reader, writer = await until(connect, "the status socket", retry=OSError)
         writer.write(f"GET {path} HTTP/1.0\r\n\r\n".encode())
         await writer.drain()
         answer = await reader.read()
@@ -184,13 +143,9 @@ class Cluster:
 
 
 @asynccontextmanager
-async def a_cluster(
-    tmp_path: Path, serve: Callable[[Path], AbstractAsyncContextManager[Served]] = running_server
-) -> AsyncIterator[Cluster]:
+async def a_cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
     """An API server on loopback with our CRDs and namespace."""
-    async with serve(tmp_path / "api") as server, client_of(server) as client:
-        await define(client, *map(crd.definition, KINDS.values()))
-        await client.create(NAMESPACES, {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}})
+    async with running_server(tmp_path / "api") as server, client_of(server) as client:
         yield Cluster(server, client, tmp_path)
 
 

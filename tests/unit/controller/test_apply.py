@@ -1,8 +1,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
@@ -13,17 +12,15 @@ from msgspec.structs import replace
 from config.model import PoolName, ServiceKey
 from controller import observe
 from controller.apply import reference, replacement, status_patch
-from controller.configuration import Configuration
 from controller.decide.world import AssignedCondition, Recorded
 from controller.decide.writes import Write
-from controller.observe import Stores
-from controller.reconcile import Reconciler
-from kube.client import KubeClient
 from kube.objects import ObjectReference, RawObject, Service
 from kube.resources import IP_ADDRESS_POOLS, SERVICES
 from kube.store import generation_fingerprint
+from lab.waiting import until
 from tests.builders import addresses
-from tests.unit.controller.cluster import Cluster, a_cluster, annotation, ips, until
+from tests.unit.controller.cluster import a_cluster, annotation, ips
+from tests.unit.controller.reconcilers import by_hand, put, with_pool
 from tests.unit.kube.responder import Line, Request, connected, responding
 
 DEFAULT = PoolName("default")
@@ -114,58 +111,6 @@ def test_in_a_replacement_the_condition_stands_beside_those_of_others() -> None:
 def test_an_event_points_at_the_service() -> None:
     expected = ObjectReference(api_version="v1", kind="Service", namespace="default", name="web", uid="u", resource_version="7")
     assert reference(ServiceKey("default/web"), "u", "7") == expected
-
-
-class Heard:
-    """An Event recorder and logger that store what they receive."""
-
-    def __init__(self) -> None:
-        self.events: list[tuple[str, str]] = []
-        self.lines: list[str] = []
-
-    def emit(self, regarding: ObjectReference, type_: str, reason: str, note: str) -> None:
-        self.events.append((regarding.name, reason))
-
-    def info(self, event: str, /, **facts: object) -> None:
-        self.lines.append(event)
-
-    debug = warning = error = info
-
-
-@asynccontextmanager
-async def by_hand(
-    client: KubeClient, leads: Callable[[], bool] = lambda: True
-) -> AsyncIterator[tuple[Reconciler, Stores, Heard]]:
-    """A Reconciler whose stores the test fills itself, with its writer running."""
-    stores, heard = Stores(), Heard()
-    configuration = Configuration(stores, heard, heard, namespace="metallb-system")
-    reconciler = Reconciler(client, stores, configuration, heard, heard, leads=leads)
-    for store in (
-        stores.services,
-        stores.pools,
-        stores.l2_advertisements,
-        stores.namespaces,
-        stores.node_stores.nodes,
-        stores.node_stores.states,
-    ):
-        store.synced = True
-    async with asyncio.TaskGroup() as group:
-        task = group.create_task(reconciler.writer.run(), name="writer")
-        try:
-            yield reconciler, stores, heard
-        finally:
-            task.cancel()
-
-
-def put(stores: Stores, service: Service) -> None:
-    stores.services.put(observe.service(service), observe.service_fingerprint)
-
-
-async def with_pool(cluster: Cluster, stores: Stores) -> None:
-    pool: RawObject = await cluster.pool()
-    stores.pools.put(
-        await cluster.client.get(IP_ADDRESS_POOLS, pool.metadata.name, pool.metadata.namespace), generation_fingerprint
-    )
 
 
 class TestConflicts:

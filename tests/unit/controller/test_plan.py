@@ -14,18 +14,11 @@ from controller.decide.sharing import NOT_SHARED
 from controller.decide.world import AssignedCondition, FamilyPolicy, Recorded, Service
 from controller.decide.writes import Write
 from tests.builders import a_config, a_pool, a_service, a_world, addresses
+from tests.unit.controller.planners import POOL, UnreadableLabels, decided, ips, planner
 
-POOL = a_config(a_pool("default", "10.0.0.0/30"))
 DUAL = a_config(a_pool("default", "10.0.0.0/30,fc00::/126"))
 ONE_OF_EACH = a_pool("default", "10.0.0.0/32,fc00::/128")
 TWO_IPS = "10.96.0.1 fd00::1"
-
-
-def planner(*services: Service, config: Config = POOL, lb_class: str = "") -> Planner:
-    made = Planner(lb_class)
-    made.handle(Change(services={service.key: service for service in services}, config=config))
-    made.check_invariants()
-    return made
 
 
 def change(made: Planner, *services: Service, gone: str = "", config: Config | None = None) -> Mapping[str, Decision]:
@@ -34,15 +27,6 @@ def change(made: Planner, *services: Service, gone: str = "", config: Config | N
     decisions = made.handle(Change(services=keys, config=config))
     made.check_invariants()
     return {decision.service.partition("/")[2]: decision for decision in decisions}
-
-
-def decided(service: Service, config: Config = POOL, lb_class: str = "") -> Decision:
-    made = planner(service, config=config, lb_class=lb_class)
-    return made.decisions[service.key]
-
-
-def ips(decision: Decision) -> str:
-    return " ".join(map(str, decision.recorded.addresses))
 
 
 def seen(made: Planner, name: str, version: str = "2") -> Service:
@@ -1081,15 +1065,6 @@ def test_a_full_plan_is_the_first_step_of_a_planner() -> None:
     world = a_world(a_service("a"), a_service("b", holds="192.168.20.21", pool="default"))
     decisions = plan(world)
     assert {key: ips(one) for key, one in decisions.items()} == {"default/a": "192.168.20.20", "default/b": "192.168.20.21"}
-
-
-class UnreadableLabels(dict[str, str]):
-    """Labels that raise when read."""
-
-    def get(self, *_: object) -> Any:
-        raise RuntimeError("cursed")
-
-    __contains__ = __iter__ = __getitem__ = get
 
 
 def test_a_service_that_our_own_code_fails_over_keeps_its_address_and_costs_no_other() -> None:

@@ -13,11 +13,11 @@ from controller.observe import Stores
 from kube.objects import Namespace, ObjectKey, ObjectMeta
 from kube.resources import IP_ADDRESS_POOLS
 from kube.store import generation_fingerprint
+from lab.waiting import until
 from tests.builders import a_pool_document
-from tests.patience import PATIENCE_S
 from tests.unit.controller.cluster import a_cluster, ips
-from tests.unit.controller.test_apply import by_hand, put, with_pool
-from tests.unit.controller.test_plan import UnreadableLabels
+from tests.unit.controller.planners import UnreadableLabels
+from tests.unit.controller.reconcilers import by_hand, put, with_pool
 
 
 @pytest.mark.parity("Kubernetes glue > no service is handled before the first lists")
@@ -101,9 +101,7 @@ async def test_a_service_deleted_while_the_loop_was_down_is_forgotten(tmp_path: 
         stores.services.take_changed()
         async with asyncio.TaskGroup() as group:
             task = group.create_task(reconciler.run(), name="reconcile")
-            async with asyncio.timeout(PATIENCE_S):
-                while ServiceKey("default/web") in reconciler.planner.services:  # noqa: ASYNC110 - nothing to wait for
-                    await asyncio.sleep(0)
+            await until(lambda: ServiceKey("default/web") not in reconciler.planner.services)
             task.cancel()
         assert not list(reconciler.planner.ledger.holdings())
 

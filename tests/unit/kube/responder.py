@@ -1,7 +1,7 @@
 """A raw HTTP/1.1 server for answers that a real server gives only when it fails: resets, half lines, hangs, 429, garbage.
 
 It knows no Kubernetes: a test gives it a function from request to answer. Everything that a working API server does is tested
-against the lab's API server.
+against a real API server.
 """
 
 from __future__ import annotations

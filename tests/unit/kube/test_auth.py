@@ -19,9 +19,10 @@ from kube.auth import (
     load_client_certificate,
     read_service_account,
 )
+from lab.waiting import until
 from telemetry.tls import self_signed
 from tests.patience import PATIENCE_S
-from tests.unit.kube.test_kubeconfig import kubeconfig
+from tests.unit.kube.kubeconfigs import kubeconfig
 
 POD = {"KUBERNETES_SERVICE_HOST": "10.0.0.1", "KUBERNETES_SERVICE_PORT": "443"}
 
@@ -224,13 +225,11 @@ async def test_a_plugin_that_is_waited_for_no_more_is_ended(tmp_path: Path) -> N
     path = an_exec_plugin(tmp_path, f"echo $$ > {tmp_path}/new && mv {tmp_path}/new {tmp_path}/pid", f"read line < {pipe}")
     async with asyncio.timeout(PATIENCE_S):
         task = asyncio.create_task(kubeconfig_module.read_async(path, os.environ), name="request")
-        while not (tmp_path / "pid").exists():  # noqa: ASYNC110 - a process of its own has no event
-            await asyncio.sleep(0.005)
+        await until((tmp_path / "pid").exists)
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
-        while is_running((tmp_path / "pid").read_text().strip()):  # noqa: ASYNC110 - the same
-            await asyncio.sleep(0.005)
+        await until(lambda: not is_running((tmp_path / "pid").read_text().strip()))
 
 
 def test_a_client_certificate_is_loaded_from_memory() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import random
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from kube.events import BURST, CONCURRENT, REFILL_S, Correlator, EventRecorder, Occurrence, StoredEvent
 from kube.objects import ObjectReference
 from kube.workqueue import QueueLimits
+from lab.waiting import until
 from tests.patience import PATIENCE_S
 from tests.unit.kube.responder import Line, Request, connected, responding
 
@@ -121,12 +122,6 @@ async def recording(url: str) -> AsyncIterator[EventRecorder]:
             yield recorder
         finally:
             task.cancel()
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(PATIENCE_S):
-        while not condition():  # noqa: ASYNC110 - what is waited for has no event
-            await asyncio.sleep(0.002)
 
 
 async def test_an_event_looks_like_those_of_a_go_recorder() -> None:

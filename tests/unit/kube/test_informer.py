@@ -16,27 +16,14 @@ from kube.objects import ObjectKey, Service
 from kube.resources import SERVICES
 from kube.retry import Backoff
 from kube.store import Store
+from lab.waiting import until
 from tests.patience import PATIENCE_S
 from tests.ports import free_port
+from tests.unit.kube.logs import RecordingLog
 from tests.unit.kube.responder import Line, Request, connected, listing, responding, service
 
 QUICK = Backoff(base_s=0.001, cap_s=0.002, unreachable_cap_s=0.002, quick_s=30.0)
 """Short backoff; a watch that ends within 30 s without events counts as failed."""
-
-
-class RecordingLog:
-    """A logger that records its lines."""
-
-    def __init__(self) -> None:
-        self.lines: list[tuple[str, dict[str, object]]] = []
-
-    def info(self, event: str, /, **facts: object) -> None:
-        self.lines.append((event, facts))
-
-    warning = error = info
-
-    def events(self) -> list[str]:
-        return [event for event, _ in self.lines]
 
 
 class Mirror:
@@ -65,14 +52,9 @@ class Mirror:
             consistent=consistent,
         )
 
-    async def until(self, condition: Callable[[], bool]) -> None:
-        async with asyncio.timeout(PATIENCE_S):
-            while not condition():  # noqa: ASYNC110 - what is waited for has no event
-                await asyncio.sleep(0.002)
-
     async def has(self, *names: str) -> None:
         keys = {ObjectKey(f"default/{name}") for name in names}
-        await self.until(lambda: self.store.synced and set(self.store.snapshot()) == keys)
+        await until(lambda: self.store.synced and set(self.store.snapshot()) == keys)
 
 
 @asynccontextmanager
@@ -103,7 +85,7 @@ async def test_a_list_in_pages_is_watched_from_the_version_of_its_first_page() -
 
     async with responding(answer) as server, mirroring(server.url) as mirror:
         await mirror.has("a", "b")
-        await mirror.until(lambda: len(server.requests) == 3)
+        await until(lambda: len(server.requests) == 3)
         assert server.requests[2].query["resourceVersion"] == "5"
         assert server.requests[2].query["allowWatchBookmarks"] == "true"
         assert server.requests[0].query["limit"] == "500"
@@ -140,7 +122,7 @@ async def test_events_change_the_store_and_only_news_set_dirty() -> None:
         assert mirror.store.take_changed() == {"default/a"}
         mirror.dirty.clear()
         steps.put_nowait(("MODIFIED", service("a", 2, type="LoadBalancer")))
-        await mirror.until(lambda: mirror.reflector.stats.events == 1)
+        await until(lambda: mirror.reflector.stats.events == 1)
         assert not mirror.dirty.is_set()
         steps.put_nowait(("MODIFIED", service("a", 3, type="ClusterIP")))
         await mirror.dirty.wait()
@@ -152,7 +134,7 @@ async def test_events_change_the_store_and_only_news_set_dirty() -> None:
                 {"kind": "Service", "apiVersion": "v1", "metadata": {"resourceVersion": "9", "creationTimestamp": None}},
             )
         )
-        await mirror.until(lambda: mirror.reflector.stats.events == 3)
+        await until(lambda: mirror.reflector.stats.events == 3)
         assert not mirror.dirty.is_set()
         steps.put_nowait(("DELETED", service("a", 10)))
         await mirror.dirty.wait()
@@ -185,7 +167,7 @@ async def test_a_watch_that_broke_is_resumed_after_the_last_event_or_bookmark() 
 
     async with responding(answer) as server, mirroring(server.url) as mirror:
         await mirror.has("a", "b")
-        await mirror.until(lambda: len(watches) == 3)
+        await until(lambda: len(watches) == 3)
         assert watches == ["1", "8", "9"]
         assert mirror.reflector.stats.lists == 1
 
@@ -203,7 +185,7 @@ async def test_a_restored_server_is_noticed_by_one_reflector_and_listed_by_all()
         line.reset()
 
     async with responding(answer) as server, mirroring(server.url) as one, asyncio.TaskGroup() as group:
-        await one.until(lambda: server.paths() == ["GET", "watch"])
+        await until(lambda: server.paths() == ["GET", "watch"])
         other = Mirror(one.reflector._client, QUICK)
         task = group.create_task(other.reflector.run(), name="reflector")
         await other.has("lost")
@@ -237,7 +219,7 @@ async def test_an_expired_version_calls_for_a_list_that_also_finds_deletions(how
     async with responding(answer) as server, mirroring(server.url) as mirror:
         await mirror.has("a", "new")
         assert mirror.store.take_changed() == {"default/a", "default/gone", "default/new"}
-        await mirror.until(lambda: server.paths()[-1] == "watch" and lists == 2)
+        await until(lambda: server.paths()[-1] == "watch" and lists == 2)
         assert server.requests[-1].query["resourceVersion"] == "20"
         assert "watch_expired" in mirror.log.events()
 
@@ -308,12 +290,12 @@ async def test_a_server_that_is_away_at_the_start_is_waited_for() -> None:
 
     port = free_port()
     async with mirroring(f"http://127.0.0.1:{port}") as mirror:
-        await mirror.until(lambda: mirror.reflector.stats.failures >= 3)
+        await until(lambda: mirror.reflector.stats.failures >= 3)
         assert not mirror.store.synced
         assert not mirror.dirty.is_set()
         async with responding(answer, port=port):
             await mirror.has("a")
-            await mirror.until(lambda: "api_answers_again" in mirror.log.events())
+            await until(lambda: "api_answers_again" in mirror.log.events())
     said = [facts for event, facts in mirror.log.lines if event == "watch_failed"]
     assert len(said) == 1, "one line, not one for every try"
     assert "cannot connect" in str(said[0]["error"])
@@ -344,7 +326,7 @@ async def test_who_waits_for_a_lost_server_is_woken_when_it_answers_another() ->
     port = free_port()
     slow = Backoff(base_s=3600.0, cap_s=3600.0, unreachable_cap_s=3600.0)
     async with mirroring(f"http://127.0.0.1:{port}", slow) as mirror:
-        await mirror.until(lambda: mirror.reflector.stats.failures == 1)
+        await until(lambda: mirror.reflector.stats.failures == 1)
         async with responding(answer, port=port):
             await mirror.reflector._client.list(SERVICES)
             await mirror.has()
@@ -372,8 +354,8 @@ async def test_who_may_list_but_not_watch_polls() -> None:
             await line.answer(200, listing(lists, service(f"s{lists}", lists)))
 
     async with responding(answer) as server, mirroring(server.url) as mirror:
-        await mirror.until(lambda: lists >= 4)
-        await mirror.until(mirror.dirty.is_set)
+        await until(lambda: lists >= 4)
+        await until(mirror.dirty.is_set)
         assert mirror.log.events().count("watch_failed") == 1
 
 
@@ -392,11 +374,11 @@ async def test_a_list_can_be_asked_for_while_a_watch_is_under_way() -> None:
     async with responding(answer) as server, mirroring(server.url) as mirror, asyncio.timeout(PATIENCE_S):
         loop = asyncio.get_running_loop()
         await mirror.reflector.listed_since(0.0)
-        await mirror.until(lambda: watches == 1)
+        await until(lambda: watches == 1)
         await mirror.reflector.listed_since(loop.time())
         assert lists == 2
         await mirror.has("s0", "s1")
-        await mirror.until(lambda: watches == 2)
+        await until(lambda: watches == 2)
         await mirror.reflector.listed_since(0.0)
         assert lists == 2, "the last one is late enough"
         assert mirror.reflector.stats.failures == 0
@@ -416,7 +398,7 @@ async def test_a_list_that_was_begun_too_early_is_followed_by_another_one() -> N
             await line.answer(200, listing(lists))
 
     async with responding(answer) as server, mirroring(server.url) as mirror, asyncio.timeout(PATIENCE_S):
-        await mirror.until(lambda: lists == 1)
+        await until(lambda: lists == 1)
         async with asyncio.TaskGroup() as group:
             group.create_task(mirror.reflector.listed_since(asyncio.get_running_loop().time()), name="asking")
             await asyncio.sleep(0)
@@ -442,11 +424,11 @@ async def test_a_store_that_hears_nothing_for_too_long_is_listed_again_and_shows
 
     async with responding(answer) as server, mirroring(server.url) as mirror:
         client = mirror.reflector._client
-        await mirror.until(lambda: server.paths()[:3] == ["GET", "watch", "GET"])
+        await until(lambda: server.paths()[:3] == ["GET", "watch", "GET"])
         answers.clear()
-        await mirror.until(lambda: client.stale_seconds()["Service"] >= 1)
+        await until(lambda: client.stale_seconds()["Service"] >= 1)
         answers.set()
-        await mirror.until(lambda: client.stale_seconds() == {"Service": 0})
+        await until(lambda: client.stale_seconds() == {"Service": 0})
 
 
 async def test_a_fingerprint_that_fails_over_one_object_stops_no_other() -> None:

@@ -14,6 +14,7 @@ import pytest
 from kube.auth import CredentialsError
 from kube.kubeconfig import read
 from telemetry.tls import self_signed
+from tests.unit.kube.kubeconfigs import kubeconfig
 
 
 @pytest.fixture
@@ -24,16 +25,6 @@ def scratch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     monkeypatch.setattr(tempfile, "tempdir", str(folder))
     yield folder
     assert list(folder.iterdir()) == []
-
-
-def kubeconfig(folder: Path, *, user: str, cluster: str = "server: https://127.0.0.1:6443", name: str = "config") -> str:
-    path = folder / name
-    path.write_text(
-        "apiVersion: v1\nkind: Config\ncurrent-context: here\n"
-        "contexts: [{name: here, context: {cluster: c, user: u, namespace: mine}}]\n"
-        f"clusters: [{{name: c, cluster: {{{cluster}}}}}]\nusers: [{{name: u, user: {{{user}}}}}]\n"
-    )
-    return str(path)
 
 
 def test_embedded_certificates_leave_no_file(scratch: Path, tmp_path: Path) -> None:

@@ -21,12 +21,11 @@ from kube.leader_election import Clocks, LeaderElector, record_of
 from kube.lease import ClockReading, LeaseRecord, LeaseTiming
 from kube.objects import RawObject
 from kube.resources import LEASES, NAMESPACES
-from tests.api_servers import running_server
+from tests.api_servers import client_of, running_server
 from tests.patience import PATIENCE_S
 from tests.simulation import virtual_time
+from tests.unit.kube.logs import RecordingLog
 from tests.unit.kube.responder import Answer, Line, Request, connected, responding
-from tests.unit.kube.test_informer import RecordingLog
-from tests.unit.kube.test_with_server import client_of
 
 QUICK = LeaseTiming(1, 0.6, 0.2, 0.05)
 

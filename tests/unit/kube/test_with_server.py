@@ -1,4 +1,4 @@
-"""Client, reflector, recorder and reviewer against the lab's API server: the ordinary life, and a server that is killed."""
+"""Client, reflector, recorder and reviewer against a real API server: the ordinary life, and a server that goes away."""
 
 from __future__ import annotations
 
@@ -6,9 +6,10 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from http import HTTPStatus
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import msgspec
 import pytest
@@ -21,23 +22,24 @@ from kube.errors import AlreadyExists, Conflict, Invalid, NotFound, Unauthorized
 from kube.events import EventRecorder
 from kube.informer import Reflector
 from kube.objects import ObjectKey, ObjectReference, RawObject, View
-from kube.resources import EVENTS, IP_ADDRESS_POOLS, NAMESPACES, SECRETS, SERVICES, Resource
+from kube.resources import EVENTS, NAMESPACES, SECRETS, SERVICES, Resource
 from kube.retry import Backoff
 from kube.store import Store, full_fingerprint, generation_fingerprint
-from tests.api_servers import access_to, running_server
+from lab.waiting import until
+from tests.api_servers import (
+    CLUSTER_ROLE_BINDINGS,
+    CLUSTER_ROLES,
+    SERVICE_ACCOUNTS,
+    client_of,
+    define,
+    rbac_in_force,
+    running_server,
+)
 from tests.patience import PATIENCE_S
 
 T = TypeVar("T", bound=View)
 
 CRDS = Path(__file__).parents[2] / "recorded" / "apiserver" / "crds"
-CUSTOM_RESOURCES = Resource(
-    "apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", RawObject, namespaced=False
-)
-SERVICE_ACCOUNTS = Resource("", "v1", "serviceaccounts", "ServiceAccount", RawObject)
-CLUSTER_ROLES = Resource("rbac.authorization.k8s.io", "v1", "clusterroles", "ClusterRole", RawObject, namespaced=False)
-CLUSTER_ROLE_BINDINGS = Resource(
-    "rbac.authorization.k8s.io", "v1", "clusterrolebindings", "ClusterRoleBinding", RawObject, namespaced=False
-)
 
 
 class Quiet:
@@ -45,15 +47,6 @@ class Quiet:
         pass
 
     warning = error = info
-
-
-@asynccontextmanager
-async def client_of(server: Any) -> AsyncIterator[KubeClient]:
-    client = await KubeClient.connect(Credentials(lambda: access_to(server)))
-    try:
-        yield client
-    finally:
-        await client.close()
 
 
 @asynccontextmanager
@@ -72,12 +65,6 @@ async def mirrored(
             yield store, dirty, reflector
         finally:
             task.cancel()
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(PATIENCE_S):
-        while not condition():  # noqa: ASYNC110 - what is waited for has no event
-            await asyncio.sleep(0.005)
 
 
 def a_service(name: str) -> dict[str, object]:
@@ -143,65 +130,61 @@ async def test_a_store_follows_the_server(tmp_path: Path) -> None:
         await until(lambda: store.get(ObjectKey("default/web")) is None)
 
 
-async def test_a_watch_goes_on_without_gaps_when_the_server_was_restarted(tmp_path: Path) -> None:
-    async with running_server(tmp_path) as server:
-        client = await KubeClient.connect(Credentials(lambda: access_to(server)))
+async def test_a_watch_goes_on_without_gaps_when_the_server_was_away(tmp_path: Path) -> None:
+    async with running_server(tmp_path) as server, client_of(server) as client:
         await client.create(SERVICES, a_service("before"), namespace="default")
-    try:
+        await server.disconnect()
         async with mirrored(client, SERVICES) as (store, _, reflector):
-            async with running_server(tmp_path):
-                await until(lambda: store.get(ObjectKey("default/before")) is not None)
-                await until(lambda: reflector.stats.watches >= 1)
-            await until(lambda: reflector.stats.failures >= 2)
-            async with running_server(tmp_path):
-                await client.create(SERVICES, a_service("after"), namespace="default")
-                await until(lambda: store.get(ObjectKey("default/after")) is not None)
-                assert set(store.snapshot()) == {"default/before", "default/after"} | {
-                    key for key in store.snapshot() if key == "default/kubernetes"
-                }
-    finally:
-        await client.close()
+            await until(lambda: reflector.stats.failures >= 1)
+            await server.connect()
+            await until(lambda: store.get(ObjectKey("default/before")) is not None)
+            await until(lambda: reflector.stats.watches >= 1)
+            failures = reflector.stats.failures
+            await server.disconnect()
+            await until(lambda: reflector.stats.failures > failures)
+            await server.connect()
+            await client.create(SERVICES, a_service("after"), namespace="default")
+            await until(lambda: store.get(ObjectKey("default/after")) is not None)
+            assert set(store.snapshot()) == {"default/before", "default/after", "default/kubernetes"}
 
 
 async def test_a_server_that_is_back_is_noticed_by_any_answer_however_long_the_pause(tmp_path: Path) -> None:
-    async with running_server(tmp_path) as server:
-        client = await KubeClient.connect(Credentials(lambda: access_to(server)))
     hours = Backoff(base_s=3600.0, unreachable_cap_s=3600.0)
-    try:
+    async with running_server(tmp_path) as server, client_of(server) as client:
+        await server.disconnect()
         async with mirrored(client, SERVICES, backoff=hours) as (store, _, reflector):
             await until(lambda: reflector.stats.failures == 1)
-            async with running_server(tmp_path):
-                await client.create(SERVICES, a_service("web"), namespace="default")
-                await until(lambda: store.get(ObjectKey("default/web")) is not None)
-    finally:
-        await client.close()
+            await server.connect()
+            await client.create(SERVICES, a_service("web"), namespace="default")
+            await until(lambda: store.get(ObjectKey("default/web")) is not None)
 
 
 async def test_a_store_of_custom_resources_counts_only_new_generations(tmp_path: Path) -> None:
-    definition = yaml.safe_load((CRDS / "ipaddresspools.yaml").read_text())
+    definition = yaml.safe_load((CRDS / "ipaddresspools.yaml").read_text().replace("metallb.io", "example.org"))
+    pools = Resource("example.org", "v1beta1", "ipaddresspools", "IPAddressPool", RawObject)
     async with running_server(tmp_path) as server, client_of(server) as client:
-        mirror = mirrored(client, IP_ADDRESS_POOLS, generation_fingerprint)
+        mirror = mirrored(client, pools, generation_fingerprint)
         async with mirror as (store, dirty, reflector):
             await until(lambda: reflector.stats.failures >= 1)  # The kind does not exist yet.
-            await client.create(CUSTOM_RESOURCES, definition)
+            await define(client, definition)
             await until(lambda: store.synced)
             pool = {
-                "apiVersion": "metallb.io/v1beta1",
+                "apiVersion": pools.api_version,
                 "kind": "IPAddressPool",
                 "metadata": {"name": "default"},
                 "spec": {"addresses": ["192.168.20.20-192.168.20.255"]},
             }
-            await client.create(IP_ADDRESS_POOLS, pool, namespace="default")
+            await client.create(pools, pool, namespace="default")
             await until(lambda: len(store) == 1)
             held = store.get(ObjectKey("default/default"))
             assert held is not None
             assert held.document["spec"]["autoAssign"] is True, "the default of the schema"
             events = reflector.stats.events
             dirty.clear()
-            await client.patch(IP_ADDRESS_POOLS, "default", {"metadata": {"annotations": {"a": "b"}}}, namespace="default")
+            await client.patch(pools, "default", {"metadata": {"annotations": {"a": "b"}}}, namespace="default")
             await until(lambda: reflector.stats.events > events)
             assert not dirty.is_set()
-            await client.patch(IP_ADDRESS_POOLS, "default", {"spec": {"autoAssign": False}}, namespace="default")
+            await client.patch(pools, "default", {"spec": {"autoAssign": False}}, namespace="default")
             await asyncio.wait_for(dirty.wait(), PATIENCE_S)
 
 
@@ -212,15 +195,13 @@ async def test_events_are_found_by_their_reason(tmp_path: Path) -> None:
         async with asyncio.TaskGroup() as group:
             task = group.create_task(recorder.run(), name="events")
 
-            async def count() -> int:
+            async def counted(number: int) -> bool:
                 found, _ = await client.list(EVENTS, namespace="default", field_selector="reason=nodeAssigned")
-                return int(found[0].document["count"]) if len(found) == 1 else 0
+                return [one.document["count"] for one in found] == [number]
 
             for number in (1, 2, 3):
                 recorder.emit(about, "Normal", "nodeAssigned", 'announcing from node "n1" with protocol "layer2"')
-                async with asyncio.timeout(PATIENCE_S):
-                    while await count() != number:  # noqa: ASYNC110 - it is the server that is waited for
-                        await asyncio.sleep(0.005)
+                await until(partial(counted, number))
             task.cancel()
         (event,), _ = await client.list(EVENTS, namespace="default", field_selector="reason=nodeAssigned")
         assert event.document["source"] == {"component": "metallb-speaker"}
@@ -243,6 +224,7 @@ async def test_a_service_account_that_may_read_the_metrics_is_let_in(tmp_path: P
             "subjects": [{"kind": "ServiceAccount", "name": "prom", "namespace": "default"}],
         }
         await client.create(CLUSTER_ROLE_BINDINGS, binding)
+        await rbac_in_force(client)
         reviewer = AccessReviewer(client, clock=time.monotonic)
         assert await reviewer.authorize(token, "/metrics") is HTTPStatus.OK
         assert await reviewer.authorize(token, "/status") is HTTPStatus.FORBIDDEN
@@ -274,12 +256,13 @@ async def test_a_pod_reads_its_service_account_and_an_unknown_token_is_unauthori
             await pod.close()
 
 
-async def test_many_objects_are_listed_in_pages(tmp_path: Path) -> None:
+async def test_many_objects_are_listed_in_pages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kube.client.PAGE_SIZE", 20)
     async with running_server(tmp_path) as server, client_of(server) as client:
         body = {"apiVersion": "v1", "kind": "Namespace"}
-        for number in range(510):
+        for number in range(21):
             await client.create(NAMESPACES, body | {"metadata": {"name": f"n{number}"}})
         before = client.requests
         namespaces, _ = await client.list(NAMESPACES)
-        assert len({each.key for each in namespaces}) == len(namespaces) >= 510
+        assert len({each.key for each in namespaces}) == len(namespaces) >= 21
         assert client.requests - before == 2

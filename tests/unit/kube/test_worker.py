@@ -10,9 +10,10 @@ from kube.client import KubeClient
 from kube.resources import SERVICES
 from kube.worker import Worker
 from kube.workqueue import QueueLimits
+from lab.waiting import until
 from tests.patience import PATIENCE_S
+from tests.unit.kube.logs import RecordingLog
 from tests.unit.kube.responder import Line, Request, connected, responding
-from tests.unit.kube.test_informer import RecordingLog
 
 NOWHERE = "http://127.0.0.1:9"
 
@@ -59,8 +60,7 @@ async def test_what_failed_is_tried_again_by_a_timer() -> None:
     async with connected(NOWHERE) as client, working(attempt, client) as (worker, _):
         for key in ("bad", "a", "b", "c"):
             worker.request(key)
-        while "bad" not in done:  # noqa: ASYNC110 - it is done by a timer
-            await asyncio.sleep(0.001)
+        await until(lambda: "bad" in done)
         assert worker.pending() == {}
 
 
@@ -108,9 +108,7 @@ async def test_what_waits_for_a_server_that_is_away_is_done_when_it_is_back() ->
         async with working(attempt, client) as (worker, _):
             for number in range(100):
                 worker.request(f"s{number}")
-            while not any(one.get("error") for one in worker.pending().values()):  # noqa: ASYNC110 - it has no event
-                await asyncio.sleep(0.001)
+            await until(lambda: any(one.get("error") for one in worker.pending().values()))
             async with responding(answer, port=int(url.rpartition(":")[2])):
-                while worker.pending():  # noqa: ASYNC110 - it has no event
-                    await asyncio.sleep(0.001)
+                await until(lambda: not worker.pending())
     assert tries < 150, "only a few asked while it was away"

@@ -1,0 +1,47 @@
+"""A cluster with the real Gateway CRD, and what a Gateway's controller would create in it."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import yaml
+
+from controller.gateways.observe import GATEWAYS
+from controller.gateways.ownership import NAME_LABEL
+from kube.objects import RawObject
+from kube.resources import SERVICES
+from tests.api_servers import define
+from tests.integration.permissions import Granted, create, documents, granted
+from tests.unit.controller.cluster import Cluster
+
+DEFINITION = yaml.load(Path("tests/recorded/gateway-api/gateways.yaml").read_text(), yaml.CSafeLoader)
+LISTENER = {"name": "http", "port": 80, "protocol": "HTTP"}
+
+
+async def grant(cluster: Cluster) -> None:
+    await create(cluster, *documents("components/gateway-addresses/role.yaml"))
+
+
+@asynccontextmanager
+async def prepared(tmp_path: Path, *ranges: str) -> AsyncIterator[Granted]:
+    """A cluster with a pool, the Gateway CRD, and permission to read Gateways."""
+    async with granted(tmp_path) as account:
+        await define(account.cluster.client, DEFINITION)
+        await grant(account.cluster)
+        await account.cluster.pool("default", *ranges)
+        yield account
+
+
+async def gateway(cluster: Cluster, *values: str, name: str = "web") -> RawObject:
+    spec = {"gatewayClassName": "any", "listeners": [LISTENER], "addresses": [{"value": one} for one in values]}
+    body = {"apiVersion": GATEWAYS.api_version, "kind": "Gateway", "metadata": {"name": name}, "spec": spec}
+    return await cluster.client.create(GATEWAYS, body, namespace="default")
+
+
+async def service_of(cluster: Cluster, gateway: str, name: str, **more: object) -> None:
+    """Create a Gateway's Service, as its controller would."""
+    spec = {"type": "LoadBalancer", "ports": [{"port": 80}], **more}
+    body = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": name, "labels": {NAME_LABEL: gateway}}, "spec": spec}
+    await cluster.client.create(SERVICES, body, namespace="default")

@@ -1,0 +1,44 @@
+"""Renders the chart with the real helm."""
+
+from __future__ import annotations
+
+import functools
+import os
+import re
+import shutil
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from lab.clients.kubectl import GO_ENV
+from lab.cluster import binaries
+from release.chart import CHART
+from tests.programs import skip_if_missing
+
+Values = dict[str, Any]
+NAMESPACE = "metallb-system"
+
+
+@functools.cache
+def helm() -> str:
+    with skip_if_missing():
+        return shutil.which("helm") or str(binaries.install() / "helm")
+
+
+def template(values: Values | str = "", *flags: str, chart: Path = CHART, release: str = "metallb") -> str:
+    done = subprocess.run(
+        [helm(), "template", release, chart, f"--namespace={NAMESPACE}", "--kube-version=1.34.0", "--values=-", *flags],
+        input=values if isinstance(values, str) else yaml.safe_dump(values),
+        env=os.environ | GO_ENV,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr[-1000:]
+    return done.stdout
+
+
+def ignored(text: str) -> list[str]:
+    return re.findall(r"^# ignored value: (.*)", text, re.MULTILINE)

@@ -1,0 +1,36 @@
+"""Runs a whole speaker in the test's process, without any of this host's interfaces."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from msgspec.structs import replace
+
+from speaker.run import Speaker
+from speaker.settings import read
+from tests.api_servers import client_of
+from tests.builders import NAMESPACE
+from tests.unit.controller.cluster import Cluster
+
+ME = "node-a"
+NO_INTERFACE = re.compile("")
+
+
+@asynccontextmanager
+async def a_speaker(cluster: Cluster, *flags: str) -> AsyncIterator[Speaker]:
+    """Run the speaker of node-a for the duration of the block."""
+    own = [f"--node-name={ME}", "--port=0", "--health-probe-port=0", f"--status-socket={cluster.path / 'controller.sock'}"]
+    nobody = cluster.path / "nobody.sock"  # Who would speak BGP: no session is to leave this machine.
+    settings = replace(read([*own, *flags], {}), excluded=NO_INTERFACE, bgp_starter=nobody)
+    async with client_of(cluster.server) as client, asyncio.TaskGroup() as group:
+        speaker = Speaker(settings, client, NAMESPACE)
+        tasks = speaker.start(group)
+        try:
+            yield speaker
+        finally:
+            await speaker.leave()
+            for task in tasks:
+                task.cancel()

@@ -1,0 +1,188 @@
+"""An API server in memory, for simulations in virtual time. All other tests use a real one (tests/api_servers.py).
+
+It knows only what those simulations do: get, list, watch, create, patch and delete, with resource versions, and the rules of
+Services on which the controller relies. test_fake_api.py compares it with a real server.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final
+
+import msgspec
+
+from kube.client import PatchKind
+
+Json = dict[str, Any]
+EPOCH: Final = datetime(2026, 1, 1, tzinfo=UTC)
+_REASONS: Final = {404: "NotFound", 409: "Conflict", 410: "Expired", 422: "Invalid", 500: "InternalError"}
+
+
+class ApiError(Exception):
+    """A request is refused."""
+
+    def __init__(self, code: int, message: str, reason: str = "") -> None:
+        super().__init__(message)
+        self.code = code
+        self.status = {"kind": "Status", "code": code, "reason": reason or _REASONS[code], "message": message}
+
+
+@dataclass(frozen=True)
+class Change:
+    """An object, by its path, as it is after a write or was before its deletion."""
+
+    type: str
+    path: str
+    body: bytes
+
+    def line(self) -> bytes:
+        return b'{"type":"%s","object":%s}\n' % (self.type.encode(), self.body)
+
+
+@dataclass(eq=False)
+class Watcher:
+    """The lines that a watch of a collection has yet to deliver."""
+
+    collection: str
+    pending: list[bytes] = field(default_factory=list)
+    ended: bool = False
+    wake: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def offer(self, change: Change) -> None:
+        if _is_in(change.path, self.collection):
+            self.pending.append(change.line())
+            self.wake.set()
+
+
+class FakeApi:
+    """Objects by their paths. `now_s` is the time since EPOCH, which the caller keeps."""
+
+    def __init__(self) -> None:
+        self.now_s = 0.0
+        self.objects: dict[str, bytes] = {}
+        self.listeners: list[Callable[[Change], None]] = []
+        self._watchers: list[Watcher] = []
+        self._history: list[Change] = []
+        self._version = self._compacted = 1
+
+    def get(self, path: str) -> bytes:
+        if path not in self.objects:
+            raise ApiError(404, f"{path} not found")
+        return self.objects[path]
+
+    def list(self, collection: str) -> bytes:
+        items = b",".join(body for path, body in sorted(self.objects.items()) if _is_in(path, collection))
+        return b'{"metadata":{"resourceVersion":"%d"},"items":[%s]}' % (self._version, items)
+
+    def watch(self, collection: str, after_version: int) -> Watcher:
+        """Start a watch, which lasts until stop()."""
+        watcher = Watcher(collection, ended=after_version < self._compacted)
+        if watcher.ended:
+            watcher.pending.append(Change("ERROR", "", msgspec.json.encode(ApiError(410, "too old").status)).line())
+        else:
+            for change in self._history[after_version - self._compacted :]:
+                watcher.offer(change)
+            self._watchers.append(watcher)
+        return watcher
+
+    def stop(self, watcher: Watcher) -> None:
+        if watcher in self._watchers:
+            self._watchers.remove(watcher)
+
+    def forget_history(self) -> None:
+        """End all watches and compact the history, so that a watch that is behind gets a 410."""
+        for watcher in self._watchers:
+            watcher.ended = True
+            watcher.wake.set()
+        self._watchers.clear()
+        self._history.clear()
+        self._compacted = self._version
+
+    def create(self, collection: str, document: Mapping[str, Any]) -> bytes:
+        path = f"{collection}/{document['metadata']['name']}"
+        if path in self.objects:
+            raise ApiError(409, f"{path} already exists", "AlreadyExists")
+        created = (EPOCH + timedelta(seconds=self.now_s)).strftime("%Y-%m-%dT%H:%M:%SZ")
+        metadata = {"uid": f"uid-{self._version}", "creationTimestamp": created}
+        if "/namespaces/" in collection:
+            metadata["namespace"] = collection.split("/")[-2]
+        if collection.startswith("/apis/metallb.io/"):
+            metadata["generation"] = 1
+        return self._write("ADDED", path, _completed(_merged(_merged({}, document), {"metadata": metadata})))
+
+    def patch(self, path: str, patch: Mapping[str, Any], kind: PatchKind = PatchKind.MERGE) -> bytes:
+        """Patch an object or its /status. A patch of one leaves the other alone, and both may change metadata."""
+        path, fixed = (path.removesuffix("/status"), "spec") if path.endswith("/status") else (path, "status")
+        old = msgspec.json.decode(self.get(path))
+        new = _merged(msgspec.json.decode(self.get(path)), {key: patch[key] for key in patch if key != fixed}, kind)
+        if new["metadata"]["resourceVersion"] != old["metadata"]["resourceVersion"]:
+            raise ApiError(409, f"{path} has been modified")
+        if fixed == "spec" and new["status"]["loadBalancer"].get("ingress") and new["spec"]["type"] != "LoadBalancer":
+            raise ApiError(422, "status.loadBalancer.ingress may only be used when `spec.type` is 'LoadBalancer'")
+        if _completed(new) == old:
+            return self.objects[path]
+        if "generation" in new["metadata"] and new["spec"] != old["spec"]:
+            new["metadata"]["generation"] += 1
+        return self._write("MODIFIED", path, new)
+
+    def delete(self, path: str) -> bytes:
+        return self._write("DELETED", path, msgspec.json.decode(self.get(path)))
+
+    def _write(self, type_: str, path: str, document: Json) -> bytes:
+        self._version += 1
+        document["metadata"]["resourceVersion"] = str(self._version)
+        change = Change(type_, path, msgspec.json.encode(document))
+        self.objects[path] = change.body
+        if type_ == "DELETED":
+            del self.objects[path]
+        self._history.append(change)
+        for listener in (*(watcher.offer for watcher in self._watchers), *self.listeners):
+            listener(change)
+        return change.body
+
+
+def _is_in(path: str, collection: str) -> bool:
+    """Whether an object belongs to a collection, which is of one namespace or of all."""
+    parts = path.split("/")
+    return collection in {"/".join(parts[:-1]), "/".join([*parts[:-4], parts[-2]])}
+
+
+def _merged(old: Any, patch: Any, kind: PatchKind = PatchKind.MERGE) -> Any:
+    """Apply a merge patch (RFC 7386). A strategic one merges conditions by their type."""
+    if not isinstance(patch, Mapping):
+        return patch
+    new = dict(old) if isinstance(old, Mapping) else {}
+    for key, value in patch.items():
+        if value is None:
+            new.pop(key, None)
+        elif key == "conditions" and kind is PatchKind.STRATEGIC:
+            by_type = {one["type"]: one for one in new.get(key, ())}
+            by_type |= {one["type"]: _merged(by_type.get(one["type"]), one) for one in value}
+            new[key] = [one for one in by_type.values() if one.get("$patch") != "delete"]
+        else:
+            new[key] = _merged(new.get(key), value, kind)
+    return new
+
+
+def _completed(document: Json) -> Json:
+    """Fill in the defaults of a Service, and drop what is empty or does not belong to its type."""
+    if document["kind"] != "Service":
+        return document
+    metadata, spec, status = document["metadata"], document["spec"], document.setdefault("status", {"loadBalancer": {}})
+    spec |= {"clusterIP": "10.96.0.2", "clusterIPs": ["10.96.0.2"], "ipFamilies": ["IPv4"], "ipFamilyPolicy": "SingleStack"}
+    spec["ports"] = [{"protocol": "TCP", "targetPort": one["port"]} | one for one in spec["ports"]]
+    ingress = [{"ipMode": "VIP"} | one for one in status["loadBalancer"].get("ingress", ())]
+    if spec["type"] == "LoadBalancer":
+        spec.setdefault("externalTrafficPolicy", "Cluster")
+    else:
+        ingress = []
+        for key in ("externalTrafficPolicy", "allocateLoadBalancerNodePorts"):
+            spec.pop(key, None)
+    status["loadBalancer"] = {"ingress": ingress} if ingress else {}
+    for parent, key in ((metadata, "annotations"), (status, "conditions")):
+        if not parent.get(key):
+            parent.pop(key, None)
+    return document

@@ -1,0 +1,91 @@
+"""`make compare-apiserver`: the simulations' fake answers as a real API server does, and its watches report the same."""
+
+from __future__ import annotations
+
+import json
+from contextlib import aclosing
+from pathlib import Path
+from typing import Any
+
+from kube.client import KubeClient, PatchKind
+from kube.errors import KubeError
+from kube.resources import SERVICES
+from tests.api_servers import client_of, running_server
+from tests.builders import NAMESPACE, a_pool_document
+from tests.simulation.fake_api import ApiError, FakeApi, Json
+
+COLLECTION, POOLS = "/api/v1/namespaces/default/services", f"/apis/metallb.io/v1beta1/namespaces/{NAMESPACE}/ipaddresspools"
+WEB, STATUS = f"{COLLECTION}/web", f"{COLLECTION}/web/status"
+BALANCED = {"type": "LoadBalancer", "allocateLoadBalancerNodePorts": False}
+SERVICE = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}, "spec": {"ports": [{"port": 80}], **BALANCED}}
+POOL = a_pool_document("p") | {"metadata": {"name": "p"}, "spec": {"addresses": ["192.0.2.0/24"], "autoAssign": True}}
+ASSIGNED = {"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}}
+CONDITION = {"type": "A", "status": "True", "reason": "Yes", "message": "m", "lastTransitionTime": "2026-01-01T00:00:00Z"}
+CREATE, DELETE, MERGE, STRATEGIC = "POST", "DELETE", PatchKind.MERGE, PatchKind.STRATEGIC
+REQUESTS: list[tuple[str | PatchKind, str, Any]] = [
+    ("GET", WEB, None),
+    (MERGE, WEB, {}),
+    (CREATE, COLLECTION, SERVICE),
+    (CREATE, COLLECTION, SERVICE),
+    (STRATEGIC, STATUS, ASSIGNED | {"metadata": {"annotations": {"pool": "p"}}, "spec": {"selector": {"a": "b"}}}),
+    (STRATEGIC, STATUS, ASSIGNED),
+    (STRATEGIC, STATUS, {"metadata": {"resourceVersion": "1"}, "status": {"conditions": [CONDITION]}}),
+    (STRATEGIC, STATUS, {"status": {"conditions": [CONDITION, CONDITION | {"type": "B"}]}}),
+    (STRATEGIC, STATUS, {"status": {"conditions": [{"type": "A", "reason": "Still"}]}}),
+    (STRATEGIC, STATUS, {"status": {"conditions": [{"type": "B", "$patch": "delete"}]}}),
+    (MERGE, WEB, {"metadata": {"annotations": {"empty": "", "pool": None}}, "status": {"loadBalancer": {"ingress": None}}}),
+    (MERGE, WEB, {"spec": {"ports": [{"port": 80}]}}),
+    (MERGE, WEB, {"spec": {"ports": [{"port": 81}]}}),
+    (MERGE, WEB, {"spec": {"type": "ClusterIP"}}),
+    (STRATEGIC, STATUS, ASSIGNED),
+    (MERGE, WEB, {"spec": BALANCED, "metadata": {"annotations": {"empty": None}}}),
+    (STRATEGIC, STATUS, ASSIGNED),
+    (STRATEGIC, STATUS, {"status": {"loadBalancer": {"ingress": None}, "conditions": [{"type": "A", "$patch": "delete"}]}}),
+    (CREATE, POOLS, POOL),
+    (MERGE, f"{POOLS}/p", {"metadata": {"annotations": {"a": "b"}}}),
+    (MERGE, f"{POOLS}/p", {"spec": {"addresses": ["192.0.2.0/25"]}}),
+    ("GET", WEB, None),
+    (DELETE, WEB, None),
+    (DELETE, WEB, None),
+]
+GENERATED = {"uid", "creationTimestamp", "resourceVersion", "clusterIP", "clusterIPs"}
+LEFT_OUT = {"managedFields", "internalTrafficPolicy", "sessionAffinity", "avoidBuggyIPs"}
+"""The controller's decisions in the simulations do not depend on these."""
+
+
+def comparable(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: key in GENERATED or comparable(one) for key, one in value.items() if key not in LEFT_OUT}
+    return [comparable(one) for one in value] if isinstance(value, list) else value
+
+
+async def ask_real(client: KubeClient, verb: str | PatchKind, path: str, body: Any) -> Json | int:
+    try:
+        if isinstance(verb, PatchKind):
+            return json.loads(await client._call("PATCH", path, body=body, content_type=verb.value))
+        return json.loads(await client._call(verb, path, body=body))
+    except KubeError as error:
+        return error.status
+
+
+def ask_fake(fake: FakeApi, verb: str | PatchKind, path: str, body: Any) -> Json | int:
+    try:
+        if isinstance(verb, PatchKind):
+            return json.loads(fake.patch(path, body, verb))
+        return json.loads(fake.create(path, body) if verb == CREATE else {"GET": fake.get, DELETE: fake.delete}[verb](path))
+    except ApiError as error:
+        return error.code
+
+
+async def test_the_fake_answers_and_reports_as_a_real_server_does(tmp_path: Path) -> None:
+    fake = FakeApi()
+    async with running_server(tmp_path) as server, client_of(server) as client:
+        _, version = await client.list(SERVICES)
+        for request in REQUESTS:
+            assert comparable(ask_fake(fake, *request)) == comparable(await ask_real(client, *request)), request
+        reported = [json.loads(line) for line in fake.watch("/api/v1/services", 1).pending]
+        assert reported[-1]["type"] == "DELETED"
+        async with aclosing(client.watch(SERVICES.raw(), resource_version=version)) as events:
+            for expected in reported:
+                event = await anext(events)
+                assert comparable(event.object.document) == comparable(expected["object"])
