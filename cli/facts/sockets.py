@@ -72,7 +72,7 @@ def _in_lab(lab: Path) -> list[Path]:
 def default_sockets() -> list[Path]:
     """Return the default sockets. Local daemons may belong to any cluster, so $KUBECONFIG rules out all but those of its own lab.
 
-    The embedded lab has no port-forward.
+    Port-forward needs a kubelet, which the nodes of `make lab` lack.
     """
     lab = Path(os.environ.get("METALLB_LAB", ".lab"))
     if kubeconfig := os.environ.get("KUBECONFIG"):

@@ -14,7 +14,7 @@ from tests.e2e.conftest import Lab
 
 
 def doctor(lab: Lab) -> list[dict[str, str]]:
-    """Everything that `lbctl doctor` finds. The lab's API server forwards no ports, so it asks the daemons through their sockets."""
+    """Everything that `lbctl doctor` finds. The lab has no kubelets to forward ports, so it asks the daemons through their sockets."""
     asked = [f"--socket={path}" for path in find_sockets({}, lab.paths.pods)]
     with redirect_stdout(StringIO()) as out, redirect_stderr(StringIO()):
         main(["doctor", f"--kubeconfig={lab.paths.kubeconfig}", "--output=json", *asked])

@@ -40,6 +40,16 @@ def install(lab: Lab) -> None:
     asyncio.run(installed())
 
 
+def clear(lab: Lab) -> None:
+    """Delete every LoadBalancer Service and all configuration objects."""
+
+    async def cleared() -> None:
+        async with Stage.opened(lab.paths) as stage:
+            await Installed(lab, stage.kube).clear()
+
+    asyncio.run(cleared())
+
+
 @dataclass(frozen=True, slots=True)
 class Installed:
     """A lab with the product, and its administrator's client."""

@@ -14,15 +14,21 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from lab.clients.kubectl import GO_ENV
+from lab.cluster.binaries import CACHE
+from lab.paths import Paths
 from lab.waiting import WaitTimeoutError, wait_for
 
 ROOT = Path(__file__).parents[2]
+LAB = f"{sys.executable} -m lab"
 MARK = "----8<----"
 COMMAND_LIMIT_S = 60
-LOOKS = re.compile(r"^kubectl [^|]*\b(?:get|describe) [^|]*$|routers show$| ip route show ")
+LOOKS = re.compile(
+    r"^kubectl [^|]*\b(get|describe|rollout status|wait) [^|]*$"
+    r"|^\S*lbctl (explain|pools|doctor)\b|(^|-- )(curl|ip|vtysh) |routers show$"
+)
+"""Commands that change nothing."""
 STATUS = re.compile(r"  # status (\d+)$")
 AGE = re.compile(r"(\d+[smh])+")
-NEWER = re.compile(r"^## .*kubectl 1\.(\d+) or newer", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,8 +37,6 @@ class Step:
 
     command: str
     promised: str
-    since: int = 0
-    """kubectl's minor version that brought the command."""
 
     @property
     def status(self) -> str:
@@ -52,23 +56,26 @@ def _word(text: str) -> str:
 
 def steps(page: str) -> list[Step]:
     """The commands of a page, in order."""
-    found = []
-    for section in re.split(r"^(?=## )", page, flags=re.MULTILINE):
-        newer = NEWER.match(section)
-        for block in re.findall(r"^```console\n(.*?)^```", section, re.DOTALL | re.MULTILINE):
-            for part in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]:
-                command, _, promised = part.partition("\n")
-                found.append(Step(command, promised.strip(), int(newer[1]) if newer else 0))
-    return found
+    blocks = re.findall(r"^```console\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
+    parts = (part.partition("\n") for block in blocks for part in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:])
+    return [Step(command, promised.strip()) for command, _, promised in parts]
 
 
-def run(todo: Sequence[Step], home: Path, *, limit_s: float) -> None:
-    """Run the steps with a lab and a home directory below `home`, and compare every answer with the page.
+def unchecked(*commands: str) -> list[Step]:
+    """Commands that must succeed, whatever they print."""
+    return [Step(command, "...") for command in commands]
 
+
+def run(todo: Sequence[Step], home: Path, *, limit_s: float, lab: Paths | None = None) -> None:
+    """Run the steps with `home` as the home directory, and compare every answer with the page.
+
+    With `lab`, the shell is set up for that running lab. A lab that the steps start themselves is removed at the end.
     A command that only reads is repeated for a while, as a reader would do if the answer came too early.
     """
-    own = {"METALLB_LAB": str(home / "lab"), "HOME": str(home), "PYTHONUNBUFFERED": "1"} | GO_ENV
-    environment = dict(os.environ) | own
+    own = {"METALLB_LAB": str(home / "lab"), "HOME": str(home), "XDG_CACHE_HOME": str(CACHE.parent), "PYTHONUNBUFFERED": "1"}
+    if lab is not None:
+        own |= {"METALLB_LAB": str(lab.root), "KUBECONFIG": str(lab.kubeconfig), "PATH": f"{lab.binaries}:{os.environ['PATH']}"}
+    environment = dict(os.environ) | GO_ENV | own
     shell = subprocess.Popen(
         ["bash"], cwd=ROOT, env=environment, text=True, start_new_session=True,
         stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
@@ -84,7 +91,8 @@ def run(todo: Sequence[Step], home: Path, *, limit_s: float) -> None:
                 assert step.kept_by(text), f"$ {step.command}\npromised: {step.promised}\nprinted: {text}"
     finally:
         limit.cancel()
-        subprocess.run([sys.executable, "-m", "lab", "down"], cwd=ROOT, env=environment, check=False)
+        if (home / "lab").exists():
+            subprocess.run([sys.executable, "-m", "lab", "--state", home / "lab", "down"], cwd=ROOT, check=False)
 
 
 def _outcome(shell: subprocess.Popen[str], step: Step) -> tuple[str, str]:
@@ -94,7 +102,7 @@ def _outcome(shell: subprocess.Popen[str], step: Step) -> tuple[str, str]:
     def done() -> bool:
         nonlocal text, status
         text, status = _typed(shell, step.command)
-        return not LOOKS.search(step.command) or bool(step.kept_by(text))
+        return not LOOKS.search(step.command) or (status == step.status and step.kept_by(text))
 
     with suppress(WaitTimeoutError):  # The caller shows the difference.
         wait_for(done)

@@ -1,4 +1,4 @@
-"""`lbctl doctor` in a small lab: nothing on a healthy one, and each fault by its name while it is there.
+"""`lbctl doctor` in the lab: nothing on a healthy one, and each fault by its name while it is there.
 
 FAULTS has a row for each: how it comes and goes, the code that doctor must give it, and what the sentence must name.
 """
@@ -15,14 +15,15 @@ import pytest
 from lab.faults.model import Partition
 from lab.scenarios.stage import BACKENDS, NAMESPACE, SYSTEM, Stage
 from lab.supervision import control
-from lab.supervision.cleanup import leftovers
 from lab.waiting import WaitTimeoutError, wait_for
-from tests.e2e.conftest import Lab, a_lab
+from tests.e2e.conftest import Lab
 from tests.e2e.doctor import an_object, configured, doctor
+from tests.e2e.installed import clear, install
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft")]
 
 EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"
+NODES = ("n1", "n2", "n3")
 CLIENT = "192.168.20.3"
 """A machine without a router."""
 
@@ -41,23 +42,19 @@ def until_well(lab: Lab) -> None:
 
 
 @pytest.fixture(scope="module")
-def small() -> Iterator[Lab]:
-    """A lab with two nodes, the product, and one Service that works."""
-    made = a_lab("doctor")
-    made.command("down")
-    made.command("up", "--nodes", "2")
+def healthy(lab: Lab) -> Iterator[Lab]:
+    """The lab with the product, and one Service that works."""
 
     async def prepare() -> None:
-        async with Stage.set(made.paths) as stage:
+        async with Stage.set(lab.paths) as stage:
             await stage.create_service("web")
 
-    try:
-        asyncio.run(prepare())
-        until_well(made)
-        yield made
-    finally:
-        made.command("down")
-        assert leftovers(made.paths) == []
+    install(lab)
+    clear(lab)
+    asyncio.run(prepare())
+    until_well(lab)
+    yield lab
+    clear(lab)
 
 
 Fault = Callable[[Lab], AbstractContextManager[None]]
@@ -100,9 +97,7 @@ def with_objects(*documents: dict[str, Any]) -> Fault:
 
 
 def labelled(value: str | None) -> list[dict[str, Any]]:
-    return [
-        {"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": {EXCLUDED: value}}} for name in ("n1", "n2")
-    ]
+    return [{"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": {EXCLUDED: value}}} for name in NODES]
 
 
 @contextmanager
@@ -117,7 +112,7 @@ def every_node_excluded(lab: Lab) -> Iterator[None]:
 @contextmanager
 def a_cut(lab: Lab) -> Iterator[None]:
     """A firewall between the nodes."""
-    control.call(lab.paths, "inject", fault=Partition((("n1",), ("n2",))))
+    control.call(lab.paths, "inject", fault=Partition((("n1",), ("n2", "n3"))))
     try:
         yield
     finally:
@@ -132,6 +127,7 @@ def no_controller(lab: Lab) -> Iterator[None]:
         yield
     finally:
         lab.user.run(*scale, "--replicas=1")
+        install(lab)  # Waits for the webhooks.
 
 
 def address_of_web(lab: Lab) -> str:
@@ -156,13 +152,13 @@ def a_switch_that_drops_arp(lab: Lab) -> Iterator[None]:
     rules = f"""table netdev deaf {{
         chain in {{ type filter hook ingress device eth0 priority 0; arp saddr ip {address_of_web(lab)} drop; }}
     }}"""
-    for node in ("n1", "n2"):
+    for node in NODES:
         done = lab.run_on(node, "nft", rules)
         assert done.returncode == 0, done.stderr
     try:
         yield
     finally:
-        for node in ("n1", "n2"):
+        for node in NODES:
             lab.run_on(node, "nft", "delete table netdev deaf")
 
 
@@ -183,7 +179,7 @@ FAULTS: dict[str, tuple[str, str, Fault]] = {
         "config",
         with_objects(an_object("ConfigMap", "config", data={"config": ""})),
     ),
-    "every node is excluded": ("LB065", "all 2 nodes", every_node_excluded),
+    "every node is excluded": ("LB065", "all 3 nodes", every_node_excluded),
     "a node has no speaker that works": (
         "LB054",
         "n9",
@@ -208,17 +204,17 @@ FAULTS: dict[str, tuple[str, str, Fault]] = {
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_a_fault_is_found_while_it_is_there_and_not_afterwards(small: Lab, fault: str) -> None:
+def test_a_fault_is_found_while_it_is_there_and_not_afterwards(healthy: Lab, fault: str) -> None:
     code, named, made = FAULTS[fault]
     found: list[dict[str, str]] = []
 
     def is_found() -> bool:
-        found[:] = doctor(small)
+        found[:] = doctor(healthy)
         return any(one["code"] == code and named in one["finding"] for one in found)
 
-    with made(small):
+    with made(healthy):
         try:
             wait_for(is_found, fault)
         except WaitTimeoutError:
             raise AssertionError(f"{fault}: no {code} with {named!r} in {found}") from None
-    until_well(small)
+    until_well(healthy)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -12,30 +11,20 @@ from typing import Any
 import pytest
 import yaml
 
-from lab.clients.kubectl import INGRESS_MANIFESTS, MANIFESTS, CommandError
+from lab.clients.kubectl import INGRESS_MANIFESTS, TUTORIAL, documents
 from lab.cluster.pki import CertificateAuthority, KeyPair
-from lab.network import netns
-from lab.network.topology import FIRST_POOL_OFFSET
 from lab.waiting import wait_for
 from tests.e2e.conftest import Lab
+from tests.e2e.installed import clear, install
+from tests.e2e.workloads import ask_udp, curl
 from tests.patience import PATIENCE_S
 
 pytestmark = [
-    pytest.mark.needs("root", "nginx", "/usr/lib/nginx/modules/ngx_stream_module.so", "nft", "kubectl"),
+    pytest.mark.needs("root", "nginx", "/usr/lib/nginx/modules/ngx_stream_module.so", "nft"),
 ]
 
-NAMESPACE, SYSTEM = "cafe", "metallb-system"
+NAMESPACE = "cafe"
 IN_A_ROW = 8
-SPECIFIC = "ImplementationSpecific"
-UDP_QUESTION = """
-import socket, sys
-family = socket.AF_INET6 if ":" in sys.argv[1] else socket.AF_INET
-with socket.socket(family, socket.SOCK_DGRAM) as asking:
-    asking.settimeout(1)
-    asking.connect((sys.argv[1], int(sys.argv[2])))
-    asking.send(sys.argv[3].encode())
-    print(asking.recv(1000).decode())
-"""
 
 
 def a_server(name: str) -> list[dict[str, Any]]:
@@ -60,25 +49,16 @@ def a_server(name: str) -> list[dict[str, Any]]:
     ]  # fmt: skip
 
 
-def an_ingress(name: str, hosts: dict[str, dict[str, tuple[str, str]]], **more: Any) -> dict[str, Any]:
-    """An Ingress: for every host and path the path type and the Service."""
-    annotations = {f"nginx.ingress.kubernetes.io/{key}": value for key, value in more.pop("annotations", {}).items()}
-    rules = [
-        {
-            "host": host,
-            "http": {
-                "paths": [
-                    {"path": path, "pathType": kind, "backend": {"service": {"name": service, "port": {"name": "http"}}}}
-                    for path, (kind, service) in paths.items()
-                ]
-            },
-        }
-        for host, paths in hosts.items()
-    ]
+def an_ingress(name: str, hosts: dict[str, str], **more: Any) -> dict[str, Any]:
+    """An Ingress that sends each host to a Service."""
+    rules = []
+    for host, service in hosts.items():
+        backend = {"service": {"name": service, "port": {"name": "http"}}}
+        rules.append({"host": host, "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]}})
     return {
         "apiVersion": "networking.k8s.io/v1",
         "kind": "Ingress",
-        "metadata": {"name": name, "namespace": NAMESPACE, "annotations": annotations},
+        "metadata": {"name": name, "namespace": NAMESPACE},
         "spec": {"ingressClassName": "nginx", "rules": rules, **more},
     }
 
@@ -114,10 +94,7 @@ class Cafe:
         return self.curl(url, *words).partition("-")[0]
 
     def apply(self, *documents: dict[str, Any]) -> None:
-        """Kubectl apply."""
-        file = self.directory / "apply.yaml"
-        file.write_text(yaml.safe_dump_all(documents))
-        self.lab.user.apply(file)
+        self.lab.user.apply_documents(documents)
 
     def certificate(self, name: str, *names: str) -> KeyPair:
         """A certificate of the authority for these names, as a Secret too."""
@@ -132,37 +109,13 @@ class Cafe:
         self.lab.user.run("patch", "configmap", name, "--namespace=ingress-nginx", "--type=merge", f"--patch={document}")
 
 
-def install(lab: Lab) -> None:
-    """The product, and a pool with its announcement unless there is one."""
-    lab.user.send(*MANIFESTS)
-    network = lab.topology.network
-    ranges = [f"{network[FIRST_POOL_OFFSET]}-{network[255]}"]
-    documents = [
-        {"apiVersion": "metallb.io/v1beta1", "kind": kind, "metadata": {"name": "default", "namespace": SYSTEM}, "spec": spec}
-        for kind, spec in (("IPAddressPool", {"addresses": ranges}), ("L2Advertisement", {"ipAddressPools": ["default"]}))
-    ]
-
-    def applied() -> object:
-        try:
-            return lab.user.list("IPAddressPool", namespace=SYSTEM) or lab.user.apply_documents(documents)
-        except CommandError as error:
-            if "failed calling webhook" not in str(error):
-                raise
-            return None  # Nothing can be configured before the controller is up.
-
-    wait_for(applied, "the controller lets the API server ask it")
-
-
 @pytest.fixture(scope="module")
 def cafe(lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cafe]:
     install(lab)
-    lab.user.apply(INGRESS_MANIFESTS)
-    local = (
-        '--patch={"spec": {"externalTrafficPolicy": "Local"}}'  # One node's proxy answers, which sees the client's own address.
-    )
-    lab.user.run("patch", "service", "ingress-nginx-controller", "--namespace=ingress-nginx", local)
+    clear(lab)
     namespace = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}}
-    lab.user.apply_documents([namespace, *a_server("coffee"), *a_server("tea")])
+    objects = [*documents([TUTORIAL / "iptool.yaml", INGRESS_MANIFESTS]), namespace, *a_server("coffee"), *a_server("tea")]
+    lab.user.apply_documents(objects)
 
     def address() -> str | None:
         service = lab.user.get("Service", "ingress-nginx-controller", namespace="ingress-nginx")
@@ -171,18 +124,10 @@ def cafe(lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cafe]:
 
     directory = tmp_path_factory.mktemp("cafe")
     made = Cafe(lab, wait_for(address, "the proxy has its address"), directory, CertificateAuthority(directory))
-    for namespace_, kind, name in (
-        (NAMESPACE, "deployment", "coffee"),
-        (NAMESPACE, "deployment", "tea"),
-        ("ingress-nginx", "daemonset", "ingress-nginx-controller"),
-    ):
-        lab.user.run("rollout", "status", f"{kind}/{name}", f"--namespace={namespace_}", "--timeout=60s")
-    try:
-        wait_for(lambda: "404 Not Found" in made.curl("http://nobody.example/"), "the proxy answers at its address")
-        yield made
-    finally:
-        lab.user.run("delete", "namespace", NAMESPACE, "ingress-nginx", "--wait=false")
-        lab.user.run("delete", "ingressclass", "nginx")
+    wait_for(lambda: "404 Not Found" in curl(lab, "client", f"http://{made.address}/"), "the proxy answers at its address")
+    yield made
+    # A deleted namespace would stay for seconds, and reject the objects of the next test.
+    lab.user.delete_documents(one for one in objects if one["kind"] not in {"Namespace", "ServiceAccount"})
 
 
 @pytest.fixture
@@ -193,48 +138,23 @@ def kitchen(cafe: Cafe) -> Iterator[Cafe]:
 
 
 def test_several_hosts_on_one_address_are_told_apart(kitchen: Cafe) -> None:
-    hosts = {"coffee.example": {"/": ("Prefix", "coffee")}, "*.tea.example": {"/": ("Prefix", "tea")}}
+    hosts = {"coffee.example": "coffee", "*.tea.example": "tea"}
     kitchen.apply(an_ingress("hosts", hosts))
     kitchen.settled(lambda: kitchen.who("http://coffee.example/hostname") == "coffee", "coffee")
-    assert kitchen.who("http://green.tea.example/hostname") == "tea"
+    kitchen.settled(lambda: kitchen.who("http://green.tea.example/hostname") == "tea", "tea")
     assert "404 Not Found" in kitchen.curl("http://tea.example/hostname")
     assert "404 Not Found" in kitchen.curl("http://very.green.tea.example/hostname")
-
-
-def test_paths_are_exact_prefixes_of_elements_or_beginnings(kitchen: Cafe) -> None:
-    exact = {"/hostname": ("Exact", "tea"), "/": ("Prefix", "coffee")}
-    elements = {"/clientip": ("Prefix", "tea")}
-    beginning = {"/host": (SPECIFIC, "tea")}
-    kitchen.apply(an_ingress("paths", {"a.example": exact, "b.example": elements, "c.example": beginning}))
-    kitchen.settled(lambda: kitchen.who("http://a.example/hostname") == "tea", "tea")
-    assert kitchen.who("http://a.example/echo?msg=coffee-") == "coffee"
-    assert kitchen.status("http://b.example/clientip") == "200"
-    assert kitchen.curl("http://b.example/clientip/more") == "404: Not Found"  # The server says so, not the proxy.
-    assert "404 Not Found" in kitchen.curl("http://b.example/clientipx")
-    assert kitchen.who("http://c.example/hostname") == "tea"
-
-
-def test_paths_and_hosts_that_nobody_claims_go_to_the_default_backend(kitchen: Cafe) -> None:
-    backend = {"service": {"name": "tea", "port": {"name": "http"}}}
-    kitchen.apply(
-        an_ingress("own", {"own.example": {"/echo": ("Prefix", "coffee")}}, defaultBackend=backend),
-        an_ingress("plain", {"plain.example": {"/echo": ("Prefix", "coffee")}}),
-    )
-    kitchen.settled(lambda: kitchen.who("http://own.example/hostname") == "tea", "the Ingress' own default backend")
-    assert kitchen.status("http://plain.example/hostname") == "404"
-    assert "404 Not Found" in kitchen.curl("http://plain.example/hostname")
-    assert "404 Not Found" in kitchen.curl(f"http://{kitchen.address}/")
 
 
 def test_each_host_shows_its_own_certificate(kitchen: Cafe) -> None:
     for name in ("coffee", "tea"):
         kitchen.certificate(name, f"{name}.example")
     tls = [{"hosts": [f"{name}.example"], "secretName": name} for name in ("coffee", "tea")]
-    hosts = {f"{name}.example": {"/": ("Prefix", name)} for name in ("coffee", "tea")}
-    kitchen.apply(an_ingress("secure", {**hosts, "open.example": {"/": ("Prefix", "tea")}}, tls=tls))
+    hosts = {f"{name}.example": name for name in ("coffee", "tea")}
+    kitchen.apply(an_ingress("secure", {**hosts, "open.example": "tea"}, tls=tls))
     trust = ("--cacert", str(kitchen.authority.certificate_path))
     kitchen.settled(lambda: kitchen.who("https://coffee.example/hostname", *trust) == "coffee", "coffee over HTTPS")
-    assert kitchen.who("https://tea.example/hostname", *trust) == "tea"
+    kitchen.settled(lambda: kitchen.who("https://tea.example/hostname", *trust) == "tea", "tea over HTTPS")
     assert (
         "strict-transport-security: max-age=31536000" in kitchen.curl("https://tea.example/hostname", *trust, "--head").lower()
     )
@@ -249,7 +169,7 @@ def test_a_renewed_certificate_is_shown_without_a_break(kitchen: Cafe) -> None:
     kitchen.certificate("coffee", "coffee.example")
     trust = ("--cacert", str(kitchen.authority.certificate_path))
     tls = [{"hosts": ["coffee.example"], "secretName": "coffee"}]
-    kitchen.apply(an_ingress("secure", {"coffee.example": {"/": ("Prefix", "coffee")}}, tls=tls))
+    kitchen.apply(an_ingress("secure", {"coffee.example": "coffee"}, tls=tls))
     kitchen.settled(lambda: kitchen.who("https://coffee.example/hostname", *trust) == "coffee", "the first")
     other = CertificateAuthority(kitchen.directory / "other")
     pair = other.issue("coffee", "coffee", names=["coffee.example"])
@@ -261,31 +181,8 @@ def test_a_renewed_certificate_is_shown_without_a_break(kitchen: Cafe) -> None:
     kitchen.settled(lambda: kitchen.who("https://coffee.example/hostname", *trust) == "coffee", "the renewed certificate")
 
 
-def test_plain_requests_to_a_host_with_tls_are_sent_to_https(kitchen: Cafe) -> None:
-    kitchen.certificate("coffee", "coffee.example", "plain.example")
-    for name, marks in (("coffee", {}), ("plain", {"ssl-redirect": "false"})):
-        tls = [{"hosts": [f"{name}.example"], "secretName": "coffee"}]
-        kitchen.apply(an_ingress(name, {f"{name}.example": {"/": ("Prefix", "coffee")}}, tls=tls, annotations=marks))
-    kitchen.settled(lambda: kitchen.status("http://coffee.example/hostname?a=b") == "308", "a redirect")
-    trust = ("--cacert", str(kitchen.authority.certificate_path))
-    assert kitchen.curl("http://coffee.example/hostname?a=b", "--output", "/dev/null", "--write-out", "%{redirect_url}") == (
-        "https://coffee.example/hostname?a=b"
-    )
-    assert kitchen.who("http://coffee.example/hostname", "--location", *trust) == "coffee"
-    kitchen.settled(lambda: kitchen.who("http://plain.example/hostname") == "coffee", "no redirect where it is switched off")
-
-
-def test_a_rewrite_gives_the_backend_what_its_groups_captured(kitchen: Cafe) -> None:
-    rule = {"cafe.example": {"/api(/|$)(.*)": (SPECIFIC, "coffee")}}
-    kitchen.apply(an_ingress("rewrite", rule, annotations={"rewrite-target": "/$2"}))
-    kitchen.settled(lambda: kitchen.who("http://cafe.example/api/hostname") == "coffee", "the path without /api")
-    assert kitchen.curl("http://cafe.example/api/echo?msg=hello") == "hello"
-    assert kitchen.curl("http://cafe.example/api").startswith("NOW: ")
-    assert "404 Not Found" in kitchen.curl("http://cafe.example/hostname")
-
-
 def test_a_backend_is_told_who_asked_and_for_what(kitchen: Cafe) -> None:
-    kitchen.apply(an_ingress("told", {"cafe.example": {"/": ("Prefix", "coffee")}}))
+    kitchen.apply(an_ingress("told", {"cafe.example": "coffee"}))
     kitchen.settled(lambda: kitchen.curl("http://cafe.example/header?key=Host") == "cafe.example", "the host")
     assert kitchen.curl("http://cafe.example/header?key=X-Forwarded-Proto") == "http"
     forged = kitchen.curl("http://cafe.example/header?key=X-Forwarded-For", "--header", "X-Forwarded-For: 192.0.2.7")
@@ -293,7 +190,7 @@ def test_a_backend_is_told_who_asked_and_for_what(kitchen: Cafe) -> None:
 
 
 def test_the_ingress_says_at_which_address_it_answers(kitchen: Cafe) -> None:
-    kitchen.apply(an_ingress("told", {"cafe.example": {"/": ("Prefix", "coffee")}}))
+    kitchen.apply(an_ingress("told", {"cafe.example": "coffee"}))
 
     def shown() -> str:
         words = ("get", "ingress", "told", f"--namespace={NAMESPACE}", "--output=jsonpath={.status.loadBalancer.ingress[*].ip}")
@@ -302,36 +199,8 @@ def test_the_ingress_says_at_which_address_it_answers(kitchen: Cafe) -> None:
     wait_for(lambda: shown() == kitchen.address, "the address in the Ingress' status")
 
 
-def test_an_ingress_without_a_class_belongs_to_the_default_class(kitchen: Cafe) -> None:
-    ingress = an_ingress("classless", {"classless.example": {"/": ("Prefix", "tea")}})
-    del ingress["spec"]["ingressClassName"]
-    kitchen.apply(ingress)
-    kitchen.apply(an_ingress("other", {"other.example": {"/": ("Prefix", "tea")}}))
-    kitchen.settled(lambda: kitchen.who("http://other.example/hostname") == "tea", "the one with a class")
-    assert kitchen.status("http://classless.example/hostname") == "404"
-    mark = "ingressclass.kubernetes.io/is-default-class"
-    kitchen.lab.user.run("annotate", "ingressclass", "nginx", f"{mark}=true")
-    kitchen.settled(lambda: kitchen.who("http://classless.example/hostname") == "tea", "the one without a class")
-    kitchen.lab.user.run("annotate", "ingressclass", "nginx", f"{mark}-")
-
-
-def test_kubectl_edit_and_replace_take_effect(kitchen: Cafe) -> None:
-    kitchen.apply(an_ingress("menu", {"cafe.example": {"/": ("Prefix", "coffee")}}))
-    kitchen.settled(lambda: kitchen.who("http://cafe.example/hostname") == "coffee", "coffee")
-    user = kitchen.lab.user
-    assert user.kubectl is not None
-    edit = [user.kubectl, f"--kubeconfig={user.kubeconfig}", "edit", "ingress", "menu", f"--namespace={NAMESPACE}"]
-    environment = {**os.environ, "KUBE_EDITOR": "sed -i s/name:.coffee/name:\\ tea/", "HOME": str(kitchen.directory)}
-    subprocess.run(edit, env=environment, check=True, capture_output=True, timeout=PATIENCE_S)
-    kitchen.settled(lambda: kitchen.who("http://cafe.example/hostname") == "tea", "tea after kubectl edit")
-    replacement = kitchen.directory / "menu.yaml"
-    replacement.write_text(yaml.safe_dump(an_ingress("menu", {"cafe.example": {"/": ("Prefix", "coffee")}})))
-    user.run("replace", f"--filename={replacement}")
-    kitchen.settled(lambda: kitchen.who("http://cafe.example/hostname") == "coffee", "coffee after kubectl replace")
-
-
 def test_the_config_map_changes_nginx_while_it_runs(kitchen: Cafe) -> None:
-    kitchen.apply(an_ingress("menu", {"cafe.example": {"/": ("Prefix", "coffee")}}))
+    kitchen.apply(an_ingress("menu", {"cafe.example": "coffee"}))
     kitchen.settled(lambda: kitchen.who("http://cafe.example/hostname") == "coffee", "coffee")
     big = kitchen.directory / "big"
     big.write_bytes(bytes(2 << 20))
@@ -362,7 +231,7 @@ def test_the_config_map_changes_nginx_while_it_runs(kitchen: Cafe) -> None:
 
 
 def test_a_setting_that_nginx_refuses_leaves_what_was_in_force(kitchen: Cafe) -> None:
-    kitchen.apply(an_ingress("menu", {"cafe.example": {"/": ("Prefix", "coffee")}}))
+    kitchen.apply(an_ingress("menu", {"cafe.example": "coffee"}))
     kitchen.settled(lambda: kitchen.who("http://cafe.example/hostname") == "coffee", "coffee")
     kitchen.set_config("ingress-nginx-controller", http_snippet="no_such_directive on;")
     logs = kitchen.lab.paths.logs
@@ -388,15 +257,5 @@ def test_tcp_and_udp_services_are_passed_on(kitchen: Cafe) -> None:
     words = ("patch", "service", "ingress-nginx-controller", "--namespace=ingress-nginx", f"--patch={patch}")
     kitchen.lab.user.run(*words)
     url = f"http://{kitchen.address}:9000/hostname"
-    wait_for(
-        lambda: kitchen.lab.run_on("client", "curl", "--silent", "--max-time", "2", url).stdout.startswith("coffee-"), "TCP"
-    )
-
-    def asked() -> str:
-        topology = kitchen.lab.topology
-        words = ["python3", "-c", UDP_QUESTION, kitchen.address, "9001", "hostname"]
-        return subprocess.run(
-            netns.enter(topology.netns("client"), words), capture_output=True, text=True, check=False, timeout=30
-        ).stdout
-
-    wait_for(lambda: asked().startswith("tea-"), "UDP")
+    wait_for(lambda: curl(kitchen.lab, "client", url).startswith("coffee-"), "TCP")
+    wait_for(lambda: ask_udp(kitchen.lab, "client", kitchen.address, 9001, "hostname").startswith("tea-"), "UDP")

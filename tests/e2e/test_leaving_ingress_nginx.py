@@ -8,10 +8,13 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.e2e.pages import ROOT, Step, run, steps
+from lab.clients.kubectl import INGRESS_MANIFESTS, documents
+from tests.e2e.conftest import Lab
+from tests.e2e.installed import clear, install
+from tests.e2e.pages import LAB, ROOT, Step, run, steps, unchecked
 
 PAGE = ROOT / "docs" / "how-to" / "leave-ingress-nginx.md"
-LAB = f"{ROOT}/.venv/bin/python -m lab"
+HAPROXY = ROOT / "docs" / "examples" / "haproxy.yaml"
 ASK = "while [ ! -e {0}/enough ]; do curl -s -f -m 20 -o /dev/null http://192.168.20.20/ && echo ok || echo failed; done > {0}/answers"
 
 
@@ -47,29 +50,27 @@ def the_shop() -> list[dict[str, Any]]:
 def before(home: Path) -> list[Step]:
     """A cluster in which ingress-nginx serves the shop at 192.168.20.20, and a client that asks there all the time."""
     (home / "shop.yaml").write_text(yaml.safe_dump_all(the_shop()))
-    answers = "until curl -s -f -m 2 -o /dev/null http://192.168.20.20/; do :; done"
-    return [
-        Step(f"export KUBECONFIG=$({LAB} up > /dev/null && {LAB} kubeconfig)", ""),
-        Step(f'lbctl() {{ {ROOT}/.venv/bin/python -m cli "$@"; }}', ""),
-        Step(f'curl() {{ {LAB} exec client -- curl "$@"; }}', ""),
-        Step("kubectl apply -k manifests", "..."),
-        Step("kubectl rollout status deployment/controller -n metallb-system --timeout=60s", "..."),
-        Step("kubectl rollout status daemonset/speaker -n metallb-system --timeout=60s", "..."),
-        Step("kubectl apply -f docs/tutorial/iptool.yaml", "..."),
-        Step("kubectl apply -f manifests/ingress-nginx", "..."),
-        Step("kubectl apply -f ~/shop.yaml", "..."),
-        Step("kubectl rollout status daemonset/ingress-nginx-controller -n ingress-nginx --timeout=60s", "..."),
-        Step(f"timeout 60 {LAB} exec client -- bash -c '{answers}'", ""),
-        Step(f"{LAB} exec client -- bash -c '{ASK.format(home)}' & asking=$!", "..."),
-    ]
+    return unchecked(
+        f'lbctl() {{ {ROOT}/.venv/bin/python -m cli "$@"; }}',
+        f'curl() {{ {LAB} exec client -- curl "$@"; }}',
+        "kubectl apply -f docs/tutorial/iptool.yaml -f manifests/ingress-nginx -f ~/shop.yaml",
+        "kubectl rollout status daemonset/ingress-nginx-controller -n ingress-nginx",
+        "curl -s -f -m 2 --fail-early 'http://192.168.20.20/?[1-20]'",
+        f"{LAB} exec client -- bash -c '{ASK.format(home)}' & asking=$!",
+    )
 
 
-@pytest.mark.needs("root", "kubectl", "nft", "nginx", "haproxy")
-def test_the_page_keeps_its_promises_and_no_request_fails(tmp_path: Path) -> None:
+@pytest.mark.needs("root", "nft", "nginx", "haproxy")
+def test_the_page_keeps_its_promises_and_no_request_fails(lab: Lab, tmp_path: Path) -> None:
     (first,), page = steps(PAGE.read_text().partition("## ")[0]), steps(PAGE.read_text().partition("## ")[2])
     back = next(number for number, step in enumerate(page) if step.command.startswith("lbctl handover"))
     todo = [*before(tmp_path), *page[:back], first, *page[back:], Step("touch ~/enough; wait $asking", "...")]
-    run(todo, tmp_path, limit_s=500)
+    install(lab)
+    clear(lab)
+    run(todo, tmp_path, limit_s=500, lab=lab.paths)
+    made = [*the_shop(), *documents([HAPROXY, INGRESS_MANIFESTS])]
+    lab.user.delete_documents(one for one in made if one["kind"] in {"Deployment", "DaemonSet", "Service", "Ingress"})
+    clear(lab)
     answers = (tmp_path / "answers").read_text().split()
     assert answers.count("ok") > 20
     assert "failed" not in answers

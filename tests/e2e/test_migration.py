@@ -15,7 +15,7 @@ import yaml
 
 from release.manifest import combined_manifest
 from release.product import product
-from tests.e2e.pages import ROOT, Step, run, steps
+from tests.e2e.pages import LAB, ROOT, Step, run, steps
 from tests.programs import METALLB
 
 PAGE = ROOT / "docs" / "how-to" / "migrate-from-metallb.md"
@@ -68,10 +68,7 @@ def before(home: Path) -> list[Step]:
     (home / "services.yaml").write_text(yaml.safe_dump_all(services))
     has_address = "--for=jsonpath='{.status.loadBalancer.ingress[0].ip}'"
     return [
-        Step(
-            f"export KUBECONFIG=$({ROOT}/.venv/bin/python -m lab up > /dev/null && {ROOT}/.venv/bin/python -m lab kubeconfig)",
-            "",
-        ),
+        Step(f"eval $({LAB} up | grep export)", ""),
         Step(f'lbctl() {{ {ROOT}/.venv/bin/python -m cli "$@" 2> >(grep -v "^cluster: " >&2); }}', ""),
         Step("kubectl apply -f ~/metallb-native.yaml", "..."),
         Step("kubectl rollout status deployment/controller -n metallb-system --timeout=60s", "..."),
@@ -83,7 +80,7 @@ def before(home: Path) -> list[Step]:
     ]
 
 
-@pytest.mark.needs("root", "kubectl", "nft")
+@pytest.mark.needs("root", "nft")
 def test_the_page_keeps_its_promises_and_every_address_stays(tmp_path: Path) -> None:
     # The page shows kubectl's commands without their output.
     plan, *move, convert = steps(re.sub(r"(?m)^    (kubectl .*)", r"```console\n$ \1\n...\n```", PAGE.read_text()))

@@ -6,24 +6,21 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.pages import ROOT, Step, run, steps
+from tests.e2e.conftest import Lab
+from tests.e2e.installed import clear, install
+from tests.e2e.pages import LAB, ROOT, run, steps, unchecked
 
 PAGES = ROOT / "docs" / "troubleshooting"
-LAB = f"{ROOT}/.venv/bin/python -m lab"
 MACHINES = (
     f'lab() {{ {LAB} "$@"; }}',
-    'curl() { case "$*" in *//10.96.*) on=n2 ;; *) on=client ;; esac; lab exec $on -- curl --retry 20 --retry-delay 1 --retry-all-errors "$@"; }',
+    'curl() { case "$*" in *//10.96.*) on=n2 ;; *) on=client ;; esac; lab exec $on -- curl "$@"; }',
     'vtysh() { lab router r1 "${@:2}"; }',
     'ip() { lab exec client -- ip "$@"; }',
     f'lbctl() {{ verb=$1; shift; {ROOT}/.venv/bin/lbctl "$verb" --kubeconfig "$KUBECONFIG" "$@" 2> /dev/null; [ $? -le 1 ]; }}',
 )  # fmt: skip
 """The reader's commands, each on the machine that the page names. lbctl ends with 1 where it has found what is wrong."""
 CLUSTER = (
-    "export KUBECONFIG=$(lab up > /dev/null && lab kubeconfig)",
     "lab routers start --kinds frr --password other",
-    "kubectl apply -f manifests/crds -f manifests/base",
-    "kubectl rollout status deployment/controller -n metallb-system --timeout=60s",
-    "kubectl rollout status daemonset/speaker -n metallb-system --timeout=60s",
     "kubectl apply -f docs/tutorial/iptool.yaml -f docs/tutorial/bgp.yaml",
     "kubectl create deployment web --image=nginx --replicas=0",
     'kubectl expose deployment web --port=80 --type=LoadBalancer --overrides=\'{"metadata":{"annotations":{"metallb.io/address-pool":"nope"}}}\'',
@@ -32,9 +29,14 @@ CLUSTER = (
 ORDER = ("no-address", "no-answer", "partial-connectivity", "slow-failover", "bgp-sessions")
 
 
-@pytest.mark.needs("root", "kubectl", "nft", "vtysh")
-def test_every_step_prints_what_the_page_shows(tmp_path: Path) -> None:
+@pytest.mark.needs("root", "nginx", "nft", "vtysh")
+def test_every_step_prints_what_the_page_shows(lab: Lab, tmp_path: Path) -> None:
     assert {page.stem for page in PAGES.glob("*.md")} == set(ORDER)
     todo = [step for name in ORDER for step in steps((PAGES / f"{name}.md").read_text())]
     assert len(todo) > 20
-    run([*(Step(command, "...") for command in (*MACHINES, *CLUSTER)), *todo], tmp_path, limit_s=580)
+    install(lab)
+    clear(lab)
+    run([*unchecked(*MACHINES, *CLUSTER), *todo], tmp_path, limit_s=580, lab=lab.paths)
+    lab.user.delete("Deployment", "web", namespace="default")
+    clear(lab)
+    lab.command("routers", "stop")

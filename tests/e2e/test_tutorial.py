@@ -17,11 +17,12 @@ def test_a_promise_that_is_not_kept_is_noticed() -> None:
     assert not Step("x", "a 5").kept_by("a    2")
 
 
-@pytest.mark.needs("bird", "vtysh")
+@pytest.mark.needs("root", "nginx", "nft", "bird", "vtysh")
 def test_the_tutorials_print_what_they_promise(tmp_path: Path) -> None:
     """One after the other in one lab, as a reader who goes on: what the second repeats of the first is done once."""
     (*first, down), second = (steps(page.read_text()) for page in PAGES)
     done = {step.command for step in (*first, down)}
     more = [step for step in second if step.command not in done]
     assert min(len(first), len(more)) > 12
-    run([*first, *more, down], tmp_path, limit_s=580)
+    labs_kubectl = Step("type -P kubectl", f"{tmp_path}/lab/...")  # The reader may have no other.
+    run([*first, labs_kubectl, *more, down], tmp_path, limit_s=580)

@@ -7,7 +7,7 @@ import pytest
 from tests.e2e.conftest import Lab
 from tests.e2e.installed import install, opened
 
-pytestmark = [pytest.mark.needs("root", "nginx", "nft", "kubectl")]
+pytestmark = [pytest.mark.needs("root", "nginx", "nft")]
 
 
 @pytest.fixture
