@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from ipaddress import IPv4Address
 
+from lab.observation import daemons
 from lab.scenarios.stage import NAMESPACE, Stage
 from lab.waiting import until
 from tests.e2e.conftest import Lab
@@ -21,8 +22,7 @@ async def split(lab: Lab) -> AsyncIterator[tuple[Stage, Mapping[str, str]]]:
     """Some Services with their addresses; whatever is wrong is put right at the end."""
     async with a_stage(lab, *SERVICES) as stage:
         addresses = {name: await stage.address_of(name) for name in SERVICES}
-        for name in SERVICES:
-            await stage.settled_owner(f"{NAMESPACE}/{name}")
+        await owners(stage)
         try:
             yield stage, addresses
         finally:
@@ -46,6 +46,19 @@ async def until_answered_by(stage: Stage, address: str, sides: tuple[frozenset[s
     await until(look, f"{address} answered once on each of {sides}")
 
 
+async def until_healthy(stage: Stage) -> None:
+    """Wait until no node has a fault. One that has ended is still published for a while, and then moves IPs back."""
+
+    async def healthy() -> bool:
+        views = [one["health"] for one in await daemons.statuses(stage.paths) if one["component"] == "speaker"]
+        return len(views) == len(ALL) and all(
+            view.keys() == ALL and not any(one["faults"] for one in view.values()) for view in views
+        )
+
+    await until(healthy, "healthy nodes")
+
+
 async def owners(stage: Stage) -> dict[str, str]:
-    """Who owns each Service once the speakers agree."""
+    """Who owns each Service once the nodes are healthy and the speakers agree."""
+    await until_healthy(stage)
     return {name: await stage.settled_owner(f"{NAMESPACE}/{name}") for name in SERVICES}

@@ -16,7 +16,8 @@ import pytest
 from lab.scenarios import planned_moves
 from lab.scenarios.stage import NAMESPACE, Stage
 from lab.waiting import until
-from tests.e2e.conftest import ROOT, Lab
+from tests.e2e.conftest import COMMAND_LIMIT_S, ROOT, Lab
+from tests.e2e.owners import until_healthy
 from tests.e2e.stages import a_stage
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft", "tshark")]
@@ -30,6 +31,7 @@ TWO_RESPONDERS_S = 0.5
 @pytest.mark.parametrize("move", planned_moves.MOVES)
 async def test_a_planned_move_loses_no_request_and_leaves_no_question_unanswered(lab: Lab, move: str) -> None:
     async with Stage.set(lab.paths) as stage:
+        await until_healthy(stage)
         found = await planned_moves.once(stage, 1, move)
     assert found.flaws == []
     assert found.requests > 10
@@ -48,7 +50,7 @@ def lbctl(lab: Lab, *words: str) -> tuple[int, str]:
         capture_output=True,
         text=True,
         check=False,
-        timeout=60,
+        timeout=COMMAND_LIMIT_S,
     )
     return done.returncode, done.stdout + done.stderr
 
@@ -56,6 +58,7 @@ def lbctl(lab: Lab, *words: str) -> tuple[int, str]:
 async def test_lbctl_maintenance_empties_a_node_and_fills_it_again(lab: Lab) -> None:
     async with a_stage(lab, "kept-up") as stage:
         address, service = await stage.address_of("kept-up"), f"{NAMESPACE}/kept-up"
+        await until_healthy(stage)
         owner = await stage.settled_owner(service)
         watched = planned_moves.WatchedService(stage, "kept-up", address)
         stage.client.start(address)
