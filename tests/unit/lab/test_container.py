@@ -4,8 +4,7 @@ import asyncio
 import os
 import signal
 import sys
-import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +14,7 @@ from lab.container import CAPABILITIES, Mount
 from lab.network import namespaces
 from lab.runtime import processes
 from lab.runtime.processes import Program, Running
+from lab.waiting import until
 from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.needs("root")
@@ -31,14 +31,6 @@ async def printed(where: Path, script: str, **members: Any) -> str:
     running = await processes.start(a_program(where, "sh", "-c", script, **members))
     await running.wait()
     return (where / "log").read_text()
-
-
-async def until(found: Callable[[], Any]) -> Any:
-    deadline = time.monotonic() + 10
-    while not (result := found()):
-        assert time.monotonic() < deadline, "not within 10 s"
-        await asyncio.sleep(0.005)
-    return result
 
 
 async def test_a_program_is_the_first_of_its_own_process_tree(tmp_path: Path) -> None:
