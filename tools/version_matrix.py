@@ -16,7 +16,7 @@ from lab.cluster.binaries import KUBERNETES, OLDEST_KUBERNETES
 from lab.cluster.handle import PROXY_MODES
 
 REPORTS = Path("build/versions")
-COLUMNS = ("Kubernetes", "kube-proxy", "passed", "failed", "skipped", "upgrade", "rollback")
+COLUMNS = ("Kubernetes", "kube-proxy", "passed", "failed", "skipped")
 
 
 def results(report: Path) -> list[object]:
@@ -25,8 +25,7 @@ def results(report: Path) -> list[object]:
     cases = [{child.tag for child in case} for case in root.iter("testcase")]
     failed = sum(bool(tags & {"failure", "error"}) for tags in cases)
     skipped = sum("skipped" in tags for tags in cases)
-    recorded = {each.get("name"): each.get("value") for each in root.iter("property")}
-    return [len(cases) - failed - skipped, failed, skipped, recorded.get("upgrade", "-"), recorded.get("rollback", "-")]
+    return [len(cases) - failed - skipped, failed, skipped]
 
 
 def main() -> int:

@@ -8,10 +8,10 @@ from typing import Final
 
 import msgspec
 
-from bench.outage.open_connections import OpenConnections
 from bench.outage.scenarios import SCENARIOS, Scenario
 from bench.outage.testbed import Testbed
 from lab.clients.kubectl import CommandError
+from lab.clients.open_connections import OpenConnections
 from lab.clients.traffic_runner import Traffic, clean_for_s
 from lab.cluster.testbed import RATE
 from lab.network.topology import CLIENT

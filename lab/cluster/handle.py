@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import shlex
 import shutil
 import subprocess
 from collections.abc import Iterator, Mapping
@@ -21,7 +20,6 @@ from lab.clients.kubectl import COMMAND_TIMEOUT_S, CommandError
 from lab.clients.traffic_runner import TrafficClient
 from lab.cluster import binaries, images, preflight
 from lab.cluster.host import Service
-from lab.faults.model import ApiStop
 from lab.handle import Handle
 from lab.network.topology import CLIENT, KUBERNETES_SERVICE
 from lab.paths import REPO_ROOT, LabError, Paths
@@ -217,24 +215,6 @@ class Cluster(Handle):
         if not (self.hosts[host].disk / "services" / name).exists():
             raise LabError(f"{host} has no service {name!r}")
         return Service(self.hosts[host], name)
-
-    @contextlib.contextmanager
-    def apiserver_flags(self, *flags: str) -> Iterator[None]:
-        """Restart kube-apiserver with more flags, and afterwards without them."""
-        scripts = [self.hosts[name].disk / "services" / "kube-apiserver" for name in self.control_planes]
-        originals = {script: script.read_text().rstrip() for script in scripts}
-
-        def restart(*added: str) -> None:
-            self.inject(ApiStop())
-            for script, original in originals.items():
-                script.write_text(f"{original} {shlex.join(added)}\n")
-            self.heal(ApiStop())
-
-        restart(*flags)
-        try:
-            yield
-        finally:
-            restart()
 
     def start_bird(self, *, bfd_ms: int | None = None, **options: Any) -> Daemon:
         """Run BIRD on r1 as the client's only gateway. `options` are those of fabric.configurations()."""

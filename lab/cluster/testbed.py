@@ -60,13 +60,23 @@ TARGETS: Final = {
 }
 
 
+def apply_manifests(cluster: Cluster, *components: str, manifests: Path = MANIFESTS, tag: str = "") -> None:
+    """Apply the manifests with some of their components, and optionally another image tag. The rollout is not awaited."""
+    with tempfile.TemporaryDirectory() as folder:
+        base = os.path.relpath(manifests, folder)
+        overlay = {
+            "resources": [base],
+            "components": [f"{base}/components/{name}" for name in components],
+            "images": [{"name": "localhost/metallb-py", "newTag": tag}] if tag else [],
+        }
+        Path(folder, "kustomization.yaml").write_text(json.dumps(overlay), encoding="utf-8")
+        cluster.kubectl("apply", "--kustomize", folder)
+
+
 def install(cluster: Cluster, *components: str) -> None:
     """Install metallb-py with components of manifests/components."""
-    with tempfile.TemporaryDirectory() as folder:
-        base = os.path.relpath(MANIFESTS, folder)
-        overlay = {"resources": [base], "components": [f"{base}/components/{name}" for name in components]}
-        Path(folder, "kustomization.yaml").write_text(json.dumps(overlay), encoding="utf-8")
-        cluster.install(Path(folder))
+    apply_manifests(cluster, *components)
+    cluster.wait_installed()
 
 
 def install_fast_failover(cluster: Cluster) -> None:

@@ -5,14 +5,16 @@ test undoes any other change itself. After a test that failed, tests/conftest.py
 """
 
 import os
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from pathlib import Path
 
 import pytest
 
 from lab.cluster import binaries, handle, images
-from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster
+from lab.cluster.testbed import apply_manifests
 from lab.supervision import cleanup
+from tests.cluster.speakers import replace_speakers
 from tests.programs import skip_if_missing
 
 PREVIOUS_RELEASE = os.environ.get("METALLB_PREVIOUS_RELEASE", "b9672030")
@@ -28,15 +30,23 @@ class SharedCluster:
         self._cluster = Cluster(Path(self._existing)) if self._existing else None
         self._installed = bool(self._existing)
         self._used = bool(self._existing)
+        self._components: tuple[str, ...] = ()
 
-    def installed(self) -> Cluster:
+    def installed(self, components: tuple[str, ...] = ()) -> Cluster:
         cluster = self._healed()
+        if "fast-failover" in components:
+            self.require_admission_policies()
         if self._installed:
-            cluster.wait_installed()
             cluster.kubectl("delete", "services,deployments", "--field-selector=metadata.name!=web,metadata.name!=kubernetes")
+            if components != self._components:
+                self._apply(components)
+                replace_speakers(cluster)
+            cluster.wait_installed()
             cluster.kubectl("delete", ",".join(CONFIGURATION), "-n", NAMESPACE, "--field-selector=metadata.name!=default")
         else:
-            self.empty().install()
+            self.empty()
+            self._apply(components)
+            cluster.wait_installed()
         self._installed = self._used = True
         cluster.deploy_web()
         return cluster
@@ -48,13 +58,34 @@ class SharedCluster:
                 cluster.helm("uninstall", release, "-n", NAMESPACE)
             cluster.kubectl("delete", "services,deployments", "--field-selector=metadata.name!=kubernetes")
             cluster.uninstall()
-        self._installed, self._used = False, True
+            self._delete_components(self._components)
+        self._installed, self._used, self._components = False, True, ()
         return cluster
+
+    def give_up_installation(self) -> None:
+        """Make the next test start with a new installation."""
+        self._installed = False
+
+    def require_admission_policies(self) -> None:
+        if "validatingadmissionpolicies" not in self._cluster.kubectl("get", "--raw=/apis/admissionregistration.k8s.io/v1"):
+            pytest.skip("ValidatingAdmissionPolicy needs Kubernetes 1.30")
+
+    def _apply(self, components: tuple[str, ...]) -> None:
+        apply_manifests(self._cluster, *components)
+        self._delete_components({*self._components} - {*components})
+        self._components = components
+
+    def _delete_components(self, components: Iterable[str]) -> None:
+        files = (file for name in components for file in (MANIFESTS / "components" / name).glob("*.yaml"))
+        if flags := [f"--filename={file}" for file in files if file.stem != "kustomization"]:
+            self._cluster.kubectl("delete", *flags)
 
     def discard(self) -> None:
         if self._cluster is not None and not self._existing:
             self._cluster.down()
             assert cleanup.leftovers(self._cluster.paths) == []
+        elif self._existing and self._components:
+            self.installed()
 
     def describe(self) -> str:
         """Return what helps to understand a failure."""
@@ -93,9 +124,16 @@ def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SharedC
 
 
 @pytest.fixture
-def cluster(shared_cluster: SharedCluster) -> Cluster:
-    """metallb-py is installed from manifests/, and Service `web` of lab/cluster/web.yaml answers."""
-    return shared_cluster.installed()
+def cluster(shared_cluster: SharedCluster, request: pytest.FixtureRequest) -> Cluster:
+    """metallb-py is installed from manifests/, with the test's `components`, and Service `web` of web.yaml answers."""
+    return shared_cluster.installed(_components(request.node))
+
+
+@pytest.fixture
+def cluster_to_uninstall(shared_cluster: SharedCluster, cluster: Cluster) -> Cluster:
+    """Like `cluster`, but the test need not leave anything installed."""
+    shared_cluster.give_up_installation()
+    return cluster
 
 
 @pytest.fixture
@@ -105,14 +143,13 @@ def empty_cluster(shared_cluster: SharedCluster) -> Cluster:
 
 
 @pytest.fixture
-def previous_release(request: pytest.FixtureRequest) -> Iterator[images.Release]:
-    """The image of the previous release is loaded, and streaming lists are off: with etcd 3.4, 0.2.0 never gets past them."""
+def previous_release(request: pytest.FixtureRequest) -> images.Release:
+    """The image of the previous release is loaded."""
     if os.environ.get("METALLB_UPGRADE_TESTS") != "1":
         pytest.skip("make test-versions runs the upgrades")
     cluster, release = request.getfixturevalue("empty_cluster"), images.released(PREVIOUS_RELEASE)
     cluster.load_image(release.archive)
-    with cluster.apiserver_flags("--feature-gates=WatchList=false"):
-        yield release
+    return release
 
 
 @pytest.hookimpl(wrapper=True)
@@ -124,5 +161,14 @@ def pytest_runtest_makereport(item: pytest.Function) -> Generator[None, pytest.T
 
 
 def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
-    """Run the tests that need an empty cluster last, so that the others share one installation."""
-    items.sort(key=lambda item: "empty_cluster" in item.fixturenames)
+    """Order the tests so that they share one installation, and the speakers are replaced as rarely as possible."""
+
+    def place(item: pytest.Function) -> tuple[object, ...]:
+        components = _components(item)
+        return "empty_cluster" in item.fixturenames, "cluster_to_uninstall" in item.fixturenames, not components, components
+
+    items.sort(key=place)
+
+
+def _components(item: pytest.Item) -> tuple[str, ...]:
+    return marker.args if (marker := item.get_closest_marker("components")) else ()

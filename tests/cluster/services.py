@@ -1,11 +1,18 @@
-"""Creates Services on the real cluster, and finds the node that announces them."""
+"""Creates Services on the real cluster, finds the node that announces them, and keeps connections to them open."""
 
 import json
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
 
 from kubernetes import client
 
 from lab.clients.kubectl import CommandError
 from lab.cluster.handle import Cluster
+from lab.network import netns
+from lab.network.topology import CLIENT
 from lab.waiting import wait_for
 
 DUAL_STACK_POOL = """
@@ -53,3 +60,15 @@ def resolve(cluster: Cluster, ip: str) -> str | None:
 def owner_of(cluster: Cluster, ip: str) -> str:
     wait_healthy(cluster)
     return wait_for(lambda: resolve(cluster, ip), "the announcing node", retry=CommandError)
+
+
+@contextmanager
+def unbroken_connections(cluster: Cluster, ip: str) -> Iterator[None]:
+    """Keep 20 connections busy while the body runs; each must still work afterwards."""
+    script = [sys.executable, str(Path(__file__).with_name("open_connections.py")), f"[{ip}]" if ":" in ip else ip]
+    command = netns.enter(cluster.topology.netns(CLIENT), script)
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
+        assert client.stdout is not None
+        assert client.stdout.readline() == "open\n"
+        yield
+    assert client.returncode == 0, f"a connection to {ip} broke"

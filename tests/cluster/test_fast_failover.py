@@ -3,11 +3,7 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 import time
-from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -17,19 +13,18 @@ from lab.clients.kubectl import CommandError
 from lab.clients.traffic_runner import clean_for_s
 from lab.cluster import binaries, images
 from lab.cluster.handle import INGRESS_MANIFEST, MANIFESTS, NAMESPACE, Cluster
-from lab.cluster.testbed import Testbed, install, install_fast_failover
+from lab.cluster.testbed import Testbed
 from lab.faults import model as faults
-from lab.network import netns
 from lab.waiting import wait_for
-from speaker.failover.marker import CONDITION_REASON
 from speaker.failover.selection import ANNOTATION
 from tests.cluster.marks import long
-from tests.cluster.services import owner_of
+from tests.cluster.services import owner_of, unbroken_connections
+from tests.cluster.speakers import MARK, logs, marked
 from tests.programs import skip_if_missing
 
-FILES = [f"--filename={MANIFESTS}/components/fast-failover/{name}.yaml" for name in ("role", "policy")]
+pytestmark = pytest.mark.components("fast-failover")
+ROLE = f"--filename={MANIFESTS}/components/fast-failover/role.yaml"
 SPEAKER = f"system:serviceaccount:{NAMESPACE}:speaker"
-MARK = {"type": "Ready", "status": "False", "reason": CONDITION_REASON}
 BLOCK_MEMBERLIST = """table inet fault { chain input {
     type filter hook input priority 0; meta l4proto { tcp, udp } th dport 7946 drop; tcp sport 7946 drop;
 }; }"""
@@ -39,32 +34,11 @@ BLOCK_HOST_PROBES = """table inet fault { chain input {
 }; }"""
 
 
-@pytest.fixture
-def permitted(cluster: Cluster) -> Iterator[Cluster]:
-    """The speakers have the component's RBAC and admission policy."""
-    if "validatingadmissionpolicies" not in cluster.kubectl("api-resources", "--output=name"):
-        pytest.skip("ValidatingAdmissionPolicy needs Kubernetes 1.30")
-    cluster.kubectl("apply", *FILES)
-    yield cluster
-    cluster.kubectl("delete", *FILES)
-
-
-def marked(cluster: Cluster) -> list[tuple[str, str]]:
-    """Return the app and the node of each Pod that a speaker has marked."""
-    return [
-        (pod["metadata"]["labels"]["app"], pod["spec"]["nodeName"])
-        for pod in cluster.get("pods")["items"]
-        if any(MARK.items() <= one.items() for one in pod["status"]["conditions"])
-    ]
-
-
 def events(cluster: Cluster, reason: str) -> list[str]:
     return [one["message"] for one in cluster.get("events", "--all-namespaces", f"--field-selector=reason={reason}")["items"]]
 
 
-def test_only_a_dead_hosts_pods_leave_their_services_even_if_the_controller_died_too(permitted: Cluster) -> None:
-    cluster = permitted
-    install_fast_failover(cluster)
+def test_only_a_dead_hosts_pods_leave_their_services_even_if_the_controller_died_too(cluster: Cluster) -> None:
     bed = Testbed(cluster, ("l2-local", "l2-cluster", "l2-elsewhere", "bgp-cluster"))
     placement = json.dumps({"spec": {"nodeName": bed.victim, "terminationGracePeriodSeconds": 0}})
     for name in ("single", "excluded"):
@@ -75,8 +49,7 @@ def test_only_a_dead_hosts_pods_leave_their_services_even_if_the_controller_died
 
     with bed.traffic(["l2-cluster"], clean_s=0.5):
         cluster.run(bed.victim, "nft", BLOCK_MEMBERLIST)
-        logs = ("logs", "-n", NAMESPACE, "--selector=component=speaker", "--container=speaker", "--tail=-1")
-        wait_for(lambda: cluster.kubectl(*logs).count("member_dead") >= 4, "both sides to lose each other", retry=CommandError)
+        wait_for(lambda: logs(cluster).count("member_dead") >= 4, "both sides to lose each other", retry=CommandError)
         cluster.run(bed.victim, "nft", "delete table inet fault")
 
     with bed.traffic(bed.ips, clean_s=0.5) as traffic:
@@ -94,7 +67,6 @@ def test_only_a_dead_hosts_pods_leave_their_services_even_if_the_controller_died
     cluster.kubectl("delete", "pod/single", "pod/excluded")
     cluster.heal()
     wait_for(lambda: not marked(cluster), "the kubelet to take the condition back", retry=CommandError)
-    cluster.install()
 
 
 def self_check(cluster: Cluster) -> list[str]:
@@ -106,47 +78,34 @@ def self_check(cluster: Cluster) -> list[str]:
 
 
 @long
-def test_doctor_notices_a_firewall_and_a_revoked_permission_before_an_incident(permitted: Cluster) -> None:
-    install_fast_failover(permitted)
-    wait_for(lambda: self_check(permitted) == ["OK"], "the self-checks to pass", retry=CommandError)
-    permitted.run("n2", "nft", BLOCK_HOST_PROBES.replace("CONTROL_PLANE", str(permitted.topology.control_plane.ip)))
-    permitted.kubectl("delete", FILES[0])
+def test_doctor_notices_a_firewall_and_a_revoked_permission_before_an_incident(cluster: Cluster) -> None:
+    wait_for(lambda: self_check(cluster) == ["OK"], "the self-checks to pass", retry=CommandError)
+    cluster.run("n2", "nft", BLOCK_HOST_PROBES.replace("CONTROL_PLANE", str(cluster.topology.control_plane.ip)))
+    cluster.kubectl("delete", ROLE)
     try:
-        wait_for(lambda: self_check(permitted) == ["WARN", "LB083", "LB084"], "both warnings", retry=CommandError)
+        wait_for(lambda: self_check(cluster) == ["WARN", "LB083", "LB084"], "both warnings", retry=CommandError)
     finally:
-        permitted.run("n2", "nft", "delete table inet fault")
-        permitted.kubectl("apply", FILES[0])
-    wait_for(lambda: self_check(permitted) == ["OK"], "the warnings to end", retry=CommandError)
-    permitted.install()
+        cluster.run("n2", "nft", "delete table inet fault")
+        cluster.kubectl("apply", ROLE)
+    wait_for(lambda: self_check(cluster) == ["OK"], "the warnings to end", retry=CommandError)
 
 
 @long
-def test_a_pause_of_one_node_breaks_no_connection_that_enters_through_another(permitted: Cluster) -> None:
-    install_fast_failover(permitted)
-    owner = owner_of(permitted, ip := permitted.external_ip("web"))
-    script = [
-        sys.executable,
-        str(Path(__file__).with_name("open_connections.py")),
-        ip,
-    ]  # They spread over the Pods of all nodes.
-    command = netns.enter(permitted.topology.netns("client"), script)
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as client:
-        assert client.stdout.readline() == b"open\n"
-        for node in sorted({*permitted.nodes} - {owner}):
-            permitted.inject(faults.Loss(100, node))
-            wait_for(lambda: ("web", node) in marked(permitted), "the false alarm", retry=CommandError)  # noqa: B023
-            permitted.heal()
-            wait_for(lambda: not marked(permitted), "the kubelet to take the condition back", retry=CommandError)
-            assert owner_of(permitted, ip) == owner
-    assert client.returncode == 0
-    permitted.install()
+def test_a_pause_of_one_node_breaks_no_connection_that_enters_through_another(cluster: Cluster) -> None:
+    owner = owner_of(cluster, ip := cluster.external_ip("web"))
+    with unbroken_connections(cluster, ip):  # They spread over the Pods of all nodes.
+        for node in sorted({*cluster.nodes} - {owner}):
+            cluster.inject(faults.Loss(100, node))
+            wait_for(lambda: ("web", node) in marked(cluster), "the false alarm", retry=CommandError)  # noqa: B023
+            cluster.heal()
+            wait_for(lambda: not marked(cluster), "the kubelet to take the condition back", retry=CommandError)
+            assert owner_of(cluster, ip) == owner
 
 
-def test_an_ingress_controller_stops_using_a_dead_hosts_pods_if_all_services_count(permitted: Cluster) -> None:
-    cluster = permitted
+@pytest.mark.components("fast-failover", "fast-failover-all-services")
+def test_an_ingress_controller_stops_using_a_dead_hosts_pods_if_all_services_count(cluster: Cluster) -> None:
     with skip_if_missing():
         binaries.traefik()
-    install(cluster, "fast-failover", "fast-failover-all-services")
     bed = Testbed(cluster, ["ingress"])
 
     with bed.traffic(["ingress"], clean_s=0.5) as traffic:
@@ -158,18 +117,17 @@ def test_an_ingress_controller_stops_using_a_dead_hosts_pods_if_all_services_cou
 
     cluster.heal()
     cluster.kubectl("delete", "--filename", INGRESS_MANIFEST)
-    cluster.install()
 
 
-def test_the_admission_policy_allows_the_speaker_one_change_to_a_pod(permitted: Cluster) -> None:
+def test_the_admission_policy_allows_the_speaker_one_change_to_a_pod(cluster: Cluster) -> None:
     spec = {"schedulerName": "none", "containers": [{"name": "web", "image": images.WEB}]}  # No kubelet writes its status.
-    permitted.apply({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "subject", "labels": {"app": "a"}}, "spec": spec})
+    cluster.apply({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "subject", "labels": {"app": "a"}}, "spec": spec})
     ready, other = {"type": "Ready", "status": "True"}, {"type": "ContainersReady", "status": "True"}
 
     def status(*conditions: dict[str, str], **fields: object) -> dict[str, Any]:
         return {"status": {"conditions": list(conditions), **fields}}
 
-    with permitted.api() as admin, permitted.api() as speaker:
+    with cluster.api() as admin, cluster.api() as speaker:
         speaker.set_default_header("Impersonate-User", SPEAKER)
 
         def verdict(patch: object) -> str:
@@ -204,5 +162,5 @@ def test_the_admission_policy_allows_the_speaker_one_change_to_a_pod(permitted: 
             CoreV1Api(speaker).patch_namespaced_pod("subject", "default", {"spec": {"activeDeadlineSeconds": 1}})
         with pytest.raises(ApiException, match="cannot delete resource"):
             CoreV1Api(speaker).delete_namespaced_pod("subject", "default")
-    assert not permitted.get("validatingadmissionpolicy/metallb-fast-failover")["status"].get("typeChecking")
-    permitted.kubectl("delete", "pod/subject")
+    assert not cluster.get("validatingadmissionpolicy/metallb-fast-failover")["status"].get("typeChecking")
+    cluster.kubectl("delete", "pod/subject")

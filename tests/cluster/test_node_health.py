@@ -1,29 +1,28 @@
-"""Node health and speaker restarts, with a real kubelet and kube-proxy."""
+"""Node health, speaker restarts and key rotation, with a real kubelet and kube-proxy."""
 
 import json
-import subprocess
-import sys
+import re
+import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
+from ipaddress import IPv4Address
 
 from lab.clients.kubectl import CommandError
 from lab.cluster.handle import NAMESPACE, Cluster
 from lab.faults import model as faults
-from lab.network import netns
 from lab.waiting import wait_for
 from tests.cluster.marks import long
-from tests.cluster.services import DUAL_STACK_POOL, create_service, health, owner_of, resolve
+from tests.cluster.services import DUAL_STACK_POOL, create_service, health, owner_of, resolve, unbroken_connections
+from tests.cluster.speakers import logs
+from tests.e2e.wire import questions
+from tests.programs import ROOT
 
+ROTATION = (ROOT / "docs/how-to/maintenance.md").read_text(encoding="utf-8").partition("## Rotate the memberlist key")[2]
 DROP_FORWARDING = "add table inet fault; add chain inet fault f { type filter hook forward priority -10; policy drop; }"
 
 
 def wait_moved(cluster: Cluster, ip: str, owner: str) -> None:
     wait_for(lambda: resolve(cluster, ip) not in {None, owner}, f"{ip} to leave {owner}", retry=CommandError)
-
-
-def logs(cluster: Cluster) -> str:
-    return cluster.kubectl("logs", "-n", NAMESPACE, "-l", "component=speaker", "-c", "speaker", "--tail=-1", "--ignore-errors")
 
 
 @contextmanager
@@ -39,14 +38,21 @@ def speakers_patched(cluster: Cluster, pod_spec: dict) -> Iterator[None]:
         cluster.wait_installed()
 
 
-@contextmanager
-def unbroken_connections(cluster: Cluster, ip: str) -> Iterator[None]:
-    script = [sys.executable, str(Path(__file__).with_name("open_connections.py")), ip]
-    command = netns.enter(cluster.topology.netns("client"), script)
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as client:
-        assert client.stdout.readline() == b"open\n"
-        yield
-    assert client.returncode == 0
+def rotate_the_memberlist_key(cluster: Cluster) -> None:
+    """Follow the manual: the deleted Secret returns, the speakers add its key, and a rollout revokes the old one."""
+
+    def key() -> str:
+        return cluster.kubectl("get", "secret/memberlist", "-n", NAMESPACE, "--ignore-not-found", "-ojsonpath={.data}")
+
+    delete, *restart = (shlex.split(line) for line in re.findall(r"^ +kubectl (.*)", ROTATION, re.MULTILINE))
+    old = key()
+    cluster.kubectl(*delete)
+    wait_for(lambda: logs(cluster).count("memberlist_key_added") == 3, "the new key in all speakers", retry=CommandError)
+    assert key() not in {"", old}
+    for command in restart:
+        cluster.kubectl(*command)
+    cluster.wait_installed()
+    wait_for(lambda: logs(cluster).count("announcing_allowed") == 3, "all speakers to have started", retry=CommandError)
 
 
 def test_silence_and_a_carrier_flap_of_any_node_break_no_connection(cluster: Cluster) -> None:
@@ -61,7 +67,8 @@ def test_silence_and_a_carrier_flap_of_any_node_break_no_connection(cluster: Clu
     assert logs(cluster).count("member_dead") == deaths
 
 
-def test_ips_and_routes_leave_a_node_that_stops_forwarding_and_a_rollout_breaks_no_connection(cluster: Cluster) -> None:
+def test_a_key_rotation_breaks_no_connection_and_ips_and_routes_leave_a_node_that_stops_forwarding(cluster: Cluster) -> None:
+    """One test for both, because the rollout takes most of its time, and only new speakers log their first probes."""
     bird = cluster.start_bird(bfd_ms=1000)
     cluster.kubectl("apply", "-f", "docs/tutorial/bgp.yaml")
     cluster.kubectl("delete", "bgppeer/r2", "-n", NAMESPACE)
@@ -70,8 +77,10 @@ def test_ips_and_routes_leave_a_node_that_stops_forwarding_and_a_rollout_breaks_
     owner = owner_of(cluster, ip)
 
     with unbroken_connections(cluster, ip):
-        cluster.kubectl("rollout", "restart", "ds/speaker", "-n", NAMESPACE)
-        cluster.wait_installed()
+        rotate_the_memberlist_key(cluster)
+    assert not re.search("speaker_with_other_key|nobodyAnswered|address_claimed_by", logs(cluster))
+    with questions(cluster.topology, "client") as client:
+        wait_for(lambda: client.macs_of(IPv4Address(ip)) == {cluster.topology.node(owner).mac}, "one owner")
     wait_for(
         lambda: logs(cluster).count("data_path_probes_pass") >= 6, "probes of both pools through every node", retry=CommandError
     )

@@ -1,20 +1,16 @@
-"""The manual's recipes for a second network and for key rotation, taken from its pages, on real Kubernetes."""
+"""The manual's recipes for a second network, taken from its page, on real Kubernetes."""
 
 import re
-import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
-from ipaddress import IPv4Address
 
 from lab.clients.kubectl import CommandError
-from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.handle import Cluster
 from lab.waiting import wait_for
-from tests.e2e.wire import questions
 from tests.networks.service_network import NIC, REMOTE_CLIENT, service_network
 from tests.programs import ROOT
 
 INTERFACES = (ROOT / "docs/networks/interfaces.md").read_text(encoding="utf-8")
-ROTATION = (ROOT / "docs/how-to/maintenance.md").read_text(encoding="utf-8").partition("## Rotate the memberlist key")[2]
 UNDO = f"ip route flush via 192.0.2.1 dev {NIC} table all; ip route flush table 20; ip rule delete table 20; nft delete table inet return-path"
 
 
@@ -64,24 +60,3 @@ def test_each_routing_recipe_lets_a_remote_client_in_despite_strict_rp_filter(cl
                         retry=CommandError,
                     )
                     assert " via " not in cluster.run(node.name, "ip", "route", "get", "192.0.2.9", "mark", "20")
-
-
-def test_a_deleted_memberlist_secret_returns_and_its_new_key_splits_nothing(cluster: Cluster) -> None:
-    def key() -> str:
-        return cluster.kubectl("get", "secret/memberlist", "-n", NAMESPACE, "--ignore-not-found", "-ojsonpath={.data}")
-
-    def logs() -> str:
-        return cluster.kubectl("logs", "-n", NAMESPACE, "-lcomponent=speaker", "-cspeaker", "--tail=-1", check=False)
-
-    delete, *restart = (shlex.split(line) for line in re.findall(r"^ +kubectl (.*)", ROTATION, re.MULTILINE))
-    old, ip = key(), cluster.external_ip("web")
-    cluster.kubectl(*delete)
-    assert wait_for(key, "a new Secret", retry=CommandError) != old
-    wait_for(lambda: logs().count("memberlist_key_added") == 3, "the new key in all running speakers", retry=CommandError)
-    for command in restart:
-        cluster.kubectl(*command)
-    cluster.wait_installed()
-    wait_for(lambda: logs().count("announcing_allowed") == 3, "all speakers have started", retry=CommandError)
-    assert not re.search("speaker_with_other_key|nobodyAnswered|address_claimed_by", logs())
-    with questions(cluster.topology, "client") as client:
-        wait_for(lambda: len(client.macs_of(IPv4Address(ip))) == 1 and cluster.curl(ip), "one owner", retry=CommandError)

@@ -5,12 +5,9 @@ from __future__ import annotations
 import json
 import os
 import signal
-import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -21,27 +18,19 @@ from lab.clients.kubectl import CommandError
 from lab.clients.traffic_runner import clean_for_s
 from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster
 from lab.faults import model as faults
-from lab.network import netns
-from lab.network.topology import CLIENT
 from lab.waiting import wait_for
 from speaker.steering.moves import GRACE_S
+from tests.cluster.marks import long
+from tests.cluster.services import unbroken_connections
+from tests.cluster.speakers import logs, replace_speakers
 
 COMPONENT = yaml.safe_load((MANIFESTS / "components/traffic-steering/kustomization.yaml").read_text())
 PATCH = yaml.safe_load(COMPONENT["patches"][0]["patch"])
 DROP_FORWARDING = "add table inet fault; add chain inet fault f { type filter hook forward priority -10; policy drop; }"
 
-long = pytest.mark.skipif(os.environ.get("METALLB_LONG_TESTS") != "1", reason="set METALLB_LONG_TESTS=1")
-
-
-def replace_speakers(cluster: Cluster) -> None:
-    """All at once, which is faster than a rollout."""
-    cluster.kubectl("delete", "pods", "-n", NAMESPACE, "--selector=component=speaker", "--grace-period=1")
-    cluster.wait_installed()
-
 
 def assert_no_errors(cluster: Cluster) -> None:
-    logs = ("logs", "-n", NAMESPACE, "--selector=component=speaker", "--container=speaker", "--tail=-1", "--ignore-errors")
-    assert not [line for line in cluster.kubectl(*logs).splitlines() if '"level":"error"' in line and "steering" in line]
+    assert not [line for line in logs(cluster).splitlines() if '"level":"error"' in line and "steering" in line]
 
 
 @contextmanager
@@ -92,18 +81,6 @@ def owner(cluster: Cluster, ip: str, *, other_than: str = "") -> str:
         f"an owner of {ip}",
         retry=CommandError,
     )
-
-
-@contextmanager
-def unbroken_connections(cluster: Cluster, ip: str) -> Iterator[None]:
-    """Keep 20 connections busy while the body runs; each must still work afterwards."""
-    script = [sys.executable, str(Path(__file__).with_name("open_connections.py")), f"[{ip}]" if ":" in ip else ip]
-    command = netns.enter(cluster.topology.netns(CLIENT), script)
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
-        assert client.stdout is not None
-        assert client.stdout.readline() == "open\n"
-        yield
-    assert client.returncode == 0, f"a connection to {ip} broke"
 
 
 def wait_until_all_succeed(cluster: Cluster, ip: str) -> None:

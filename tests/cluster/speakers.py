@@ -1,0 +1,29 @@
+"""Replaces the speakers of the real cluster, and reads what they have logged and marked."""
+
+from lab.cluster.handle import NAMESPACE, Cluster
+from speaker.failover.marker import CONDITION_REASON
+
+MARK = {"type": "Ready", "status": "False", "reason": CONDITION_REASON}
+
+
+def replace_speakers(cluster: Cluster) -> None:
+    """All at once, which is faster than a rollout."""
+    cluster.kubectl("delete", "pods", "-n", NAMESPACE, "--selector=component=speaker", "--grace-period=1")
+    cluster.wait_installed()
+
+
+def logs(cluster: Cluster) -> str:
+    """Return the logs of the running speakers. Polling the files takes a fraction of kubectl's CPU."""
+    pods = cluster.items(f"/api/v1/namespaces/{NAMESPACE}/pods?labelSelector=component=speaker")
+    folders = ((cluster.hosts[pod["spec"]["nodeName"]].disk / "log" / "pods", pod["metadata"]["uid"]) for pod in pods)
+    runs = (sorted(folder.glob(f"*_{uid}/speaker/*.log"), key=lambda one: int(one.stem)) for folder, uid in folders)
+    return "".join(file.read_text() for files in runs for file in files[-1:])
+
+
+def marked(cluster: Cluster) -> list[tuple[str, str]]:
+    """Return the app and the node of each Pod that a speaker has marked."""
+    return [
+        (pod["metadata"]["labels"]["app"], pod["spec"]["nodeName"])
+        for pod in cluster.items("/api/v1/namespaces/default/pods")
+        if any(MARK.items() <= one.items() for one in pod["status"].get("conditions", ()))
+    ]

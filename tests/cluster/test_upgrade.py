@@ -1,0 +1,169 @@
+"""The upgrade from the previous release and the rollback, as a client sees them. METALLB_UPGRADE_TESTS=1 runs them."""
+
+import json
+import time
+from collections.abc import Callable, Iterator
+from ipaddress import IPv4Address
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from lab.clients.open_connections import OpenConnections
+from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster
+from lab.cluster.images import Release
+from lab.cluster.testbed import Testbed, apply_manifests
+from lab.faults import model as faults
+from lab.network.topology import CLIENT
+from lab.paths import REPO_ROOT
+from lab.waiting import wait_for
+from release.product import product
+from tests.cluster.speakers import marked
+from tests.e2e.wire import questions
+
+pytestmark = pytest.mark.timeout(1800)
+TARGETS = ("l2-local", "l2-cluster", "l2-elsewhere", "l2-third")
+"""Every node announces at least one of them."""
+TIMEOUT_S = 5
+
+
+def tag(image: str) -> str:
+    return image.partition(":")[2]
+
+
+def install(cluster: Cluster, source: Path, image: str, *, fast_failover: bool) -> None:
+    components = ["fast-failover"] if fast_failover else []
+    apply_manifests(cluster, *components, manifests=source / "manifests", tag=tag(image))
+    cluster.wait_installed()
+
+
+def helm(cluster: Cluster, verb: str, *arguments: str | Path) -> None:
+    cluster.helm(verb, "metallb", *arguments, f"--namespace={NAMESPACE}")
+    cluster.wait_installed()
+
+
+def pods(cluster: Cluster) -> list[Any]:
+    return cluster.items(f"/api/v1/namespaces/{NAMESPACE}/pods?fieldSelector=status.phase=Running")
+
+
+def permissions(cluster: Cluster) -> dict[str, Any]:
+    """Return all roles and bindings of the cluster, and what our Pods may do on their hosts."""
+    found = {}
+    for one in cluster.get("roles,rolebindings,clusterroles,clusterrolebindings", "--all-namespaces")["items"]:
+        found[one["metadata"]["uid"]] = [one["metadata"]["name"], *map(one.get, ("rules", "roleRef", "subjects"))]
+    for one in cluster.get("deployments,daemonsets", "-n", NAMESPACE)["items"]:
+        pod = one["spec"]["template"]["spec"]
+        fields = ("serviceAccountName", "securityContext", "hostNetwork", "hostPID", "volumes")
+        found[one["metadata"]["uid"]] = [*map(pod.get, fields), *(each["securityContext"] for each in pod["containers"])]
+    return found
+
+
+@pytest.fixture(params=[False, True], ids=["default", "fast_failover"])
+def fast_failover(request: pytest.FixtureRequest, empty_cluster: Cluster, shared_cluster) -> Iterator[bool]:
+    if request.param:
+        shared_cluster.require_admission_policies()
+    yield request.param
+    if request.param:
+        files = (f"--filename={MANIFESTS}/components/fast-failover/{name}.yaml" for name in ("role", "policy"))
+        empty_cluster.kubectl("delete", "--ignore-not-found", *files)
+
+
+@pytest.mark.parametrize("tool", ["manifests", "helm"])
+def test_upgrade_and_rollback_keep_every_ip_the_connections_and_the_permissions(
+    previous_release: Release,
+    empty_cluster: Cluster,
+    record_testsuite_property: Callable[[str, object], None],
+    *,
+    tool: str,
+    fast_failover: bool,
+) -> None:
+    cluster, previous = empty_cluster, previous_release
+
+    def roll_out(step: str, source: Path, image: str) -> None:
+        chart = (source / "charts" / "metallb-py", f"--set=image.tag={tag(image)}")
+        if tool == "manifests":
+            install(cluster, source, image, fast_failover=fast_failover)
+        elif step == "install":
+            helm(cluster, "install", *chart, "--create-namespace", f"--set=fastFailover.enabled={fast_failover}")
+        elif step == "upgrade":
+            helm(cluster, "upgrade", *chart, "--reuse-values")  # The values that the new chart adds are then absent.
+        else:
+            helm(cluster, "rollback")
+
+    def expose(name: str) -> str:
+        cluster.kubectl("expose", "deployment/web", "--type=LoadBalancer", f"--name={name}")
+        return cluster.external_ip(name)
+
+    roll_out("install", previous.source, previous.image)
+    ips = {"web": cluster.deploy_web()}
+    expose("deleted")
+    ips["after-gap"] = expose("after-gap")  # A controller that allocated from scratch would move it into the gap.
+    cluster.kubectl("delete", "service/deleted")
+    bed = Testbed(cluster, TARGETS)
+    ips |= bed.ips
+    key, granted = cluster.get("secret/memberlist", "-n", NAMESPACE)["data"], permissions(cluster)
+
+    for step, source, image in (("upgrade", REPO_ROOT, product().image), ("rollback", previous.source, previous.image)):
+        with (
+            bed.traffic(TARGETS, clean_s=1, timeout_s=TIMEOUT_S) as traffic,
+            OpenConnections(cluster.topology.netns(CLIENT), bed.ips, TIMEOUT_S) as client,
+        ):
+            began = time.monotonic()
+            wait_for(lambda: client.all_answered(began), "the open connections")  # noqa: B023
+            roll_out(step, source, image)
+            ips[step] = expose(step)
+            wait_for(lambda: all(map(cluster.curl, ips.values())), f"every Service after the {step}")
+            ended = time.monotonic()
+            wait_for(lambda: client.all_answered(ended), "the open connections")  # noqa: B023
+            wait_for(lambda: min(one[-1].start for one in traffic.values()) > ended + TIMEOUT_S, "the last timeouts")  # noqa: B023
+            broken = sum(client.broken(name, ended) for name in TARGETS)
+        attempts = [one for name in TARGETS for one in traffic[name] if one.start > began]
+        failed = [(round(one.start - began, 2), one.detail) for one in attempts if not one.good]
+        result = f"{len(failed)} of {len(attempts)} failed, {broken} broken"
+        record_testsuite_property(f"{step}, {tool}, {'fast failover' if fast_failover else 'default'}", result)
+
+        assert {one["image"] for pod in pods(cluster) for one in pod["spec"]["containers"]} == {image}
+        assert {name: cluster.external_ip(name) for name in ips} == ips
+        assert len(set(ips.values())) == len(ips)
+        assert cluster.get("secret/memberlist", "-n", NAMESPACE)["data"] == key
+        assert permissions(cluster) == granted
+        logs = cluster.kubectl("logs", "-n", NAMESPACE, "--selector=!none", "--tail=-1", "--ignore-errors")
+        assert "forbidden" not in logs.lower()
+        assert (failed, broken) == ([], 0)
+
+
+def test_old_and_new_speakers_agree_on_members_and_owners_and_take_over_from_each_other(
+    previous_release: Release, empty_cluster: Cluster, *, fast_failover: bool
+) -> None:
+    cluster = empty_cluster
+    install(cluster, previous_release.source, previous_release.image, fast_failover=fast_failover)
+    cluster.deploy_web()
+    bed, speakers = Testbed(cluster, TARGETS), ("daemonset/speaker", "-n", NAMESPACE)
+    cluster.kubectl("patch", *speakers, '--patch={"spec": {"updateStrategy": {"type": "OnDelete"}}}')
+    cluster.kubectl("set", "image", *speakers, f"*={product().image}")
+    new, old = (node for node in cluster.nodes if node != bed.victim)  # The controller's node stays up.
+    cluster.kubectl("delete", "pod", "-n", NAMESPACE, "--selector=component=speaker", f"--field-selector=spec.nodeName={new}")
+
+    def all_agree() -> bool:
+        members = json.loads(cluster.lbctl("members", "-o", "json").stdout)
+        return [(one["ready"], one["gossip"]) for one in members] == [(True, {"alive": cluster.nodes})] * len(cluster.nodes)
+
+    def each_ip_has_one_owner(nodes: set[str]) -> bool:
+        with questions(cluster.topology, "client") as client:
+            answers = [client.macs_of(IPv4Address(ip)) for ip in bed.ips.values()]
+        owners = {node.name for node in cluster.topology.nodes if {node.mac} in answers}
+        return all(len(macs) == 1 for macs in answers) and owners <= nodes and (len(nodes) < 3 or owners == nodes)
+
+    wait_for(all_agree, "every speaker to see the others alive")
+    upgraded = [pod["spec"]["nodeName"] for pod in pods(cluster) if pod["spec"]["containers"][0]["image"] == product().image]
+    assert upgraded == [new]
+    for lost in (new, old):
+        wait_for(lambda: each_ip_has_one_owner({*cluster.nodes}), "one owner for each IP")
+        cluster.inject(faults.LinkDown(lost))
+        wait_for(lambda: each_ip_has_one_owner({*cluster.nodes} - {lost}), f"the IPs to leave {lost}")  # noqa: B023
+        if fast_failover:  # It takes the votes of both other speakers.
+            wait_for(lambda: ("web", lost) in marked(cluster), f"the mark on the Pod of {lost}")  # noqa: B023
+        cluster.heal()
+        wait_for(all_agree, "every speaker to see the others alive")
+        wait_for(lambda: not marked(cluster), "the kubelet to take the condition back")
+    wait_for(lambda: each_ip_has_one_owner({*cluster.nodes}), "one owner for each IP")
