@@ -37,6 +37,8 @@ _PROGRAMS: Final = {
     NGINX: "nginx-light",
     "curl": "curl",
 }
+_CONNTRACK_RULE: Final = "add table ip probe; add chain ip probe probe; add rule ip probe probe ct state new"
+"""Makes the kernel load nf_conntrack. A host without a firewall has not done so, and kube-proxy exits without its sysctls."""
 
 
 class PrerequisiteError(RuntimeError):
@@ -63,6 +65,10 @@ def check_host(identity: str) -> None:
             "run it in a VM, on bare metal or in a privileged container"
         ) from None
     check_programs(_PROGRAMS)
+    command = ["unshare", "--net", "nft", _CONNTRACK_RULE]
+    done = subprocess.run(command, env={"PATH": BASE_PATH}, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise PrerequisiteError(f"the lab needs a kernel with nftables and connection tracking: {done.stderr.strip()}")
 
 
 def check_programs(packages: Mapping[str, str]) -> None:

@@ -73,6 +73,15 @@ def test_a_missing_program_is_named_with_its_package(monkeypatch: pytest.MonkeyP
         lifecycle.check_host("lab123456")
 
 
+@pytest.mark.needs("root", "nft", "nginx")
+def test_a_kernel_without_connection_tracking_is_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    (tmp_path / "nft").write_text("#!/bin/sh\necho 'Error: Could not process rule' >&2; exit 1\n")
+    (tmp_path / "nft").chmod(0o755)
+    monkeypatch.setattr(lifecycle, "BASE_PATH", f"{tmp_path}:{lifecycle.BASE_PATH}")
+    with pytest.raises(PrerequisiteError, match="connection tracking: Error: Could not process rule"):
+        lifecycle.check_host("lab123456")
+
+
 @pytest.mark.parametrize("words", [["status"], ["kubeconfig"], ["kill", "n1"], ["exec", "n1", "--", "true"], ["api", "stop"]])
 def test_verbs_that_need_a_lab_say_how_to_get_one(where: Paths, words: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     where.root.mkdir()
