@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from kube.resources import NAMESPACES, SECRETS, SERVICES, resource_of
+from kube.resources import SECRETS, SERVICES, resource_of
 from lab.routers import fabric
 from lab.routers.model import EXTERNAL, Bfd, Kind, Neighbor, Router
 from lab.scenarios.stage import BACKENDS, NAMESPACE, SYSTEM, Stage
@@ -178,7 +178,12 @@ class Network:
     def reaches(self, machine: str, addresses: Iterable[str], port: int = 80) -> bool:
         """Whether every address answers HTTP."""
         urls = [f"http://[{one}]:{port}/" if ":" in one else f"http://{one}:{port}/" for one in addresses]
-        return not urls or not self.lab.run_on(machine, "curl", "-sf", "--fail-early", "--max-time", "3", *urls).returncode
+        return (
+            not urls
+            or not self.lab.run_on(
+                machine, "curl", "-sf", "--fail-early", "--connect-timeout", "0.5", "--max-time", "3", *urls
+            ).returncode
+        )
 
     def run(self, machine: str, command: str) -> str:
         done = self.lab.run_on(machine, *command.split())
@@ -239,17 +244,11 @@ def _routers(lab: Lab) -> list[Router]:
 
 @asynccontextmanager
 async def network(lab: Lab) -> AsyncIterator[Network]:
-    """Set everything up, and leave the lab as it was."""
+    """Set everything up, and leave only the product and the web servers behind."""
     async with AsyncExitStack() as undo:
         stage = await undo.enter_async_context(Stage.opened(lab.paths))
         await stage.install()
         await stage.add_web_servers()
-
-        async def no_pods() -> bool:
-            return not any(pod["namespace"] == NAMESPACE for pod in lab.status()["pods"])
-
-        undo.push_async_callback(until, no_pods, "the web servers gone")
-        undo.push_async_callback(stage.kube.delete, NAMESPACES, NAMESPACE)
         for node in UNNUMBERED:
             far = f"to-{node}"
             stage.run_on(

@@ -9,14 +9,15 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Final
 
 import yaml
 
-from kube.client import KubeClient
+from kube.client import KubeClient, PatchKind
 from kube.errors import AlreadyExists, KubeError, NotFound
 from kube.objects import RawObject, Service
-from kube.resources import EVENTS, IP_ADDRESS_POOLS, NAMESPACES, SERVICES, Resource, resource_of
+from kube.resources import EVENTS, IP_ADDRESS_POOLS, NAMESPACES, NODES, SERVICES, Resource, resource_of
 from lab.clients.kubeconfig import admin_credentials
 from lab.observation import daemons
 from lab.scenarios.stage import SYSTEM, Stage, configurable
@@ -90,7 +91,8 @@ class Installed:
     async def service(
         self, name: str = "web", *, namespace: str = HOME, annotations: Mapping[str, str] = {}, labels: Mapping[str, str] = {}, **spec: Any
     ) -> None:  # fmt: skip
-        """Create a Service of type LoadBalancer."""
+        """Create a Service of type LoadBalancer, once the controller has the pools to choose from."""
+        await self._pools_known()
         document = {
             "apiVersion": "v1",
             "kind": "Service",
@@ -120,18 +122,42 @@ class Installed:
 
         await until(so, f"{name} with {expected or 'no address and a reason'}")
 
-    async def told(self, name: str, reason: str, namespace: str = HOME) -> str:
-        """Return the text of an Event about an object."""
+    async def told(self, name: str, reason: str, namespace: str = HOME, of: Resource[Any] = SERVICES) -> str:
+        """Return the text of the newest Event about an object. Events about an earlier object of that name do not count."""
+        uid = (await self.kube.get(of, name, namespace)).metadata.uid
 
         async def look() -> str:
-            events, _ = await self.kube.list(EVENTS, namespace=namespace, field_selector=f"involvedObject.name={name}")
-            return next((one.document["message"] for one in events if one.document["reason"] == reason), "")
+            events, _ = await self.kube.list(
+                EVENTS, namespace=namespace, field_selector=f"involvedObject.uid={uid},reason={reason}"
+            )
+            return max(events, key=lambda one: one.document["lastTimestamp"]).document["message"] if events else ""
 
         return await until(look, f"an Event {reason} about {name}")
+
+    async def network_unavailable(self, node: str, status: str) -> None:
+        """Set a node's condition NetworkUnavailable."""
+        patch = {"status": {"conditions": [{"type": "NetworkUnavailable", "status": status}]}}
+        await self.kube.patch(NODES, node, patch, subresource="status", kind=PatchKind.STRATEGIC)
 
     def controllers(self) -> dict[str, int]:
         """The controller's processes by Pod."""
         return self.lab.pids("controller-")
+
+    async def controller_statuses(self) -> list[dict[str, Any]]:
+        """The /status of every controller that answers."""
+        pods = [Path(pod["directory"]) for pod in self.lab.status()["pods"] if pod["name"].startswith("controller-")]
+        return [status for pod in pods if (status := await daemons.status_below(pod))]
+
+    async def _pools_known(self) -> None:
+        """Wait until the controller has seen every pool come and go: its watch of Services may overtake that of pools."""
+        pools, _ = await self.kube.list(IP_ADDRESS_POOLS, namespace=SYSTEM)
+        names = {one.metadata.name for one in pools}
+
+        async def so() -> bool:
+            worlds = [one["world"] for one in await self.controller_statuses()]
+            return all({*one["pools"], *one["broken_pools"]} == names for one in worlds)
+
+        await until(so, f"the controller to know the pools {names}")
 
     async def decides(self, *, instead_of: Mapping[str, int]) -> None:
         """Return once a controller other than these has decided everything and written it."""
@@ -139,7 +165,7 @@ class Installed:
         async def so() -> bool:
             if len(now := self.controllers()) != 1 or set(now.values()) & set(instead_of.values()):
                 return False
-            said = [one for one in await daemons.statuses(self.lab.paths) if one.get("component") == "controller"]
+            said = await self.controller_statuses()
             return len(said) == 1 and bool(said[0]["world"]["ready"]) and not said[0]["pending_writes"]
 
         await until(so, "the controller's decisions")
@@ -195,6 +221,7 @@ class Installed:
             objects, _ = await self.kube.list(resource_of(kind), namespace=SYSTEM)
             for one in objects:
                 await self._delete(resource_of(kind), one.metadata.name, SYSTEM)
+        await self._pools_known()
 
     async def _delete(self, resource: Resource[Any], name: str, namespace: str) -> None:
         try:

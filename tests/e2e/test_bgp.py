@@ -19,7 +19,7 @@ import pytest
 from kube.auth import SERVICE_ACCOUNT
 from kube.errors import NotFound
 from kube.objects import RawObject
-from kube.resources import NAMESPACES, NODES, PODS, SECRETS, SERVICE_BGP_STATUSES, SERVICE_L2_STATUSES, SERVICES, resource_of
+from kube.resources import NODES, PODS, SECRETS, SERVICE_BGP_STATUSES, SERVICE_L2_STATUSES, SERVICES, resource_of
 from lab.observation import daemons
 from lab.routers import fabric as routers
 from lab.routers.model import Bfd
@@ -27,7 +27,7 @@ from lab.scenarios import bgp
 from lab.scenarios.bgp_stage import peered
 from lab.scenarios.stage import BACKENDS, NAMESPACE, SYSTEM, Stage
 from lab.supervision import control
-from lab.waiting import until, wait_for
+from lab.waiting import until
 from speaker.spawner import CONFIGURATION
 from tests.e2e.conftest import Lab
 from tests.e2e.installed import Installed, addresses, opened
@@ -95,36 +95,33 @@ class Fabric:
         host = f"[{address}]" if ":" in address else address
 
         async def so() -> str:
-            return self.user.lab.run_on("client", "curl", "-s", "--max-time", "3", f"http://{host}/").stdout
+            return self.user.lab.run_on(
+                "client", "curl", "-s", "--connect-timeout", "0.5", "--max-time", "3", f"http://{host}/"
+            ).stdout
 
         await until(so, f"an answer from {address}")
 
 
 @pytest.fixture(scope="module")
 def routed(lab: Lab) -> Iterator[Lab]:
-    """The session's lab with the product, web servers and running routers in it."""
+    """The session's lab with the product and web servers in it; the routers are stopped afterwards."""
 
     async def prepare() -> None:
         async with Stage.opened(lab.paths) as stage:
             await stage.install()
             await stage.add_web_servers()
 
-    async def clear() -> None:
-        async with Stage.opened(lab.paths) as stage:
-            await stage.kube.delete(NAMESPACES, NAMESPACE)
-
     asyncio.run(prepare())
-    control.call(lab.paths, "routers", routers=routers.configurations(lab.topology, password=PASSWORD))
     try:
         yield lab
     finally:
         control.call(lab.paths, "routers")
-        asyncio.run(clear())
-        wait_for(lambda: not [pod for pod in lab.status()["pods"] if pod["namespace"] == NAMESPACE], "its Pods are gone")
 
 
 @pytest.fixture
 async def fabric(routed: Lab) -> AsyncIterator[Fabric]:
+    if not routers.running(routed.topology):  # The scenarios stop them.
+        control.call(routed.paths, "routers", routers=routers.configurations(routed.topology, password=PASSWORD))
     async with opened(routed) as user:
         secret = {
             "apiVersion": "v1",
@@ -189,12 +186,12 @@ async def another_exabgp(lab: Lab, node: str, before: int) -> int:
 async def test_the_routes_are_there_again_after_exabgp_or_its_container_was_killed(fabric: Fabric) -> None:
     prefix, lab = f"{await fabric.service()}/32", fabric.user.lab
     await fabric.routed(prefix, *NODES_)
-    assert "established" in await fabric.user.told("r1", "SessionUp", SYSTEM)
+    assert "established" in await fabric.user.told("r1", "SessionUp", SYSTEM, resource_of("BGPPeer"))
     speakers = lab.pids("speaker-", "speaker")
     os.kill(first := exabgp_of(lab, "n1"), signal.SIGKILL)
     second = await another_exabgp(lab, "n1", first)
     await fabric.routed(prefix, *NODES_)
-    assert 'on node "n1": the session was lost' in await fabric.user.told("r1", "SessionDown", SYSTEM)
+    assert 'on node "n1": the session was lost' in await fabric.user.told("r1", "SessionDown", SYSTEM, resource_of("BGPPeer"))
     control.call(lab.paths, "kill-process", node="n1", name="bgp")
     await another_exabgp(lab, "n1", second)
     await fabric.routed(prefix, *NODES_)
@@ -278,14 +275,16 @@ POOLS = {
 async def test_pools_may_be_ranges_or_networks(fabric: Fabric) -> None:
     await fabric.user.write("BGPAdvertisement", "rest")
     families: Mapping[str, Mapping[str, Any]] = {"IPV4": {}, "IPV6": {"ipFamilies": ["IPv6"]}, "DUALSTACK": DUAL}
+    every: list[str] = []
     for number, (name, ranges) in enumerate(POOLS.items()):
         await fabric.user.pool(f"pool-{number}", *ranges)
         chosen = {"metallb.io/address-pool": f"pool-{number}"}
         served = await fabric.served(f"web-{number}", annotations=chosen, **families[name.partition(" ")[0]])
         assert len(served) == len(ranges)
-        for address in served:
-            await fabric.routed(f"{address}/{128 if ':' in address else 32}", *NODES_)
-            await fabric.answers(address)
+        every += served
+    for address in every:
+        await fabric.routed(f"{address}/{128 if ':' in address else 32}", *NODES_)
+        await fabric.answers(address)
 
 
 @parity(*(f"BGP > ServiceBGPStatus > {family}" for family in ("IPV4", "IPV6", "DUALSTACK")), "Speaker > ServiceBGPStatus")
@@ -336,10 +335,7 @@ async def test_an_address_is_announced_by_both_protocols(fabric: Fabric) -> None
 
 
 async def test_no_request_fails_while_speakers_are_restarted_and_a_dead_node_is_soon_left_out(routed: Lab) -> None:
-    """The scenarios' own routers take the place of this module's, so this comes last.
-
-    BFD is patient here: on a busy machine a process may well be silent for a second, and routers would leave its node out.
-    """
+    """BFD is patient here: on a busy machine a process may well be silent for a second, and routers would leave its node out."""
     patient = Bfd(interval_ms=300, multiplier=20)
     async with (
         Stage.opened(routed.paths) as stage,

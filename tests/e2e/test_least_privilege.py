@@ -5,15 +5,15 @@ What the kernel says of the processes is the judge, and whether clients get an a
 
 from __future__ import annotations
 
-import asyncio
 import re
 import shlex
-from collections.abc import Iterator
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+import pytest_asyncio
 
-from kube.resources import EVENTS, resource_of
+from kube.resources import EVENTS, SERVICES, resource_of
 from lab.scenarios.stage import NAMESPACE, SYSTEM, Stage
 from lab.waiting import until
 from tests.e2e.conftest import Lab
@@ -21,7 +21,7 @@ from tests.e2e.pages import ROOT
 from tests.e2e.processes import exabgp_of, of_process
 from tests.e2e.stages import a_stage, good_answers
 
-pytestmark = [pytest.mark.needs("root", "nginx", "nft", "kubectl")]
+pytestmark = [pytest.mark.needs("root", "nginx", "nft", "kubectl"), pytest.mark.asyncio(loop_scope="module")]
 
 PAGE = ROOT / "docs" / "how-to" / "least-privilege.md"
 LAYER2_ONLY, BGP_ONLY, BOTH = re.findall(
@@ -39,17 +39,13 @@ def capabilities(*numbers: int) -> dict[str, str]:
     return {"CapPrm": held, "CapEff": held, "CapBnd": held, "CapInh": NONE, "CapAmb": NONE, "NoNewPrivs": "1"}
 
 
-@pytest.fixture(scope="module")
-def speakers(lab: Lab) -> Iterator[Lab]:
-    """The lab, whose speakers have the rights of the manifest again afterwards."""
-    yield lab
-
-    async def restore() -> None:
-        async with Stage.opened(lab.paths) as stage:
-            give(lab, BOTH)
-            await until_all(stage, lab, speaker=capabilities(NET_RAW), bgp=capabilities())
-
-    asyncio.run(restore())
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def stage(lab: Lab) -> AsyncIterator[Stage]:
+    """The lab with a Service; its speakers have the rights of the manifest again afterwards."""
+    async with a_stage(lab, "web") as made:
+        yield made
+        give(lab)
+        await until_all(made, lab, speaker=capabilities(NET_RAW), bgp=capabilities())
 
 
 async def until_all(stage: Stage, lab: Lab, **expected: dict[str, str]) -> None:
@@ -77,49 +73,47 @@ def root_options(pid: int) -> list[str]:
     return next(mount[5].split(",") for mount in mounts if mount[4] == "/")
 
 
-def give(lab: Lab, command: str) -> None:
-    """A command of the page, with the lab's kubeconfig."""
-    kubectl, *words = shlex.split(command)
-    assert kubectl == "kubectl"
-    lab.user.run(*(str(ROOT / word) if word.startswith("manifests/") else word for word in words))
+def give(lab: Lab, *commands: str) -> None:
+    """Run commands of the page, after the one that restores the defaults."""
+    for command in (BOTH, *commands):
+        kubectl, *words = shlex.split(command)
+        assert kubectl == "kubectl"
+        lab.user.run(*(str(ROOT / word) if word.startswith("manifests/") else word for word in words))
     lab.user.run("delete", "pods", "--namespace", SYSTEM, "--selector", "component=speaker", "--wait=false")  # All at once.
 
 
-async def test_packet_sockets_are_the_only_right_that_layer_2_needs(speakers: Lab) -> None:
-    async with a_stage(speakers, "web") as stage:
-        give(speakers, LAYER2_ONLY)
-        await until_all(stage, speakers, speaker={"Uid": "0 0 0 0", **capabilities(NET_RAW)})
-        assert [root_options(pid)[0] for pid in speakers.pids("speaker-", "speaker").values()] == ["ro"] * len(
-            stage.topology.nodes
-        )
-        await good_answers(stage, await stage.address_of("web"))
+async def test_packet_sockets_are_the_only_right_that_layer_2_needs(lab: Lab, stage: Stage) -> None:
+    give(lab, LAYER2_ONLY)
+    await until_all(stage, lab, speaker={"Uid": "0 0 0 0", **capabilities(NET_RAW)})
+    assert [root_options(pid)[0] for pid in lab.pids("speaker-", "speaker").values()] == ["ro"] * len(stage.topology.nodes)
+    await good_answers(stage, await stage.address_of("web"))
 
 
-async def test_without_layer_2_a_speaker_is_nobody_and_says_what_it_would_need(speakers: Lab) -> None:
-    async with a_stage(speakers, "web") as stage:
-        give(speakers, BGP_ONLY)
-        nobody = {"Uid": NOBODY, **capabilities()}
-        await until_all(stage, speakers, speaker=nobody, bgp=nobody)
+async def test_without_layer_2_a_speaker_is_nobody_and_says_what_it_would_need(lab: Lab, stage: Stage) -> None:
+    give(lab, BGP_ONLY)
+    nobody = {"Uid": NOBODY, **capabilities()}
+    await until_all(stage, lab, speaker=nobody, bgp=nobody)
+    web = await stage.kube.get(SERVICES, "web", NAMESPACE)
 
-        async def told() -> str | None:
-            events, _ = await stage.kube.list(EVENTS, namespace=NAMESPACE, field_selector="involvedObject.name=web")
-            found = [one.document["message"] for one in events if one.document["reason"] == "announceFailed"]
-            return next((text for text in found if "eth0 cannot be used" in text), None)
+    async def told() -> str | None:
+        events, _ = await stage.kube.list(EVENTS, namespace=NAMESPACE, field_selector=f"involvedObject.uid={web.uid}")
+        found = [one.document["message"] for one in events if one.document["reason"] == "announceFailed"]
+        return next((text for text in found if "eth0 cannot be used" in text), None)
 
-        said = await until(told, "an Event announceFailed about web")
-        assert "the process lacks the capability CAP_NET_RAW" in said
-        peer = {"myASN": 64512, "peerASN": 64513, "peerAddress": str(stage.topology.client.ip)}
-        document = {"apiVersion": "metallb.io/v1beta2", "kind": "BGPPeer", "metadata": {"name": "router"}, "spec": peer}
-        await stage.kube.create(resource_of("BGPPeer"), document, namespace=SYSTEM)
-        try:
+    said = await until(told, "an Event announceFailed about web")
+    assert "the process lacks the capability CAP_NET_RAW" in said
+    peer = {"myASN": 64512, "peerASN": 64513, "peerAddress": str(stage.topology.client.ip)}
+    document = {"apiVersion": "metallb.io/v1beta2", "kind": "BGPPeer", "metadata": {"name": "router"}, "spec": peer}
+    await stage.kube.create(resource_of("BGPPeer"), document, namespace=SYSTEM)
+    try:
 
-            async def speak() -> bool:
-                try:
-                    found = [of_process(exabgp_of(speakers, node.name)) for node in stage.topology.nodes]
-                except (AssertionError, FileNotFoundError):  # Not yet.
-                    return False
-                return all(nobody.items() <= one.items() for one in found)
+        async def speak() -> bool:
+            try:
+                found = [of_process(exabgp_of(lab, node.name)) for node in stage.topology.nodes]
+            except (AssertionError, FileNotFoundError):  # Not yet.
+                return False
+            return all(nobody.items() <= one.items() for one in found)
 
-            await until(speak, "an ExaBGP on every node, as nobody")
-        finally:
-            await stage.kube.delete(resource_of("BGPPeer"), "router", namespace=SYSTEM)
+        await until(speak, "an ExaBGP on every node, as nobody")
+    finally:
+        await stage.kube.delete(resource_of("BGPPeer"), "router", namespace=SYSTEM)

@@ -242,35 +242,33 @@ async def test_routes_follow_node_selectors_and_labels(net: Network) -> None:
     "BGP > Service with ETP=cluster > IPV4 - should not be announced from a node with a NetworkUnavailable condition"
 )
 async def test_a_node_with_network_unavailable_withdraws_its_routes(net: Network) -> None:
-    async def unavailable(status: str) -> None:
-        node = await net.user.kube.get(resources.NODES, "n2")
-        conditions = {one.type: one.status for one in node.status.conditions or ()} | {"NetworkUnavailable": status}
-        patch = {"status": {"conditions": [{"type": name, "status": one} for name, one in conditions.items()]}}
-        await net.user.kube.patch(resources.NODES, "n2", patch, subresource="status")
-
     await net.start(ad={})
     await net.has(Routes())
     try:
-        await unavailable("True")
+        await net.user.network_unavailable("n2", "True")
         await net.has(Routes(nodes="n1 n3"))
     finally:
-        await unavailable("False")
+        await net.user.network_unavailable("n2", "False")
     await net.has(Routes())
 
 
 @titles("BGP > A service of protocol load balancer should work with ETP=local", ALL)
 async def test_only_nodes_with_endpoints_advertise_a_local_service(net: Network) -> None:
-    for pod in net.lab.status()["pods"]:
-        if pod["namespace"] == NAMESPACE and pod["node"] != "n1":
-            await net.user.kube.patch(
-                resources.PODS, pod["name"], {"metadata": {"labels": {"local": "yes"}}}, namespace=NAMESPACE
-            )
+    async def label(value: str | None) -> None:
+        for pod in net.lab.status()["pods"]:
+            if pod["namespace"] == NAMESPACE and pod["name"].startswith(BACKENDS) and pod["node"] != "n1":
+                await net.user.kube.patch(
+                    resources.PODS, pod["name"], {"metadata": {"labels": {"local": value}}}, namespace=NAMESPACE
+                )
+
+    await label("yes")
     await net.start(ad=apps("local"))
     await net.serve("local", 32, labels={"app": "local"}, selector={"local": "yes"}, externalTrafficPolicy="Local")
     addresses = (*ips(32), *ips(33))
     await net.has(Routes("", "n2 n3", prefixes=tuple(map(host_route, addresses))))
     await until(lambda: net.reaches("client", addresses), "traffic")
     await net.delete_services("local")
+    await label(None)
 
 
 @titles("BGP > A load balancer service should work with overlapping IPs")
@@ -312,7 +310,7 @@ async def test_the_manuals_rule_ends_the_routing_loop_of_an_unserved_port(net: N
             return "packets 0 " not in net.run("n1", "nft list table inet loss")
 
     with ExitStack() as undo:
-        net.run("n1", f"ip route add {gateway}")  # As a default route would; the lab's proxy prevents loops on eth0.
+        net.run("n1", f"ip route add {gateway}")  # As a default route would.
         undo.callback(net.run, "n1", f"ip route delete {gateway}")
         await until(loops, "the loop")
         net.run("n1", f"ip rule add {rule}")

@@ -6,6 +6,7 @@ The winner that is expected is computed here from the documented hash.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from hashlib import sha256
@@ -15,7 +16,7 @@ from typing import Any
 import pytest
 
 from kube.objects import RawObject
-from kube.resources import EVENTS, L2_ADVERTISEMENTS, NODES, SERVICE_L2_STATUSES, SERVICES
+from kube.resources import L2_ADVERTISEMENTS, NODES, SERVICE_L2_STATUSES, SERVICES
 from lab.scenarios.stage import BACKENDS, NAMESPACE, SYSTEM, Stage
 from lab.waiting import until
 from tests.e2e.conftest import Lab
@@ -111,21 +112,10 @@ class Segment:
 
         await until(so, f"{name} announced by nobody")
 
-    async def told(self, reason: str, name: str = "web") -> str:
-        """The newest Event of a reason about a Service."""
-
-        async def look() -> str:
-            events, _ = await self.user.kube.list(EVENTS, namespace=NAMESPACE, field_selector=f"involvedObject.name={name}")
-            found = [one.document for one in events if one.document["reason"] == reason]
-            return max(found, key=lambda one: one["lastTimestamp"])["message"] if found else ""
-
-        return await until(look, f"an Event {reason} about {name}")
-
 
 @pytest.fixture(scope="module")
 def product(lab: Lab) -> Lab:
     """The session's lab with the product and web servers in it."""
-    import asyncio  # noqa: PLC0415  (a fixture of a module cannot be asynchronous in this loop scope)
 
     async def prepare() -> None:
         async with Stage.opened(lab.paths) as stage:
@@ -162,7 +152,7 @@ async def test_one_status_names_the_node_that_the_event_names_and_goes_with_the_
     await segment.advertise()
     node = winner(await segment.service())
     await segment.owned(node)
-    assert f'"{node}"' in await segment.told("nodeAssigned")
+    assert f'"{node}"' in await segment.user.told("web", "nodeAssigned", NAMESPACE)
     await segment.user.kube.delete(SERVICES, "web", namespace=NAMESPACE)
 
     async def gone() -> bool:
@@ -197,20 +187,11 @@ async def test_a_node_whose_network_is_unavailable_does_not_announce(segment: Se
     address = await segment.service()
     first = winner(address)
     await segment.owned(first)
-
-    async def network(status: str) -> None:
-        view = await segment.user.kube.get(NODES, first)
-        kept = [
-            {"type": one.type, "status": one.status} for one in view.status.conditions or () if one.type != "NetworkUnavailable"
-        ]
-        conditions = [*kept, {"type": "NetworkUnavailable", "status": status}]
-        await segment.user.kube.patch(NODES, first, {"status": {"conditions": conditions}}, subresource="status")
-
     try:
-        await network("True")
+        await segment.user.network_unavailable(first, "True")
         await segment.owned(winner(address, set(NODES_) - {first}))
     finally:
-        await network("False")
+        await segment.user.network_unavailable(first, "False")
     await segment.owned(first)
 
 
@@ -428,7 +409,7 @@ async def test_interfaces_that_do_not_exist_end_the_announcement_with_an_event(s
     await segment.owned(node)
     await segment.readvertise(interfaces=["nosuch0"])
     await segment.unowned()
-    assert "nosuch0 does not exist" in await segment.told("announceFailed")
+    assert "nosuch0 does not exist" in await segment.user.told("web", "announceFailed", NAMESPACE)
     await segment.readvertise(interfaces=["eth0", "nosuch0"])
     await segment.owned(node)
     await shows(segment, "eth0")

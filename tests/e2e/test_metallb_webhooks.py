@@ -21,10 +21,11 @@ from config.crd import structural
 from config.kinds import KINDS
 from controller.webhooks.certificates import CONVERTED, CRDS, VALIDATORS, VALIDATORS_NAME, host_name
 from controller.webhooks.pki import CertificateBundle, Renewal, ca_certificate, from_data, renewed
+from kube.client import PatchKind
 from kube.errors import KubeError, NotFound
 from kube.objects import RawObject
-from kube.resources import SECRETS, Resource
-from lab.observation import daemons
+from kube.resources import IP_ADDRESS_POOLS, SECRETS, Resource
+from kube.transport import JSON, Request
 from lab.paths import REPO_ROOT
 from lab.scenarios.stage import SYSTEM
 from lab.waiting import until
@@ -39,6 +40,8 @@ SECRET: Final = "metallb-webhook-cert"
 HOST: Final = host_name("metallb-webhook-service", SYSTEM)
 DEPLOYMENT: Final = REPO_ROOT / "manifests" / "base" / "30-controller.yaml"
 PEER: dict[str, Any] = {"myASN": 64512, "peerASN": 64513, "peerAddress": "192.0.2.1"}
+BACKWARDS: Final = "start is after end"
+UNREACHABLE: Final = "failed calling webhook"
 DENIED: Final = 'admission webhook "{}validationwebhook.metallb.io" denied the request'
 
 
@@ -48,43 +51,85 @@ def parity(*titles: str) -> pytest.MarkDecorator:
 
 @pytest.fixture(scope="module")
 def product(lab: Lab) -> Iterator[Lab]:
-    """The session's lab with the product in it; the controller is as the manifest has it again afterwards."""
+    """The session's lab with the product in it; controller and failure policy are as the manifests have them afterwards."""
     install(lab)
     yield lab
 
     async def put_back() -> None:
         async with opened(lab) as user:
-            await replace(user, DEPLOYMENT)
+            await restore(user)
+            await policy(user, "Ignore")
 
     asyncio.run(put_back())
 
 
 @pytest.fixture
-async def user(product: Lab) -> AsyncIterator[Installed]:
-    """Somebody with a cluster in which nothing is configured, and where nothing is accepted that the controller has not seen."""
+async def operator(product: Lab) -> AsyncIterator[Installed]:
+    """Somebody with a cluster in which nothing is configured, and where nothing is accepted that the controller has not seen.
+
+    The controller is the one that the last test left.
+    """
     async with opened(product) as found:
         await policy(found, "Fail")
         yield found
 
 
-async def alter(user: Installed, change: Callable[[dict[str, Any]], None], tmp_path: Path) -> None:
-    """Replace the controller's Deployment by the manifest's with this change to its Pods, as a user does it.
+@pytest.fixture
+async def user(operator: Installed) -> Installed:
+    """The same, with the controller of the manifest."""
+    await restore(operator)
+    return operator
 
-    The tests that do so come last; after them the manifest is put back.
+
+async def restore(user: Installed) -> None:
+    """Return once the controller of the manifest answers the API server."""
+    if (await template(user))["spec"]["containers"][0]["args"] != manifest()["spec"]["template"]["spec"]["containers"][0][
+        "args"
+    ]:
+        await alter(user, with_flags())
+    await until_verdict(user, BACKWARDS)
+    await until_converted(user)
+
+
+async def dry_run(user: Installed, resource: Resource[Any], **spec: Any) -> bytes:
+    """Have the API server admit a new object without storing it."""
+    document = {"apiVersion": resource.api_version, "kind": resource.kind, "metadata": {"name": "tried"}, "spec": spec}
+    request = Request("POST", resource.path(namespace=SYSTEM), [("dryRun", "All")], json.dumps(document).encode(), JSON)
+    return await user.kube.call(request)
+
+
+async def until_verdict(user: Installed, expected: str | None) -> None:
+    """Wait until the API server refuses a bad pool with these words, or for None accepts it.
+
+    It learns of webhooks and their endpoints a moment after they change.
     """
-    document = yaml.safe_load(DEPLOYMENT.read_text(encoding="utf-8"))
+
+    async def so() -> bool:
+        try:
+            await dry_run(user, IP_ADDRESS_POOLS, addresses=["198.51.100.9-198.51.100.1"])
+        except KubeError as error:
+            if expected is None or expected not in error.message:
+                raise
+            return True
+        return expected is None
+
+    await until(so, f"the verdict {expected or 'accepted'}", retry=KubeError)
+
+
+async def until_converted(user: Installed) -> None:
+    """Wait until the API server can use the conversion webhook."""
+    await until(lambda: dry_run(user, OLD_PEERS, **PEER), "a conversion", retry=KubeError)
+
+
+def manifest() -> Any:
+    return yaml.safe_load(DEPLOYMENT.read_text(encoding="utf-8"))
+
+
+async def alter(user: Installed, change: Callable[[dict[str, Any]], None]) -> None:
+    """Replace the controller's Deployment by the manifest's with this change to its Pods, and wait for the rollout."""
+    before, document = set(user.controllers().values()), manifest()
     change(document["spec"]["template"]["spec"])
-    changed = tmp_path / "controller.json"
-    changed.write_text(json.dumps(document), encoding="utf-8")
-    await replace(user, changed)
-
-
-async def replace(user: Installed, manifest: Path) -> None:
-    """Replace the controller's Deployment, and return once another controller is there instead of the one before."""
-    before, pods = set(user.controllers().values()), await template(user)
-    await asyncio.to_thread(user.lab.user.run, "replace", "-f", str(manifest))
-    if await template(user) == pods:
-        return  # It is like this already.
+    await user.kube.update(DEPLOYMENTS, "controller", document, namespace=SYSTEM)
 
     async def so() -> bool:
         now = user.controllers()
@@ -95,7 +140,7 @@ async def replace(user: Installed, manifest: Path) -> None:
 
 
 async def template(user: Installed) -> Any:
-    """The template of the controller's Pods: a new controller comes when it changes, and only then."""
+    """The template of the controller's Pods."""
     return (await user.kube.get(DEPLOYMENTS, "controller", SYSTEM)).document["spec"]["template"]
 
 
@@ -285,7 +330,6 @@ async def of_another_authority(user: Installed) -> None:
 async def test_no_request_fails_while_certificates_are_rotated(
     user: Installed, rotate: Callable[[Installed], Awaitable[None]]
 ) -> None:
-    await user.ready()
     before = await kept(user)
     assert before is not None
     rotated, rounds = asyncio.Event(), [0, 0]
@@ -330,10 +374,9 @@ async def shown(user: Installed) -> bytes:
 
 async def policy(user: Installed, wanted: str) -> None:
     """Set the failure policy of all webhooks."""
-    document = (await user.kube.get(VALIDATORS, VALIDATORS_NAME)).document
-    for hook in document["webhooks"]:
-        hook["failurePolicy"] = wanted
-    await user.kube.update(VALIDATORS, VALIDATORS_NAME, document)
+    hooks = (await user.kube.get(VALIDATORS, VALIDATORS_NAME)).document["webhooks"]
+    patch = {"webhooks": [{"name": hook["name"], "failurePolicy": wanted} for hook in hooks]}
+    await user.kube.patch(VALIDATORS, VALIDATORS_NAME, patch, kind=PatchKind.STRATEGIC)
 
 
 async def test_while_the_controller_is_away_the_failure_policy_decides(user: Installed) -> None:
@@ -345,10 +388,12 @@ async def test_while_the_controller_is_away_the_failure_policy_decides(user: Ins
             return not user.controllers()
 
         await until(away, "no controller")
+        await until_verdict(user, UNREACHABLE)
         said = await refused(user.pool("closed", "198.51.100.0/24"))
         assert 'failed calling webhook "ipaddresspoolvalidationwebhook.metallb.io"' in said
         assert "metallb-webhook-service" in said
         await policy(user, "Ignore")
+        await until_verdict(user, None)
         await user.pool("open", "198.51.100.9-198.51.100.1")
         said = await refused(user.write(OLD_PEERS, "old", **PEER))
         assert "conversion webhook for metallb.io/v1beta1, Kind=BGPPeer failed" in said
@@ -356,7 +401,7 @@ async def test_while_the_controller_is_away_the_failure_policy_decides(user: Ins
         await policy(user, "Fail")
         run("scale", "deployment", "controller", "-n", SYSTEM, "--replicas=1")
         await user.decides(instead_of=before)
-        await user.ready()
+        await until_verdict(user, BACKWARDS)
     said = await refused(user.pool("worse", "198.51.100.9-198.51.100.2"))
     assert "start is after end" in said, "what passed meanwhile harms nobody else"
     await user.pool("good", "203.0.113.0/24")
@@ -367,12 +412,14 @@ async def test_while_the_controller_is_away_the_failure_policy_decides(user: Ins
 # Modes and certificates of one's own
 
 
-async def test_without_webhooks_addresses_are_assigned(user: Installed, tmp_path: Path) -> None:
+async def test_without_webhooks_addresses_are_assigned(operator: Installed) -> None:
+    user = operator
     validators = (await user.kube.get(VALIDATORS, VALIDATORS_NAME)).document
-    await alter(user, with_flags("--webhook-mode=disabled", probed=False), tmp_path)
-    assert "failed calling webhook" in await refused(user.pool("bad", "198.51.100.9-198.51.100.1"))
+    await alter(user, with_flags("--webhook-mode=disabled", probed=False))
+    await until_verdict(user, UNREACHABLE)
     await user.kube.delete(VALIDATORS, VALIDATORS_NAME)
     try:
+        await until_verdict(user, None)
         await user.pool("bad", "198.51.100.9-198.51.100.1")
         await user.pool("good", "203.0.113.0/24")
         await user.service()
@@ -383,17 +430,19 @@ async def test_without_webhooks_addresses_are_assigned(user: Installed, tmp_path
         await user.kube.create(VALIDATORS, validators)
 
 
-async def test_with_nothing_but_webhooks_no_address_is_assigned(user: Installed, tmp_path: Path) -> None:
-    await alter(user, with_flags("--webhook-mode=onlywebhook"), tmp_path)
-    assert "start is after end" in await refused(user.pool("bad", "198.51.100.9-198.51.100.1"))
-    await user.pool("good", "203.0.113.0/24")
+async def test_with_nothing_but_webhooks_no_address_is_assigned(operator: Installed) -> None:
+    user = operator
+    await alter(user, with_flags("--webhook-mode=onlywebhook"))
+    await until_verdict(user, BACKWARDS)
     await user.service()
-    (said,) = (one for one in await daemons.statuses(user.lab.paths) if one.get("component") == "controller")
+    await user.pool("good", "203.0.113.0/24")
+    (said,) = await until(user.controller_statuses, "the controller's status")
     assert not said["pending_writes"]
     assert addresses(await user.get()) == ()
 
 
-async def test_a_certificate_of_ones_own_is_shown_and_nothing_of_ours_is_touched(user: Installed, tmp_path: Path) -> None:
+async def test_a_certificate_of_ones_own_is_shown_and_nothing_of_ours_is_touched(operator: Installed) -> None:
+    user = operator
     own = renewed(None, Renewal.BOTH, HOST, datetime.now(UTC))
     data = {name: value for name, value in own.as_data().items() if name.startswith("tls.")}
     secret = {
@@ -411,9 +460,9 @@ async def test_a_certificate_of_ones_own_is_shown_and_nothing_of_ours_is_touched
 
     await user.kube.create(SECRETS, secret, namespace=SYSTEM)
     ours = await kept(user)
-    await alter(user, change, tmp_path)
+    await alter(user, change)
     assert await shown(user) == own.certificate
-    assert "failed calling webhook" in await refused(user.pool("good", "203.0.113.0/24")), "nobody trusts it yet"
+    await until_verdict(user, "x509: certificate signed by unknown authority")
     trust = base64.b64encode(own.ca).decode()
     document = (await user.kube.get(VALIDATORS, VALIDATORS_NAME)).document
     for hook in document["webhooks"]:
@@ -421,7 +470,8 @@ async def test_a_certificate_of_ones_own_is_shown_and_nothing_of_ours_is_touched
     trusting = await user.kube.update(VALIDATORS, VALIDATORS_NAME, document)
     client = {"spec": {"conversion": {"webhook": {"clientConfig": {"caBundle": trust}}}}}
     await user.kube.patch(CRDS, CONVERTED, client)
-    assert "start is after end" in await refused(user.pool("bad", "198.51.100.9-198.51.100.1"))
+    await until_verdict(user, BACKWARDS)
+    await until_converted(user)
     await user.write(OLD_PEERS, "old", **PEER)
     await user.pool("good", "203.0.113.0/24")
     assert await user.kube.get(VALIDATORS, VALIDATORS_NAME) == trusting

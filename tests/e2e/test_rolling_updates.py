@@ -69,8 +69,15 @@ class Roll:
         await until(runs, f"a speaker of {program} on {node}")
 
     async def write(self, template: Mapping[str, Any]) -> None:
+        """Change the template without a rollout, and wait until new Pods are made from it."""
         spec = {"updateStrategy": {"type": "OnDelete"}, "template": template}
-        await self.stage.kube.patch(DAEMON_SETS, "speaker", {"spec": spec}, namespace=SYSTEM)
+        written = await self.stage.kube.patch(DAEMON_SETS, "speaker", {"spec": spec}, namespace=SYSTEM)
+
+        async def observed() -> bool:
+            status = (await self.stage.kube.get(DAEMON_SETS, "speaker", SYSTEM)).document["status"]
+            return bool(status["observedGeneration"] >= written.document["metadata"]["generation"])
+
+        await until(observed, "kube-controller-manager to see the template")
 
     def _differences(self, program: str) -> Mapping[str, Any]:
         """What of the speaker's container is otherwise than in the manifest."""
@@ -119,9 +126,9 @@ async def rolled(lab: Lab, folder: Path, programs: Sequence[str]) -> AsyncIterat
         subjects = [{"kind": "ServiceAccount", "name": "speaker", "namespace": SYSTEM}]
         reference = {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "metallbs-speaker"}
         about = {"apiVersion": "rbac.authorization.k8s.io/v1", "metadata": {"name": "metallbs-speaker"}}
+        role = about | {"kind": "ClusterRole", "rules": METALLBS_RIGHTS}
+        binding = about | {"kind": "ClusterRoleBinding", "roleRef": reference, "subjects": subjects}
         if {BEFORE, SINCE} & set(programs):
-            role = about | {"kind": "ClusterRole", "rules": METALLBS_RIGHTS}
-            binding = about | {"kind": "ClusterRoleBinding", "roleRef": reference, "subjects": subjects}
             stage.user.apply_documents([role, binding])
         if RELEASED in programs:
             unpack_released(folder)
@@ -132,6 +139,9 @@ async def rolled(lab: Lab, folder: Path, programs: Sequence[str]) -> AsyncIterat
             await roll.write(usual)
             for node in sorted(roll.changed):
                 await roll.replace(node, OURS)
+            strategy = {"updateStrategy": found.document["spec"]["updateStrategy"]}
+            await stage.kube.patch(DAEMON_SETS, "speaker", {"spec": strategy}, namespace=SYSTEM)
+            stage.user.delete_documents([role, binding])
 
 
 async def roll_there_and_back(lab: Lab, folder: Path, program: str, nodes: Sequence[str] = NODES) -> None:
