@@ -225,14 +225,15 @@ async def _addresses(stage: Stage) -> dict[str, list[str]]:
 
 async def _round(stage: Stage, record: Record, steps: Round) -> None:
     """Apply and undo every step; no fault is active afterwards."""
-    began = time.monotonic()
     moments = sorted(
         [(step.at_s, 0, number, step) for number, step in enumerate(steps)]
         + [(step.ends_s, 1, number, step) for number, step in enumerate(steps) if not isinstance(step.action, OneShot)]
     )
     done: list[Step] = []
+    previous_s = 0.0
     for at_s, ends, _, step in moments:
-        await asyncio.sleep(max(0.0, began + at_s - time.monotonic()))
+        await asyncio.sleep(at_s - previous_s)  # A slow step, such as starting the API server, must not shorten the others.
+        previous_s = at_s
         if ends and step not in done:
             continue
         try:
