@@ -52,8 +52,7 @@ CLUSTER_ROLE_BINDINGS: Final = Resource(RBAC, "v1", "clusterrolebindings", "Clus
 _FLAGS: Final = ("--watch-cache=false", "--enable-priority-and-fairness=false", "--etcd-compaction-interval=0")
 _KEPT_BY_THE_SERVER: Final = re.compile(r"/registry/(apiregistration|(leases|configmaps)/kube-system/)")
 _MARKERS: Final = itertools.count()
-_shared: dict[Path, _Shared] = {}
-"""By network namespace: a test that has entered one cannot reach the server of the others."""
+_started: list[_Shared] = []
 
 
 @dataclass
@@ -91,10 +90,9 @@ class Server:
 @contextlib.asynccontextmanager
 async def running_server(directory: Path, *, also_in: str = "") -> AsyncIterator[Server]:
     """Serve on a free loopback port while the body runs, and on the same port of the network namespace `also_in`."""
-    namespace = Path("/proc/thread-self/ns/net").readlink()  # noqa: ASYNC240 - a test may block
-    if namespace not in _shared:
-        _shared[namespace] = await _Shared.start()
-    shared, port = _shared[namespace], free_port()
+    if not _started:
+        _started.append(await _Shared.start())
+    shared, port = _started[0], free_port()
     served, url = shared.served, f"https://127.0.0.1:{port}"
     directory.mkdir(parents=True, exist_ok=True)  # noqa: ASYNC240 - a test may block
     kubeconfig = write_kubeconfig(directory, url, served.ca_file.read_bytes(), served.token)

@@ -19,9 +19,10 @@ from lab.network.setns import inside
 from lab.waiting import until
 from speaker.layer2.host import strict_arp
 from tests.networks import rack
+from tests.networks.fake_server import fake_cluster
 from tests.networks.rack import CLIENT, MAC1, NODE, POD, SWITCH, VIP4, ip
 from tests.programs import skip_if_missing
-from tests.speaker_cluster import NAMESPACE, a_cluster
+from tests.speaker_cluster import NAMESPACE
 
 pytestmark = [pytest.mark.needs("root"), pytest.mark.kernel("ipvs")]
 
@@ -64,7 +65,7 @@ async def test_the_kernel_replies_beside_the_speaker_until_strict_arp_is_set(kub
     )
     ip(POD, f"link set eth0 up; address add {POD_IP}/24 dev eth0; route add default via 198.18.0.1")
     rack.add_node_ips("eth1")
-    async with a_cluster(tmp_path / "api") as cluster:
+    async with fake_cluster(tmp_path) as cluster:
         await cluster.node("a")
         status = {"status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.11"}]}}
         await cluster.client.patch(NODES, "a", status, subresource="status")
@@ -76,6 +77,7 @@ async def test_the_kernel_replies_beside_the_speaker_until_strict_arp_is_set(kub
         speaker = [sys.executable, "-m", "speaker", access, "--node-name=a", f"--namespace={NAMESPACE}", "--port=0"]
         speaker += [f"--status-socket={tmp_path}/status"]
         proxy = [kube_proxy, access, "--hostname-override=a", "--proxy-mode=ipvs", "--conntrack-max-per-core=0"]
+        proxy += ["--kube-api-content-type=application/json"]
         with inside(POD):
             backend = socket.create_server(("", 80))
         with backend, running(*speaker, log=log):

@@ -30,7 +30,7 @@ from controller.reconcile import Reconciler
 from kube.informer import LONG_WATCH_S, Reflector
 from kube.resources import IP_ADDRESS_POOLS, L2_ADVERTISEMENTS, NAMESPACES
 from kube.store import generation_fingerprint
-from tests.simulation.fake_api import Change
+from tests.fake_api import Change
 from tests.simulation.promises import NAMES, ONLY_ASKED, Reference, seen
 from tests.simulation.virtual_time import Process, run
 from tests.simulation.wire_to_api import Cluster, Wire

@@ -12,7 +12,7 @@ from kube.errors import KubeError
 from kube.resources import SERVICES
 from tests.api_servers import client_of, running_server
 from tests.builders import NAMESPACE, a_pool_document
-from tests.simulation.fake_api import ApiError, FakeApi, Json
+from tests.fake_api import ApiError, FakeApi, Json
 
 COLLECTION, POOLS = "/api/v1/namespaces/default/services", f"/apis/metallb.io/v1beta1/namespaces/{NAMESPACE}/ipaddresspools"
 WEB, STATUS = f"{COLLECTION}/web", f"{COLLECTION}/web/status"

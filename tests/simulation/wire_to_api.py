@@ -21,7 +21,7 @@ from yarl import URL
 
 from kube.auth import Access, Credentials
 from kube.client import KubeClient, PatchKind
-from tests.simulation.fake_api import ApiError, FakeApi, Watcher
+from tests.fake_api import ApiError, FakeApi, Watcher
 from tests.simulation.virtual_time import Process
 
 FATES: Final = (
@@ -156,7 +156,9 @@ class Wire:
         finally:
             self.cluster.writer = None
 
-    def _attempt(self, fate: str, method: str, url: URL, query: Mapping[str, list[str]], data: bytes | None, media: str) -> _Answer:
+    def _attempt(
+        self, fate: str, method: str, url: URL, query: Mapping[str, list[str]], data: bytes | None, media: str
+    ) -> _Answer:
         match fate:
             case "409" if method == "PATCH":
                 raise ApiError(409, "somebody was faster")
@@ -180,7 +182,7 @@ class Wire:
 
     def _carry_out(self, method: str, path: str, data: bytes | None, media: str) -> bytes:
         if method == "GET":
-            return self.cluster.get(path) if "/services/" in path else self.cluster.list(path)
+            return self.cluster.read(path)
         assert (method, data is None) == ("PATCH", False), f"{method} {path} is not for this simulation"
         return self.cluster.patch(path, msgspec.json.decode(data), PatchKind(media))
 

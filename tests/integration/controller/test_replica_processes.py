@@ -62,6 +62,10 @@ async def test_a_killed_leader_is_replaced_by_one_that_had_full_caches_and_answe
                 await cluster.service("b")
                 assert await cluster.address("b") == "192.168.20.21"
                 assert await holder() == "two"
-                assert (await waiting.status())["world"]["leads"]
+
+                async def says_it_leads() -> bool:  # On a busy machine a term of two seconds can lapse and begin again.
+                    return bool((await waiting.status())["world"]["leads"])
+
+                await until(says_it_leads)
                 assert ips(await cluster.get("a")) == before
                 await hooks.refused(COMMUNITIES, communities=[{"name": "a", "value": "1"}])

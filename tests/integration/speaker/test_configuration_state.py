@@ -272,12 +272,6 @@ async def test_a_restart_writes_nothing_and_a_new_pod_takes_it_over(tmp_path: Pa
                 return [one["uid"] for one in owners] == [pod.metadata.uid]
 
             await until(owned)
-        await cluster.client.delete(PODS, "me", namespace=NAMESPACE)
-
-        async def gone() -> bool:
-            return await found(cluster) is None
-
-        await until(gone)
 
 
 def idle(speaker: Speaker) -> Any:

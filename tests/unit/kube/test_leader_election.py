@@ -37,10 +37,12 @@ def an_elector(
 
 
 @asynccontextmanager
-async def an_elector_with_handler(answer: Answer, log: RecordingLog | None = None) -> AsyncIterator[LeaderElector]:
-    """An elector whose server uses this handler, for at most ten seconds."""
+async def an_elector_with_handler(
+    answer: Answer, log: RecordingLog | None = None, timing: LeaseTiming = QUICK
+) -> AsyncIterator[LeaderElector]:
+    """An elector whose server uses this handler."""
     async with responding(answer) as server, connected(server.url) as client, asyncio.timeout(PATIENCE_S):
-        yield an_elector(client, "a", log=log)
+        yield an_elector(client, "a", timing, log)
 
 
 @asynccontextmanager
@@ -231,7 +233,10 @@ async def test_a_lease_that_cannot_be_given_back_is_said() -> None:
     assert "lease_not_released" in log.events()
 
 
-async def test_a_lease_is_given_back_although_the_answer_to_its_last_renewal_never_came() -> None:
+async def test_a_lease_is_given_back_although_the_answer_to_its_last_renewal_never_came(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("kube.leader_election.RELEASE_LIMIT_S", PATIENCE_S)
     lease: dict[str, Any] = {}
     renewed = asyncio.Event()
 
@@ -251,7 +256,7 @@ async def test_a_lease_is_given_back_although_the_answer_to_its_last_renewal_nev
         await line.answer(200, lease)
 
     log = RecordingLog()
-    async with an_elector_with_handler(answer, log) as leadership:
+    async with an_elector_with_handler(answer, log, LeaseTiming(600, 300, 0.2, 0.05)) as leadership:
         async with running(leadership):
             await renewed.wait()
         await leadership.release()

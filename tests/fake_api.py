@@ -1,7 +1,7 @@
-"""An API server in memory, for simulations in virtual time. All other tests use a real one (tests/api_servers.py).
+"""An API server in memory, for virtual time and for the slow guest kernel. All other tests use a real one (tests/api_servers.py).
 
-It knows only what those simulations do: get, list, watch, create, patch and delete, with resource versions, and the rules of
-Services on which the controller relies. test_fake_api.py compares it with a real server.
+It knows only what those tests do: get, list, watch, create, patch and delete, with resource versions, and the rules of
+Services on which the controller relies. tests/simulation/test_fake_api.py compares it with a real server.
 """
 
 from __future__ import annotations
@@ -27,7 +27,8 @@ class ApiError(Exception):
     def __init__(self, code: int, message: str, reason: str = "") -> None:
         super().__init__(message)
         self.code = code
-        self.status = {"kind": "Status", "code": code, "reason": reason or _REASONS[code], "message": message}
+        self.status = {"apiVersion": "v1", "kind": "Status", "status": "Failure", "code": code}
+        self.status |= {"reason": reason or _REASONS[code], "message": message}
 
 
 @dataclass(frozen=True)
@@ -73,7 +74,12 @@ class FakeApi:
             raise ApiError(404, f"{path} not found")
         return self.objects[path]
 
-    def list(self, collection: str) -> bytes:
+    def read(self, path: str) -> bytes:
+        """Get an object, or list a collection. After the API version, only the path of an object has pairs of parts."""
+        is_object = path.count("/") % 2 == (0 if path.startswith("/api/") else 1)
+        return self.get(path) if is_object else self._list(path)
+
+    def _list(self, collection: str) -> bytes:
         items = b",".join(body for path, body in sorted(self.objects.items()) if _is_in(path, collection))
         return b'{"metadata":{"resourceVersion":"%d"},"items":[%s]}' % (self._version, items)
 
@@ -120,11 +126,15 @@ class FakeApi:
         new = _merged(msgspec.json.decode(self.get(path)), {key: patch[key] for key in patch if key != fixed}, kind)
         if new["metadata"]["resourceVersion"] != old["metadata"]["resourceVersion"]:
             raise ApiError(409, f"{path} has been modified")
-        if fixed == "spec" and new["status"]["loadBalancer"].get("ingress") and new["spec"]["type"] != "LoadBalancer":
+        if (
+            fixed == "spec"
+            and new.get("status", {}).get("loadBalancer", {}).get("ingress")
+            and new["spec"]["type"] != "LoadBalancer"
+        ):
             raise ApiError(422, "status.loadBalancer.ingress may only be used when `spec.type` is 'LoadBalancer'")
         if _completed(new) == old:
             return self.objects[path]
-        if "generation" in new["metadata"] and new["spec"] != old["spec"]:
+        if "generation" in new["metadata"] and new.get("spec") != old.get("spec"):
             new["metadata"]["generation"] += 1
         return self._write("MODIFIED", path, new)
 
@@ -169,7 +179,7 @@ def _merged(old: Any, patch: Any, kind: PatchKind = PatchKind.MERGE) -> Any:
 
 def _completed(document: Json) -> Json:
     """Fill in the defaults of a Service, and drop what is empty or does not belong to its type."""
-    if document["kind"] != "Service":
+    if document.get("kind") != "Service":
         return document
     metadata, spec, status = document["metadata"], document["spec"], document.setdefault("status", {"loadBalancer": {}})
     spec |= {"clusterIP": "10.96.0.2", "clusterIPs": ["10.96.0.2"], "ipFamilies": ["IPv4"], "ipFamilyPolicy": "SingleStack"}

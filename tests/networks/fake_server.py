@@ -1,0 +1,86 @@
+"""Serves tests/fake_api.py over HTTP. In the guest kernel a real API server does not become ready within minutes.
+
+It authenticates nobody and ignores selectors, so it suits one node only.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from aiohttp import web
+
+from kube.client import KubeClient, PatchKind
+from lab.clients.kubeconfig import admin_credentials, write_kubeconfig
+from tests.fake_api import ApiError, FakeApi
+from tests.ports import free_port
+from tests.speaker_cluster import NAMESPACE, Cluster
+
+
+@dataclass
+class FakeServer:
+    """A FakeApi, and the kubeconfig that leads to it."""
+
+    kubeconfig: Path
+    api: FakeApi
+
+    async def answer(self, request: web.BaseRequest) -> web.StreamResponse:
+        try:
+            if "sendInitialEvents" in request.query:
+                return _refusal(ApiError(422, "sendInitialEvents is forbidden"))  # As servers up to 1.31.
+            if "watch" in request.query:
+                return await self._stream(request)
+            body = json.loads(await request.read() or "{}")
+            return web.json_response(body=self._carry_out(request, body))
+        except ApiError as error:
+            return _refusal(error)
+
+    def _carry_out(self, request: web.BaseRequest, body: dict) -> bytes:
+        match request.method:
+            case "GET":
+                return self.api.read(request.path)
+            case "POST":
+                metadata = body.setdefault("metadata", {})
+                metadata.setdefault("name", f"{metadata.get('generateName', '')}{len(self.api.objects)}")
+                return self.api.create(request.path, body)
+            case "DELETE":
+                return self.api.delete(request.path)
+        return self.api.patch(request.path, body, PatchKind.STRATEGIC)
+
+    async def _stream(self, request: web.BaseRequest) -> web.StreamResponse:
+        watcher = self.api.watch(request.path, int(request.query["resourceVersion"]))
+        response = web.StreamResponse(headers={"Content-Type": "application/json"})
+        try:
+            await response.prepare(request)
+            while True:
+                watcher.wake.clear()
+                while watcher.pending:
+                    await response.write(watcher.pending.pop(0))
+                await watcher.wake.wait()
+        finally:
+            self.api.stop(watcher)
+
+
+def _refusal(error: ApiError) -> web.Response:
+    return web.json_response(error.status, status=error.code)
+
+
+@contextlib.asynccontextmanager
+async def fake_cluster(directory: Path) -> AsyncIterator[Cluster]:
+    """Like tests.speaker_cluster.a_cluster(): serve on a free loopback port while the body runs."""
+    port = free_port()
+    server = FakeServer(write_kubeconfig(directory, f"http://127.0.0.1:{port}", b"", "none"), FakeApi())
+    runner = web.ServerRunner(web.Server(server.answer, handler_cancellation=True), shutdown_timeout=1)
+    await runner.setup()
+    for name in ("default", NAMESPACE):
+        server.api.create("/api/v1/namespaces", {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
+    client = await KubeClient.connect(admin_credentials(server.kubeconfig))
+    try:
+        await web.TCPSite(runner, "127.0.0.1", port).start()
+        yield Cluster(server, client)
+    finally:
+        await client.close()
+        await runner.cleanup()
