@@ -19,8 +19,8 @@ from typing import Any, Final
 from lab.clients.kubectl import COMMAND_TIMEOUT_S, CommandError
 from lab.clients.traffic_runner import TrafficClient
 from lab.cluster import binaries, images, preflight
+from lab.cluster.base_handle import Handle
 from lab.cluster.host import Service
-from lab.handle import Handle
 from lab.network.topology import CLIENT, KUBERNETES_SERVICE
 from lab.paths import REPO_ROOT, LabError, Paths
 from lab.routers import fabric

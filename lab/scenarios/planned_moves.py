@@ -24,8 +24,8 @@ from config.model import EXCLUDE_LABEL
 from config.rules import ELECTION
 from kube.resources import L2_ADVERTISEMENTS, NODES
 from lab.clients import arping
+from lab.cluster.base_handle import WEB_IMAGE
 from lab.faults.model import Kill
-from lab.handle import WEB_IMAGE
 from lab.observation import capture, handovers
 from lab.observation.frames import Arp, Frame
 from lab.observation.timeline import TimelineEvent

@@ -16,7 +16,7 @@ from kube.resources import ENDPOINT_SLICES, SERVICES
 from lab.clients.kubeconfig import admin_credentials
 from lab.clients.kubectl import MANIFESTS, CommandError, custom_resource
 from lab.clients.traffic_runner import TrafficClient
-from lab.handle import WEB_IMAGE, Handle
+from lab.cluster.base_handle import WEB_IMAGE, Handle
 from lab.network.topology import FIRST_POOL_OFFSET
 from lab.observation import daemons, timeline
 from lab.paths import Paths

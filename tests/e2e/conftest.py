@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from lab.clients.kubectl import Kubectl
-from lab.handle import Handle
+from lab.cluster.base_handle import Handle
 from lab.network.topology import Topology
 from lab.paths import Paths
 from lab.supervision.cleanup import leftovers
