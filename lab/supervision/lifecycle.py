@@ -25,8 +25,8 @@ from lab.supervision import cleanup
 from lab.waiting import WaitTimeoutError, wait_for
 
 STOP_TIMEOUT_S: Final = 20.0
-CONTAINERS_STOP_TIMEOUT_S: Final = 180.0
-"""Deleting the nodes' images is slow on a busy host."""
+CLEANUP_TIMEOUT_S: Final = 180.0
+"""Deleting the hosts' disks is slow on a busy machine, above all with images on them."""
 _PROGRAMS: Final = {
     "nsenter": "util-linux",
     "setsid": "util-linux",
@@ -86,7 +86,7 @@ def start_supervisor(paths: Paths, module: str, flags: Sequence[str]) -> None:
     """
     left = paths.read_state()
     if left is not None and not _is_supervisor(left.pid):  # It was killed a moment ago, and its guardian is cleaning up.
-        _wait_ended(left, STOP_TIMEOUT_S)
+        _wait_ended(left)
     with paths.lock():
         shutil.rmtree(paths.logs, ignore_errors=True)
         paths.logs.mkdir(parents=True)
@@ -103,7 +103,7 @@ def start_supervisor(paths: Paths, module: str, flags: Sequence[str]) -> None:
             raise
     if line != "ready":
         if (left := paths.read_state()) is not None:
-            _wait_ended(left, STOP_TIMEOUT_S)
+            _wait_ended(left)
         with contextlib.suppress(LabError), paths.lock():  # It may have been killed before it could clean up.
             cleanup.clear(paths, topology.lab_id(paths.root))
         raise LabError(line or f"the lab failed to start; see {paths.supervisor_log}")
@@ -120,14 +120,14 @@ def down(paths: Paths) -> bool:
     running = _is_locked(paths)
     if running:
         state = _state_of_lock_holder(paths)
-        limit_s = CONTAINERS_STOP_TIMEOUT_S if state and state.containers else STOP_TIMEOUT_S
+        limit_s = CLEANUP_TIMEOUT_S if state and state.containers else STOP_TIMEOUT_S
         if state is not None and _is_supervisor(state.pid):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(state.pid, signal.SIGTERM)
         if not _wait_unlocked(paths, limit_s):
             _kill_supervisor(paths)
         if state is not None:
-            _wait_ended(state, limit_s)
+            _wait_ended(state)
     with paths.lock():
         cleanup.clear(paths, topology.lab_id(paths.root))
     return running
@@ -162,10 +162,10 @@ def _is_supervisor(pid: int) -> bool:
         return False
 
 
-def _wait_ended(state: State, limit_s: float) -> None:
+def _wait_ended(state: State) -> None:
     """Wait for the processes: a supervisor releases its lock a moment before it ends, and its guardian ends after it."""
     with contextlib.suppress(WaitTimeoutError):
-        wait_for(lambda: not any(map(_is_supervisor, (state.pid, state.guardian))), timeout_s=limit_s)
+        wait_for(lambda: not any(map(_is_supervisor, (state.pid, state.guardian))), timeout_s=CLEANUP_TIMEOUT_S)
 
 
 def _kill_supervisor(paths: Paths) -> None:
