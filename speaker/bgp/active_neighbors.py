@@ -70,6 +70,7 @@ class ActiveNeighbors:
             entry = self._entries.get(key)
             if entry is not None and entry.down_since is not None and entry.down_since + REDIAL_MIN_DOWN_S <= now:
                 entry.excluded = True
+        self._restore(now)
 
     def set_session_state(self, key: NeighborKey, *, up: bool, now: float) -> None:
         """Record that a session came up or went down."""
@@ -83,6 +84,7 @@ class ActiveNeighbors:
         self._restore(now)
 
     def _restore(self, now: float) -> None:
+        """Restore the neighbors that ExaBGP does not have. This follows every exclusion, because no reload may come."""
         for key, entry in self._entries.items():
             if entry.excluded and key not in self._present and key not in self.blocked:
                 entry.excluded, entry.down_since = False, now
@@ -98,3 +100,4 @@ class ActiveNeighbors:
             if redial_at is not None and redial_at <= now:
                 self.redials += 1
                 entry.excluded = True
+        self._restore(now)

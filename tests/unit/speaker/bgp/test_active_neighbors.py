@@ -97,3 +97,17 @@ def test_a_path_that_is_there_again_is_dialled_at_once_unless_the_session_may_be
     assert list(made.neighbors) == [OTHER]
     made.applied(made.neighbors, REDIAL_MIN_DOWN_S)
     assert list(made.neighbors) == [ROUTER, OTHER]
+
+
+@pytest.mark.parametrize("cause", ["BFD is up again", "the connect time is over"])
+def test_a_redial_keeps_a_neighbor_that_a_slowly_starting_exabgp_has_not_loaded_yet(cause: str) -> None:
+    """Excluding it would need no reload, and only a reload would bring it back."""
+    made = active_neighbors(connect_time_s=REDIAL_MIN_DOWN_S)
+    made.block({KEY}, 1.0)
+    made.applied(made.neighbors, 1.0)
+    made.block((), 2.0)
+    if cause == "BFD is up again":
+        made.dial([KEY], 20.0)
+    else:
+        made.tick(20.0)
+    assert list(made.neighbors) == [ROUTER, OTHER]
