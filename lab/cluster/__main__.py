@@ -7,12 +7,19 @@ import asyncio
 import sys
 
 from lab import paths
-from lab.cluster import binaries, handle, images
+from lab.cluster import binaries
 from lab.cluster.supervisor import Options, Supervisor
 from lab.network import topology
 from lab.paths import LAB_COMMAND, LabError, Paths
 from lab.supervision.guardian import guarded
 from lab.supervision.lifecycle import PrerequisiteError
+
+try:
+    from lab.cluster import handle, images
+except ModuleNotFoundError as missing:
+    if missing.name != "release":  # An installed package does not have it.
+        raise
+    sys.exit("cluster: this builds the image, so it needs a clone of the repository; run `make cluster` there")
 
 
 def main() -> int:

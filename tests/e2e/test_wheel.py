@@ -59,6 +59,8 @@ def test_an_installed_package_runs_the_demo_and_leaves_nothing_behind(tmp_path: 
     python = place / "bin" / "python"
     run(python, "-m", "pip", "install", "--quiet", "--no-deps", "--no-index", a_wheel(tmp_path), at=empty)
     assert run(python, "-c", "import lab; print(lab.__file__)", at=empty).startswith(str(packages))
+    cluster = subprocess.run([python, "-Em", "lab.cluster", "up"], cwd=empty, capture_output=True, text=True, check=False)
+    assert "needs a clone of the repository" in cluster.stderr
     last = run(python, "-m", "lab", "demo", at=empty).rstrip().splitlines()[-1]
     assert re.fullmatch(r"demo: ok service=192\.168\.20\.20 ingress=192\.168\.20\.21 failover_s=\d+\.\d+", last)
     assert leftovers(Paths(empty / ".lab")) == []
