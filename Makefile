@@ -38,7 +38,7 @@ demo-bgp: set-up-demo-bgp  ## the same over BGP, through two routers; KEEP=1 lea
 lab: set-up  ## bring the lab up and leave it up
 	@$(PYTHON) -m lab up
 
-cluster: set-up-cluster  ## real Kubernetes with metallb-py installed, until `make down`; KUBERNETES=1.29.4, PROXY_MODE=nftables, NODES=2, STACKED=1
+cluster: set-up-cluster  ## Kubernetes with containers, and metallb-py installed, until `make down`; KUBERNETES=1.29.4, PROXY_MODE=nftables, NODES=2, STACKED=1
 	@$(PYTHON) -m lab.cluster up $(if $(KUBERNETES),--kubernetes=$(KUBERNETES)) $(if $(PROXY_MODE),--proxy-mode=$(PROXY_MODE)) \
 		$(if $(NODES),--nodes=$(NODES)) $(if $(STACKED),--stacked)
 
@@ -46,7 +46,7 @@ down: set-up-python
 	@$(PYTHON) -m lab down
 
 test: set-up-tests  ## every test
-	@echo 'Running in parallel, with output as each part ends: real Kubernetes; the lab and interop tests; lint, unit and integration tests.'
+	@echo 'Running in parallel, with output as each part ends: the real cluster; the lab and interop tests; lint, unit and integration tests.'
 	@$(MAKE) --no-print-directory --jobs=3 --keep-going --output-sync=target $(SET_UP_DONE) test-cluster test-lab lint test-units test-parts
 
 test-code: test-units test-parts  ## the CPU-bound tests; they run at low priority because the lab is timing-sensitive
@@ -60,7 +60,7 @@ test-parts: set-up-tests
 test-lab: set-up-tests
 	@$(PYTHON) -m pytest $(FILE_BY_FILE) $(IN_THE_LAB)
 
-test-cluster: set-up-cluster-tests  ## on real Kubernetes; every failure costs a new cluster, so it gives up after three
+test-cluster: set-up-cluster-tests  ## on the real cluster; every failure costs a new cluster, so it gives up after three
 	@$(PYTHON) -m pytest --maxfail=3 tests/cluster
 
 test-versions: set-up-cluster-tests  ## the same on the oldest and newest Kubernetes, with iptables and nftables, plus upgrade and rollback
