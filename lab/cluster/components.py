@@ -112,6 +112,8 @@ def _apiserver(address: str) -> list[str]:
 _CONTROLLER_MANAGER: Final = (
     "kube-controller-manager", "--use-service-account-credentials", "--root-ca-file=ca.crt",
     "--service-account-private-key-file=pki/sa.key", "--flex-volume-plugin-dir=volume-plugins", "--kube-api-qps=100",
+    # There are no volumes, and these poll or watch all the time.
+    "--controllers=*,-attachdetach,-persistentvolume-binder,-persistentvolume-expander,-resourcequota,-horizontalpodautoscaling",
 )  # fmt: skip
 _PROXY: Final = (
     "kube-proxy",
