@@ -9,9 +9,13 @@ FOUR_BY_FOUR := --numprocesses 4 --dist worksteal
 FILE_BY_FILE := --numprocesses 4 --dist loadfile --no-loadscope-reorder
 # Tests are compiled once, not by each of the processes that run them.
 unexport PYTHONDONTWRITEBYTECODE
-# Files that take longest come first, so that no process works alone at the end. Each is named once, or pytest sorts them again.
-LONGEST := $(patsubst %,tests/e2e/test_%.py,lab metallb_bgp speaker_process handover service_address teardown chaos ingress bgp faults wheel)
-IN_THE_LAB := $(wildcard tests/networks) $(LONGEST) $(filter-out $(LONGEST),$(wildcard tests/interop/test_*.py tests/e2e/test_*.py))
+# Files that need no shared lab come first, so that none idles, and the first boots the guest kernel for all that need it.
+# In each group the longest lead, so that no process works alone at the end. Each is named once, or pytest sorts them again.
+OWN_LAB := tests/networks/test_bonds.py $(patsubst %,tests/e2e/test_%.py,migration wheel tutorial teardown speaker_process)
+INTEROP := $(filter-out %_vrf.py,$(wildcard tests/interop/test_*.py))
+LONGEST := $(patsubst %,tests/e2e/test_%.py,metallb_bgp handover service_address bgp doctor partition troubleshooting)
+FIRST := $(OWN_LAB) $(INTEROP) $(LONGEST)
+IN_THE_LAB := $(FIRST) $(filter-out $(FIRST),$(wildcard tests/e2e/test_*.py tests/networks/test_*.py tests/interop/test_*.py))
 SET_UP := set-up-python set-up-demo set-up-demo-bgp set-up set-up-cluster set-up-cluster-tests set-up-tests
 SET_UP_DONE := $(addprefix --assume-old=,$(SET_UP))
 .PHONY: $(SET_UP)

@@ -17,9 +17,9 @@ from lab.cluster.testbed import Testbed
 from lab.faults import model as faults
 from lab.waiting import wait_for
 from speaker.failover.selection import ANNOTATION
-from tests.cluster.marks import long
 from tests.cluster.services import owner_of, unbroken_connections
 from tests.cluster.speakers import MARK, logs, marked
+from tests.marks import long
 from tests.programs import skip_if_missing
 
 pytestmark = pytest.mark.components("fast-failover")

@@ -7,8 +7,10 @@ from lab.cluster.handle import Cluster
 from lab.faults import model as faults
 from lab.waiting import wait_for
 from tests.e2e.conftest import Lab
+from tests.marks import long
 
 
+@long
 def test_kube_proxy_can_be_paused_and_stopped(cluster: Cluster) -> None:
     proxy, address = cluster.service("n1", "kube-proxy"), cluster.topology.node("n1").ip
 
@@ -22,6 +24,7 @@ def test_kube_proxy_can_be_paused_and_stopped(cluster: Cluster) -> None:
         wait_for(healthy, "kube-proxy", retry=CommandError)
 
 
+@long
 def test_the_commands_of_the_lab_freeze_a_node_and_kill_a_container(cluster: Cluster) -> None:
     lab = Lab(cluster.paths)
     node, pid = next(

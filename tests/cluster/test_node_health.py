@@ -11,10 +11,10 @@ from lab.clients.kubectl import CommandError
 from lab.cluster.handle import NAMESPACE, Cluster
 from lab.faults import model as faults
 from lab.waiting import wait_for
-from tests.cluster.marks import long
 from tests.cluster.services import DUAL_STACK_POOL, create_service, health, owner_of, resolve, unbroken_connections
 from tests.cluster.speakers import logs
 from tests.e2e.wire import questions
+from tests.marks import long
 from tests.programs import ROOT
 
 ROTATION = (ROOT / "docs/how-to/maintenance.md").read_text(encoding="utf-8").partition("## Rotate the memberlist key")[2]

@@ -20,9 +20,9 @@ from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster
 from lab.faults import model as faults
 from lab.waiting import wait_for
 from speaker.steering.moves import GRACE_S
-from tests.cluster.marks import long
 from tests.cluster.services import unbroken_connections
 from tests.cluster.speakers import logs, replace_speakers
+from tests.marks import long
 
 COMPONENT = yaml.safe_load((MANIFESTS / "components/traffic-steering/kustomization.yaml").read_text())
 PATCH = yaml.safe_load(COMPONENT["patches"][0]["patch"])

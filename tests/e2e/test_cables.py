@@ -6,10 +6,12 @@ import sys
 import pytest
 
 from lab.paths import REPO_ROOT
+from tests.marks import long
 
 pytestmark = pytest.mark.needs("root")
 
 
+@long
 def test_every_pulled_cable_is_noticed_by_all_others_and_nobody_else_is_taken_for_dead() -> None:
     """The benchmark fails in either case. Its times do not count here."""
     command = [sys.executable, "-m", "bench.memberlist", "cables", "--kills=3"]

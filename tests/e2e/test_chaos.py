@@ -1,6 +1,6 @@
 """Chaos: random faults on five nodes, and no address lost or left with the wrong node in the calm after each round.
 
-Longer: `python -m lab chaos --minutes 15`. Another seed makes other faults: SEED=8. The usual one has every kind of them within so few
+It needs METALLB_LONG_TESTS=1. Longer: `python -m lab chaos --minutes 15`. Another seed makes other faults: SEED=8. The usual one has every kind of them within so few
 rounds.
 """
 
@@ -14,6 +14,7 @@ import pytest
 
 from lab.chaos.plan import ROUND_S, plan
 from tests.e2e.conftest import ROOT, a_lab
+from tests.marks import long
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft", "tshark")]
 
@@ -32,6 +33,7 @@ def test_the_usual_seed_has_every_kind_of_fault() -> None:
     assert kinds(1568329, ROUNDS) == kinds(1, 100)
 
 
+@long
 def test_any_faults_leave_every_address_with_its_one_owner() -> None:
     words = ["--state", str(a_lab("chaos").paths.root), "chaos", "--minutes", str(ROUNDS * ROUND_S / 60), "--seed", SEED]
     words += ["--services", "20"]  # Each one costs five kube-proxies CPU time.

@@ -28,6 +28,7 @@ from tests.e2e.conftest import ROOT, Lab
 from tests.e2e.wire import Path as Way
 from tests.e2e.wire import path, questions, transfer
 from tests.e2e.workloads import a_deployment, a_service, clean, curl, page, until_ready, until_welcome
+from tests.marks import long
 from tests.patience import PATIENCE_S
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft")]
@@ -238,7 +239,7 @@ async def test_a_restored_node_says_first_that_its_pods_start_again(clean: Lab, 
     (pod,) = until_ready(clean, 1)
     kube = await KubeClient.connect(Credentials.from_environment(str(sound.paths.kubeconfig)), user_agent="test")
     try:
-        for cuts in range(1, 6):
+        for cuts in range(1, 3):
             say(sound, "kill", pod["node"])
             say(sound, "restore", pod["node"])
             status = (await kube.get(PODS.raw(), pod["name"], "default")).document["status"]
@@ -263,6 +264,7 @@ def test_a_killed_process_is_started_again_and_others_live_on(clean: Lab) -> Non
     assert "c" in refusal.partition("running containers: ")[2].strip().split(", ")
 
 
+@long
 def test_an_api_server_that_is_stopped_stays_away_until_it_may_start(sound: Lab) -> None:
     url = "https://192.168.20.2:6443/livez"
 

@@ -23,6 +23,7 @@ from lab.waiting import until, wait_for
 from tests.e2e.arp_capture import Frame, a_capture, ask, catch_up
 from tests.e2e.conftest import Lab, a_lab
 from tests.e2e.stages import a_stage, addresses, good_answers, once_possible
+from tests.marks import long
 from tests.patience import PATIENCE_S
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft")]
@@ -202,6 +203,7 @@ def _restore(lab: Lab, node: str) -> None:
 # Scenarios and the demo, as a user runs them
 
 
+@long
 def test_a_dead_nodes_address_answers_again_within_ten_seconds(lab: Lab, tmp_path: Path) -> None:
     drawn = tmp_path / "death.svg"
     printed = lab.command("run", "node_death", "--runs", "2", "-o", "json", "--picture", str(drawn))
@@ -224,6 +226,7 @@ def test_the_first_answer_of_a_new_service_is_measured(lab: Lab) -> None:
     assert re.search(r"^ +\+0\.0 ms  client +client the Service is created$", printed, re.MULTILINE)
 
 
+@long
 def test_a_demo_that_is_interrupted_leaves_nothing(tmp_path: Path) -> None:
     demo = a_lab("interrupted")
     heeds = ("env", "--default-signal=INT")  # Which a shell lets its background jobs ignore, and what they start.

@@ -13,6 +13,7 @@ from lab.supervision.cleanup import leftovers
 from lab.waiting import wait_for
 from tests.e2e.conftest import Lab, a_lab
 from tests.e2e.workloads import a_service
+from tests.marks import long
 from tests.patience import PATIENCE_S
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft")]
@@ -34,12 +35,14 @@ async def who_answers(lab: Lab) -> set[str]:
     with TrafficClient(lab.topology) as client:
         client.start(ADDRESS, good=1)
         await client.until(lambda: client.attempts or None, limit_s=PATIENCE_S, what="that the client asks")
+        lab.run_on("client", "ip", "neighbour", "flush", "to", ADDRESS)
         asking = netns.enter(lab.topology.netns("client"), ["curl", "--silent", "--max-time", "10", f"http://{ADDRESS}/"])
         await (await asyncio.create_subprocess_exec(*asking)).wait()
         client.stop()
         return {nodes[each.sender_mac] for each in client.frames if each.operation == 2 and each.sender == ADDRESS}
 
 
+@long
 def test_in_ipvs_mode_every_kernel_answers_for_every_service_unless_arp_is_strict() -> None:
     lab = a_lab("ipvs")
     lab.command("down")

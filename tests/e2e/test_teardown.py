@@ -25,6 +25,7 @@ from lab.supervision.cleanup import leftovers
 from lab.waiting import WaitTimeoutError, wait_for
 from tests.e2e.conftest import ROOT, Lab, a_lab
 from tests.e2e.workloads import a_deployment, a_service, ready_pods
+from tests.marks import long
 
 pytestmark = [pytest.mark.needs("root", "nft"), pytest.mark.timeout(1800 if os.environ.get("METALLB_LONG_TESTS") else 600)]
 
@@ -102,7 +103,7 @@ def unknown(lab: Lab) -> list[Path]:
     return [path for path in lab.paths.root.iterdir() if path.name not in {"logs", "lock"}]
 
 
-@pytest.mark.parametrize("how", ["kill", "fail"])
+@pytest.mark.parametrize("how", ["kill", pytest.param("fail", marks=long)])
 def test_a_failure_at_any_action_of_the_set_up_leaves_nothing(doomed: Lab, how: str) -> None:
     """Killed with SIGKILL, or an action that fails: the lab ends, and is gone without anybody asking for it."""
     total = set_up_actions(doomed)

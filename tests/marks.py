@@ -1,4 +1,4 @@
-"""Marks that the tests on the real cluster share."""
+"""Marks that tests in several directories share."""
 
 import os
 
