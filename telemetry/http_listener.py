@@ -15,12 +15,14 @@ import ssl
 from collections.abc import Awaitable, Callable
 from functools import partial
 from http import HTTPStatus
-from typing import Final
+from typing import Final, TypeVar
 
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from telemetry.log_protocol import Logger
+
+_T = TypeVar("_T")
 
 Handler = Callable[[web.BaseRequest, bytes], Awaitable[web.StreamResponse]]
 """Answers a request whose body has already been read."""
@@ -131,11 +133,10 @@ class HttpListener:
                 await asyncio.gather(*(client.shutdown(SHUTDOWN_S) for client in self._clients))
 
     async def _accept_loop(self, listener: socket.socket, group: asyncio.TaskGroup) -> None:
-        loop = asyncio.get_running_loop()
         failing = False
         while True:
             try:
-                connection, _ = await loop.sock_accept(listener)
+                connection = await _accept(listener)
             except OSError as error:  # Out of descriptors, or the peer is gone already: neither ends the service.
                 if not failing:
                     self._log.warning("connection_not_accepted", error=str(error))
@@ -222,7 +223,7 @@ class HttpListener:
 async def _speaks_tls(connection: socket.socket) -> bool:
     """Peek at the first byte to detect TLS. A plain HTTP client gets a hint to use https."""
     loop = asyncio.get_running_loop()
-    first = await _peek(connection)
+    first = await _when_readable(connection, partial(connection.recv, 1, socket.MSG_PEEK))
     if first and first != TLS_HANDSHAKE:
         await loop.sock_sendall(connection, _PLAIN_HTTP_RESPONSE)
         connection.shutdown(socket.SHUT_WR)
@@ -233,16 +234,23 @@ async def _speaks_tls(connection: socket.socket) -> bool:
     return first == TLS_HANDSHAKE
 
 
-async def _peek(connection: socket.socket) -> bytes:
-    """Return the first byte from a peer without consuming it; empty when the peer closed."""
-    loop = asyncio.get_running_loop()
+async def _accept(listener: socket.socket) -> socket.socket:
+    """Return the next connection. asyncio's sock_accept() leaks one that arrives while it is cancelled."""
+    connection, _ = await _when_readable(listener, listener.accept)
+    connection.setblocking(False)
+    return connection
+
+
+async def _when_readable(sock: socket.socket, read: Callable[[], _T]) -> _T:
+    """Return the result of `read` as soon as it does not block."""
+    loop, descriptor = asyncio.get_running_loop(), sock.fileno()
     while True:
         try:
-            return connection.recv(1, socket.MSG_PEEK)
+            return read()
         except BlockingIOError:
             readable = asyncio.Event()
-            loop.add_reader(connection, readable.set)
+            loop.add_reader(descriptor, readable.set)
             try:
                 await readable.wait()
             finally:
-                loop.remove_reader(connection)
+                loop.remove_reader(descriptor)

@@ -185,3 +185,18 @@ async def test_large_bodies_go_when_there_are_too_many_and_small_ones_are_heard(
         assert await port.ask(bytes(100)) == b"HTTP/1.1 200 OK\r\n"
         for one in leaving:
             one.cancel()
+
+
+@pytest.mark.parametrize("turns", range(4))
+async def test_a_connection_that_arrives_during_the_shutdown_is_closed(caplog: pytest.LogCaptureFixture, turns: int) -> None:
+    with socket.socket() as late:
+        async with a_port(plain=True) as port:
+            await port.ask()
+            late.connect(("127.0.0.1", port.number))
+            for _ in range(turns):
+                await asyncio.sleep(0)
+        late.setblocking(False)
+        async with asyncio.timeout(PATIENCE_S):
+            with contextlib.suppress(ConnectionError):
+                assert await asyncio.get_running_loop().sock_recv(late, 1) == b""
+    assert not caplog.records
