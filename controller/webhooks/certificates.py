@@ -12,7 +12,7 @@ import asyncio
 import base64
 import binascii
 import ssl
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
@@ -141,7 +141,7 @@ class CertificateRotator:
         secret: str,
         service: str,
         clock: Callable[[], datetime] = lambda: datetime.now(UTC),
-        trust_s: float = TRUST_S,
+        until_trusted: Callable[[], Awaitable[None]] = lambda: asyncio.sleep(TRUST_S),
     ) -> None:
         self._client = client
         self._served = served
@@ -150,7 +150,7 @@ class CertificateRotator:
         self._secret = secret
         self._host = host_name(service, namespace)
         self._clock = clock
-        self._trust_s = trust_s
+        self._until_trusted = until_trusted
         self._serving: CertificateBundle | None = None
         self._dirty = asyncio.Event()
         self._worker: Worker[str] = Worker(client, self._sync, PACE, log=log, failure_event="webhook_certificate_not_kept")
@@ -236,7 +236,7 @@ class CertificateRotator:
         if self._serving is None or ca_certificate(self._serving) == ca_certificate(bundle):
             return
         await self._inject_ca(combined_ca_bundle(bundle, self._serving))
-        await asyncio.sleep(self._trust_s)
+        await self._until_trusted()
 
     def _document(self) -> Mapping[str, Any] | None:
         raw = self._secrets.get(ObjectKey(f"{self._namespace}/{self._secret}"))

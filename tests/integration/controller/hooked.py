@@ -31,6 +31,8 @@ SERVICE, SECRET = "metallb-webhook-service", "metallb-webhook-cert"
 HOST = host_name(SERVICE, NAMESPACE)
 PEER: dict[str, Any] = {"myASN": 64512, "peerASN": 64513, "peerAddress": "192.0.2.1"}
 CLIENTS: dict[str, Resource[Any]] = {"Secret": SECRETS, "Service": SERVICES, "ValidatingWebhookConfiguration": VALIDATORS}
+LONGEST_TIMEOUT_S = 30
+"""The most that Kubernetes allows a webhook. On a busy machine the manifest's five seconds pass before the test has its turn."""
 
 
 def kind(name: str, plural: str, version: str = "v1beta1") -> Resource[RawObject]:
@@ -51,6 +53,7 @@ class Hooked:
 
     cluster: Cluster
     port: int
+    waits_for_trust: int = 0
 
     @property
     def client(self) -> KubeClient:
@@ -89,12 +92,37 @@ class Hooked:
         await until(lambda: self.create(OLD_PEERS, "probe", **PEER), "a conversion", retry=KubeError)
         await self.client.delete(PEERS, "probe", namespace=NAMESPACE)
 
+    async def until_trusted(self) -> None:
+        """Wait until the API server uses the CA bundles written so far, however long after the controller's TRUST_S that is.
+
+        It learns of webhook configurations by one watch, in order. So this writes one more, and waits for its effect.
+        """
+        self.waits_for_trust += 1
+        name = f"marker-{self.waits_for_trust}"
+        hook = {
+            "name": f"{name}.example.com", "admissionReviewVersions": ["v1"], "sideEffects": "None",
+            "clientConfig": {"service": {"name": "absent", "namespace": NAMESPACE}},
+            "objectSelector": {"matchLabels": {"marker": name}},
+            "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["secrets"]}],
+        }  # fmt: skip
+        await self.client.create(VALIDATORS, {"metadata": {"name": name}, "webhooks": [hook]})
+
+        async def in_force() -> bool:
+            marked = {"metadata": {"generateName": "marker-", "labels": {"marker": name}}}
+            try:
+                await self.client.create(SECRETS, marked, namespace="default")
+            except KubeError as error:
+                return hook["name"] in str(error)
+            return False
+
+        await until(in_force)
+
     async def policy(self, policy: str) -> None:
         """Set the failure policy while no webhook runs, and wait until it is in force."""
         raw = await self.client.get(VALIDATORS, VALIDATORS_NAME)
         document = raw.document
         for hook in document["webhooks"]:
-            hook["failurePolicy"] = policy
+            hook.update(failurePolicy=policy, timeoutSeconds=LONGEST_TIMEOUT_S)
         await self.client.update(VALIDATORS, VALIDATORS_NAME, document)
 
         async def in_force() -> bool:

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import time
 from pathlib import Path
 from typing import Any
 
@@ -109,12 +110,14 @@ async def test_many_allocations_become_few_writes(tmp_path: Path) -> None:
         await cluster.pool("default", "192.168.20.0/24")
         async with cluster.controlled():
             await until_status(cluster, 0, 256)
+            started = time.monotonic()
             before = await cluster.client.get(IP_ADDRESS_POOLS, "default", NAMESPACE)
             for number in range(40):
                 await cluster.service(f"s{number}")
             await until_status(cluster, 40, 216)
+            seconds = time.monotonic() - started
             watch = cluster.client.watch(
                 IP_ADDRESS_POOLS, resource_version=before.metadata.resource_version, namespace=NAMESPACE, timeout_s=1
             )
             seen = [event.object async for event in watch if event.object is not None]
-            assert len(seen) <= 10, "not one write per Service"
+            assert len(seen) <= 1 + 2 * seconds, "two writes a second, not one per Service"

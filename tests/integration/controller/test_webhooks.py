@@ -54,9 +54,6 @@ from tests.patience import PATIENCE_S
 from tests.ports import free_port
 from tests.unit.controller.cluster import a_cluster
 
-TRUST_S = 1.0
-"""How long the API server gets to learn of a new CA."""
-
 
 async def test_broken_objects_of_every_kind_are_refused_with_the_reason(tmp_path: Path) -> None:
     async with hooked(tmp_path) as hooks, hooks.cluster.controlled(*hooks.flags()):
@@ -164,7 +161,7 @@ async def test_certificates_are_rotated_while_requests_come_in(tmp_path: Path, w
             secret=SECRET,
             service=SERVICE,
             clock=lambda: clock[0],
-            trust_s=TRUST_S,
+            until_trusted=hooks.until_trusted,
         )
         server = WebhookServer(hooks.client, served, log, NAMESPACE, hooks.port)
         async with running(keeper, server):
@@ -195,6 +192,7 @@ async def test_certificates_are_rotated_while_requests_come_in(tmp_path: Path, w
             assert before == old
             assert after is not None
             assert (before.ca == after.ca) == (what is Renewal.SERVER)
+            assert bool(hooks.waits_for_trust) == (what is Renewal.BOTH)
             assert before.certificate != after.certificate
             assert renewal(after, HOST, clock[0]) is Renewal.NOTHING
             for resource, name in ((VALIDATORS, VALIDATORS_NAME), (CRDS, CONVERTED)):
@@ -235,7 +233,7 @@ async def test_no_request_fails_when_somebody_takes_the_secret_away(tmp_path: Pa
     async with hooked(tmp_path) as hooks:
         served, log = ServingCertificate.of(TlsOptions()), get_logger("test")
         keeper = CertificateRotator(
-            hooks.client, served, log, namespace=NAMESPACE, secret=SECRET, service=SERVICE, trust_s=TRUST_S
+            hooks.client, served, log, namespace=NAMESPACE, secret=SECRET, service=SERVICE, until_trusted=hooks.until_trusted
         )
         async with running(keeper, WebhookServer(hooks.client, served, log, NAMESPACE, hooks.port)):
             await hooks.until_served()
@@ -260,6 +258,7 @@ async def test_no_request_fails_when_somebody_takes_the_secret_away(tmp_path: Pa
 
                 assert await until(shown)
                 ended.set()
+            assert hooks.waits_for_trust
 
 
 async def test_while_the_controller_is_away_the_failure_policy_decides(tmp_path: Path) -> None:
