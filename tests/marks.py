@@ -4,4 +4,5 @@ import os
 
 import pytest
 
-long = pytest.mark.skipif(os.environ.get("METALLB_LONG_TESTS") != "1", reason="long test: set METALLB_LONG_TESTS=1")
+LONG = os.environ.get("METALLB_LONG_TESTS") == "1"
+long = pytest.mark.skipif(not LONG, reason="long test: set METALLB_LONG_TESTS=1")

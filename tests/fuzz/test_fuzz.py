@@ -11,10 +11,11 @@ import pytest
 from memberlist.errors import WireError
 from tests.fuzz.__main__ import main, resident_mib
 from tests.fuzz.targets import Corpus, Readers
+from tests.marks import LONG, long
 
-COUNT = 25_000
-WARM_UP = 5_000
-GROWTH_MAX_MIB = 12.0
+COUNT = 25_000 if LONG else 8_000
+WARM_UP = COUNT // 5
+GROWTH_MAX_MIB = 12.0 * COUNT / 25_000
 
 
 def test_thousands_of_changed_inputs_are_read_or_refused_and_the_memory_stays_flat() -> None:
@@ -37,6 +38,7 @@ def test_thousands_of_changed_inputs_are_read_or_refused_and_the_memory_stays_fl
     assert resident_mib() - before < GROWTH_MAX_MIB
 
 
+@long
 @pytest.mark.offered("atheris")
 def test_inputs_chosen_by_the_code_they_reach_are_read_or_refused(tmp_path: Path) -> None:
     done = subprocess.run(

@@ -22,9 +22,10 @@ from cli.facts.model import Announcement, Facts
 from config.model import EXCLUDE_LABEL, ServiceKey
 from kube.auth import Access, Credentials
 from kube.client import KubeClient
+from tests.marks import LONG
 from tests.properties.daemons import OWN, Controller, Node
 
-EXAMPLES = int(os.environ.get("EXAMPLES", "15"))
+EXAMPLES = int(os.environ.get("EXAMPLES", "15" if LONG else "6"))
 SEED = int(os.environ.get("SEED", "1"))
 pytestmark = pytest.mark.timeout(0 if "EXAMPLES" in os.environ else 600)
 

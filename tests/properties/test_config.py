@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from config.check import findings
@@ -19,8 +19,9 @@ from config.selectors import compile_selector, matches
 from config.text import TextError
 from config.values import parse_range, show_range
 from tests.builders import a_pool_document, an_l2_document
+from tests.marks import LONG
 
-UNTIMED = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])  # No deadline: the host may be busy.
+UNTIMED = settings(deadline=None, max_examples=100 if LONG else 40)  # No deadline: the host may be busy.
 
 TEXTS = st.one_of(
     st.text(max_size=6),

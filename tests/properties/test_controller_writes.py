@@ -20,9 +20,12 @@ from controller.decide.sharing import conflict
 from controller.decide.world import NOTHING_RECORDED, Service
 from controller.decide.writes import Write
 from tests.builders import a_config, a_pool, a_service, a_use, addresses
+from tests.marks import LONG
 
 UNTIMED = settings(  # No deadline: the host may be busy. EXAMPLES=100000 is the long form.
-    max_examples=int(os.environ.get("EXAMPLES", "2000")), deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    max_examples=int(os.environ.get("EXAMPLES", "2000" if LONG else "400")),
+    deadline=None,
+    suppress_health_check=[HealthCheck.too_slow],
 )
 NAMES = ("a", "b", "c", "d")
 USES = {"a": a_use("k"), "b": a_use("k", ports="TCP/81"), "c": a_use(""), "d": a_use("k")}

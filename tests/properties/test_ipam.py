@@ -20,9 +20,12 @@ from controller.decide.plan import Change, Decision, Outcome, Planner, plan
 from controller.decide.sharing import Sharing, conflict
 from controller.decide.world import NO_NODES, NOTHING_RECORDED, FamilyPolicy, Nodes, Recorded, Service
 from tests.builders import a_config, a_pool, a_service, a_use, a_world, addresses
+from tests.marks import LONG
 
 UNTIMED = settings(  # No deadline: the host may be busy. EXAMPLES=100000 is the long form.
-    max_examples=int(os.environ.get("EXAMPLES", "200")), deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    max_examples=int(os.environ.get("EXAMPLES", "200" if LONG else "60")),
+    deadline=None,
+    suppress_health_check=[HealthCheck.too_slow],
 )
 
 CONFIGS = (

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Address, IPv6Address
 
-from hypothesis import example, given
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
@@ -45,8 +45,10 @@ from tests.builders_speaker import (
     an_advertisement,
     labelled,
 )
+from tests.marks import LONG
 from tests.unit.speaker.layer2.bpf_interpreter import run as run_filter
 
+FEW_WORLDS = settings(max_examples=100 if LONG else 30)
 names = st.text("abcdefghij-", min_size=1, max_size=8).map(NodeName)
 candidates = st.lists(names, unique=True, max_size=8)
 addresses = st.integers(0, 2**32 - 1).map(IPv4Address)
@@ -144,6 +146,7 @@ def worlds(draw: st.DrawFn) -> World:
     )
 
 
+@FEW_WORLDS
 @given(worlds())
 def test_every_node_sees_the_same_ranking_and_at_most_one_announces(world: World) -> None:
     for service in world.services.values():
@@ -153,6 +156,7 @@ def test_every_node_sees_the_same_ranking_and_at_most_one_announces(world: World
         assert all(one.detail for one in decisions)
 
 
+@FEW_WORLDS
 @given(worlds())
 def test_services_at_one_address_are_announced_by_one_node(world: World) -> None:
     owners: dict[object, set[NodeName]] = {}
@@ -164,6 +168,7 @@ def test_services_at_one_address_are_announced_by_one_node(world: World) -> None
     assert all(len(found) == 1 for found in owners.values())
 
 
+@FEW_WORLDS
 @given(worlds(), st.sampled_from("abcdef"))
 def test_losing_a_node_moves_only_what_it_had(world: World, gone: str) -> None:
     cluster = world.cluster

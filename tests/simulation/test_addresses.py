@@ -6,10 +6,11 @@ import os
 
 import pytest
 
+from tests.marks import LONG
 from tests.simulation.addresses import Handover, Script, play
 from tests.simulation.virtual_time import run
 
-HISTORIES = int(os.environ.get("HISTORIES", "330"))
+SEEDS = range(int(os.environ["HISTORIES"])) if "HISTORIES" in os.environ else range(0 if LONG else 230, 330)
 
 
 def test_no_history_breaks_a_promise() -> None:
@@ -25,12 +26,12 @@ def test_no_history_breaks_a_promise() -> None:
     Not found in 2,000: a write whose answer was lost is taken for refused (tests/properties/test_controller_writes.py).
     """
     crashes = handovers = 0
-    for seed in range(HISTORIES):
+    for seed in SEEDS:
         history = play(seed)
         crashes += history.crashes
         handovers += history.reference.handovers
-    assert crashes > HISTORIES / 4, "hardly anything died"
-    assert handovers > HISTORIES / 20, "hardly any address went to another Service"
+    assert crashes > len(SEEDS) / 4, "hardly anything died"
+    assert handovers > len(SEEDS) / 20, "hardly any address went to another Service"
 
 
 def test_a_history_follows_from_its_seed_whatever_was_played_before() -> None:
@@ -42,7 +43,7 @@ def test_a_history_follows_from_its_seed_whatever_was_played_before() -> None:
 
 @pytest.mark.parametrize(("script", "awaits"), [(Script, 80), (Handover, 40)])
 def test_a_crash_at_any_await_breaks_no_promise(script: type[Script], awaits: int) -> None:
-    dies_at = 1
+    dies_at, step = 1, 1 if LONG else 3
     while True:
         minute = script(dies_at)
         try:
@@ -52,5 +53,5 @@ def test_a_crash_at_any_await_breaks_no_promise(script: type[Script], awaits: in
             raise
         if not minute.crashes:
             break
-        dies_at += 1
-    assert dies_at > awaits, f"the minute has only {dies_at} awaits"
+        dies_at += step
+    assert dies_at > awaits, f"the minute has fewer than {dies_at} awaits"

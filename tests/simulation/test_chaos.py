@@ -2,13 +2,14 @@
 
 import pytest
 
+from tests.marks import LONG
 from tests.simulation import faults
 from tests.simulation.checks import InvariantError
 from tests.simulation.faults import chaos, command
 from tests.simulation.profiles import PROFILES
 from tests.simulation.ring import Ring
 
-SEEDS = range(8)
+SEEDS = range(8 if LONG else 3)
 
 
 @pytest.mark.parametrize("seed", SEEDS)

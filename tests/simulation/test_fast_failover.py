@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import random
 from collections.abc import Collection, Iterable
 from itertools import combinations
@@ -24,10 +23,11 @@ from speaker.failover.quorum import (
     Quorum,
     Send,
 )
+from tests.marks import LONG
 from tests.simulation.network import Power
 from tests.simulation.ring import Node, Ring
 
-SEEDS = range(150 if os.environ.get("METALLB_LONG_TESTS") else 6)
+SEEDS = range(150 if LONG else 2)
 
 
 class Speakers(Ring):

@@ -8,11 +8,12 @@ from contextlib import asynccontextmanager
 import pytest
 
 from memberlist.safeguards import BACK_OFF_S, RESTART_LIMIT_S
+from tests.marks import LONG
 from tests.simulation.network import Power
 from tests.simulation.speakers import Host, Site
 from tests.simulation.virtual_time import run
 
-SEEDS = range(int(os.environ["SEEDS"])) if "SEEDS" in os.environ else (0, 1, 3, 8)
+SEEDS = range(int(os.environ["SEEDS"])) if "SEEDS" in os.environ else (0, 1, 3, 8) if LONG else (0, 1)
 """A seed also sets the number of nodes, from 2 to 10."""
 FAST = ("--fast-failover",)
 
@@ -168,7 +169,7 @@ def test_real_faults_among_harmless_ones_move_only_the_faulty_nodes_ips(seed, mo
 
 
 @pytest.mark.parametrize(("flags", "least_s", "most_s"), [((), 2.5, 3.5), (FAST, 0.4, 0.8)])
-@pytest.mark.parametrize("size", [2, 3, 10])
+@pytest.mark.parametrize("size", [2, 3, 10] if LONG else [2, 3])
 def test_failover_time_after_a_power_cut(size, flags, least_s, most_s, monkeypatch):
     async def main(seed):
         async with a_site(size, seed, monkeypatch, flags) as site:
@@ -182,7 +183,7 @@ def test_failover_time_after_a_power_cut(size, flags, least_s, most_s, monkeypat
         run(lambda seed=seed: main(seed))
 
 
-@pytest.mark.parametrize("size", [3, 4])
+@pytest.mark.parametrize("size", [3, 4] if LONG else [3])
 def test_a_hiccup_with_fast_failover_moves_no_bystanders_ip(size, monkeypatch):
     async def main():
         async with a_site(size, 0, monkeypatch, FAST) as site:
@@ -218,7 +219,7 @@ def test_a_slow_link_moves_nothing(size, flags, monkeypatch):
             await settled(site)
             assert site.moves == []
 
-    for seed in range(3):
+    for seed in range(3 if LONG else 1):
         run(lambda seed=seed: main(seed))
 
 

@@ -1,6 +1,5 @@
 """Health reports over simulated memberlist: after partitions, one-way loss, flapping, restarts and mixed versions, one owner per IP."""
 
-import os
 import random
 
 import pytest
@@ -13,6 +12,7 @@ from speaker.decide.plan import decide
 from speaker.health import report
 from speaker.health.report import Report
 from tests.builders_speaker import a_service, a_world
+from tests.marks import LONG
 from tests.simulation.network import Power
 from tests.simulation.ring import PORT, Ring
 
@@ -99,7 +99,7 @@ class History:
         return tuple(decide(service, world).winner for service in SERVICES)
 
 
-@pytest.mark.parametrize("seed", range(300 if os.environ.get("METALLB_LONG_TESTS") == "1" else 10))
+@pytest.mark.parametrize("seed", range(300 if LONG else 4))
 def test_each_side_elects_one_owner_and_a_healthy_one_if_all_take_part(seed: int) -> None:
     history = History(seed)
     for _ in range(5):

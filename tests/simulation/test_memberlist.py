@@ -8,6 +8,7 @@ from memberlist.config import detection_time_max_s, detection_time_mean_s, lan
 from memberlist.effects import Cause, Conflicted, Endpoint, Join, JoinAnswered, Joined, LeaveSpread, Left, Refuted, Suspected
 from memberlist.keyring import metallb_key
 from memberlist.messages import State
+from tests.marks import LONG
 from tests.simulation.network import Power
 from tests.simulation.ring import Ring
 
@@ -33,14 +34,14 @@ def crash(size: int, seed: int, *, power: Power = Power.HOST_GONE) -> tuple[floa
 @pytest.mark.parametrize("size", [2, 3, 5, 10])
 @pytest.mark.parametrize("power", [Power.HOST_GONE, Power.PROCESS_KILLED])
 def test_every_crash_is_declared_by_all_within_the_documented_bound(size: int, power: Power) -> None:
-    for seed in range(10):
+    for seed in range(10 if LONG else 3):
         first, last = crash(size, seed, power=power)
         assert first >= LAN.probe_interval_s + 4.0 - 1e-9  # One probe interval and the least suspicion.
         assert last <= detection_time_max_s(LAN, size)
         assert last - first <= 1.0
 
 
-@pytest.mark.parametrize("size", [3, 10])
+@pytest.mark.parametrize("size", [3, 10] if LONG else [3])
 def test_detection_takes_as_long_as_the_formula_says(size: int) -> None:
     firsts = [crash(size, seed)[0] for seed in range(60)]
     assert statistics.mean(firsts) == pytest.approx(detection_time_mean_s(LAN, size), abs=0.35)

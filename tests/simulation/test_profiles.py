@@ -14,6 +14,7 @@ from memberlist.messages import State
 from memberlist.probe import REST_AFTER_S
 from memberlist.profiles import PROFILES, configured
 from memberlist.watch import successors
+from tests.marks import LONG
 from tests.simulation import measure
 from tests.simulation.measure import Cell
 from tests.simulation.network import Link, Power
@@ -31,9 +32,9 @@ def ring_of(profile: str, n: int, seed: int, **settings: Any) -> Ring:
 
 
 @pytest.mark.parametrize(("profile", "p50_s", "max_s"), [("subsecond", 0.72, 0.95), ("ring", 0.45, 0.5)])
-@pytest.mark.parametrize("n", [3, 10])
+@pytest.mark.parametrize("n", [3, 10] if LONG else [3])
 def test_all_members_know_of_a_crash_within_the_promise(profile: str, p50_s: float, max_s: float, n: int) -> None:
-    everyone = measure.measure(Cell("crash", profile, n), 100)["all"]
+    everyone = measure.measure(Cell("crash", profile, n), 100 if LONG else 25)["all"]
     assert percentile(everyone, 0.5) <= p50_s
     assert max(everyone) <= max_s
 
@@ -64,7 +65,7 @@ def test_a_stall_of_a_second_is_no_death(profile: str) -> None:
 @pytest.mark.parametrize("profile", FAST)
 def test_a_twentieth_of_the_packets_lost_is_no_death(profile: str) -> None:
     ring = ring_of(profile, 5, 1, loss=0.05)
-    ring.run(60)
+    ring.run(60 if LONG else 20)
     assert ring.wrong_deaths == []
 
 
@@ -177,7 +178,7 @@ def test_of_two_members_none_takes_itself_for_isolated() -> None:
 
 def test_suspicions_under_loss_are_as_many_as_the_formula_says() -> None:
     """Packets only: [1-(1-p)^2] [1-(1-p)^4]^3 for each probe, one a second and member."""
-    loss, n, seconds = 0.15, 10, 600.0
+    loss, n, seconds = 0.15, 10, 600.0 if LONG else 200.0
     ring = Ring(n, seed=1, loss=loss, checked=False, recorded=False, stream_pings=False, suspicion_mult=60)
     for name in ring.nodes:
         if name != "n1":

@@ -18,6 +18,7 @@ from release.product import product
 from tests.house.manifests import MANIFESTS, Objects, by_name, with_components
 from tests.house.newest_metallb import NEWEST
 from tests.integration.release.helm import NAMESPACE, Values, ignored, template
+from tests.marks import LONG
 
 pytestmark = pytest.mark.timeout(600)
 EVERYTHING = """
@@ -136,7 +137,7 @@ def test_every_value_has_an_effect() -> None:
     tested_below = {"frr-k8s", "confirm"}
     changed = {
         path: with_value(everything if path[0] in need_memberlist else without, path, another(path[-1], value))
-        for path, value in current.items()
+        for path, value in list(current.items())[:: 1 if LONG else 4]
         if not tested_below & {*path}
     }
     before = {True: template(everything), False: template(without)}

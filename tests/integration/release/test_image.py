@@ -15,10 +15,12 @@ from kube.resources import SECRETS
 from release import debian
 from release.files import cached_dir
 from release.smoke_test import smoke_test
+from release.wheels import host_architecture
 from tests.api_servers import access_to
 from tests.builders import NAMESPACE
 from tests.integration.permissions import tokens
 from tests.integration.release.container import RUNC, running, unpacked
+from tests.marks import long
 from tests.ports import free_port
 from tests.unit.controller.cluster import a_cluster
 
@@ -45,8 +47,26 @@ def root(archive: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     return unpacked(archive, tmp_path_factory.mktemp("root"))
 
 
+@long
 def test_the_same_input_gives_the_same_image(archive: Path, tmp_path: Path) -> None:
     assert built(tmp_path, seed=2).read_bytes() == archive.read_bytes()
+
+
+def test_the_same_source_gives_the_same_layer() -> None:
+    program = (
+        "import sys; from release.files import *; from release.product import ROOT; tree = package_files(ROOT, ['kube']);"
+        "sys.stdout.buffer.write(compressed(tar(tree | compiled(tree), timestamp=0)))"
+    )
+    one, other = (
+        subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, env=os.environ | {"PYTHONHASHSEED": seed})
+        for seed in "12"
+    )
+    assert one == other
+
+
+def test_a_program_that_does_not_start_fails_the_build() -> None:
+    with pytest.raises(SystemExit, match="the image is broken: `/usr/bin/metallb-py controller --help` failed"):
+        smoke_test([], host_architecture())
 
 
 async def test_the_controller_gives_addresses_as_nobody_with_nothing_but_flags(root: Path, tmp_path: Path) -> None:
@@ -82,6 +102,7 @@ def test_the_sbom_names_the_distribution_and_source_packages(archive: Path) -> N
     assert "kubernetes" not in purls
 
 
+@long
 @pytest.mark.offered("Debian on amd64")
 def test_python_from_debian_13_starts_and_a_missing_library_fails_the_build(tmp_path: Path) -> None:
     listing = ["apt-get", "indextargets", "--no-release-info", "--format", "$(RELEASE) $(REPO_URI)"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import platform
 import subprocess
 import sys
 import zipfile
@@ -10,15 +11,27 @@ from pathlib import Path
 
 import pytest
 
-from release.lbctl import lbctl
+from release import lbctl
 from release.product import ROOT
+from tests.marks import LONG
 
 pytestmark = pytest.mark.timeout(600)
 
 
-def test_it_runs_where_nothing_but_python_is(tmp_path: Path) -> None:
+@pytest.fixture(scope="module")
+def zipapp() -> bytes:
+    """Each system and version of Python costs a run of pip, so only the long form has all sixteen."""
+    with pytest.MonkeyPatch.context() as patch:
+        if not LONG:
+            systems = ("linux-x86_64", f"linux-{platform.machine()}")
+            patch.setattr(lbctl, "SYSTEMS", {name: lbctl.SYSTEMS[name] for name in systems})
+            patch.setattr(lbctl, "PYTHONS", sorted({f"3.{sys.version_info.minor}", lbctl.PYTHONS[-1]}))
+        return lbctl.lbctl(ROOT / "build" / "lbctl")
+
+
+def test_it_runs_where_nothing_but_python_is(zipapp: bytes, tmp_path: Path) -> None:
     file = tmp_path / "lbctl"
-    file.write_bytes(lbctl(ROOT / "build" / "lbctl"))
+    file.write_bytes(zipapp)
     broken = tmp_path / "broken.yaml"
     broken.write_text((ROOT / "docs/examples/pools.yaml").read_text().replace("addresses:", "adresses:", 1))
     python = Path(sys.base_prefix) / "bin" / f"python3.{sys.version_info.minor}"
@@ -37,9 +50,9 @@ def test_it_runs_where_nothing_but_python_is(tmp_path: Path) -> None:
     assert len(list((tmp_path / ".cache" / "lbctl").iterdir())) == 1
 
 
-def test_a_python_without_a_bundled_msgspec_gets_the_remedy_and_no_traceback(tmp_path: Path) -> None:
+def test_a_python_without_a_bundled_msgspec_gets_the_remedy_and_no_traceback(zipapp: bytes, tmp_path: Path) -> None:
     file = tmp_path / "lbctl"
-    with zipfile.ZipFile(io.BytesIO(lbctl(ROOT / "build" / "lbctl"))) as whole, zipfile.ZipFile(file, "w") as stripped:
+    with zipfile.ZipFile(io.BytesIO(zipapp)) as whole, zipfile.ZipFile(file, "w") as stripped:
         assert any("-linux-x86_64-3.14/" in name for name in whole.namelist())
         for name in whole.namelist():
             if not name.startswith("native/"):
