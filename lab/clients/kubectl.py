@@ -164,7 +164,9 @@ class Kubectl:
     @functools.cached_property
     def _access(self) -> tuple[Access, ssl.SSLContext]:
         access = admin_access(self.kubeconfig)
-        return access, ssl.create_default_context(cadata=(access.ca or b"").decode())
+        context = ssl.create_default_context(cadata=(access.ca or b"").decode())
+        context.set_ecdh_curve("prime256v1")  # Some machines prefer P-384, with which a handshake costs four times as much.
+        return access, context
 
     def _call(self, method: str, path: str, body: bytes | None = None, content_type: str = "application/json") -> bytes:
         """Make one request with the kubeconfig's credentials."""

@@ -24,7 +24,7 @@ from lab.runtime import cgroups
 from lab.runtime.processes import BASE_PATH
 
 _INIT: Final = Path(__file__).with_name("init.sh")
-_ENVIRONMENT: Final = {"PATH": BASE_PATH, "GOGC": "200", "GOMAXPROCS": "1"}
+_ENVIRONMENT: Final = {"PATH": BASE_PATH, "GOGC": "300", "GOMAXPROCS": "1"}
 """All hosts share a few CPUs: trade memory for them, and let no Go program spin on a second one."""
 
 

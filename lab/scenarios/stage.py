@@ -25,6 +25,9 @@ from lab.waiting import until
 
 SYSTEM: Final = "metallb-system"
 NAMESPACE: Final = "lab-scenarios"
+_OUR_CRDS: Final = (
+    "/apis/apiextensions.k8s.io/v1/customresourcedefinitions?fieldSelector=metadata.name=servicel2statuses.metallb.io"
+)
 BACKENDS: Final = "backend"
 NO_ANNOTATIONS: Final[Mapping[str, str]] = MappingProxyType({})
 
@@ -69,7 +72,10 @@ class Stage(Handle):
 
     async def install(self) -> None:
         """Apply the manifests and wait until the controller and a speaker on every node are ready."""
-        self.user.send(*MANIFESTS)
+        crds, base = MANIFESTS
+        if not self.user.items(_OUR_CRDS):  # Applying them again would take the API server seconds.
+            self.user.send(crds)
+        self.user.send(base)
         await self.until_speakers_ready()
 
     async def until_configurable(self) -> None:
