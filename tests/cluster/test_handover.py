@@ -2,8 +2,10 @@
 
 from lab.cluster import handovers
 from lab.cluster.handle import Cluster
+from tests.marks import long
 
 
+@long
 def test_handovers_requested_at_once_lose_no_connection(cluster: Cluster) -> None:
     handovers.deploy(cluster)
     attempts = handovers.measure(cluster, ["cluster", "local-same-nodes"], rounds=1)

@@ -19,6 +19,7 @@ from lab.waiting import until
 from tests.e2e.conftest import COMMAND_LIMIT_S, ROOT, Lab
 from tests.e2e.owners import until_healthy
 from tests.e2e.stages import a_stage
+from tests.marks import long
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft", "tshark")]
 
@@ -28,7 +29,8 @@ TWO_RESPONDERS_S = 0.5
 """Half of what it would take if the new owner were not heard; how long it takes is measured by bench.layer2."""
 
 
-@pytest.mark.parametrize("move", planned_moves.MOVES)
+# tests/cluster/test_helm.py and test_rolling_updates.py cover rollouts in every run.
+@pytest.mark.parametrize("move", [pytest.param(one, marks=long if "rolling" in one else ()) for one in planned_moves.MOVES])
 async def test_a_planned_move_loses_no_request_and_leaves_no_question_unanswered(lab: Lab, move: str) -> None:
     async with Stage.set(lab.paths) as stage:
         await until_healthy(stage)

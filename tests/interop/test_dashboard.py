@@ -9,6 +9,7 @@ import pytest
 
 from cli.dashboard.server import DashboardServer
 from tests.interop.dashboard_clusters import a_cluster_with
+from tests.marks import long
 from tools.browser import Browser, chromium
 
 pytestmark = pytest.mark.offered("Chromium")
@@ -49,7 +50,7 @@ TOO_WIDE = "document.documentElement.scrollWidth - document.documentElement.clie
 SEEN = "[...document.querySelectorAll('#addresses tbody tr')].filter(one => !one.hidden).map(one => one.cells[1].textContent)"
 
 
-@pytest.mark.parametrize("number", [5, 5000])
+@pytest.mark.parametrize("number", [5, pytest.param(5000, marks=long)])
 def test_every_service_is_there_and_can_be_read(browser: Browser, site: DashboardServer, number: int) -> None:
     site.show(a_cluster_with(number))
     browser.look()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.marks import long
 from tests.networks import rack
 from tests.networks.rack import MAC1, NODE, SWITCH, VIP4, VIPS, ip
 
@@ -41,9 +42,9 @@ def build(mode: str, top: str) -> None:
     [
         pytest.param("active-backup", "bond0", True, id="active-backup"),
         pytest.param(LACP, "bond0", True, id="802.3ad"),
-        pytest.param("active-backup", "bond0.20", True, id="vlan-on-bond"),
+        pytest.param("active-backup", "bond0.20", True, id="vlan-on-bond", marks=long),
         pytest.param("active-backup", "bond0.20", False, id="vlan-without-address"),
-        pytest.param("active-backup", "br20", True, id="bridge-over-vlan"),
+        pytest.param("active-backup", "br20", True, id="bridge-over-vlan", marks=long),
         pytest.param("active-backup", "br0.20", False, id="vlan-on-bridge-without-address"),
     ],
 )
