@@ -37,7 +37,7 @@ def test_the_test_after_a_failure_gets_a_new_lab(tmp_path: Path) -> None:
 def test_a_machine_that_cannot_run_kubernetes_skips_except_in_ci(required: str, outcome: str) -> None:
     unprivileged = ["setpriv", "--bounding-set=-sys_admin", "--inh-caps=-sys_admin"]
     command = [*unprivileged, sys.executable, "-m", "pytest", "-q", "-rs", "tests/cluster/test_lab_commands.py"]
-    environment = os.environ | {"METALLB_REQUIRE_CLUSTER": required, "METALLB_CLUSTER": ""}
+    environment = os.environ | {"METALLB_REQUIRE_CLUSTER": required, "METALLB_CLUSTER": "", "METALLB_LONG_TESTS": "1"}
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
     assert outcome in done.stdout, done.stdout + done.stderr
     assert "the lab needs network namespaces" in done.stdout
