@@ -20,9 +20,9 @@ from lab.cluster.testbed import install_metallb
 from lab.waiting import wait_for
 from release.chart import CHART
 from speaker.layer2.defense import FOREIGN_AFTER_S
+from tests.marks import long
 
 pytestmark = [pytest.mark.needs("promtool"), pytest.mark.timeout(3600)]
-long = pytest.mark.skipif(os.environ.get("METALLB_LONG_TESTS") != "1", reason="METALLB_LONG_TESTS=1 runs it")
 MONITORING = MANIFESTS / "components" / "prometheus"
 RULES = yaml.safe_load((MONITORING / "alerts.yaml").read_text())
 CHART_OPTIONS = (

@@ -7,15 +7,15 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-import pytest
 from kubernetes import client
 
 from lab.clients.kubectl import CommandError
 from lab.cluster.handle import NAMESPACE, Cluster
 from lab.network.topology import API_PORT, CONTROL_PLANE
 from lab.waiting import wait_for
+from tests.marks import long
 
-pytestmark = pytest.mark.skipif(os.environ.get("METALLB_LONG_TESTS") != "1", reason="long test: set METALLB_LONG_TESTS=1")
+pytestmark = long
 SECOND_PORT = API_PORT + 1
 
 

@@ -23,9 +23,9 @@ from lab.waiting import wait_for
 from release.chart import CHART
 from release.product import product
 from tests.cluster.metallb_chart import stand_in
+from tests.marks import LONG
 
 pytestmark = pytest.mark.timeout(1800)
-LONG = os.environ.get("METALLB_LONG_TESTS") == "1"
 RATE = 50
 FAILURES_MAX = RATE // 2
 """Connections that are open while the IP moves are reset. Replacing all speakers at once costs several times as many."""

@@ -22,9 +22,10 @@ from lab.pods.cache import OTHER_PROXY_LABEL
 from lab.waiting import until
 from tests.e2e.conftest import Lab
 from tests.e2e.installed import HOME, Installed, install, opened
+from tests.marks import LONG
 
 KILLS = int(os.environ.get("KILLS", "4"))
-PRESENT = 500 if "KILLS" in os.environ or os.environ.get("METALLB_LONG_TESTS") == "1" else 60
+PRESENT = 500 if "KILLS" in os.environ or LONG else 60
 CHURNING = PRESENT // 5
 USERS = 4
 POOL = "198.18.0.0-198.18.2.255"

@@ -8,7 +8,6 @@ test_chaos.py holds many more.
 from __future__ import annotations
 
 import asyncio
-import os
 import time
 from collections.abc import Mapping
 from pathlib import Path
@@ -22,12 +21,12 @@ from lab.waiting import until
 from tests.e2e.arp_capture import a_capture, catch_up
 from tests.e2e.conftest import Lab
 from tests.e2e.owners import ALL, SERVICES, answering, owners, split, until_answered_by
+from tests.marks import LONG
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft", "tshark")]
 
 SILENT_S = 2.0
 """By which a loser is silent: after the cut in the long form, which has the machine to itself, else once the gossip agrees."""
-LONG = os.environ.get("METALLB_LONG_TESTS") == "1"
 CUTS: Mapping[str, tuple[tuple[str, ...], tuple[frozenset[str], ...]]] = {
     "A|BC": (("partition", "n1 | n2,n3"), (frozenset({"n1"}), frozenset({"n2", "n3"}))),
     "AB|C": (("partition", "n1,n2 | n3"), (frozenset({"n1", "n2"}), frozenset({"n3"}))),

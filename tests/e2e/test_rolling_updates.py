@@ -8,7 +8,6 @@ addresses may be without an answer for a moment; what counts is that after each 
 from __future__ import annotations
 
 import copy
-import os
 import sys
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -26,12 +25,12 @@ from lab.waiting import until
 from tests.e2e.conftest import Lab
 from tests.e2e.stages import a_stage
 from tests.e2e.wire import questions
+from tests.marks import LONG
 from tests.programs import METALLB, unpack_released
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft"), pytest.mark.timeout(900)]
 
 SERVICES: Final = tuple(f"rolled-{number}" for number in range(6))
-LONG: Final = os.environ.get("METALLB_LONG_TESTS") == "1"
 STAYS_S: Final = 5.0 if LONG else 2.0
 NODES: Final = ("n1", "n2", "n3")
 OURS, RELEASED, BEFORE, SINCE = "this checkout", "the first release", "v0.16.1", "v0.16.2"

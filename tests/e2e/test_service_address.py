@@ -23,13 +23,13 @@ from lab.waiting import until, wait_for
 from tests.e2e.arp_capture import Frame, a_capture, ask, catch_up
 from tests.e2e.conftest import Lab, a_lab
 from tests.e2e.stages import a_stage, addresses, good_answers, once_possible
-from tests.marks import long
+from tests.marks import LONG, long
 from tests.patience import PATIENCE_S
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft")]
 
 KILLS = ("controller", "speaker", "apiserver")
-ORDERS = list(itertools.permutations(KILLS)) if os.environ.get("METALLB_LONG_TESTS") == "1" else [KILLS]
+ORDERS = list(itertools.permutations(KILLS)) if LONG else [KILLS]
 """In the short form only one: test_chaos.py kills them in others."""
 
 

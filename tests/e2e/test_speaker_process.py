@@ -26,6 +26,7 @@ from config.rules import ELECTION
 from kube.resources import EVENTS, L2_ADVERTISEMENTS, NODES
 from lab.waiting import until
 from tests.e2e.processes import ip
+from tests.marks import LONG
 from tests.speaker_cluster import NAMESPACE, Cluster, a_cluster
 
 pytestmark = pytest.mark.needs("root")
@@ -284,7 +285,7 @@ async def test_a_speaker_that_starts_without_an_api_server_waits_and_says_so(sta
 
 async def test_listed_speakers_that_do_not_answer_hold_it_back_for_fifteen_seconds(stage: Stage) -> None:
     """They are more than the descriptors that it may have."""
-    listed, descriptors = (1500, 1024) if os.environ.get("METALLB_LONG_TESTS") == "1" else (500, 400)
+    listed, descriptors = (1500, 1024) if LONG else (500, 400)
     for number in range(listed - len(ADDRESS)):
         await stage.cluster.speaker_pod(f"n{number}", str(IPv4Address("127.1.0.1") + number))
     await stage.cluster.service("web", VIP)

@@ -21,13 +21,14 @@ from tests.interop.bfd_neighbors import BIRD_NEAR, FRR_NEAR, ROUTES, watched, wa
 from tests.interop.bgp import running
 from tests.interop.neighbors import table
 from tests.interop.peers import BIRD_NS, FRR_NS, GOBGP_NS, US, run, wired
+from tests.marks import LONG
 from tests.patience import PATIENCE_S
 
 pytestmark = [pytest.mark.needs("root", "vtysh", "bird", "nft")]
 
 DOCS = Path(__file__).parents[2] / "docs"
 SILENCE_S = 2.0
-ROUNDS = 50 if os.environ.get("METALLB_LONG_TESTS") == "1" else 1
+ROUNDS = 50 if LONG else 1
 
 
 @contextmanager
