@@ -149,8 +149,9 @@ class TestConflicts:
         async with a_cluster(tmp_path) as cluster, by_hand(cluster.client) as (reconciler, stores, _):
             await with_pool(cluster, stores)
             put(stores, await cluster.service())
+            changed = await cluster.change("web", metadata={"annotations": {"example.com/a": "b"}})
             reconciler.reconcile()
-            put(stores, await cluster.change("web", metadata={"annotations": {"example.com/a": "b"}}))
+            put(stores, changed)
             await reconciler.writer.idle()
             assert ips(await cluster.get()) == "192.168.20.20"
             assert reconciler.counters.update_errors == 0
@@ -159,8 +160,9 @@ class TestConflicts:
         async with a_cluster(tmp_path) as cluster, by_hand(cluster.client) as (reconciler, stores, _):
             await with_pool(cluster, stores)
             put(stores, await cluster.service())
+            changed = await cluster.change("web", spec={"loadBalancerIP": "192.168.20.22"})
             reconciler.reconcile()
-            put(stores, await cluster.change("web", spec={"loadBalancerIP": "192.168.20.22"}))
+            put(stores, changed)
             await reconciler.writer.idle()
             assert ips(await cluster.get()) == ""
             reconciler.reconcile()

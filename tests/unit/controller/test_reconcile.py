@@ -56,6 +56,7 @@ async def test_a_complaint_is_repeated_only_when_it_changes(tmp_path: Path) -> N
             )
             put(stores, service)
             reconciler.reconcile()
+            await reconciler.writer.idle()
         assert heard.events == [("web", "AllocationFailed")] * 2
         assert heard.lines.count("address_refused") == 2
         put(stores, await cluster.change("web", metadata={"annotations": {"metallb.io/address-pool": None}}))
