@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from cli.__main__ import main
+from tests.patience import PATIENCE_S
 from tests.unit.kube.responder import Line, Request, listing, responding
 
 
@@ -30,6 +31,7 @@ async def test_in_a_pod_it_reads_the_cluster_of_the_home_kubeconfig_although_tha
         }
         (tmp_path / ".kube").mkdir()
         (tmp_path / ".kube" / "config").write_text(json.dumps(config))
+        monkeypatch.setattr("cli.options.RETRY_FOR_S", PATIENCE_S)
         monkeypatch.delenv("KUBECONFIG", raising=False)
         monkeypatch.setenv("HOME", str(tmp_path))
         monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")

@@ -28,12 +28,29 @@ from tests.unit.kube.logs import RecordingLog
 from tests.unit.kube.responder import Answer, Line, Request, connected, responding
 
 QUICK = LeaseTiming(1, 0.6, 0.2, 0.05)
+LASTING = LeaseTiming(600, 300, 0.2, 0.05)
+"""Renewed as often, but not lost if the real API server is slow."""
+
+
+class LoopClock:
+    """The event loop's time, which a test can put forward."""
+
+    ahead_s = 0.0
+
+    def __call__(self) -> ClockReading:
+        now = asyncio.get_running_loop().time() + self.ahead_s
+        return ClockReading(now, now)
 
 
 def an_elector(
-    client: KubeClient, identity: str, timing: LeaseTiming = QUICK, log: RecordingLog | None = None
+    client: KubeClient,
+    identity: str,
+    timing: LeaseTiming = QUICK,
+    log: RecordingLog | None = None,
+    clock: LoopClock | None = None,
 ) -> LeaderElector:
-    return LeaderElector(client, namespace="lb", name="the-lease", identity=identity, timing=timing, log=log or RecordingLog())
+    log, clock = log or RecordingLog(), clock or LoopClock()
+    return LeaderElector(client, namespace="lb", name="the-lease", identity=identity, timing=timing, log=log, clock=clock)
 
 
 @asynccontextmanager
@@ -70,12 +87,12 @@ async def spec(client: KubeClient) -> dict[str, Any]:
 
 async def test_a_leader_writes_the_lease_and_gives_it_back(tmp_path: Path) -> None:
     async with a_client(tmp_path) as client, asyncio.timeout(PATIENCE_S):
-        first = an_elector(client, "a")
+        first = an_elector(client, "a", LASTING)
         async with running(first):
             await first.until_leading()
             assert first.leads()
             said = await spec(client)
-            assert (said["holderIdentity"], said["leaseDurationSeconds"], said["leaseTransitions"]) == ("a", 1, 0)
+            assert (said["holderIdentity"], said["leaseDurationSeconds"], said["leaseTransitions"]) == ("a", 600, 0)
             assert re.fullmatch(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z", said["renewTime"])
             renewed = client.watch(
                 LEASES, resource_version=(await client.get(LEASES, "the-lease", "lb")).metadata.resource_version
@@ -95,7 +112,8 @@ async def test_a_leader_writes_the_lease_and_gives_it_back(tmp_path: Path) -> No
 
 async def test_another_one_takes_over_when_a_leader_vanishes_and_not_before(tmp_path: Path) -> None:
     async with a_client(tmp_path) as client, asyncio.timeout(PATIENCE_S):
-        first, second = an_elector(client, "a"), an_elector(client, "b")
+        clock, renewed_rarely = LoopClock(), LeaseTiming(600, 300, 200, 0.05)
+        first, second = (an_elector(client, name, renewed_rarely, clock=clock) for name in "ab")
         async with running(first):
             await first.until_leading()
             async with running(second):
@@ -103,6 +121,7 @@ async def test_another_one_takes_over_when_a_leader_vanishes_and_not_before(tmp_
                 assert second.candidate.holder == "a"
                 assert first.leads()
                 assert not second.leads()
+        clock.ahead_s = 601
         async with running(second):
             await second.until_leading()
             assert not first.leads()
@@ -256,7 +275,7 @@ async def test_a_lease_is_given_back_although_the_answer_to_its_last_renewal_nev
         await line.answer(200, lease)
 
     log = RecordingLog()
-    async with an_elector_with_handler(answer, log, LeaseTiming(600, 300, 0.2, 0.05)) as leadership:
+    async with an_elector_with_handler(answer, log, LASTING) as leadership:
         async with running(leadership):
             await renewed.wait()
         await leadership.release()

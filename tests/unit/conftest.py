@@ -1,0 +1,5 @@
+"""These tests run at low priority, so their event loop must not count the time in which it gets no CPU."""
+
+from tests.idle_clock import pytest_asyncio_loop_factories
+
+__all__ = ["pytest_asyncio_loop_factories"]
