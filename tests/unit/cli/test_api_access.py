@@ -31,7 +31,7 @@ async def test_in_a_pod_it_reads_the_cluster_of_the_home_kubeconfig_although_tha
         }
         (tmp_path / ".kube").mkdir()
         (tmp_path / ".kube" / "config").write_text(json.dumps(config))
-        monkeypatch.setattr("cli.options.RETRY_FOR_S", PATIENCE_S)
+        monkeypatch.setattr("cli.facts.collect.RETRY_FOR_S", PATIENCE_S)
         monkeypatch.delenv("KUBECONFIG", raising=False)
         monkeypatch.setenv("HOME", str(tmp_path))
         monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
