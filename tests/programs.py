@@ -19,6 +19,7 @@ from typing import Final
 import pytest
 
 from lab.supervision.lifecycle import PrerequisiteError
+from tests.marks import LONG
 
 ROOT: Final = Path(__file__).parents[1]
 RELEASED: Final = "d77255b"
@@ -54,9 +55,7 @@ class Programs:
     """Where MetalLB's speakers are, or are built."""
 
     named: str = field(default_factory=lambda: os.environ.get("METALLB_PROGRAMS", ""))
-    may_build: bool = field(
-        default_factory=lambda: os.environ.get("METALLB_LONG_TESTS") == "1" and shutil.which("go") is not None
-    )
+    may_build: bool = LONG and shutil.which("go") is not None
 
     def offered(self) -> bool:
         """Whether they are there or can be built."""

@@ -1,7 +1,6 @@
 """The Announced condition and `lbctl explain` agree with what the client sees, with and without access to /status."""
 
 import json
-import os
 from collections.abc import Iterator
 
 import pytest
@@ -11,6 +10,7 @@ from lab.cluster.handle import NAMESPACE, Cluster
 from lab.faults import model as faults
 from lab.waiting import wait_for
 from tests.cluster.services import create_service
+from tests.marks import long
 
 
 @pytest.fixture(autouse=True)
@@ -43,9 +43,7 @@ def test_a_bgp_service_is_announced_only_once_a_session_is_established(cluster: 
     expect(cluster, "routed", "Announced")
 
 
-@pytest.mark.skipif(
-    not os.environ.get("METALLB_LONG_TESTS"), reason="waits for a node to be NotReady; set METALLB_LONG_TESTS=1"
-)
+@long
 def test_a_service_is_not_announced_once_its_only_eligible_node_is_dead(cluster: Cluster) -> None:
     controllers = cluster.get("pods", "-n", NAMESPACE, "-l", "component=controller")["items"]
     victim = min({*cluster.nodes} - {pod["spec"]["nodeName"] for pod in controllers})

@@ -25,9 +25,9 @@ from lab.supervision.cleanup import leftovers
 from lab.waiting import WaitTimeoutError, wait_for
 from tests.e2e.conftest import ROOT, Lab, a_lab
 from tests.e2e.workloads import a_deployment, a_service, ready_pods
-from tests.marks import long
+from tests.marks import LONG, long
 
-pytestmark = [pytest.mark.needs("root", "nft"), pytest.mark.timeout(1800 if os.environ.get("METALLB_LONG_TESTS") else 600)]
+pytestmark = [pytest.mark.needs("root", "nft"), pytest.mark.timeout(1800 if LONG else 600)]
 
 POINTS = {"kill": 6, "fail": 4}
 
@@ -74,7 +74,7 @@ def set_up_actions(lab: Lab) -> int:
 
 def points(total: int, wanted: int) -> list[int]:
     """So many actions, spread evenly, the first and the last among them; all of them in the long form."""
-    if os.environ.get("METALLB_LONG_TESTS"):
+    if LONG:
         return list(range(1, total + 1))
     return sorted({1 + round(index * (total - 1) / (wanted - 1)) for index in range(wanted)})
 
