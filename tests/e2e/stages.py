@@ -12,7 +12,6 @@ from kube.resources import SERVICES
 from lab.scenarios.stage import NAMESPACE, Stage
 from lab.waiting import until
 from tests.e2e.conftest import Lab
-from tests.patience import PATIENCE_S
 
 T = TypeVar("T")
 
@@ -50,7 +49,6 @@ async def good_answers(stage: Stage, address: str, count: int = 20) -> None:
         lambda: (
             len([a for a in stage.client.attempts if a.good and a.address == address and a.start >= since]) >= count or None
         ),
-        limit_s=PATIENCE_S,
         what=f"{count} good answers from {address} (before: {len(good)})",
     )
     stage.client.stop()

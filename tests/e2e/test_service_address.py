@@ -185,7 +185,7 @@ async def test_while_the_api_server_is_away_addresses_are_answered_and_taken_ove
         try:
             since = time.monotonic()
             stage.client.start(address)
-            await stage.client.first_good(after=since, limit_s=PATIENCE_S)
+            await stage.client.first_good(after=since)
             assert stage.owner_by_mac(stage.client.mac_of(address)) not in {None, owner}
             lab.command("api", "start")
         finally:
