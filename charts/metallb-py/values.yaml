@@ -47,7 +47,7 @@ crds:
   validationFailurePolicy: Ignore
 
 controller:
-  # -- Install the controller.
+  # -- Install the controller. Without it there is no generated memberlist Secret; name your own in `speaker.secretName`.
   enabled: true
   # -- With 2, a standby runs on another node.
   replicas: 1

@@ -30,7 +30,7 @@ CHART_OPTIONS = (
     "speaker.memberlist.enabled=false,speaker.bgp=false,speaker.frr.enabled=true",
     "speaker.nodeHealth.enabled=false,speaker.wanConfig=true,frrk8s.enabled=true,controller.webhookMode=onlywebhook",
     "speaker.enabled=false",
-    "controller.enabled=false",
+    "controller.enabled=false,speaker.secretName=own-key",  # The generated Secret is deleted with the controller.
 )
 
 
@@ -83,6 +83,7 @@ def test_no_chart_option_fires_an_alert(empty_cluster: Cluster, tmp_path: Path) 
     cluster, release = empty_cluster, ("metallb", CHART, f"--namespace={NAMESPACE}")
     cluster.helm("install", *release, "--create-namespace")
     cluster.kubectl("apply", "-f", MONITORING / "access.yaml")
+    cluster.kubectl("create", "secret", "generic", "own-key", "-n", NAMESPACE, "--from-literal=secretkey=0123456789abcdef")
     cluster.deploy_web()
     for options in CHART_OPTIONS:
         cluster.helm("upgrade", *release, "--reset-values", f"--set={options}")
