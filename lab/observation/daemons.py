@@ -14,6 +14,8 @@ import aiohttp
 import msgspec
 
 from lab.paths import Paths
+from speaker.decide.health import Check
+from speaker.health import status as health_status
 from telemetry.unix import short_path
 
 DAEMONS = ("controller", "speaker")
@@ -76,8 +78,14 @@ def _announcers(found: Sequence[dict[str, Any]], nodes: frozenset[str]) -> dict[
     announcing: dict[str, list[str]] = {}
     for node in sorted(nodes):
         known = {member["name"] for member in speakers[node]["gossip"]["members"] or () if member["state"] == "alive"}
-        if known != nodes:
+        if known != nodes or _awaits_kube_proxy(speakers[node], nodes):
             return None
         for service, decision in speakers[node]["plan"]["services"].items():
             announcing.setdefault(service, []).extend([node] if decision["announcing"] else [])
     return announcing
+
+
+def _awaits_kube_proxy(status: dict[str, Any], nodes: frozenset[str]) -> bool:
+    """Return whether a speaker passes over a node that has just booted. That node is about to take its IPs back."""
+    health = health_status.read(status)
+    return any(fault.check is Check.KUBE_PROXY_STARTING for node in health if node in nodes for fault in health[node].faults)

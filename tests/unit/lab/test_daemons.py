@@ -7,6 +7,8 @@ from typing import Any
 import pytest
 
 from lab.observation.daemons import converged, settled_owner
+from speaker.decide.health import Check, Fault, NodeHealth
+from speaker.health import status as health_status
 
 NODES = frozenset({"n1", "n2"})
 
@@ -39,3 +41,13 @@ def test_speakers_are_at_rest_when_every_service_has_one_owner() -> None:
 )
 def test_speakers_that_disagree_or_are_busy_are_not(second: dict[str, Any]) -> None:
     assert not converged([speaker_status("n1", "a"), second], NODES)
+
+
+@pytest.mark.parametrize(
+    ("node", "check", "owner"),
+    [("n2", Check.KUBE_PROXY_STARTING, None), ("n3", Check.KUBE_PROXY_STARTING, "n1"), ("n2", Check.NODE_DRAINING, "n1")],
+)
+def test_no_owner_is_settled_while_a_booted_node_waits_for_kube_proxy(node, check, owner) -> None:
+    health = health_status.write({node: NodeHealth((Fault(check),))})
+    found = [speaker_status("n1", "a", "b") | {"health": health}, speaker_status("n2")]
+    assert settled_owner(found, "a", NODES) == owner
