@@ -28,11 +28,13 @@ NODE, SWITCH, CLIENT, POD = (f"rack{os.getpid()}-{name}" for name in ("node", "s
 ETH_P_ALL = 3
 
 
-def ip(namespace: str, commands: str) -> str:
+def ip(namespace: str, commands: str, *options: str) -> str:
     """Run `ip` commands, separated by semicolons or lines, in one process: the guest starts processes slowly."""
     with inside(namespace):
         script = commands.replace(";", "\n")
-        return subprocess.run(["ip", "-batch", "-"], input=script, text=True, check=True, stdout=subprocess.PIPE).stdout
+        return subprocess.run(
+            ["ip", *options, "-batch", "-"], input=script, text=True, check=True, stdout=subprocess.PIPE
+        ).stdout
 
 
 def sysctl(namespace: str, name: str, value: int) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from lab.waiting import wait_for
 from tests.marks import long
 from tests.networks import rack
 from tests.networks.rack import MAC1, NODE, SWITCH, VIP4, VIPS, ip
@@ -11,6 +12,7 @@ from tests.networks.rack import MAC1, NODE, SWITCH, VIP4, VIPS, ip
 pytestmark = [pytest.mark.needs("root"), pytest.mark.kernel("bond", "vlan")]
 
 LACP = "802.3ad lacp_rate fast"
+DISTRIBUTING = "ad_actor_oper_port_state 63 "
 VLAN = "link add bond0.20 link bond0 up type vlan id 20"
 STACKS = {
     "bond0": "",
@@ -35,6 +37,9 @@ def build(mode: str, top: str) -> None:
     attach = "link set {0} master core" if top == "bond0" else "link add {0}.20 link {0} up master core type vlan id 20"
     ip(SWITCH, ";".join([*switch, *map(attach.format, trunks)]))
     ip(NODE, f"{bond}; link set eth1 master bond0; link set eth2 master bond0; link set bond0 up; {STACKS[top]}")
+    if mode == LACP:  # Traffic already passes while the ends negotiate, but with gaps.
+        for end in (NODE, SWITCH):
+            wait_for(lambda end=end: ip(end, "link show", "-details").count(DISTRIBUTING) == 2, f"LACP on both ports of {end}")
 
 
 @pytest.mark.parametrize(
@@ -58,14 +63,16 @@ async def test_traffic_survives_a_bond_failover(mode: str, top: str, *, has_addr
     async with rack.responder() as (engine, watch):
         rack.announce_on(engine, *(link.name for link in watch.links))
         await rack.until_delivered(*vips)
-        assert [await rack.repliers(vip) for vip in vips] == [[MAC1]] * len(vips)
+        for vip in vips:
+            await rack.until_repliers(vip, [MAC1])
         rack.seed_client_cache(MAC1, "permanent")
         rack.cancel_repeats(engine)
 
         ip(SWITCH, "link set port1 down")
 
         await rack.until_delivered(*vips)
-        assert [await rack.repliers(vip) for vip in vips] == [[MAC1]] * len(vips)
+        for vip in vips:
+            await rack.until_repliers(vip, [MAC1])
 
 
 async def test_each_vlan_answers_only_for_its_own_pool() -> None:
