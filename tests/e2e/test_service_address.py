@@ -30,7 +30,6 @@ pytestmark = [pytest.mark.needs("root", "nginx", "nft")]
 
 KILLS = ("controller", "speaker", "apiserver")
 ORDERS = list(itertools.permutations(KILLS)) if LONG else [KILLS]
-"""In the short form only one: test_chaos.py kills them in others."""
 
 
 # Frames

@@ -21,7 +21,7 @@ from config.values import parse_range, show_range
 from tests.builders import a_pool_document, an_l2_document
 from tests.marks import LONG
 
-UNTIMED = settings(deadline=None, max_examples=100 if LONG else 40)  # No deadline: the host may be busy.
+UNTIMED = settings(max_examples=100 if LONG else 40)
 
 TEXTS = st.one_of(
     st.text(max_size=6),

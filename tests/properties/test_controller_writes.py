@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import msgspec
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from config.model import AddressRange, Config, IPAddress, ServiceKey
@@ -22,11 +22,7 @@ from controller.decide.writes import Write
 from tests.builders import a_config, a_pool, a_service, a_use, addresses
 from tests.marks import LONG
 
-UNTIMED = settings(  # No deadline: the host may be busy. EXAMPLES=100000 is the long form.
-    max_examples=int(os.environ.get("EXAMPLES", "2000" if LONG else "400")),
-    deadline=None,
-    suppress_health_check=[HealthCheck.too_slow],
-)
+UNTIMED = settings(max_examples=int(os.environ.get("EXAMPLES", "2000" if LONG else "400")))  # EXAMPLES=100000 is the long form.
 NAMES = ("a", "b", "c", "d")
 USES = {"a": a_use("k"), "b": a_use("k", ports="TCP/81"), "c": a_use(""), "d": a_use("k")}
 """a may share with b, and b with d. A user who changes these on live Services can make two show one IP."""

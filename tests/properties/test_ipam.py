@@ -11,7 +11,7 @@ from random import Random
 from typing import Any
 
 import msgspec
-from hypothesis import HealthCheck, example, given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from config.model import Config, InterfaceName, IPAddress, L2Advertisement, PoolName, RetentionPolicy, ServiceKey
@@ -22,11 +22,7 @@ from controller.decide.world import NO_NODES, NOTHING_RECORDED, FamilyPolicy, No
 from tests.builders import a_config, a_pool, a_service, a_use, a_world, addresses
 from tests.marks import LONG
 
-UNTIMED = settings(  # No deadline: the host may be busy. EXAMPLES=100000 is the long form.
-    max_examples=int(os.environ.get("EXAMPLES", "200" if LONG else "60")),
-    deadline=None,
-    suppress_health_check=[HealthCheck.too_slow],
-)
+UNTIMED = settings(max_examples=int(os.environ.get("EXAMPLES", "200" if LONG else "60")))  # EXAMPLES=100000 is the long form.
 
 CONFIGS = (
     a_config(a_pool("a", "10.0.0.0/30")),

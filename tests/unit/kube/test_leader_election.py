@@ -317,11 +317,9 @@ def test_slow_writes_do_not_cost_the_leadership(duration_s: int, write_s: float)
             )
 
     async def main() -> None:
-        now = asyncio.get_running_loop().time
         credentials = Credentials(lambda: Access("https://api", verify=False))
         client = KubeClient(cast("Any", SlowServer()), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), credentials)
-        timing, clock = LeaseTiming.of(duration_s), lambda: ClockReading(now(), now())
-        async with running(LeaderElector(client, namespace="lb", name="l", identity="a", timing=timing, log=log, clock=clock)):
+        async with running(an_elector(client, "a", LeaseTiming.of(duration_s), log)):
             await asyncio.sleep(120)
 
     log = RecordingLog()
