@@ -15,7 +15,7 @@ from release.product import CHART, ROOT
 
 SHARED: Final = ("crds/*.yaml", "*/prometheus/alerts.yaml", "*/prometheus/dashboard.json", "*/fast-failover/policy.yaml")
 DESCRIPTION: Final = "# -- "
-BOOLEAN_SECTIONS: Final = frozenset({"fastFailover", "migration", "rbac", "crds"})
+BOOLEAN_SECTIONS: Final = frozenset({"recommended", "fastFailover", "migration", "rbac", "crds"})
 """Sections whose switches are type-checked: the string "false" would turn them on."""
 
 

@@ -8,6 +8,8 @@ naming: auto
 nameOverride: ''
 fullnameOverride: ''
 loadBalancerClass: ''
+recommended:
+  enabled: false
 fastFailover:
   enabled: false
   scope: LoadBalancer

@@ -18,6 +18,10 @@ fullnameOverride: ""
 # -- Handle only Services of this class. Empty: those without a class.
 loadBalancerClass: ""
 
+recommended:
+  # -- The recommended install. Overrides the next three values with `true`, `All` and `true`. Needs Kubernetes 1.30.
+  enabled: false
+
 fastFailover:
   # -- Detect a dead node in under a second and mark its Pods not ready. A pause of over half a second (by default about 3 s) then moves a node's IPs and breaks their connections, unless traffic steering is on. Lets speakers patch `pods/status`; needs Kubernetes 1.30.
   enabled: false

@@ -15,6 +15,7 @@ from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster
 from lab.cluster.testbed import apply_manifests
 from lab.supervision import cleanup
 from tests.cluster.speakers import replace_speakers
+from tests.house.manifests import RECOMMENDED
 from tests.programs import skip_if_missing
 
 PREVIOUS_RELEASE = os.environ.get("METALLB_PREVIOUS_RELEASE", "b9672030")
@@ -76,7 +77,8 @@ class SharedCluster:
         self._components = components
 
     def _delete_components(self, components: Iterable[str]) -> None:
-        files = (file for name in components for file in (MANIFESTS / "components" / name).glob("*.yaml"))
+        names = (name for one in components for name in (RECOMMENDED if one == "recommended" else (one,)))
+        files = (file for name in names for file in (MANIFESTS / "components" / name).glob("*.yaml"))
         if flags := [f"--filename={file}" for file in files if file.stem != "kustomization"]:
             self._cluster.kubectl("delete", *flags)
 

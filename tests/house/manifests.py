@@ -13,6 +13,8 @@ import yaml
 from release.product import ROOT
 
 MANIFESTS = ROOT / "manifests"
+RECOMMENDED = ("fast-failover", "fast-failover-all-services", "traffic-steering")
+"""The components that the component `recommended` consists of."""
 Objects = dict[tuple[str, str, str], Any]
 
 

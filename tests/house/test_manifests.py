@@ -9,9 +9,9 @@ import yaml
 
 from release.manifest import combined_manifest
 from release.product import product
-from tests.house.manifests import MANIFESTS, built, by_name, with_components
+from tests.house.manifests import MANIFESTS, RECOMMENDED, built, by_name, with_components
 
-COMPONENTS = sorted(path.name for path in (MANIFESTS / "components").iterdir())
+COMPONENTS = sorted(path.name for path in (MANIFESTS / "components").iterdir() if path.name not in RECOMMENDED)
 
 pytestmark = pytest.mark.needs("kubectl")
 

@@ -8,6 +8,10 @@ are filled in again from defaults.yaml, a generated copy: templates cannot read 
 {{- $_ := set . "Ignored" dict }}
 {{- include "metallb-py.fillDefaults" (dict "values" .Values "defaults" .Defaults "path" "" "ignored" .Ignored) }}
 {{- include "metallb-py.translateValues" . }}
+{{- if .Values.recommended.enabled }}
+  {{- $_ := set .Values "fastFailover" (dict "enabled" true "scope" "All") }}
+  {{- $_ := set .Values "trafficSteering" (dict "enabled" true) }}
+{{- end }}
 {{- end }}
 
 {{/* Fills in missing values, and records the keys that are not in values.yaml. Free-form maps are left alone. */}}

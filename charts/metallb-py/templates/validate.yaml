@@ -6,10 +6,11 @@
 {{- end }}
 
 {{- if .Values.fastFailover.enabled }}
+  {{- $switch := ternary "recommended.enabled" "fastFailover.enabled" .Values.recommended.enabled }}
   {{- if semverCompare "< 1.30.0-0" .Capabilities.KubeVersion.Version }}
-    {{- fail "fastFailover.enabled needs ValidatingAdmissionPolicy: upgrade to Kubernetes 1.30 or turn it off" }}
+    {{- fail (print $switch " needs ValidatingAdmissionPolicy: upgrade to Kubernetes 1.30 or turn it off") }}
   {{- else if not .Values.speaker.memberlist.enabled }}
-    {{- fail "fastFailover.enabled needs memberlist to detect dead nodes: set speaker.memberlist.enabled=true" }}
+    {{- fail (print $switch " needs memberlist to detect dead nodes: set speaker.memberlist.enabled=true") }}
   {{- end }}
 {{- end }}
 

@@ -15,7 +15,7 @@ import yaml
 from release.chart import CHART, generated
 from release.chart_archive import package_chart
 from release.product import product
-from tests.house.manifests import MANIFESTS, Objects, by_name, with_components
+from tests.house.manifests import MANIFESTS, RECOMMENDED, Objects, by_name, with_components
 from tests.house.newest_metallb import NEWEST
 from tests.integration.release.helm import NAMESPACE, Values, ignored, template
 from tests.marks import LONG
@@ -80,9 +80,19 @@ def test_the_defaults_render_the_manifests(tmp_path: Path) -> None:
 
 @pytest.mark.needs("kubectl")
 def test_the_switches_render_the_components(tmp_path: Path) -> None:
-    names = [path.name for path in (MANIFESTS / "components").iterdir() if not path.name.startswith("ingress-nginx")]
+    names = [
+        path.name for path in (MANIFESTS / "components").iterdir() if not path.name.startswith(("ingress-nginx", "recommended"))
+    ]
     service_monitors = objects((MANIFESTS / "components" / "prometheus" / "service-monitors.yaml").read_text())
     assert comparable(objects(template(EVERYTHING))) == comparable(with_components(tmp_path, *names) | service_monitors)
+
+
+@pytest.mark.needs("kubectl")
+def test_one_value_and_one_component_give_the_recommended_install(tmp_path: Path) -> None:
+    component = with_components(tmp_path, "recommended")
+    assert component == with_components(tmp_path, *RECOMMENDED)
+    chart = template("{recommended: {enabled: true}, prometheus: {scrapeAnnotations: true}}")
+    assert comparable(objects(chart)) == comparable(component)
 
 
 @pytest.mark.parametrize("name", ["manifests/ipaddresspools.yaml", "manifests/alerts.yaml", "defaults.yaml"])
@@ -134,11 +144,11 @@ def test_every_value_has_an_effect() -> None:
     need_memberlist = {"fastFailover": {}, "trafficSteering": {}}
     without = everything | need_memberlist
     current = dict(leaves(yaml.safe_load((CHART / "values.yaml").read_text()))) | dict(leaves(everything))
-    tested_below = {"frr-k8s", "confirm"}
+    tested_elsewhere = {"frr-k8s", "confirm", "recommended"}
     changed = {
         path: with_value(everything if path[0] in need_memberlist else without, path, another(path[-1], value))
         for path, value in list(current.items())[:: 1 if LONG else 4]
-        if not tested_below & {*path}
+        if not tested_elsewhere & {*path}
     }
     before = {True: template(everything), False: template(without)}
     with ThreadPoolExecutor(2) as pool:
@@ -283,6 +293,8 @@ def test_without_lookup_frr_k8s_needs_confirmation_and_keeps_its_metric_names() 
         ("--set=configInline.peers=x", "lbctl migrate convert"),
         ("--set=fastFailover.enabled=true --kube-version=1.29.4", "Kubernetes 1.30"),
         ("--set=fastFailover.enabled=true,speaker.memberlist.enabled=false", "memberlist.enabled=true"),
+        ("--set=recommended.enabled=true --kube-version=1.29.4", "recommended.enabled needs .* Kubernetes 1.30"),
+        ("--set-string=recommended.enabled=false", "boolean"),
         ("--set-string=fastFailover.enabled=false", "boolean"),
         ("--set=fastFailover.scope=all", "LoadBalancer"),
     ],
