@@ -8,6 +8,7 @@ contacts the other speakers. NoMembership replaces it when memberlist is disable
 from __future__ import annotations
 
 import asyncio
+import errno
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
@@ -193,6 +194,7 @@ class Membership:
             log.warning("gossip_not_encrypted", remedy="set --ml-secret-key-path")
         self.keyring = metallb_keyring(settings.secret) if settings.secret else None
         self._agent: Agent | None = None
+        self._bind_error: OSError | None = None
         self._members = MemberView(me)
         self._joiner = Joiner(
             me, self._config.bind_port, lambda: self._members.names, others, on_key_mismatch, wake=wake, dirty=dirty, log=log
@@ -243,6 +245,8 @@ class Membership:
         """Return why nothing may be announced yet; empty when it may."""
         if self._joiner.released:
             return ""
+        if self._bind_error is not None:
+            return str(self._bind_error.strerror)
         return "memberlist has not started yet" if self._agent is None else self._joiner.join_wait
 
     def report(self) -> Mapping[str, object]:
@@ -250,6 +254,9 @@ class Membership:
         members = () if self._agent is None else self._agent.members()
         return {
             "hold": self._join_wait,
+            "address": str(self._config.bind_address),
+            "bind_error": self._bind_error
+            and {"errno": errno.errorcode.get(self._bind_error.errno or 0, ""), "message": self._bind_error.strerror},
             "profile": self._config.profile if self._agent is None else self._agent.profile,
             "profile_configured": self._config.profile,
             "isolated": self._partition.isolated,
@@ -313,6 +320,8 @@ class Membership:
                 await agent.start()
             except OSError as error:
                 self._log.warning("gossip_cannot_bind", address=where, error=str(error), retry_s=BIND_RETRY_S)
+                self._bind_error = error
+                self._dirty.set()
                 await asyncio.sleep(BIND_RETRY_S)
             else:
                 self._log.info(
@@ -321,7 +330,7 @@ class Membership:
                     encrypted=self.keyring is not None,
                     profile=self._config.profile or "none",
                 )
-                self._agent = agent
+                self._agent, self._bind_error = agent, None
                 return agent
 
     def _on_event(self, event: MemberEvent) -> None:

@@ -90,6 +90,8 @@ async def test_nothing_is_bound_before_the_caches_are_complete() -> None:
         assert one.member.speakers.join_wait == "memberlist has not started yet"
         assert one.member.report() == {
             "hold": "memberlist has not started yet",
+            "address": "127.0.0.1",
+            "bind_error": None,
             "profile": "subsecond",
             "profile_configured": "subsecond",
             "isolated": False,
@@ -240,6 +242,12 @@ async def test_an_address_that_cannot_be_bound_is_named_and_tried_again() -> Non
             task = group.create_task(one.member.run(one.complete), name="gossip")
             await until(lambda: "gossip_cannot_bind" in one.log.events(), "a complaint")
             assert one.log.facts("gossip_cannot_bind")[0]["address"] == f"127.0.0.1:{port}"
+            message = f"memberlist cannot bind 127.0.0.1:{port}: Address already in use"
+            assert one.member.speakers.join_wait == message
+            assert one.member.report()["bind_error"] == {"errno": "EADDRINUSE", "message": message}
+            squatter.close()
+            await until(lambda: "gossip_started" in one.log.events(), "a second attempt")
+            assert one.member.report()["bind_error"] is None
             task.cancel()
 
 
