@@ -32,7 +32,10 @@ example: metallb-py lbctl check pools.yaml
 
 
 def command(name: str, arguments: Sequence[str], environment: Mapping[str, str], python: str) -> list[str] | None:
-    """Return the command line for a call; None if it is not clear which program to run."""
+    """Return the command line for a call; None if it is not clear which program to run.
+
+    Without -P, Python would prefer a cli.py or config.py in the current directory to our packages.
+    """
     if name in MODULES:
         program, rest = name, list(arguments)
     elif arguments and arguments[0] in MODULES:
@@ -40,7 +43,7 @@ def command(name: str, arguments: Sequence[str], environment: Mapping[str, str],
     elif arguments and arguments[0] in {"python", "python3"}:
         return [python, *arguments[1:]]
     elif "--version" in arguments or "-version" in arguments:
-        return [python, "-m", "bootstrap.version"]
+        return [python, "-P", "-m", "bootstrap.version"]
     elif arguments and arguments[0].startswith("-") and arguments[0] not in {"-h", "--help"}:
         on_a_node = environment.get("METALLB_NODE_NAME") or any(one.startswith("--node-name") for one in arguments)
         program, rest = "speaker" if on_a_node else "controller", list(arguments)
@@ -49,9 +52,9 @@ def command(name: str, arguments: Sequence[str], environment: Mapping[str, str],
     else:
         return None
     if program == "bgp" and "--version" in rest:
-        return [python, "-m", "bootstrap.version"]
+        return [python, "-P", "-m", "bootstrap.version"]
     module, *usual = MODULES[program]
-    return [python, "-m", module, *(rest or usual)]
+    return [python, "-P", "-m", module, *(rest or usual)]
 
 
 def _has_known_flag(daemon: str, arguments: Sequence[str]) -> bool:

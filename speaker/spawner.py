@@ -56,7 +56,7 @@ def is_valid_request(message: bytes, descriptors: int, *, started: bool) -> bool
 def command(child: bytes, folder: Path) -> list[str]:
     """Return the command line of a child. The child dies with this process, and can gain no capability."""
     module = ["speaker.bgp.exabgp_main", "server", str(folder / CONFIGURATION)] if child == b"exabgp" else ["speaker.bfd"]
-    return ["setpriv", "--no-new-privs", "--pdeathsig", "KILL", "--", sys.executable, "-m", *module]
+    return ["setpriv", "--no-new-privs", "--pdeathsig", "KILL", "--", sys.executable, "-P", "-m", *module]
 
 
 def serve(folder: Path, speakers: Sequence[socket.socket], listening: socket.socket | None = None) -> None:
@@ -182,10 +182,18 @@ def _spawn(argv: Sequence[str], standard: Sequence[int]) -> int:
     """Start a program with these as standard input, output and error; an error is printed there."""
     try:
         moves = [(os.POSIX_SPAWN_DUP2, one, number) for number, one in enumerate(standard)]
-        return os.posix_spawnp(argv[0], list(argv), ENVIRONMENT | os.environ, file_actions=moves)
+        return os.posix_spawnp(argv[0], list(argv), _environment(), file_actions=moves)
     except OSError as error:
         os.write(standard[2], f"{argv[0]} cannot be started: {error.strerror}\n".encode())
         raise _ConnectionClosedError from None
+
+
+def _environment() -> dict[str, str]:
+    """Return the environment of a child. It ignores the current directory, so it is told of a checkout that may not be installed."""
+    found, root = ENVIRONMENT | os.environ, Path(__file__).parents[1]
+    if os.access(root / "pyproject.toml", os.R_OK):
+        found["PYTHONPATH"] = os.pathsep.join(filter(None, (found.get("PYTHONPATH"), str(root))))
+    return found
 
 
 def _configure(descriptor: int, folder: Path) -> None:

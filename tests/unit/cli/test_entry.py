@@ -10,6 +10,7 @@ import pytest
 
 from cli import entry
 from release.product import product
+from speaker import spawner
 
 PYTHON = "/usr/bin/python3"
 
@@ -17,17 +18,17 @@ PYTHON = "/usr/bin/python3"
 @pytest.mark.parametrize(
     ("name", "arguments", "environment", "found"),
     [
-        ("metallb-py", "speaker --port=1", {}, "-m speaker --port=1"),
-        ("metallb-py", "bgp", {}, "-m speaker.spawner /run/bgp/exabgp /run/bgp/starter.sock"),
-        ("metallb-py", "bgp /a /b", {}, "-m speaker.spawner /a /b"),
-        ("metallb-py", "lbctl check x", {}, "-m cli check x"),
+        ("metallb-py", "speaker --port=1", {}, "-P -m speaker --port=1"),
+        ("metallb-py", "bgp", {}, "-P -m speaker.spawner /run/bgp/exabgp /run/bgp/starter.sock"),
+        ("metallb-py", "bgp /a /b", {}, "-P -m speaker.spawner /a /b"),
+        ("metallb-py", "lbctl check x", {}, "-P -m cli check x"),
         ("metallb-py", "python3 -m controller -x", {}, "-m controller -x"),
-        ("metallb-py", "--port=9120", {"METALLB_NODE_NAME": "a"}, "-m speaker --port=9120"),
-        ("metallb-py", "--port=9120 --node-name=a", {}, "-m speaker --port=9120 --node-name=a"),
-        ("metallb-py", "--port=9120", {"METALLB_DEPLOYMENT": "controller"}, "-m controller --port=9120"),
-        ("metallb-py", "--future", {"KUBERNETES_SERVICE_HOST": "10.96.0.1"}, "-m controller --future"),
-        ("speaker", "--port=9120", {}, "-m speaker --port=9120"),
-        ("lbctl", "explain svc/web", {}, "-m cli explain svc/web"),
+        ("metallb-py", "--port=9120", {"METALLB_NODE_NAME": "a"}, "-P -m speaker --port=9120"),
+        ("metallb-py", "--port=9120 --node-name=a", {}, "-P -m speaker --port=9120 --node-name=a"),
+        ("metallb-py", "--port=9120", {"METALLB_DEPLOYMENT": "controller"}, "-P -m controller --port=9120"),
+        ("metallb-py", "--future", {"KUBERNETES_SERVICE_HOST": "10.96.0.1"}, "-P -m controller --future"),
+        ("speaker", "--port=9120", {}, "-P -m speaker --port=9120"),
+        ("lbctl", "explain svc/web", {}, "-P -m cli explain svc/web"),
     ],
 )
 def test_a_program_is_told_by_its_name_or_its_surroundings(
@@ -54,3 +55,20 @@ def test_every_program_prints_the_version_of_the_release_and_starts_nothing(befo
     done = subprocess.run(command, env={"KUBECONFIG": "/nowhere"}, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")
     assert done.stdout.strip().endswith(product().version)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        *([sys.executable, "-IS", entry.__file__, program, "--help"] for program in ("controller", "speaker", "lbctl")),
+        [sys.executable, "-IS", entry.__file__, "bgp", "--version"],
+        spawner.command(b"bfd", Path()),
+        spawner.command(b"exabgp", Path()),
+    ],
+)
+def test_nothing_is_imported_from_the_current_directory(tmp_path: Path, command: list[str]) -> None:
+    for name in ("bootstrap", "cli", "config", "controller", "speaker", "yaml"):
+        (tmp_path / f"{name}.py").write_text("open('imported', 'w')")
+    done = subprocess.run(command, cwd=tmp_path, input="", capture_output=True, text=True, check=False)
+    assert not (tmp_path / "imported").exists()
+    assert "No module named" not in done.stderr
