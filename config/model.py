@@ -129,7 +129,7 @@ class Election(StrEnum):
     COMPATIBLE = "compatible"
     """By hash, as in MetalLB."""
     SPREAD = "balanced"
-    """By hash, spreading a pool's IPs evenly over the nodes."""
+    """By hash, spreading the IPs evenly over the nodes."""
     STICKY = "sticky"
     """By hash, but the announcing node keeps an IP while it is eligible."""
 

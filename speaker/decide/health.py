@@ -36,6 +36,13 @@ class Check(StrEnum):
     NODE_NOT_READY = "NodeNotReady"
 
 
+class Rules(IntEnum):
+    """Revisions of the election. One applies only once every speaker knows it, or an IP would have two owners in a rollout."""
+
+    FIRST = 0
+    BALANCE_ACROSS_POOLS = 1
+
+
 class Penalty(IntEnum):
     """How unlikely a node is to serve an IP. The lowest wins."""
 
@@ -102,7 +109,7 @@ class NodeHealth(msgspec.Struct, frozen=True):
     """`addresses` has one address of the node in each of its subnets. `bgp` says that it has an established BGP session.
 
     `stand_in` is the node that answers ARP and NDP for it while its speaker restarts. `peers_down` has the peer_id() of each
-    BGPPeer that selects the node and has no established session.
+    BGPPeer that selects the node and has no established session. `rules` are the newest election rules that its speaker knows.
     """
 
     faults: tuple[Fault, ...] = ()
@@ -110,6 +117,7 @@ class NodeHealth(msgspec.Struct, frozen=True):
     bgp: bool = False
     stand_in: NodeName | None = None
     peers_down: tuple[int, ...] = ()
+    rules: int = Rules.FIRST
 
     def faults_for(self, address: IPAddress, advertisements: Collection[str] = ()) -> list[Fault]:
         """Return the faults that affect an IP. One working L2Advertisement of those given is enough."""
@@ -136,3 +144,8 @@ class NodeHealth(msgspec.Struct, frozen=True):
 Health = Mapping[NodeName, NodeHealth]
 IGNORED: Final[Health] = MappingProxyType({})
 """The health of a cluster in which some speaker does not take part."""
+
+
+def agreed_rules(health: Health) -> int:
+    """Return the newest election rules that all speakers know."""
+    return min((one.rules for one in health.values()), default=Rules.FIRST)

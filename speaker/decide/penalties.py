@@ -10,7 +10,7 @@ from config.model import Config, IPAddress, NodeName
 from config.networks import Network
 from speaker.decide import election
 from speaker.decide.election import Ineligible, Match
-from speaker.decide.health import ADDRESSES_MAX, Penalty
+from speaker.decide.health import ADDRESSES_MAX, Penalty, agreed_rules
 from speaker.decide.world import Cluster, Service, World
 
 
@@ -36,6 +36,8 @@ def penalties(service: Service, world: World) -> Mapping[NodeName, int]:
 
 def same_ranking(before: Cluster, after: Cluster) -> bool:
     """Return True if the change in health between two states of the cluster cannot affect any decision."""
+    if agreed_rules(before.health) != agreed_rules(after.health):
+        return False
     return before.health == after.health or not any(_faulty(one) or _partial_subnets(one) for one in (before, after))
 
 

@@ -14,6 +14,7 @@ import msgspec
 from config.model import Election, InterfaceName, IPAddress, L2Advertisement, NodeName, PoolName, ServiceKey
 from speaker.decide import election, interfaces, penalties
 from speaker.decide.election import Ineligible, Match, elect
+from speaker.decide.health import Rules, agreed_rules
 from speaker.decide.reason import Reason
 from speaker.decide.spread import spread
 from speaker.decide.transfer import with_transfer_endpoints
@@ -140,8 +141,9 @@ def _uses_mode(kind: Election, found: Match) -> bool:
 
 @lru_cache(maxsize=2)  # A World is compared by identity; all its decisions share the result.
 def _spread_owners(world: World) -> Mapping[IPAddress, NodeName]:
-    """Return the owner of each IP in spread mode, computed per pool among the IP's equally good candidates."""
-    best: dict[PoolName, dict[IPAddress, tuple[NodeName, ...]]] = {}
+    """Return the owner of each IP in spread mode, among its equally good candidates. Older speakers balance each pool alone."""
+    together = agreed_rules(world.cluster.health) >= Rules.BALANCE_ACROSS_POOLS
+    best: dict[PoolName | None, dict[IPAddress, tuple[NodeName, ...]]] = {}
     for address, sharers in world.sharers.items():
         for service in (with_transfer_endpoints(world.services[key], world) for key in sharers):
             found = election.match_advertisements(service, world.cluster)
@@ -153,7 +155,7 @@ def _spread_owners(world: World) -> Mapping[IPAddress, NodeName]:
                 ranking = _ranked(service, found, agreed, world, handicaps)
                 merit = [(handicaps.get(node, 0), scores.get(node, 0)) for node in ranking]
                 equal = tuple(node for node, one in zip(ranking, merit, strict=True) if one == merit[0])
-                best.setdefault(found.pool, {})[address] = equal
+                best.setdefault(None if together else found.pool, {})[address] = equal
                 break
     return {address: node for pool in best.values() for address, node in spread(pool).items()}
 

@@ -11,6 +11,7 @@ import msgspec
 from config.model import NodeName
 from memberlist import effects
 from memberlist.effects import Endpoint, MemberEvent
+from speaker.decide.health import Rules
 from speaker.decide.world import Speakers
 from speaker.gossip.membership import Membership
 from speaker.health import messages, report
@@ -29,7 +30,7 @@ class HealthExchange:
         self.on_message: list[Callable[[NodeName, messages.Message], None]] = []
         self.membership = membership
         self._dirty = dirty
-        self._own = Report()
+        self._own = Report(rules=max(Rules))
         self._derived_from: Speakers | None = None
         self._speakers = Speakers()
         self._common = CommonFaults()

@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from config.model import InterfaceAddress, NodeName
-from speaker.decide.health import IGNORED, Check, Fault, Health, NodeHealth
+from speaker.decide.health import IGNORED, Check, Fault, Health, NodeHealth, Rules
 
 SIZE_MAX: Final = 480
 """memberlist allows 512 bytes, including its own marker."""
@@ -31,7 +31,7 @@ class KubeProxyState(IntEnum):
 class Report(msgspec.Struct, frozen=True, array_like=True, tag="health1"):
     """What a speaker publishes. `stands_in_for` is a restarting node, with its last report.
 
-    A change to the ranking needs a new tag: mixed versions then ignore health instead of disagreeing. Older releases skip
+    A change to the ranking needs new `rules`, or a new tag, with which mixed versions ignore health. Older releases skip
     fields that are appended.
     """
 
@@ -41,6 +41,7 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag="health1"):
     bgp: bool = False
     stands_in_for: tuple[NodeName, Report] | None = None
     peers_down: tuple[int, ...] = ()
+    rules: int = Rules.FIRST
 
     def __post_init__(self) -> None:
         for one in self.addresses:
@@ -88,7 +89,11 @@ def cluster_health(members: Collection[NodeName], reports: Mapping[NodeName, Rep
     def health_of(report: Report) -> NodeHealth:
         starting = (Fault(Check.KUBE_PROXY_STARTING),) if uses_kube_proxy and report.proxy is KubeProxyState.STARTING else ()
         return NodeHealth(
-            report.faults + starting, tuple(map(unpack, report.addresses)), report.bgp, peers_down=report.peers_down
+            report.faults + starting,
+            tuple(map(unpack, report.addresses)),
+            report.bgp,
+            peers_down=report.peers_down,
+            rules=report.rules,
         )
 
     health = {node: health_of(report) for node, report in live.items()}

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from config.model import NodeName
-from speaker.decide.health import IGNORED, Fault, Health, NodeHealth
+from speaker.decide.health import IGNORED, Fault, Health, NodeHealth, Rules
 from speaker.health.datapath import Path
 
 
@@ -22,6 +22,7 @@ def write(health: Health) -> Mapping[str, Any]:
             "bgp": one.bgp,
             "stand_in": one.stand_in,
             "peers_down": list(one.peers_down),
+            "rules": int(one.rules),
         }
         for node, one in sorted(health.items())
     }
@@ -47,6 +48,7 @@ def read(status: Mapping[str, Any]) -> Health:
                 one["bgp"],
                 one["stand_in"],
                 tuple(one.get("peers_down", ())),
+                one.get("rules", Rules.FIRST),
             )
             for node, one in status["health"].items()
         }

@@ -1,0 +1,62 @@
+"""`balanced` counts all pools together, but only once every speaker does."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Mapping
+from ipaddress import IPv4Address
+from itertools import product
+
+import msgspec
+from msgspec.structs import replace
+
+from config.model import AddressRange, Election, NodeName, Pool, PoolName
+from speaker.decide import penalties
+from speaker.decide.election import elect
+from speaker.decide.health import Rules
+from speaker.decide.plan import decide
+from speaker.decide.world import World
+from speaker.health import status
+from speaker.health.report import Report, cluster_health, decode, encode
+from tests.builders_speaker import a_config, a_service, a_world, an_advertisement
+
+NODES = tuple(map(NodeName, "abc"))
+IPS = [ip for last in range(1, 99) if elect(ip := IPv4Address(f"192.0.2.{last}"), NODES, {})[0] == "a"][:6]
+"""The hash gives them all to one node, and so does balancing each one-IP pool alone."""
+NEW = encode(Report(rules=max(Rules)))
+RELEASED = msgspec.msgpack.encode(["health1", [], [], 0, False, None, []])
+
+
+def world_of(metadata: Mapping[NodeName, bytes]) -> World:
+    pools = {PoolName(str(ip)): Pool(name=PoolName(str(ip)), ranges=(AddressRange(ip, ip),)) for ip in IPS}
+    advertisement = replace(an_advertisement(election=Election.SPREAD), pools=frozenset(pools))
+    config = replace(a_config(advertisement), pools=pools)
+    world = a_world("a b c", *(a_service(f"s{ip}", str(ip)) for ip in IPS), config=config)
+    health = cluster_health(metadata, {node: decode(meta) for node, meta in metadata.items()})
+    return replace(world, cluster=replace(world.cluster, all_ours=True, health=health))
+
+
+def counts(world: World) -> Counter[NodeName | None]:
+    return Counter(decide(one, world).winner for one in world.services.values())
+
+
+def test_six_pools_of_one_ip_give_three_nodes_two_each() -> None:
+    assert counts(world_of(dict.fromkeys(NODES, NEW))) == dict.fromkeys(NODES, 2)
+
+
+def test_beside_a_released_speaker_or_one_without_health_each_pool_is_balanced_alone() -> None:
+    for metadata in set(product((NEW, RELEASED, b""), repeat=3)) - {(NEW, NEW, NEW)}:
+        assert counts(world_of(dict(zip(NODES, metadata, strict=True)))) == {"a": 6}
+
+
+def test_nothing_moves_while_a_peer_stands_in_for_a_speaker_of_either_kind() -> None:
+    for restarting, expected in (RELEASED, {"a": 6}), (NEW, dict.fromkeys(NODES, 2)):
+        stand_in = encode(Report(rules=max(Rules), stands_in_for=(NODES[2], decode(restarting))))
+        assert counts(world_of({NODES[0]: NEW, NODES[1]: stand_in})) == expected
+
+
+def test_the_last_upgrade_has_every_service_decided_again_and_lbctl_follows() -> None:
+    after = world_of(dict.fromkeys(NODES, NEW)).cluster
+    assert not penalties.same_ranking(world_of({**dict.fromkeys(NODES, NEW), NODES[2]: RELEASED}).cluster, after)
+    assert status.read(json.loads(json.dumps({"health": status.write(after.health)}))) == after.health
