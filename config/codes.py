@@ -172,6 +172,20 @@ _ALL: Final = (
         ("EXTERNAL_IP_CONFLICT",),
     ),
     Code(
+        "LB022",
+        "IP conflict with the default gateway",
+        "The IP is a node's default gateway. Answering ARP or NDP for it would cut the network off from its router, so that node does not.",
+        "Request another IP for the Service, and remove the gateway from the pool.",
+        ("ADDRESS_OF_GATEWAY",),
+    ),
+    Code(
+        "LB023",
+        "Waiting for the Service's pool",
+        "The pool that the IP came from is missing, and pools are still being created, as in a restore. The IP is kept but not announced.",
+        "Create the pool, or request another one with metallb.io/address-pool. Otherwise the Service gets a new IP 10 minutes after the last pool was created.",
+        ("AWAITS_POOL",),
+    ),
+    Code(
         "LB030",
         "No matching advertisement",
         "No L2Advertisement or BGPAdvertisement selects the pool, the Service and a node.",

@@ -13,7 +13,7 @@ import msgspec
 
 from config.bgp_sessions import BGP_SESSIONS
 from config.ip_conflicts import TAKEN_ADDRESSES
-from config.networks import NETWORKS
+from config.networks import GATEWAYS, NETWORKS
 from config.problem import Finding, Severity
 from config.reservations import RESERVED_FOR
 from config.retention import KEEP_AT_MOST, KEPT_FOR
@@ -125,6 +125,7 @@ ANNOTATIONS: Final[Mapping[str, tuple[Annotation, ...]]] = MappingProxyType(
         "Namespace": (Annotation(f"{OWN_PREFIX}max-addresses", "5", "Quota of distinct IPs for its Services."),),
         "ConfigurationState": (
             Annotation(BGP_SESSIONS, "tor-1=up,tor-2=down", "State of the node's BGP sessions.", managed=True),
+            Annotation(GATEWAYS, "192.0.2.1", "The node's default gateways.", managed=True),
             Annotation(NETWORKS, '{"eth0": ["192.0.2.0/24"]}', "The node's subnets, by interface.", managed=True),
             Annotation(
                 TAKEN_ADDRESSES,

@@ -1,7 +1,7 @@
-"""The annotation in which a speaker publishes its node's subnets. Pure.
+"""The annotations in which a speaker publishes its node's subnets and default gateways. Pure.
 
 Only the node knows its prefix lengths. The controller reads them from the speaker's ConfigurationState to find IPs that no node
-can announce over layer 2.
+can announce over layer 2, or that belong to a router.
 """
 
 from __future__ import annotations
@@ -11,11 +11,13 @@ from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Final
 
-from config.model import InterfaceAddress, InterfaceName
+from config import ip_conflicts
+from config.model import InterfaceAddress, InterfaceName, IPAddress
 from config.rules import OWN_PREFIX
 
 NETWORKS: Final = f"{OWN_PREFIX}networks"
-"""Annotation of a speaker's ConfigurationState."""
+GATEWAYS: Final = f"{OWN_PREFIX}default-gateways"
+"""Annotations of a speaker's ConfigurationState."""
 MAX_LENGTH: Final = 16 * 1024
 """A node with more subnets publishes none, because a partial list would mislead."""
 
@@ -47,3 +49,13 @@ def read(text: str) -> Networks | None:
         return frozenset((InterfaceName(name), ip_network(one)) for name, some in by_interface.items() for one in some)
     except (ValueError, TypeError, AttributeError, RecursionError):
         return None
+
+
+def write_gateways(gateways: Iterable[IPAddress]) -> str:
+    """Return the annotation value for these gateways: `192.0.2.1,2001:db8::1`."""
+    return ",".join(sorted(set(map(str, gateways)))[: ip_conflicts.MAX_ADDRESSES])
+
+
+def read_gateways(text: str) -> frozenset[IPAddress]:
+    """Return the gateways in an annotation value, skipping malformed entries."""
+    return ip_conflicts.read(text)

@@ -69,6 +69,7 @@ class StateView(msgspec.Struct, frozen=True):
     conflicts: frozenset[IPAddress] = frozenset()
     sessions: Mapping[str, bool] | None = None
     """BGPPeer name → established; None if the speaker does not publish it."""
+    gateways: frozenset[IPAddress] = frozenset()
 
 
 def node_view(node: objects.Node) -> NodeView:
@@ -85,7 +86,8 @@ def state_view(state: objects.RawObject) -> StateView:
     reported = networks.read(annotations.get(networks.NETWORKS, ""))
     conflicts = ip_conflicts.read(annotations.get(ip_conflicts.TAKEN_ADDRESSES, ""))
     node = NodeName(labels.get(LABEL_NODE_NAME, ""))
-    return StateView(state.key, state.uid, state.version, node, reported, conflicts, bgp_sessions.read(annotations))
+    gateways = networks.read_gateways(annotations.get(networks.GATEWAYS, ""))
+    return StateView(state.key, state.uid, state.version, node, reported, conflicts, bgp_sessions.read(annotations), gateways)
 
 
 REDUCED_NODES: Final = NODES.reduced(node_view)
@@ -99,19 +101,20 @@ def node_fingerprint(view: NodeView) -> object:
 
 def state_fingerprint(view: StateView) -> object:
     """Return the part of a ConfigurationState that decisions read."""
-    return view.node, view.networks, view.conflicts
+    return view.node, view.networks, view.conflicts, view.gateways
 
 
 class NodeStores(msgspec.Struct):
     """The stores of Nodes and ConfigurationStates, and the subnets that speakers have reported.
 
     A node's subnets outlive its ConfigurationState, which is deleted with the Pod, so that a speaker restart changes nothing.
-    They are dropped with the Node.
+    They are dropped with the Node. So are its gateways, which stay until it reports others.
     """
 
     nodes: Store[NodeView] = msgspec.field(default_factory=Store)
     states: Store[StateView] = msgspec.field(default_factory=Store)
     _networks: dict[NodeName, Networks | None] = msgspec.field(default_factory=dict)
+    _gateways: dict[NodeName, frozenset[IPAddress]] = msgspec.field(default_factory=dict)
     _announcements_known: bool = False
 
     def take_facts(self, *, announcements_known: bool, resync: bool) -> Nodes | None:
@@ -124,14 +127,16 @@ class NodeStores(msgspec.Struct):
         for state in self.states.snapshot().values():
             if state.node:
                 self._networks[state.node] = state.networks
+                self._gateways[state.node] = state.gateways or self._gateways.get(state.node, frozenset())
         for gone in [name for name in self._networks if nodes and ObjectKey(name) not in nodes]:
-            del self._networks[gone]
+            del self._networks[gone], self._gateways[gone]
         own = node_addresses.owners((NodeName(view.key), view.addresses) for view in nodes.values())
         reported = self._networks.values()
         conflicts = frozenset[IPAddress]().union(*(state.conflicts for state in self.states.snapshot().values()))
         everything = frozenset[tuple[InterfaceName, Network]]().union(*(one for one in reported if one))
         networks_complete = announcements_known and bool(reported) and None not in reported
-        return Nodes(frozenset(own), everything, networks_complete=networks_complete, conflicts=conflicts)
+        gateways = frozenset[IPAddress]().union(*self._gateways.values())
+        return Nodes(frozenset(own), everything, networks_complete=networks_complete, conflicts=conflicts, gateways=gateways)
 
 
 class OptionalWatch(Generic[T]):

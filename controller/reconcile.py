@@ -29,6 +29,7 @@ from controller.metrics import Gauges
 from controller.observe import Stores
 from controller.pool_status import PoolStatuses
 from controller.retention_store import RetentionStore
+from controller.speaker_wait import SpeakerWait
 from kube import configuration_state
 from kube.client import KubeClient
 from kube.configuration_state import StateWriter
@@ -68,6 +69,7 @@ class Reconciler:
             client, lambda: self.planner.retention, log, namespace=namespace, dirty=stores.dirty
         )
         self._reporter = DecisionReporter(recorder, log)
+        self._speaker_wait = SpeakerWait(client, stores, log, namespace=namespace)
         self._stores = stores
         self._log = log
         self._leads = leads
@@ -84,6 +86,10 @@ class Reconciler:
             await self._until_due()
             if not self._resync and self._may_be_a_restore():
                 await self.retention_store.refresh()
+            if self._speaker_wait.is_due():
+                await self._speaker_wait.wait()
+                self._stores.dirty.set()
+                continue
             self._stores.dirty.clear()
             self.reconcile()
 

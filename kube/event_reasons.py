@@ -30,6 +30,11 @@ EVENT_REASONS: Final = (
     EventReason("noclusterIPsIPFamily", "Service", "The IP family cannot be derived from the cluster IPs."),
     EventReason("nolbIPsIPFamily", "Service", "IPs of unknown family in the status were replaced."),
     EventReason("AddressOfNode", "Service", "The IP belongs to a Node; the Service keeps it."),
+    EventReason(
+        "AddressOfGateway",
+        "Service",
+        "The IP is a node's default gateway; the Service keeps it, but that node does not announce it.",
+    ),
     EventReason("NetworkAddress", "Service", "The IP is a network address and may be unreachable."),
     EventReason("BroadcastAddress", "Service", "The IP is a broadcast address and may be unreachable."),
     EventReason(

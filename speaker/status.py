@@ -186,7 +186,7 @@ class StatusReporter:
     def changed(self, service: ServiceKey, before: Decision | None, after: Decision | None) -> None:
         """Record a changed layer 2 decision, and emit its Events."""
         old, new = (None if one is None else one.announce for one in (before, after))
-        if after is not None and after.reason is Reason.NO_USABLE_INTERFACE and after != before:
+        if after is not None and after.reason in {Reason.NO_USABLE_INTERFACE, Reason.ADDRESS_OF_GATEWAY} and after != before:
             for address in after.addresses:
                 text = f'announcing "{address}" from node "{self._me}" with protocol "layer2" failed: {after.detail}'
                 self._emit(service, "Warning", "announceFailed", text)

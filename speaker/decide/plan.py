@@ -197,6 +197,9 @@ def _local_outcome(
         return None, Reason.WAITING_FOR_MEMBERS, world.join_wait
     if world.isolation and service.addresses[0] not in world.owned_at_isolation:
         return None, Reason.ISOLATED, world.isolation
+    if routers := [one for link in world.links for one in link.gateways if one in service.addresses]:
+        detail = f"{routers[0]} is the default gateway of {world.me}; announcing it would conflict with the router"
+        return None, Reason.ADDRESS_OF_GATEWAY, detail
     reach = election.cluster_index(world.cluster).selected_nodes
     wanted = interfaces.requested_names([one.interfaces for one in advertisements if world.me in reach[one.name]])
     selections = {

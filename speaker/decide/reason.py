@@ -34,6 +34,7 @@ class Reason(StrEnum):
     NO_READY_ENDPOINT = "NO_READY_ENDPOINT", "the Service has no ready endpoint"
     NO_LOCAL_ENDPOINT = "NO_LOCAL_ENDPOINT", "externalTrafficPolicy is Local and the node has no ready endpoint"
     ADDRESS_OF_NODE = "ADDRESS_OF_NODE", "the IP is a Node's own address, which no other node may announce"
+    ADDRESS_OF_GATEWAY = "ADDRESS_OF_GATEWAY", "the IP is the node's default gateway"
     ASKING_FIRST = "ASKING_FIRST", "IP conflict detection is still running"
     ADDRESS_TAKEN = "ADDRESS_TAKEN", "a host outside the cluster already uses the IP"
     NO_CANDIDATE = "NO_CANDIDATE", "no node is eligible"

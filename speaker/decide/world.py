@@ -89,6 +89,8 @@ class Link(msgspec.Struct, frozen=True):
     """Subnets of its addresses, without link-local and single-address prefixes."""
     routed_elsewhere: tuple[Network, ...] = ()
     """Those of `subnets` that the kernel routes through another interface."""
+    gateways: tuple[IPAddress, ...] = ()
+    """The next hops of its default routes."""
     parent: int = 0
     """Index of the interface below a macvlan or ipvlan."""
     vlan: int = 0

@@ -54,3 +54,30 @@ async def test_addresses_come_and_go_and_tentative_ones_do_not_count() -> None:
         assert list(map(str, link.subnets)) == ["198.51.100.0/24"]
         ip(NODE, "address flush dev eth1")
         await until(lambda: not watch.addresses["eth1"], "all addresses to go")
+
+
+async def test_gateways_of_all_tables_and_next_hops_are_found_and_outlive_their_route() -> None:
+    ip(SWITCH, "link set port1 up master core")
+    ip(
+        NODE,
+        """link set eth1 up; address add 198.51.100.9/24 dev eth1; address add 2001:db8:9::9/64 dev eth1 nodad
+        route add default via 198.51.100.1 metric 7; route add default via 198.51.100.9 metric 8
+        route add 203.0.113.0/24 via 198.51.100.77; route add ::/0 via fe80::1 dev eth1 metric 7""",
+    )
+    async with rack.responder() as (_, watch):
+
+        def gateways() -> set[str]:
+            return {str(one) for link in watch.links if link.name == "eth1" for one in link.gateways}
+
+        assert gateways() == {"198.51.100.1"}
+        ip(
+            NODE,
+            "route add default table 9 nexthop via 198.51.100.2 nexthop via 198.51.100.3; route add ::/0 via 2001:db8:9::1",
+        )
+        everything = {"198.51.100.1", "198.51.100.2", "198.51.100.3", "2001:db8:9::1"}
+        await until(lambda: gateways() == everything, "the new gateways")
+        ip(NODE, "route del default metric 7; address flush dev eth1")
+        await until(lambda: not watch.addresses["eth1"], "all addresses to go")
+        assert gateways() == everything
+        ip(NODE, "address add 192.0.2.9/24 dev eth1; route add default via 192.0.2.1")
+        await until(lambda: "192.0.2.1" in gateways() and "198.51.100.1" not in gateways(), "the next lease's gateway")

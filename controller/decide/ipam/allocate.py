@@ -101,7 +101,7 @@ def assign(
     """Allocate exactly these IPs, if one pool contains them all, allows the Service, and their holders can share.
 
     An unusable IP that is `already_assigned` stays, because renumbering could break what does work. The exception is an IP
-    that a host outside the cluster uses: no speaker has announced it.
+    that a host outside the cluster uses: no speaker has announced it. A default gateway is assigned on request, with a warning.
     """
     shown = ", ".join(f'"{address}"' for address in addresses)
     pools = {pool.name: pool for address in addresses if (pool := ledger.pool_of(address)) is not None}
@@ -120,7 +120,7 @@ def assign(
         )
     bars = {address: why for address in addresses if (why := ledger.unusable_reason(address)) is not None}
     for address, why in bars.items():
-        if already_assigned and why is not Reason.ADDRESS_TAKEN:
+        if why is Reason.ADDRESS_OF_GATEWAY or (already_assigned and why is not Reason.ADDRESS_TAKEN):
             continue
         return Refusal(why, f"{address} cannot be assigned: {EXPLANATIONS[why]}")
     clash = ledger.conflict(service, addresses, sharing)
@@ -170,6 +170,8 @@ def _requested(request: Request, ledger: Ledger) -> Allocation | Refusal:
 def _retained(request: Request, ledger: Ledger) -> Allocation | None:
     """Return the Service's retained IPs, if they are still allowed and match its request."""
     if family_of(request.retained) not in request.families or not request.fits_quota(request.retained, ledger):
+        return None
+    if any(map(ledger.unusable_reason, request.retained)):
         return None
     found = assign(request.service, request.labels, request.retained, ledger, request.sharing)
     return found if isinstance(found, Allocation) and request.pool in {None, found.pool} else None

@@ -26,7 +26,7 @@ from controller.decide.world import Nodes
 class Unusable(msgspec.Struct, frozen=True):
     """The problematic IPs of a pool.
 
-    `unusable` are never assigned; sorted. `outside` are announced only over layer 2 and are in none of the nodes' subnets;
+    `unusable` are not assigned, except for a requested gateway; sorted. `outside` are announced only over layer 2 and are in none of the nodes' subnets;
     they are assigned with a warning.
     """
 
@@ -41,6 +41,7 @@ NO_UNUSABLE: Final[UnusableByPool] = MappingProxyType({})
 
 EXPLANATIONS: Final[Mapping[Reason, str]] = {
     Reason.ADDRESS_OF_NODE: "it is the address of a Node",  # Do not reword: lbctl up to 0.3 matches "of a Node".
+    Reason.ADDRESS_OF_GATEWAY: "it is a node's default gateway",
     Reason.NETWORK_ADDRESS: "it is the network address of the nodes' subnet",
     Reason.BROADCAST_ADDRESS: "it is the broadcast address of the nodes' subnet",
     Reason.ADDRESS_TAKEN: "a host outside the cluster uses it",
@@ -60,13 +61,15 @@ def relevant(config: Config) -> object:
 def find_unusable(config: Config, nodes: Nodes) -> UnusableByPool:
     """Return the problematic IPs by pool. A pool entry that is exactly one Node's IP is deliberate, and stays usable."""
     own, taken = sorted(nodes.addresses, key=_order), sorted(nodes.conflicts, key=_order)
+    gateways = sorted(nodes.gateways - nodes.addresses, key=_order)
     by_layer2 = _networks(config, nodes)
     by_bgp = frozenset(name for one in config.bgp_advertisements for name in one.pools)
     everywhere = frozenset(network for _, network in nodes.networks)
     coverages = {networks: _NetworkCoverage(networks) for networks in {*by_layer2.values(), everywhere}}
     found: dict[PoolName, Unusable] = {}
     for pool in config.pools.values():
-        here = dict.fromkeys(_within(taken, pool.ranges), Reason.ADDRESS_TAKEN)
+        here = dict.fromkeys(_within(gateways, pool.ranges), Reason.ADDRESS_OF_GATEWAY)
+        here |= dict.fromkeys(_within(taken, pool.ranges), Reason.ADDRESS_TAKEN)
         here |= dict.fromkeys(_within(own, (one for one in pool.ranges if one.size > 1)), Reason.ADDRESS_OF_NODE)
         outside: tuple[AddressRange, ...] = ()
         if (networks := by_layer2.get(pool.name)) is not None:

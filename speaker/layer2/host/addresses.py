@@ -53,7 +53,7 @@ def split_messages(datagram: bytes) -> Iterator[tuple[int, int, bytes]]:
     while offset < len(datagram):
         length, kind, flags = _NLMSGHDR.unpack_from(datagram, offset)
         yield kind, flags, datagram[offset + _NLMSGHDR.size : offset + length]
-        offset += _aligned(max(length, _NLMSGHDR.size))
+        offset += aligned(max(length, _NLMSGHDR.size))
 
 
 def read_change(kind: int, payload: bytes) -> AddressChange | None:
@@ -61,11 +61,7 @@ def read_change(kind: int, payload: bytes) -> AddressChange | None:
     if kind not in {RTM_NEWADDR, RTM_DELADDR}:
         return None
     family, prefix_length, flags, index = _IFADDRMSG.unpack_from(payload)
-    attributes, offset = {}, _IFADDRMSG.size
-    while offset < len(payload):
-        length, attribute = _RTATTR.unpack_from(payload, offset)
-        attributes[attribute] = payload[offset + _RTATTR.size : offset + length]
-        offset += _aligned(max(length, _RTATTR.size))
+    attributes = read_attributes(payload[_IFADDRMSG.size :])
     packed = attributes.get(IFA_LOCAL) or attributes.get(IFA_ADDRESS)  # On a point-to-point link IFA_ADDRESS is the peer.
     if packed is None or family not in {socket.AF_INET, socket.AF_INET6}:
         return None
@@ -73,7 +69,18 @@ def read_change(kind: int, payload: bytes) -> AddressChange | None:
     return AddressChange(index, (packed, prefix_length), usable)
 
 
-def _aligned(length: int) -> int:
+def read_attributes(data: bytes) -> dict[int, bytes]:
+    """Return the values of consecutive attributes, by type."""
+    attributes, offset = {}, 0
+    while offset < len(data):
+        length, attribute = _RTATTR.unpack_from(data, offset)
+        attributes[attribute] = data[offset + _RTATTR.size : offset + length]
+        offset += aligned(max(length, _RTATTR.size))
+    return attributes
+
+
+def aligned(length: int) -> int:
+    """Round up to netlink's alignment."""
     return (length + 3) & ~3
 
 
@@ -99,13 +106,13 @@ class AddressWatch:
             await asyncio.sleep(RESYNC_S)
 
     async def _watch(self) -> None:
-        with _netlink_socket() as notifications:
+        with netlink_socket() as notifications:
             notifications.bind((0, RTMGRP_IPV4_IFADDR | RTMGRP_IPV6_IFADDR))
             consistent = await self._list()
             self._flush()
             if not consistent:
                 return
-            async for kind, _, payload in _receive(notifications):
+            async for kind, _, payload in receive(notifications):
                 self._apply(read_change(kind, payload))
                 if self._timer is None:
                     delay_s = BATCH_S_PER_ADDRESS * sum(map(len, self._known.values()))
@@ -114,12 +121,9 @@ class AddressWatch:
     async def _list(self) -> bool:
         """Read all addresses; return False if they changed meanwhile, so that the kernel may have skipped some."""
         self._known, consistent = {}, True
-        header = _NLMSGHDR.pack(_NLMSGHDR.size + _IFADDRMSG.size, RTM_GETADDR, NLM_F_REQUEST | NLM_F_DUMP)
-        with _netlink_socket() as dump:
-            dump.send(header + bytes(_IFADDRMSG.size))
-            async for kind, flags, payload in _receive(dump):
-                consistent &= not flags & NLM_F_DUMP_INTR
-                self._apply(read_change(kind, payload))
+        async for kind, flags, payload in dump(RTM_GETADDR, _IFADDRMSG.size):
+            consistent &= not flags & NLM_F_DUMP_INTR
+            self._apply(read_change(kind, payload))
         return consistent
 
     def _apply(self, change: AddressChange | None) -> None:
@@ -138,13 +142,22 @@ class AddressWatch:
         self._publish({index: tuple(known.values()) for index, known in self._known.items()})
 
 
-def _netlink_socket() -> socket.socket:
+def netlink_socket() -> socket.socket:
+    """Open a non-blocking rtnetlink socket."""
     opened = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
     opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 22)  # The kernel caps it at net.core.rmem_max.
     return opened
 
 
-async def _receive(netlink: socket.socket) -> AsyncIterator[tuple[int, int, bytes]]:
+async def dump(request: int, size: int) -> AsyncIterator[tuple[int, int, bytes]]:
+    """Yield the messages of a dump of all families. `size` is that of the request's empty payload."""
+    with netlink_socket() as netlink:
+        netlink.send(_NLMSGHDR.pack(_NLMSGHDR.size + size, request, NLM_F_REQUEST | NLM_F_DUMP) + bytes(size))
+        async for message in receive(netlink):
+            yield message
+
+
+async def receive(netlink: socket.socket) -> AsyncIterator[tuple[int, int, bytes]]:
     """Yield messages until the end of a dump."""
     loop, count = asyncio.get_running_loop(), 0
     while True:
@@ -152,7 +165,7 @@ async def _receive(netlink: socket.socket) -> AsyncIterator[tuple[int, int, byte
             if kind == NLMSG_DONE:
                 return
             if kind == NLMSG_ERROR:
-                raise OSError(-struct.unpack_from("=i", payload)[0], "cannot list IP addresses")
+                raise OSError(-struct.unpack_from("=i", payload)[0], "netlink refused a dump")
             yield kind, flags, payload
             count += 1
             if count % MESSAGES_PER_TURN == 0:

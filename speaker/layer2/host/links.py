@@ -1,7 +1,8 @@
 """Watches this node's network interfaces and their addresses over netlink, and keeps them as frozen values.
 
 The reconcile loop reads `LinkWatch.links` and BGP reads `LinkWatch.addresses`; a change sets `dirty`. pyroute2 reads the links,
-addresses.py their IP addresses. speaker/decide/interfaces.py decides which links may announce.
+addresses.py their IP addresses and gateways.py their default gateways.
+speaker/decide/interfaces.py decides which links may announce.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from pyroute2.netlink.rtnl import RTMGRP_LINK
 from config.model import InterfaceAddress, InterfaceName
 from config.networks import Network
 from speaker.decide.world import Link
+from speaker.layer2.host import gateways
 from speaker.layer2.host.addresses import Addresses, AddressWatch
 from speaker.layer2.host.reverse_path import source_address
 from telemetry.log_protocol import Logger
@@ -111,6 +113,7 @@ class LinkWatch:
         self._log = log
         self._by_index: Mapping[int, Link] = {}
         self._addresses: Addresses | None = None
+        self._gateways: gateways.Gateways | None = None
         self._bare: Mapping[int, Link] | None = None
         """The links without the fields derived from their addresses."""
         self._messages = 0
@@ -134,6 +137,7 @@ class LinkWatch:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._retrying(self._watch_links), name="watch links")
             group.create_task(self._retrying(AddressWatch(self._set_addresses).run), name="watch addresses")
+            group.create_task(self._retrying(self._watch_gateways), name="watch gateways")
             while True:
                 await asyncio.sleep(ROUTE_CHECK_S)
                 if _shared_subnets(self._by_index):
@@ -177,8 +181,19 @@ class LinkWatch:
             self._addresses = addresses
             self._publish(changed=True)
 
+    async def _watch_gateways(self) -> None:
+        try:
+            await gateways.watch(self._set_gateways)
+        except FAILURES:
+            self._set_gateways(self._gateways or frozenset())  # Announcements do not wait for the retry.
+            raise
+
+    def _set_gateways(self, found: gateways.Gateways) -> None:
+        self._gateways = found
+        self._publish()
+
     def _publish(self, *, changed: bool = False) -> None:
-        if self._bare is None or self._addresses is None:
+        if self._bare is None or self._addresses is None or self._gateways is None:
             return
         links = {  # Links without ARP, such as kube-ipvs0, never announce: their addresses need no scan.
             index: _with_addresses(
@@ -187,10 +202,19 @@ class LinkWatch:
             for index, link in self._bare.items()
         }
         _mark_routes(links, self._addresses)
+        self._gateways = _without_own(self._gateways, self._addresses)
+        for index, gateway in sorted(self._gateways, key=str):
+            if index in links:
+                links[index] = replace(links[index], gateways=(*links[index].gateways, gateway))
         if changed or not self.synced or links != self._by_index:
             self._by_index, self.synced = links, True
             self.changed.set()
             self._dirty.set()
+
+
+def _without_own(found: gateways.Gateways, addresses: Addresses) -> gateways.Gateways:
+    """Drop the routes through a link's own address, which only say that everything is on-link."""
+    return frozenset((index, ip) for index, ip in found if all(one.ip != ip for one in addresses.get(index, ())))
 
 
 def _shared_subnets(links: Mapping[int, Link]) -> list[Network]:

@@ -1,6 +1,6 @@
-"""Publishes this node's subnets to the controller, because only the node knows their prefix lengths.
+"""Publishes this node's subnets and default gateways to the controller, because only the node knows them.
 
-They go into an annotation of this speaker's ConfigurationState. Interfaces that are down or not yet usable count too, so that
+They go into annotations of this speaker's ConfigurationState. Interfaces that are down or not yet usable count too, so that
 an unplugged cable causes no write.
 """
 
@@ -34,9 +34,15 @@ def annotation_value(
 
 
 async def run(watch: LinkWatch, state: StateWriter, excluded: re.Pattern[str] | None) -> None:
-    """Keep the annotation up to date until cancelled."""
+    """Keep the annotations up to date until cancelled."""
     while True:
         if watch.synced:
-            state.annotate({networks.NETWORKS: annotation_value(watch.links, watch.addresses, excluded)})
+            gateways = networks.write_gateways(one for link in watch.links for one in link.gateways)
+            state.annotate(
+                {
+                    networks.NETWORKS: annotation_value(watch.links, watch.addresses, excluded),
+                    networks.GATEWAYS: gateways or None,
+                }
+            )
         watch.changed.clear()
         await watch.changed.wait()

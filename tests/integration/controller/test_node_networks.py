@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from config.kinds.configuration_state import LABEL_NODE_NAME
-from config.networks import NETWORKS
-from controller import node_networks
+from config.networks import GATEWAYS, NETWORKS
+from controller import node_networks, speaker_wait
 from kube.client import PatchKind
 from kube.configuration_state import STATES
-from kube.resources import L2_ADVERTISEMENTS, NODES
+from kube.resources import L2_ADVERTISEMENTS, NODES, PODS
 from lab.waiting import until
 from tests.api_servers import CLUSTER_ROLES
 from tests.builders import NAMESPACE
@@ -106,3 +106,25 @@ async def test_without_the_right_all_else_works_and_it_is_asked_for_again(
             await until(known)
             await cluster.service("b")
             assert await cluster.address("b") == "192.168.20.22"
+
+
+@pytest.mark.parametrize(("reports", "assigned"), [(True, "192.168.20.21"), (False, "192.168.20.20")])
+async def test_the_first_ip_waits_for_a_starting_speakers_gateway_but_not_for_ever(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], assigned: str, *, reports: bool
+) -> None:
+    monkeypatch.setattr(speaker_wait, "WAIT_S", 600.0 if reports else 0.5)
+    async with a_cluster(tmp_path) as cluster:
+        token = (await tokens(cluster))["controller"]
+        spec = {"serviceAccountName": "speaker", "containers": [{"name": "speaker", "image": "metallb-py"}]}
+        await cluster.client.create(PODS, {"metadata": {"name": "speaker"}, "spec": spec}, namespace=NAMESPACE)
+        await cluster.pool()
+        await cluster.service()
+        async with cluster.controlled(token=token):
+            if reports:
+                await until(lambda: "waiting_for_first_speaker" in capfd.readouterr().out)
+                annotations = {NETWORKS: "{}", GATEWAYS: "192.168.20.20"}
+                metadata = {"name": "speaker-n1", "labels": {LABEL_NODE_NAME: "n1"}, "annotations": annotations}
+                await cluster.client.create(
+                    STATES, HEAD | {"kind": "ConfigurationState", "metadata": metadata}, namespace=NAMESPACE
+                )
+            assert await cluster.address() == assigned

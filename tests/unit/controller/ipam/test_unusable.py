@@ -1,8 +1,10 @@
-"""Node IPs are not assigned to Services."""
+"""Node IPs and default gateways are not assigned to Services."""
 
 from __future__ import annotations
 
 from dataclasses import replace
+
+import pytest
 
 from config.model import Config, ServiceKey
 from config.problem import Severity
@@ -10,6 +12,7 @@ from controller.decide.ipam.ledger import Ledger, Usage
 from controller.decide.ipam.unusable import find_unusable, problems
 from controller.decide.plan import Change, Decision, Outcome, Planner, plan
 from controller.decide.reason import Reason
+from controller.decide.retention import RetentionEntry
 from controller.decide.world import Nodes, Service
 from tests.builders import NAMESPACE, a_config, a_pool, a_service, a_world, addresses
 
@@ -113,3 +116,28 @@ def test_a_pool_with_such_addresses_has_one_warning_however_many_there_are() -> 
     fewer = Nodes(frozenset(addresses("192.168.20.11")))
     assert list(problems(find_unusable(CONFIG, fewer), NAMESPACE)) == [one]
     assert list(problems(find_unusable(CONFIG, Nodes()), NAMESPACE)) == []
+
+
+ROUTED = Nodes(gateways=frozenset(addresses("192.168.20.10")))
+
+
+def test_a_gateway_is_not_assigned_automatically_nor_restored_nor_as_the_only_ip_of_a_pool() -> None:
+    retained = {ServiceKey("default/web"): RetentionEntry(addresses("192.168.20.10"), 60.0, 60.0)}
+    (web,) = plan(replace(a_world(a_service(), config=CONFIG), nodes=ROUTED, retention=retained)).values()
+    assert ips(web) == ips(planned(a_service(), nodes=ROUTED)["web"]) == "192.168.20.11"
+    web = planned(a_service(), config=a_config(a_pool("main", "192.168.20.10/32")), nodes=ROUTED)["web"]
+    assert (ips(web), "default gateway" in web.detail) == ("", True)
+
+
+@pytest.mark.parametrize("web", [a_service(wants="192.168.20.10"), a_service(holds="192.168.20.10", pool="main")])
+def test_who_has_or_requests_a_gateway_gets_a_warning(web: Service) -> None:
+    decision = planned(web, nodes=ROUTED)["web"]
+    assert (ips(decision), [why for why, _ in decision.warnings]) == ("192.168.20.10", [Reason.ADDRESS_OF_GATEWAY])
+    assert decision.problem_event is not None
+    assert (decision.problem_event.type, decision.problem_event.reason) == ("Warning", "AddressOfGateway")
+
+
+def test_a_pool_of_one_nodes_ip_stays_usable_if_that_node_routes_for_the_others() -> None:
+    edge = Nodes(ROUTED.gateways, gateways=ROUTED.gateways)
+    web = planned(a_service(), config=a_config(a_pool("main", "192.168.20.10/32")), nodes=edge)["web"]
+    assert (ips(web), web.warnings) == ("192.168.20.10", ())

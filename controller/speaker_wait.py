@@ -1,0 +1,53 @@
+"""Holds back the first allocation while the first speakers are starting, because only they know the nodes' default gateways.
+
+A new installation often gets its pools and Services at once. No client waits longer for it: without a speaker, nothing is announced.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from controller.observe import Stores
+from controller.speaker_state import pod_view
+from kube.client import KubeClient
+from kube.errors import KubeError
+from kube.resources import PODS
+from telemetry.log_protocol import Logger
+
+WAIT_S: Final = 60.0
+
+
+class SpeakerWait:
+    """Waits at most once per leadership term."""
+
+    def __init__(self, client: KubeClient, stores: Stores, log: Logger, *, namespace: str) -> None:
+        self._client = client
+        self._stores = stores
+        self._log = log
+        self._namespace = namespace
+        self._over = False
+
+    def is_due(self) -> bool:
+        """Return whether a Service needs an IP before any speaker has reported its node's networks."""
+        if self._over or self._stores.unsynced:
+            return False
+        self._over = self._reported()
+        services = self._stores.services.snapshot().values()
+        return not self._over and any(one.load_balancer and not one.recorded.addresses for one in services)
+
+    async def wait(self) -> None:
+        """If a speaker Pod is starting, wait for the first report."""
+        self._over = True
+        with suppress(TimeoutError, KubeError):
+            async with asyncio.timeout(WAIT_S):
+                pods = await self._client.list_all(PODS.raw().reduced(pod_view), namespace=self._namespace)
+                if any(one.in_rollout for one in pods.items):
+                    self._log.info("waiting_for_first_speaker", at_most_s=WAIT_S)
+                    while not self._reported():
+                        self._stores.dirty.clear()
+                        await self._stores.dirty.wait()
+
+    def _reported(self) -> bool:
+        return any(one.networks is not None for one in self._stores.node_stores.states.snapshot().values())

@@ -1,0 +1,62 @@
+"""Watches this node's default gateways over netlink (rtnetlink(7)), for links.py. No Service may take a gateway's IP.
+
+Every routing table and every next hop counts, because a second VLAN's gateway is often in a table of its own. A gateway is
+forgotten only when a default route is added: the router is still there while a DHCP lease has lapsed or a cable is out.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+import struct
+from collections.abc import Callable, Iterator
+from ipaddress import ip_address
+from typing import Final
+
+from config.model import IPAddress
+from speaker.layer2.host.addresses import aligned, dump, netlink_socket, read_attributes, receive
+
+# linux/rtnetlink.h.
+RTM_NEWROUTE, RTM_GETROUTE = 24, 26
+RTMGRP_IPV4_ROUTE, RTMGRP_IPV6_ROUTE = 0x40, 0x400
+RTA_OIF, RTA_GATEWAY, RTA_MULTIPATH = 4, 5, 9
+RTMSG_SIZE: Final = 12
+_RTNEXTHOP: Final = struct.Struct("=HxxI")
+
+Gateways = frozenset[tuple[int, IPAddress]]
+"""Pairs of an interface index and a gateway behind it. Link-local gateways are omitted, because no pool has them."""
+
+
+def read_gateways(kind: int, payload: bytes) -> Gateways:
+    """Return the next hops in a message about a new default route; none for any other."""
+    if kind != RTM_NEWROUTE or payload[0] not in {socket.AF_INET, socket.AF_INET6} or payload[1]:
+        return frozenset()
+    hops = ((index, ip_address(packed)) for index, packed in _next_hops(read_attributes(payload[RTMSG_SIZE:])) if packed)
+    return frozenset((index, address) for index, address in hops if not address.is_link_local)
+
+
+def _next_hops(attributes: dict[int, bytes]) -> Iterator[tuple[int, bytes | None]]:
+    if RTA_OIF in attributes:
+        yield struct.unpack("=I", attributes[RTA_OIF])[0], attributes.get(RTA_GATEWAY)
+    rest = attributes.get(RTA_MULTIPATH, b"")
+    while rest:
+        length, index = _RTNEXTHOP.unpack_from(rest)
+        yield index, read_attributes(rest[_RTNEXTHOP.size : length]).get(RTA_GATEWAY)
+        rest = rest[aligned(max(length, _RTNEXTHOP.size)) :]
+
+
+async def watch(publish: Callable[[Gateways], None]) -> None:
+    """Call `publish` with the gateways once they are known, and after a default route was added, until cancelled."""
+    with netlink_socket() as notifications:
+        notifications.bind((0, RTMGRP_IPV4_ROUTE | RTMGRP_IPV6_ROUTE))
+        while True:
+            publish(
+                frozenset([one async for kind, _, data in dump(RTM_GETROUTE, RTMSG_SIZE) for one in read_gateways(kind, data)])
+            )
+            try:
+                async for kind, _, data in receive(notifications):
+                    if read_gateways(kind, data):
+                        break
+            except OSError as error:
+                if error.errno != errno.ENOBUFS:  # The kernel dropped notifications.
+                    raise
