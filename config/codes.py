@@ -160,7 +160,7 @@ _ALL: Final = (
     Code(
         "LB020",
         "IP conflict with a foreign host",
-        "Conflict detection found a host outside the cluster using the IP. The Service's Event has its MAC address.",
+        "A speaker saw a host outside the cluster use the IP. The Service's Event has its MAC address.",
         "Remove the IP from the pool or from the foreign host.",
         ("ADDRESS_TAKEN",),
     ),
@@ -232,14 +232,14 @@ _ALL: Final = (
         "LB036",
         "Speaker is joining memberlist",
         "A starting speaker announces nothing until it has joined.",
-        "If this lasts beyond a few seconds, open TCP and UDP port 7946 between nodes.",
+        "If this lasts beyond a few seconds, `lbctl members` names the cause.",
         ("WAITING_FOR_MEMBERS",),
     ),
     Code(
         "LB037",
         "Possible network partition",
         "A speaker lost most members at once. It keeps its IPs but takes none over.",
-        "Check connectivity between nodes, starting with TCP and UDP port 7946.",
+        "`lbctl members` shows which speakers are missing, and why.",
         ("ISOLATED",),
     ),
     Code(
@@ -267,7 +267,7 @@ _ALL: Final = (
         "LB041",
         "Two nodes announce the IP",
         "Speakers disagree: briefly after a change, or in a split brain.",
-        "If it persists, check `lbctl members`: all speakers need the same memberlist key, and TCP and UDP port 7946.",
+        "If it persists, `lbctl members` shows why the speakers do not hear each other.",
     ),
     Code(
         "LB042",
@@ -347,14 +347,32 @@ _ALL: Final = (
     Code(
         "LB055",
         "Speakers cannot reach each other",
-        "One considers another dead, or never joined it. Both may announce the same IP.",
-        "Open TCP and UDP port 7946 between all nodes.",
+        "One considers another dead, or never joined it, and no Node or speaker shows why. Both may announce the same IP.",
+        "This is a guess: if the nodes are up, check that no firewall blocks TCP and UDP port 7946 between them.",
     ),
     Code(
         "LB056",
         "Pod creation rejected",
         "Usually the namespace's Pod Security level is not `privileged`; speakers need the host network.",
         "Label the namespace pod-security.kubernetes.io/enforce=privileged. For other causes, see the Event.",
+    ),
+    Code(
+        "LB057",
+        "Node is down",
+        "The node is NotReady or does not answer. Other nodes take over its IPs.",
+        "Check the node's power, network and kubelet. If it is gone for good, run `kubectl delete node NODE`.",
+    ),
+    Code(
+        "LB058",
+        "Node was renamed or replaced",
+        "A NotReady Node has the address of a Ready one, as after a change of host name.",
+        "If the NotReady Node is a leftover, run `kubectl delete node NODE`.",
+    ),
+    Code(
+        "LB059",
+        "Node lost its address",
+        "The address that its speaker uses for memberlist is gone, as after a new DHCP lease or a pulled cable.",
+        "Check the node's link, and give it a static address. If the new address is to stay, delete its speaker Pod.",
     ),
     Code(
         "LB060",
@@ -398,6 +416,18 @@ _ALL: Final = (
         "BGP peer without BFD",
         "A dead node keeps receiving traffic until the hold time expires, by default after up to 90 s.",
         "Set the BGPPeer's spec.holdTime to 9s. For detection within a second, set spec.bfdProfile and enable BFD on the router.",
+    ),
+    Code(
+        "LB067",
+        "No endpoint has the port",
+        "kube-proxy rejects traffic to this port of the Service.",
+        "Match the Service's targetPort and protocol to a container port. Without a selector, match the EndpointSlice's port name.",
+    ),
+    Code(
+        "LB068",
+        "Announced from outside the subnet",
+        "The announcing node has no address in the IP's subnet, so clients' ARP or NDP requests may not reach it.",
+        "Limit the L2Advertisement to nodes and interfaces in that subnet. With externalTrafficPolicy: Local, run the Pods there.",
     ),
     Code(
         "LB070",
