@@ -126,6 +126,7 @@ class ConnectResult(StrEnum):
     ACCEPTED_WITH_OTHER_TTL = "accepted with other TTL"
     IMPOSSIBLE = "impossible"
     """The probe could not be sent: the source address or the interface is missing."""
+    NO_TCP_MD5 = "no TCP MD5"
 
 
 def likely_cause(neighbor: Neighbor, result: ConnectResult, state: State) -> str:
@@ -140,6 +141,8 @@ def likely_cause(neighbor: Neighbor, result: ConnectResult, state: State) -> str
             return "host unreachable: the router is down, or there is no route to it"
         case ConnectResult.IMPOSSIBLE:
             return "this node cannot connect from the BGPPeer's source address or interface"
+        case ConnectResult.NO_TCP_MD5:
+            return "this node's kernel has no TCP MD5 (CONFIG_TCP_MD5SIG): remove the password, or use another kernel"
         case ConnectResult.ACCEPTED_WITHOUT_PASSWORD:
             return f"{at} responds only without a password: the router has no password configured for this node"
         case ConnectResult.ACCEPTED_WITH_OTHER_TTL if neighbor.incoming_ttl is not None:

@@ -47,8 +47,10 @@ async def connect(neighbor: Neighbor, timeout_s: float) -> ConnectResult:
         try:
             sock = opened.enter_context(socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC))
             _prepare(sock, neighbor)
-        except OSError:
-            return ConnectResult.IMPOSSIBLE
+        except OSError as error:
+            return (
+                ConnectResult.NO_TCP_MD5 if neighbor.password and error.errno == errno.ENOPROTOOPT else ConnectResult.IMPOSSIBLE
+            )
         try:
             async with asyncio.timeout(timeout_s):
                 await asyncio.get_running_loop().sock_connect(sock, (str(neighbor.peer), neighbor.port))

@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from config.model import PeerName
+from speaker.bgp import probe
 from speaker.bgp.exabgp_api import PeerOpen
 from speaker.bgp.health import (
     DIAGNOSIS_INTERVAL_S,
@@ -170,3 +171,9 @@ def test_the_key_for_tcp_md5_is_laid_out_as_the_kernel_has_it() -> None:
     for key in (four, six):
         assert struct.unpack("=H", key[130:132]) == (6,)
         assert key[136:142] == b"secret"
+
+
+async def test_a_kernel_without_tcp_md5_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(probe, "_TCP_MD5SIG", 9999)  # The kernel rejects it as it does an option that it was built without.
+    neighbor = replace(WITH_PASSWORD, peer=ip_address("127.0.0.1"), local=None)
+    assert "kernel has no TCP MD5" in likely_cause(neighbor, await probe.probe(neighbor), state())
