@@ -65,6 +65,7 @@ def claims(found: Mapping[bytes, Conflict], speakers: Mapping[bytes, NodeName], 
             "mac": mac.hex(":"),
             "interface": one.interface,
             "speaker": speakers.get(mac),
+            "foreign": one.foreign and mac not in speakers,
             "count": one.count,
             "seconds_ago": round(now - one.last_s, 1),
         }

@@ -88,6 +88,8 @@ class Conflict(msgspec.Struct, frozen=True):
     count: int
     last_s: float
     since_s: float
+    foreign: bool = False
+    """Whether it was reported as a foreign host. Until then, an unknown MAC address may be a speaker's."""
 
 
 class _Address(msgspec.Struct):
@@ -162,7 +164,7 @@ class Defense:
             known.reported.pop(oldest, None)
         count = 1 if before is None else before.count + 1
         since_s = now if before is None or now - before.last_s > PAUSE_MAX_S else before.since_s
-        known.claimants[claim.mac] = Conflict(claim.interface, count, now, since_s)
+        known.claimants[claim.mac] = Conflict(claim.interface, count, now, since_s, before is not None and before.foreign)
         self._due.setdefault(claim.address, now + SETTLE_S)
 
     def _evaluate(self, address: IPAddress, known: _Address, now: float) -> list[Effect]:
@@ -200,6 +202,7 @@ class Defense:
         if one is None or now - reported_at < REPORT_INTERVAL_S:
             return []
         known.reported[mac] = now, one.count
+        known.claimants[mac] = msgspec.structs.replace(one, foreign=mac not in self._speakers.node_of)
         return [
             ConflictReport(address, mac, one.interface, self._speakers.node_of.get(mac), one.count, one.count - reported_count)
         ]

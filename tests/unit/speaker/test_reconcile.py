@@ -418,7 +418,7 @@ async def test_a_strangers_claim_is_answered_counted_shown_and_reported(stage: S
     assert (facts["address"], facts["mac"], facts["interface"]) == (str(VIP), OTHER_MAC.hex(":"), "eth0")
     assert stage.registry.get_sample_value("metallb_layer2_foreign_claims", {"ip": str(VIP)}) == 1
     (shown,) = stage.reconciler.report()["plan"]["conflicts"][str(VIP)]
-    assert (shown["mac"], shown["speaker"], shown["count"]) == (OTHER_MAC.hex(":"), None, 1)
+    assert (shown["mac"], shown["speaker"], shown["count"], shown["foreign"]) == (OTHER_MAC.hex(":"), None, 1, True)
 
 
 async def test_a_claim_of_the_new_owner_that_came_before_the_news_of_the_move_is_not_answered(stage: Stage) -> None:
