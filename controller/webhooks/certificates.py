@@ -13,6 +13,7 @@ import base64
 import binascii
 import ssl
 from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
@@ -56,7 +57,9 @@ VALIDATORS_NAME: Final = "metallb-webhook-configuration"
 CONVERTED: Final = "bgppeers.metallb.io"
 FIELD_MANAGER: Final = "MetalLB"
 
-CHECK_EVERY_S: Final = 12 * 3600.0
+CHECK_EVERY_S: Final = 3600.0
+CLOCK_EVERY_S: Final = 5.0
+"""How often to read the wall clock, which NTP may step in either direction."""
 FILES_EVERY_S: Final = 5.0
 TRUST_S: Final = 2.0
 """How long to wait between injecting a new CA and serving a certificate that it signed."""
@@ -198,12 +201,12 @@ class CertificateRotator:
             raise KubeError(f"the certificate in Secret {self._secret} cannot be used: {error}") from error
 
     async def _wait(self) -> None:
-        """Wait until something changed, or until it is time to check the dates again."""
-        try:
-            async with asyncio.timeout(CHECK_EVERY_S):
-                await self._dirty.wait()
-        except TimeoutError:
-            pass
+        """Wait until something changed, or the wall clock has moved so far that the dates must be checked again."""
+        began = self._clock()
+        while not self._dirty.is_set() and abs((self._clock() - began).total_seconds()) < CHECK_EVERY_S:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(CLOCK_EVERY_S):
+                    await self._dirty.wait()
 
     async def step(self) -> None:
         """Renew the certificate if necessary, inject its CA, then serve it.

@@ -29,8 +29,8 @@ CA_LIFETIME: Final = timedelta(days=3650)
 SERVER_LIFETIME: Final = timedelta(days=365)
 RENEW_BEFORE: Final = timedelta(days=90)
 """How long before expiry a certificate is renewed."""
-BACKDATED: Final = timedelta(hours=1)
-"""Allows for clock skew."""
+BACKDATED: Final = timedelta(days=1)
+"""Allows for a clock that is ahead of the API server's, as by up to 14 h with a hardware clock in local time."""
 
 
 class Renewal(Enum):

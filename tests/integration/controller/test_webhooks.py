@@ -8,6 +8,7 @@ import re
 import ssl
 from contextlib import AsyncExitStack
 from datetime import UTC, datetime, timedelta
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -180,7 +181,7 @@ async def test_certificates_are_rotated_while_requests_come_in(tmp_path: Path, w
             async with asyncio.TaskGroup() as group:
                 group.create_task(write())
                 clock[0] = now
-                # Expiry is checked every 12 hours, or when the Secret changes.
+                # Spares the wait until the clock is read again.
                 await hooks.client.patch(SECRETS, SECRET, {"metadata": {"labels": {"look": "now"}}}, namespace=NAMESPACE)
 
                 async def shown() -> bool:
@@ -197,6 +198,26 @@ async def test_certificates_are_rotated_while_requests_come_in(tmp_path: Path, w
             assert renewal(after, HOST, clock[0]) is Renewal.NOTHING
             for resource, name in ((VALIDATORS, VALIDATORS_NAME), (CRDS, CONVERTED)):
                 assert base64.b64encode(after.ca).decode() in str((await hooks.client.get(resource, name)).document)
+
+
+@pytest.mark.parametrize(
+    ("error", "stepped"), [(timedelta(hours=14), False), (timedelta(days=30), True), (timedelta(days=-400), True)]
+)
+async def test_webhooks_work_after_an_installation_with_a_wrong_clock(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: timedelta, *, stepped: bool
+) -> None:
+    monkeypatch.setattr("controller.webhooks.certificates.CLOCK_EVERY_S", 0.01)
+    readings = count()
+    async with hooked(tmp_path) as hooks:
+        served, log = ServingCertificate.of(TlsOptions()), get_logger("test")
+
+        def clock() -> datetime:
+            late = next(readings) > 100  # By then the rotator's own writes no longer wake it.
+            return datetime.now(UTC) + (timedelta() if stepped and late else error)
+
+        keeper = CertificateRotator(hooks.client, served, log, namespace=NAMESPACE, secret=SECRET, service=SERVICE, clock=clock)
+        async with running(keeper, WebhookServer(hooks.client, served, log, NAMESPACE, hooks.port)):
+            await hooks.until_served()
 
 
 async def test_writes_are_judged_while_hundreds_send_nothing_or_never_end_their_review(tmp_path: Path) -> None:

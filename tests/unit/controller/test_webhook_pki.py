@@ -32,7 +32,7 @@ def test_certificates_have_the_names_and_lifetimes_that_existing_clusters_have(p
     assert names.get_values_for_type(x509.DNSName) == ["metallb-webhook-service.metallb-system.svc"]
     assert issuer.not_valid_after_utc == days(3650)
     assert server.not_valid_after_utc == days(365)
-    assert issuer.not_valid_before_utc == server.not_valid_before_utc == NOW - timedelta(hours=1)
+    assert issuer.not_valid_before_utc == server.not_valid_before_utc == NOW - timedelta(days=1)
     assert issuer.public_key().key_size == 2048  # type: ignore[union-attr]  # It is an RSA key.
 
 
@@ -44,7 +44,7 @@ def test_certificates_have_the_names_and_lifetimes_that_existing_clusters_have(p
         (days(275.1), Renewal.SERVER),
         (days(3559.9), Renewal.SERVER),
         (days(3560.1), Renewal.BOTH),
-        (days(-1), Renewal.BOTH),
+        (days(-1.1), Renewal.BOTH),
     ],
 )
 def test_they_are_renewed_ninety_days_ahead(pair: CertificateBundle, at: datetime, expected: Renewal) -> None:
