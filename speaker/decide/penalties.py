@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
 
 from config.model import Config, IPAddress, NodeName
@@ -14,11 +14,17 @@ from speaker.decide.health import ADDRESSES_MAX, Penalty, agreed_rules
 from speaker.decide.world import Cluster, Service, World
 
 
-def has_pool(network: Network, config: Config) -> bool:
-    """Return whether a subnet contains IPs of a pool."""
-    first, last = int(network.network_address), int(network.broadcast_address)
-    ranges = (one for pool in config.pools.values() for one in pool.ranges)
-    return any(one.first.version == network.version and int(one.first) <= last and first <= int(one.last) for one in ranges)
+def has_pool(network: Network, config: Config, beside: Iterable[Network] = ()) -> bool:
+    """Return whether a subnet contains IPs of a pool. As in routing, a longer prefix among `beside` takes precedence."""
+    first, last = _bounds(network)
+    longer = [_bounds(one) for one in beside if one.version == network.version and one.prefixlen > network.prefixlen]
+    ranges = (one for pool in config.pools.values() for one in pool.ranges if one.first.version == network.version)
+    shared = ((max(first, int(one.first)), min(last, int(one.last))) for one in ranges)
+    return any(low <= high and not any(start <= low and high <= end for start, end in longer) for low, high in shared)
+
+
+def _bounds(network: Network) -> tuple[int, int]:
+    return int(network.network_address), int(network.broadcast_address)
 
 
 def penalties(service: Service, world: World) -> Mapping[NodeName, int]:

@@ -9,6 +9,7 @@ from contextlib import closing
 from typing import Any, Final
 
 from config.model import InterfaceAddress, NodeName
+from kube.objects import ObjectKey
 from speaker.decide.health import Check, Fault, parse_network
 from speaker.decide.world import Link
 from speaker.health import kube_proxy, local, report, status, targets
@@ -23,6 +24,7 @@ from speaker.health.report import KubeProxyState
 from speaker.health.verdicts import Verdicts
 from speaker.layer2.host.links import LinkWatch
 from speaker.observe import Observer
+from speaker.stores import is_not_ready
 from speaker.timer import Timer, wait_until
 from telemetry.log import get_logger
 
@@ -52,7 +54,7 @@ async def get_healthz() -> Result:
 class HealthChecker:
     """Runs the checks. `proxy_known` is set after the first request to kube-proxy, `carrier_known` when no flap is pending."""
 
-    def __init__(self, exchange: HealthExchange, observer: Observer, links: LinkWatch) -> None:
+    def __init__(self, exchange: HealthExchange, observer: Observer, links: LinkWatch, dirty: asyncio.Event) -> None:
         self.proxy_known = asyncio.Event()
         self.carrier_known = asyncio.Event()
         self._exchange = exchange
@@ -73,14 +75,17 @@ class HealthChecker:
         self._rings: Mapping[str, targets.Ring] | None = {}
         self._timer = Timer(self._publish)
         exchange.on_message.append(self._received)
+        observer.stores.nodes.follow(is_not_ready, lambda node: dirty.set() if node == ObjectKey(exchange.me) else None)
 
     def sync(self) -> None:
         """Repeat the local checks if their inputs have changed."""
         world, addresses = self._observer.world, self._links.addresses
-        seen = world.cluster, world.links, [addresses.get(link.name) for link in world.links if link.subnets]
+        node = self._observer.stores.nodes.get(ObjectKey(world.me))
+        ready = node is not None and not is_not_ready(node)
+        seen = world.cluster, ready, world.links, [addresses.get(link.name) for link in world.links if link.subnets]
         if seen != self._seen:
             self._seen, self._rings = seen, None
-            self._local_faults = self._local.failing(world)
+            self._local_faults = self._local.failing(world, ready=ready)
             dead = (one.network for one in self._local_faults if one.check is Check.NO_CARRIER and not one.advertisement)
             self._exchange.membership.set_dead_networks(map(parse_network, dead))
             self._addresses = local.own_addresses(world, addresses)

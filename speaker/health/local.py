@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -12,6 +14,13 @@ from speaker.decide import election, interfaces
 from speaker.decide.health import ADDRESSES_MAX, OFF_LINK, Check, Fault
 from speaker.decide.penalties import has_pool
 from speaker.decide.world import Link, World
+
+_DOCKER: Final = re.compile(r"br-[0-9a-f]{12}|docker.*")
+"""Docker's bridges lead to no client, have carrier only while a container runs, and take their subnets from private ranges."""
+
+
+def _uplinks(world: World) -> list[Link]:
+    return [link for link in world.links if not _DOCKER.fullmatch(link.name)]
 
 
 def is_live(link: Link) -> bool:
@@ -25,7 +34,7 @@ def own_addresses(
     """Return one address in each subnet with its interface; if there are too many, subnets with a pool come first."""
     found = [
         (address, link)
-        for link in world.links
+        for link in _uplinks(world)
         if link.subnets and interfaces.unusable_reason(link) is None
         for address in addresses.get(link.name, ())
         if address.network in link.subnets
@@ -42,17 +51,26 @@ class LocalChecks:
 
     def __init__(self) -> None:
         self._subnets: Mapping[InterfaceName, frozenset[Network]] = {}
+        self._was_ready = False
 
-    def failing(self, world: World) -> frozenset[Fault]:
-        """Return the checks that fail now."""
+    def failing(self, world: World, *, ready: bool = True) -> frozenset[Fault]:
+        """Return the checks that fail now.
+
+        A Node that is not `ready` may still lack its CNI. Once it has been, NotReady says little: it forwards without a kubelet.
+        """
+        links = _uplinks(world)
         self._subnets = {
             link.name: frozenset(link.subnets).union(() if is_live(link) else self._subnets.get(link.name, ()))
-            for link in world.links
+            for link in links
         }
-        live = {network for link in world.links if is_live(link) for network in link.subnets}
-        dead = frozenset[Network]().union(*self._subnets.values()) - live
-        faults = {Fault(Check.NO_CARRIER, str(network)) for network in dead if has_pool(network, world.cluster.config)}
+        # A second interface in a subnet is no substitute while the kernel routes the replies through the dead one.
+        live = {one for link in links if is_live(link) for one in link.subnets if one not in link.routed_elsewhere}
+        dead = {one for link in links if not is_live(link) for one in self._subnets[link.name]} - live
+        faults = {Fault(Check.NO_CARRIER, str(network)) for network in dead if has_pool(network, world.cluster.config, live)}
         node = world.cluster.nodes.get(world.me)
+        self._was_ready |= node is not None and ready
+        if node is not None and not self._was_ready:
+            faults.add(Fault(Check.NODE_NOT_READY))
         if node is not None and node.draining:
             faults.add(Fault(Check.NODE_DRAINING))
         return frozenset(faults).union(_unusable_advertisements(world))
@@ -60,12 +78,12 @@ class LocalChecks:
 
 def _unusable_advertisements(world: World) -> Iterator[Fault]:
     config, reach = world.cluster.config, election.cluster_index(world.cluster).selected_nodes
-    live = [link for link in world.links if is_live(link)]
-    repaired = [replace(link, up=True, carrier=True) for link in world.links if not is_live(link)]
     for one in config.l2_advertisements:
         if world.me not in reach[one.name]:
             continue
-        names = one.interfaces or None
+        names, links = one.interfaces or None, world.links if one.interfaces else _uplinks(world)
+        live = [link for link in links if is_live(link)]
+        repaired = [replace(link, up=True, carrier=True) for link in links if not is_live(link)]
         for version in {span.first.version for pool in one.pools & config.pools.keys() for span in config.pools[pool].ranges}:
             if not interfaces.select(live, names, version).usable:
                 check = Check.NO_CARRIER if interfaces.select(repaired, names, 4).usable else Check.NO_INTERFACE

@@ -49,7 +49,7 @@ class ProxyArp:
         self._announced = request.services
         self._plan = Plan()
         local = {one.name: link for one in request.interfaces if (link := _same_segment(one, links))}
-        self._out_of_reach = [parse_network(net) for one in request.interfaces if one.name not in local for net in one.subnets]
+        self._subnets = [(parse_network(net), one.name in local) for one in request.interfaces for net in one.subnets]
         self._links = tuple(
             Link(
                 index,
@@ -80,12 +80,15 @@ class ProxyArp:
                 touched |= self._plan.forget(key)
                 continue
             there = decide(service, theirs)
-            out_of_reach = any(address in network for address in there.addresses for network in self._out_of_reach)
-            if there.winner == self.node and (there.announce is None or out_of_reach):
+            if there.winner == self.node and (there.announce is None or not all(map(self._reaches, there.addresses))):
                 raise CannotAnswerError(f"no interface on the network of {key}")
             touched |= self._plan.adopt(there)
         wanted: dict[IPAddress, frozenset[InterfaceName]] = {one: self._plan.interfaces_of(one) for one in touched}
         self._engine.own(wanted)
+
+    def _reaches(self, address: IPAddress) -> bool:
+        """Return whether this node shares the other's longest prefix for an IP. Docker's or a VPN's subnet may contain it too."""
+        return max(((net.prefixlen, shared) for net, shared in self._subnets if address in net), default=(0, True))[1]
 
     def _is_safe(self, decision: Decision, world: World) -> bool:
         """An IP that still needs conflict detection waits for the node's own speaker."""

@@ -68,7 +68,7 @@ def scopes(world: World, own: Collection[InterfaceAddress]) -> Mapping[str, Inte
     routed = {start.version for start in starts if not any(start in one.network for one in own)}
     found: dict[str, InterfaceAddress] = {}
     for address in own:
-        if has_pool(address.network, config):
+        if has_pool(address.network, config, (one.network for one in own)):
             found[str(address.network)] = address
         if address.version in routed and node is not None and any(one in address.network for one in node.addresses):
             found.setdefault(OFF_LINK[address.version], address)

@@ -1,6 +1,6 @@
 """Interfaces, the Node, kube-proxy, and the damping of what they report."""
 
-from ipaddress import ip_network
+from ipaddress import ip_interface, ip_network
 from itertools import groupby
 
 import msgspec
@@ -15,6 +15,7 @@ from speaker.health.from_api import speaker_nodes
 from speaker.health.kube_proxy import ProxyCheck, Result, parse
 from speaker.health.local import LocalChecks, own_addresses
 from speaker.health.report import KubeProxyState
+from speaker.health.targets import scopes
 from speaker.observe import node_of
 from speaker.stores import probe_port
 from tests.builders_speaker import a_config, a_link, a_world, an_advertisement
@@ -30,6 +31,32 @@ def test_lost_carrier_counts_only_for_the_last_interface_of_a_subnet_with_a_pool
     assert checks.failing(world := a_world(links=(dead, spare))) == set()
     assert own_addresses(world, {"eth0": [address_of("a")], "eth2": [address_of("b")]}) == {address_of("b"): spare}
     assert checks.failing(a_world(links=(replace(dead, subnets=()), OTHER))) == {UNPLUGGED}
+
+
+def test_wifi_hides_no_dead_cable_that_has_the_route_and_is_no_fault_when_it_drops():
+    wifi = replace(LINK, name="wlan0", routed_elsewhere=LINK.subnets)
+    assert LocalChecks().failing(a_world(links=(replace(LINK, carrier=False), wifi))) == {UNPLUGGED}
+    assert LocalChecks().failing(a_world(links=(LINK, replace(wifi, carrier=False)))) == set()
+
+
+def test_a_vpn_around_the_subnet_of_a_pool_neither_causes_nor_hides_a_fault_and_is_not_probed():
+    address = ip_interface("192.0.0.9/16")
+    vpn = a_link("tap0", 3, subnets=(address.network,))
+    assert LocalChecks().failing(a_world(links=(LINK, replace(vpn, carrier=False)))) == set()
+    assert LocalChecks().failing(a_world(links=(replace(LINK, carrier=False), vpn))) == {UNPLUGGED}
+    assert scopes(a_world(), [address, address_of("a")]).keys() == {SUBNET}
+
+
+def test_a_docker_bridge_neither_causes_nor_hides_a_fault():
+    bridge = replace(LINK, name="br-0123456789ab")
+    assert LocalChecks().failing(a_world(links=(OTHER, replace(bridge, carrier=False)))) == set()
+    assert UNPLUGGED in LocalChecks().failing(world := a_world(links=(replace(LINK, carrier=False), bridge)))
+    assert own_addresses(world, {bridge.name: [address_of("a")]}) == {}
+
+
+def test_not_ready_counts_only_until_the_node_has_been_ready():
+    checks, world = LocalChecks(), a_world()
+    assert [checks.failing(world, ready=one) for one in (False, True, False)] == [{Fault(Check.NODE_NOT_READY)}, set(), set()]
 
 
 def test_a_named_interface_must_exist_and_have_carrier():
