@@ -217,6 +217,8 @@ class Transport:
         stream = _Stream(number, sock, connecting=True, outgoing=bytearray(data))
         self._streams[number] = stream
         try:
+            if self._source is not None and to.address.version == self._version:
+                sock.bind((self._source, 0))  # Otherwise TCP pings from another address would hide that this one is lost.
             code = sock.connect_ex((to.host, to.port))
         except OSError as fault:
             code = fault.errno or errno.EIO

@@ -128,6 +128,8 @@ class Speakers:
     carrier: bool = True
     """Whether the network that clients and memberlist share has carrier."""
     health: Health = field(default_factory=lambda: IGNORED)
+    lost_address: str = ""
+    """Why the `unreached` speakers were lost, if the cause is this node's own address. They have probably taken its IPs."""
 
     @cached_property
     def node_of(self) -> Mapping[bytes, NodeName]:

@@ -52,6 +52,8 @@ class Joiner:
         """Whether this speaker may announce. It stays true even if memberlist restarts."""
         self.unreached: frozenset[NodeName] = frozenset()
         """The speakers to which this one defers because it could not join them; see layer2/probe/split_brain.py."""
+        self.lost_address = ""
+        """Why they could not be joined, if the cause is this node's own address."""
         self._never_joined: frozenset[NodeName] = frozenset()
         self._logged_join_wait = ""
         self._unanswered: set[IPAddress] = set()
@@ -90,6 +92,19 @@ class Joiner:
             self._log.info("announcing_held_back", detail=join_wait)
         self._logged_join_wait = join_wait
 
+    def defer(self, lost_address: str) -> None:
+        """While this node's address is lost, defer to each speaker that is no member, until it has been joined again."""
+        if lost_address and self.released:
+            self._never_joined |= frozenset((self._others() or {}).values())
+            self._update_unreached(lost_address)
+
+    def release_if_alone(self) -> None:
+        """Allow announcements without an agent, if no other speaker is listed."""
+        if not self.released and self._others() == {}:
+            self._log.info("announcing_allowed", cause=ReleaseCause.ALONE.value, detail="no other speaker Pod is listed")
+            self.released = True
+            self._dirty.set()
+
     def _sync_members(self, now: float) -> list[Effect]:
         members = self._members()
         if members == self._known_members:
@@ -115,17 +130,18 @@ class Joiner:
         if self._never_joined:
             self._update_unreached()
 
-    def _update_unreached(self) -> None:
+    def _update_unreached(self, lost_address: str = "") -> None:
         """Defer to speakers that ran before this one and were never joined, if they have another key or are no minority.
 
         A dead node's Pod stays listed, so a majority must not defer to every silent Pod: that would delay each failover.
         """
         members = self._members()
         self._never_joined -= members
-        running = self._never_joined.intersection((self._listed or {}).values())
+        running = self._never_joined.intersection((self._listed or self._others() or {}).values())
         unreached = running if len(running) >= len(members) or self.key_mismatches.count else frozenset()
-        if unreached != self.unreached:
-            self.unreached = unreached
+        lost_address = (lost_address or self.lost_address) if unreached else ""
+        if (unreached, lost_address) != (self.unreached, self.lost_address):
+            self.unreached, self.lost_address = unreached, lost_address
             self._dirty.set()
 
     async def _join(self, seed: IPAddress, limit_s: float, agent: Agent, group: asyncio.TaskGroup) -> None:

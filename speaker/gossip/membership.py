@@ -30,6 +30,7 @@ from speaker.decide.world import Speakers
 from speaker.gossip.event_log import log_line
 from speaker.gossip.joiner import Joiner
 from speaker.gossip.key_mismatch import mismatch_message
+from speaker.gossip.own_address import OwnAddress
 from speaker.gossip.partition_guard import CarrierChanged, IsolationBegan, IsolationEnded, MemberLost
 from speaker.gossip.partition_monitor import PartitionMonitor
 from speaker.gossip.peers import LocalInfo, Peers
@@ -37,9 +38,14 @@ from speaker.gossip.sticky import StickyTable
 from speaker.settings import AUTO, MEMBERLIST_OVERRIDES, MemberlistSettings
 from speaker.timer import wait_until
 from telemetry.log_protocol import Logger
+from telemetry.tasks import in_own_task
 
 BIND_RETRY_S = 2.0
 """The pause before binding the memberlist port again, for instance while the node's IP is not up yet."""
+MOVE_LEAVE_S: Final = 1.0
+"""How long a speaker that moves to another address may take to leave from the old one."""
+RECLAIM_S: Final = 0.001
+"""How long a member must be dead before it may return with another address; 0 would mean until it is reaped."""
 
 DEFAULT_PROFILE: Final = "patient"
 FAST_PROFILE: Final = "subsecond"
@@ -60,12 +66,17 @@ def agent_config(settings: MemberlistSettings, me: NodeName) -> Config:
     try:
         if settings.overrides is None and not settings.wan:
             auto = FAST_PROFILE if settings.fast_failover else DEFAULT_PROFILE
-            return profiles.configured(auto if settings.profile == AUTO else settings.profile, *where, safeguards=True)
+            profile = auto if settings.profile == AUTO else settings.profile
+            return replace(profiles.configured(profile, *where, safeguards=True), dead_reclaim_s=RECLAIM_S)
         preset = memberlist_config.wan if settings.wan else memberlist_config.lan
-        chosen = preset(*where)
+        chosen = preset(*where, dead_reclaim_s=RECLAIM_S)
         return chosen if settings.overrides is None else memberlist_config.from_json(settings.overrides, chosen)
     except ConfigError as error:
         raise FlagError(f"invalid memberlist configuration: {error}") from error
+
+
+class _AddressChangedError(Exception):
+    """Ends an agent and its tasks, so that another can bind the new address."""
 
 
 class MemberView:
@@ -195,6 +206,8 @@ class Membership:
         self.keyring = metallb_keyring(settings.secret) if settings.secret else None
         self._agent: Agent | None = None
         self._bind_error: OSError | None = None
+        self.configured_address = self._config.bind_address
+        self._address = OwnAddress(self.configured_address)
         self._members = MemberView(me)
         self._joiner = Joiner(
             me, self._config.bind_port, lambda: self._members.names, others, on_key_mismatch, wake=wake, dirty=dirty, log=log
@@ -214,11 +227,15 @@ class Membership:
     def speakers(self) -> Speakers:
         """The current snapshot; the same object as before if nothing has changed."""
         before, members, all_ours = self._speakers, self._speakers.members, self._speakers.all_ours
-        if not (self._joiner.released and self._joiner.join_wait):  # After a restart, keep the old view until rejoined.
+        unreached, lost_address = self._joiner.unreached, self._joiner.lost_address
+        if self._joiner.released and self._joiner.join_wait:  # After a restart, keep the old view until rejoined.
+            unreached, lost_address = unreached | before.unreached, lost_address or before.lost_address
+        else:
             members, all_ours = self._members.names, bool(self._config.profile) and self._members.all_ours
         isolation, macs, died = self._partition.isolation, self._peers.macs, self._members.died
-        unreached, carrier = self._joiner.unreached, self._partition.carrier
+        carrier = self._partition.carrier
         found = Speakers(members, all_ours, self._join_wait, isolation, macs, died, self._healed_partitions, unreached, carrier)
+        found = replace(found, lost_address=lost_address)
         if found != before:
             self._speakers = found
         return self._speakers
@@ -240,6 +257,26 @@ class Membership:
         if carrier != self._partition.carrier:
             self._partition.handle(CarrierChanged(carrier))
 
+    def set_address(self, address: OwnAddress) -> None:
+        """Record which address to use. With an advertise address, the user has chosen how peers reach this node."""
+        if address == self._address or self._config.advertise_address is not None:
+            return
+        if address.lost:
+            self._log.warning("node_address_lost", detail=address.lost)
+        self._address = address
+        self._defer_if_lost()
+        self._wake.set()
+
+    def _defer_if_lost(self) -> None:
+        moving = self._address.address != self._config.bind_address
+        self._joiner.defer(self._address.lost or (f"it is moving to {self._address.address}" if moving else ""))
+
+    def _may_move(self) -> bool:
+        """Return whether to move to another address now. Peers accept that only after a leave or a death at the old one."""
+        if self._address.address == self._config.bind_address or self._address.lost or self._left:
+            return False
+        return len(self._members.present) == 1 or self._address.address == self.configured_address
+
     @property
     def _join_wait(self) -> str:
         """Return why nothing may be announced yet; empty when it may."""
@@ -255,6 +292,7 @@ class Membership:
         return {
             "hold": self._join_wait,
             "address": str(self._config.bind_address),
+            "lost_address": self._address.lost,
             "bind_error": self._bind_error
             and {"errno": errno.errorcode.get(self._bind_error.errno or 0, ""), "message": self._bind_error.strerror},
             "profile": self._config.profile if self._agent is None else self._agent.profile,
@@ -285,6 +323,13 @@ class Membership:
         """
         for event in (caches_synced, *self.prerequisites):
             await event.wait()
+        while True:
+            try:
+                await in_own_task(self._run_agent)
+            except* _AddressChangedError:
+                self._log.info("gossip_address_changed", was=str(self._config.bind_address), address=str(self._address.address))
+
+    async def _run_agent(self) -> None:
         self._speakers = self.speakers
         self._joiner.reset()
         self._local_info.repeat()
@@ -294,11 +339,15 @@ class Membership:
         async with asyncio.TaskGroup() as group:
             group.create_task(agent.run(), name="gossip agent")
             group.create_task(self._partition.run(), name="read own node")
-            while True:
+            while not self._may_move():
                 self._publish_local_info(agent)
                 self._joiner.sync(agent, group)
                 await wait_until(self._wake, self._joiner.wake_at())
                 self._wake.clear()
+            await self.leave(timeout_s=MOVE_LEAVE_S)
+            await agent.stop()
+            self._left = False
+            raise _AddressChangedError
 
     async def leave(self, *, timeout_s: float) -> None:
         """Broadcast that this member leaves; return once that is sent or on timeout. Call stop() afterwards."""
@@ -313,8 +362,9 @@ class Membership:
             await self._agent.stop()
 
     async def _start(self) -> Agent:
-        where = f"{self._config.bind_address}:{self._config.bind_port}"
         while True:
+            self._config = replace(self._config, bind_address=self._address.address)
+            where = f"{self._config.bind_address}:{self._config.bind_port}"
             agent = Agent(self._config, keyring=self.keyring, on_event=self._on_event)
             try:
                 await agent.start()
@@ -323,6 +373,9 @@ class Membership:
                 self._bind_error = error
                 self._dirty.set()
                 await asyncio.sleep(BIND_RETRY_S)
+                if error.errno == errno.EADDRNOTAVAIL:
+                    self._joiner.release_if_alone()
+                    self._defer_if_lost()
             else:
                 self._log.info(
                     "gossip_started",
@@ -371,6 +424,7 @@ class Membership:
                 return
             case _:
                 return
+        self._defer_if_lost()
         if self._members.changed:
             self._dirty.set()
         self._wake.set()

@@ -16,6 +16,7 @@ from speaker import node_events
 from speaker.bgp.eligibility import peers_of_node
 from speaker.decide.health import Check, Fault, peer_id
 from speaker.decide.plan import Decision, Plan
+from speaker.decide.world import World
 from speaker.gossip.membership import Membership
 from speaker.health.checks import HealthChecker
 from speaker.health.exchange import HealthExchange
@@ -40,6 +41,7 @@ class HealthMonitor:
     ) -> None:
         self.source: SpeakerSource | None = None
         self.tasks: dict[str, Callable[[], Any]] = {}
+        self.follow_address: Callable[[World], None] = lambda _: None
         self._observer = observer
         self._pods = pods
         self._own_pod = ObjectKey(own_pod)
@@ -76,6 +78,7 @@ class HealthMonitor:
     def sync(self, *, bgp_sessions: Mapping[str, bool]) -> None:
         """Update the checks and reports from the observer's current world. `bgp_sessions` says which are established."""
         world = self._observer.world
+        self.follow_address(world)
         if self._checks is not None and self._exchange is not None:
             self._checks.sync()
             down = sorted(peer_id(one.name) for one in peers_of_node(world.cluster, world.me) if not bgp_sessions.get(one.name))

@@ -14,10 +14,12 @@ from kube import resources
 from kube.informer import Reflector
 from kube.store import Store
 from speaker import node_events
+from speaker.decide.world import World
 from speaker.failover.runner import FastFailover
 from speaker.gossip import peers
 from speaker.gossip.key_rotation import KeyRotation
 from speaker.gossip.membership import Membership, NoMembership
+from speaker.gossip.own_address import own_address
 from speaker.gossip.sticky import StickyTable
 from speaker.health.monitor import HealthMonitor
 from speaker.layer2.ownership import SpeakerSource
@@ -38,6 +40,7 @@ class MembershipSubsystem:
         self._pods: Store[Any] = Store()
         self._pods_changed = asyncio.Event()
         self._failover: FastFailover | None = None
+        self._address_inputs: tuple[object, ...] = ()
         self.sticky_table = StickyTable(context.me)
         self.memberlist = self._new_memberlist()
         self.health = self._new_health_monitor()
@@ -66,11 +69,19 @@ class MembershipSubsystem:
         context, settings = self._context, self._context.settings
         own_pod = f"{context.namespace}/{settings.pod_name}"
         monitor = HealthMonitor(self._api.observer, self._pods, own_pod, self._api.recorder, context.metrics)
+        monitor.follow_address = self._follow_address
         if settings.node_health and self.memberlist is not None:
             monitor.use_memberlist(self.memberlist, context.links, context.plan, context.dirty, stand_in=settings.stand_in)
         elif settings.node_health and settings.pod_name:
             monitor.use_api(self._pods_changed, context.dirty)
         return monitor
+
+    def _follow_address(self, world: World) -> None:
+        links = self._context.links
+        seen = world.cluster.nodes.get(world.me), world.links, links.generation
+        if self.memberlist is not None and seen != self._address_inputs:
+            self._address_inputs = seen
+            self.memberlist.set_address(own_address(self.memberlist.configured_address, world, links.links, links.addresses))
 
     def reflectors(self) -> dict[str, Reflector[Any]]:
         """Return the watch on speaker Pods by task name, if memberlist or node health needs it."""

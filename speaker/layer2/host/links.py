@@ -119,6 +119,8 @@ class LinkWatch:
         self._messages = 0
         self._failovers = 0
         self.synced = False
+        self.generation = 0
+        """Increases whenever a link or an address changes."""
         self.changed = asyncio.Event()
         """Set together with `dirty`, for tasks that wait for link changes only."""
 
@@ -208,6 +210,7 @@ class LinkWatch:
                 links[index] = replace(links[index], gateways=(*links[index].gateways, gateway))
         if changed or not self.synced or links != self._by_index:
             self._by_index, self.synced = links, True
+            self.generation += 1
             self.changed.set()
             self._dirty.set()
 

@@ -70,12 +70,17 @@ class ConflictDetector:
         annotate(
             {ip_conflicts.TAKEN_ADDRESSES: None}
         )  # Clear an earlier process's conflicts, which this one would never reprobe.
+
+        def ignored() -> set[bytes]:
+            """Other speakers are not foreign hosts: the election decides among those that this one has joined."""
+            now = speakers()
+            return {*(mac for mac, node in now.node_of.items() if node not in now.unreached), *(one.mac for one in links.links)}
+
         prober = partial(
             Prober,
             log=log,
             macs=lambda: {link.name: link.mac for link in links.links},
-            # Other speakers are not foreign hosts: the election decides among them.
-            ignored=lambda: {*speakers().node_of, *(link.mac for link in links.links)},
+            ignored=ignored,
             open_socket=open_socket,
         )
         self._prober = prober(schedule, on_result=self._on_result)
@@ -86,7 +91,7 @@ class ConflictDetector:
         self._first_sync_at = min(self._first_sync_at, self._loop.time())
         self._state.sync(world.cluster.config, world.services)
         self._sync_probes()
-        return self._state.take_changed_services() | self._split_brain.update(self._speakers().unreached)
+        return self._state.take_changed_services() | self._split_brain.update(self._speakers(), world.services)
 
     def filter_decision(self, key: ServiceKey, before: Decision | None, decision: Decision | None) -> Decision | None:
         """Return the decision, without its announcement while an IP is being probed or is in conflict."""

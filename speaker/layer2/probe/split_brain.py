@@ -1,14 +1,15 @@
 """Keeps a speaker that could not join the others from taking IPs that they answer for.
 
-Such a speaker (TCP port 7946 is blocked, or its key differs) wins every election, and cannot tell whether the others are dead.
-The network can: it probes each IP that it wins, and announces only those that nobody answers for. It keeps probing, so it takes
-over when the owner dies, and yields when another speaker starts to answer. conflict_detection.py passes each decision through it.
+Such a speaker (TCP port 7946 is blocked, its key differs, or its node has lost its address) wins every election, and cannot tell
+whether the others are dead. The network can: it probes each IP that it wins, and announces only those that nobody answers for. It
+keeps probing, so it takes over when the owner dies, and yields when another speaker starts to answer. conflict_detection.py passes
+each decision through it.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Final
 
@@ -18,6 +19,7 @@ from msgspec.structs import replace
 from config.model import InterfaceName, IPAddress, NodeName, ServiceKey
 from speaker.decide.plan import NAMED_MAX, Decision
 from speaker.decide.reason import Reason
+from speaker.decide.world import Speakers
 from speaker.layer2.probe.arp_probe import ProbeResult, ProbeSchedule
 from speaker.layer2.probe.prober import Prober
 from speaker.timer import Timer
@@ -45,15 +47,16 @@ class SplitBrainGuard:
         self._prober = make_prober(self._on_result)
         self._dirty = dirty
         self._unreached: frozenset[NodeName] = frozenset()
+        self._lost_address = ""
         self._probed: dict[IPAddress, _Probed] = {}
         self._changed: set[ServiceKey] = set()
         self._timer = Timer(self._reprobe)
 
-    def update(self, unreached: frozenset[NodeName]) -> set[ServiceKey]:
+    def update(self, speakers: Speakers, services: Iterable[ServiceKey]) -> set[ServiceKey]:
         """Set the speakers that could not be joined; return the Services to decide again."""
-        if unreached != self._unreached:
-            self._unreached = unreached
-            self._changed.update(*(one.services for one in self._probed.values()))
+        if (speakers.unreached, speakers.lost_address) != (self._unreached, self._lost_address):
+            self._unreached, self._lost_address = speakers.unreached, speakers.lost_address
+            self._changed.update(services if self._lost_address else (), *(one.services for one in self._probed.values()))
         changed, self._changed = self._changed, set()
         return changed
 
@@ -69,7 +72,8 @@ class SplitBrainGuard:
         blocked = []
         for address in announce.addresses:
             if address not in self._probed:
-                self._probed[address] = _Probed(announce.interfaces, owner=b"" if address in announced else None)
+                keeps = address in announced and not self._lost_address
+                self._probed[address] = _Probed(announce.interfaces, owner=b"" if keeps else None)
                 self._prober.probe(address, announce.interfaces)
             probed = self._probed[address]
             probed.interfaces = announce.interfaces
@@ -79,7 +83,8 @@ class SplitBrainGuard:
         if not blocked:
             return decision
         nodes = ", ".join(sorted(self._unreached)[:NAMED_MAX])
-        detail = f"cannot join the speakers on {nodes} (check the memberlist TCP port and key); {', '.join(blocked)}"
+        cause = self._lost_address or "check the memberlist TCP port and key"
+        detail = f"cannot join the speakers on {nodes} ({cause}); {', '.join(blocked)}"
         return replace(decision, announce=None, reason=Reason.WAITING_FOR_MEMBERS, detail=detail)
 
     def close(self) -> None:

@@ -20,6 +20,7 @@ from memberlist.config import lan
 from memberlist.keyring import Keyring, metallb_key
 from memberlist.messages import State
 from speaker.gossip.membership import Membership, agent_config
+from speaker.gossip.own_address import OwnAddress
 from speaker.gossip.peers import encode
 from speaker.gossip.sticky import StickyTable
 from speaker.settings import MemberlistSettings
@@ -91,6 +92,7 @@ async def test_nothing_is_bound_before_the_caches_are_complete() -> None:
         assert one.member.report() == {
             "hold": "memberlist has not started yet",
             "address": "127.0.0.1",
+            "lost_address": "",
             "bind_error": None,
             "profile": "subsecond",
             "profile_configured": "subsecond",
@@ -249,6 +251,46 @@ async def test_an_address_that_cannot_be_bound_is_named_and_tried_again() -> Non
             await until(lambda: "gossip_started" in one.log.events(), "a second attempt")
             assert one.member.report()["bind_error"] is None
             task.cancel()
+
+
+async def test_a_speaker_without_its_address_defers_to_the_others_until_it_has_joined_them_from_a_new_one() -> None:
+    port = free_port()
+    a, b = Node("a", 1, port), Node("b", 2, port)
+    a.list_pods(b=b)
+    b.list_pods(a=a)
+
+    def address_of_a() -> str | None:
+        return next((one["address"] for one in b.member.report()["members"] if one["name"] == "a"), None)
+
+    async with running(a, b):
+        await until(lambda: address_of_a() and not a.member.speakers.join_wait, "a cluster")
+        a.member.set_address(OwnAddress(a.address, "gone"))
+        assert not a.member.speakers.unreached
+        await b.member.leave(timeout_s=2.0)
+        await b.member.stop()
+        await until(lambda: a.member.speakers.members == {"a"}, "a to be alone")
+        assert (a.member.speakers.unreached, a.member.speakers.lost_address) == ({"b"}, "gone")
+
+        a.member.set_address(OwnAddress(ip_address("127.0.0.3")))
+        await until(lambda: len(a.log.facts("gossip_started")) == 2, "another agent")
+        assert a.member.speakers.unreached == {"b"}
+        b = Node("b", 2, port)
+        b.list_pods(a=a)
+        async with running(b):
+            await until(lambda: address_of_a() == "127.0.0.3" and not a.member.speakers.unreached, "the new address")
+            assert a.member.speakers.members == {"a", "b"}
+            a.member.set_address(OwnAddress(a.address))
+            await until(lambda: address_of_a() == "127.0.0.1", "the configured address")
+
+
+async def test_the_only_speaker_announces_without_its_address_and_defers_once_there_is_another() -> None:
+    a = Node("a", 1, free_port())
+    a.member.set_address(OwnAddress(ip_address("192.0.2.1"), "gone"))
+    a.list_pods()
+    async with running(a):
+        await until(lambda: a.member.report()["bind_error"] and not a.member.speakers.join_wait, "announcements")
+        a.list_pods(b=Node("b", 2, 0))
+        await until(lambda: a.member.speakers.unreached == {"b"}, "deference")
 
 
 async def test_plain_text_gossip_is_warned_about() -> None:
