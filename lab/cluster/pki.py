@@ -45,7 +45,7 @@ class CertificateAuthority:
         """Return a certificate signed by this CA; the existing one if it has the same names and addresses."""
         here = self._directory
         pair, holders = KeyPair(here / f"{stem}.crt", here / f"{stem}.key"), here / f"{stem}.names"
-        identities = [*names, *sorted(set(addresses))]
+        identities = [*names, *sorted(set(addresses))] or [f"{stem}@lab.invalid"]  # cryptography 51 rejects an empty list.
         wanted = "\n".join(identities)
         if not (pair.certificate.exists() and holders.exists() and holders.read_text(encoding="utf-8") == wanted):
             import trustme  # noqa: PLC0415 - see above

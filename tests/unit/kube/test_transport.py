@@ -178,7 +178,7 @@ async def test_consecutive_watches_share_a_connection_and_leave_nothing_on_it() 
 async def test_a_renewed_client_certificate_is_used_although_the_old_connection_is_busy() -> None:
     """A real API server checks a connection's original certificate on every request."""
     ca = trustme.CA()
-    certificates = {name: ca.issue_cert(common_name=name) for name in ("old", "new")}
+    certificates = {name: ca.issue_cert(f"{name}.invalid", common_name=name) for name in ("old", "new")}
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     ca.issue_cert("127.0.0.1").configure_cert(tls)
     ca.configure_trust(tls)
