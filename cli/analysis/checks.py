@@ -10,13 +10,12 @@ from dataclasses import dataclass, replace
 from ipaddress import ip_address, ip_network
 from typing import Final
 
-from cli.analysis import aggregation, fast_failover, node_health, peers, steering
+from cli.analysis import aggregation, causes, fast_failover, node_health, peers, steering
 from cli.analysis import findings as general
-from cli.analysis.announcements import live_members
 from cli.analysis.findings import Finding
-from cli.analysis.members import members
 from cli.analysis.pools import all_known, pools
 from cli.analysis.pools import findings as pool_findings
+from cli.analysis.pools import warnings as pool_warnings
 from cli.analysis.prediction import compiled, excluded_nodes, gateway_requests, lb_class
 from cli.facts.model import Facts, PodInfo
 from config.model import EXCLUDE_LABEL, ServiceKey
@@ -51,6 +50,8 @@ class Check:
     title: str = ""
     advisory: bool = False
     """Whether its findings are warnings, which leave the exit status at 0."""
+    warnings: Callable[[Facts], Iterable[Finding]] = lambda _: ()
+    """Risks that it sees beside its findings."""
     unverified: Callable[[Facts], Iterable[str]] = lambda _: ()
     """What it could not check; with any, the result is not OK but UNKNOWN."""
 
@@ -83,17 +84,20 @@ class CheckResult:
 
 def run_checks(facts: Facts, *, before: bool = False) -> list[CheckResult]:
     """Run all checks, or those that work before an installation."""
-    return [_result(check, check.run(facts), tuple(check.unverified(facts))) for check in CHECKS if check.before or not before]
+    return [_result(check, facts) for check in CHECKS if check.before or not before]
 
 
-def _result(check: Check, output: CheckOutput, left_out: tuple[str, ...]) -> CheckResult:
+def _result(check: Check, facts: Facts) -> CheckResult:
+    output, left_out = check.run(facts), tuple(check.unverified(facts))
     result = CheckResult(
         check.group, check.claim, (), known=output is not None and not left_out, left_out=left_out, title=check.title
     )
     if isinstance(output, str):
         return replace(result, known=False, skipped=output)
     found = tuple(output or ())
-    return replace(result, warnings=found) if check.advisory else replace(result, findings=found)
+    if check.advisory:
+        return replace(result, warnings=found)
+    return replace(result, findings=found, warnings=tuple(check.warnings(facts)))
 
 
 def installation_findings(facts: Facts) -> list[Finding]:
@@ -101,7 +105,7 @@ def installation_findings(facts: Facts) -> list[Finding]:
     outputs = (
         run(facts)
         for run in (
-            general.daemon_findings,
+            causes.pod_findings,
             _check_configuration,
             _check_watches,
             _check_memberlist,
@@ -149,12 +153,12 @@ def _memberlist_port(facts: Facts) -> int:
 def _check_host_ports(facts: Facts) -> CheckOutput:
     pods = _foreign_pods(facts)
     if pods is None:
-        return None
+        return causes.bind_errors(facts) or None
     # Another BGP daemon is in the way only if it takes a session that a speaker needs.
     bgp_works = bool(facts.daemons) and peers.all_known(facts) and not any(one.code != "LB046" for one in peers.findings(facts))
     ports = (_memberlist_port(facts), *(() if bgp_works else (BGP_PORT,)))
     found = {port: [one.key for one in pods if port in one.ports] for port in ports}
-    problems = [
+    problems = causes.bind_errors(facts) + [
         Finding("LB061", f"host port {port} is in use by Pod {join_limited(keys, 1)}") for port, keys in found.items() if keys
     ]
     calico = [one for one in pods if not bgp_works and any("calico/node" in image for image in one.images)]
@@ -191,7 +195,7 @@ def _overlaps(facts: Facts) -> Iterator[Finding]:
         for node in facts.nodes or ():
             own = addresses_in((one.type, one.address) for one in node.status.addresses or ())
             for address in own:
-                if address in pool:
+                if any(address in one and one.size > 1 for one in pool.ranges):  # An entry of its own is deliberate.
                     yield Finding("LB008", f"pool {pool.name} contains {address}, an IP of node {node.metadata.name}")
             pods = ip_network(node.spec.pod_cidr, strict=False) if node.spec.pod_cidr else None
             if pods is not None and any(one.first in pods or pods.network_address in one for one in pool.ranges):
@@ -224,8 +228,8 @@ def _check_exclude_label(facts: Facts) -> CheckOutput:
 def _check_pods(facts: Facts) -> CheckOutput:
     if facts.daemons is None:
         return None
-    found = list(general.daemon_findings(facts))
-    with_speaker = {one.node for one in facts.daemons_of("speaker")}
+    found = list(causes.pod_findings(facts))
+    with_speaker = {one.home for one in facts.daemons_of("speaker")}
     for node in facts.nodes or ():
         system = (node.metadata.labels or {}).get("kubernetes.io/os", "linux")
         if with_speaker and system == "linux" and node.metadata.name not in with_speaker:
@@ -248,15 +252,11 @@ def _all_queried(facts: Facts) -> bool:
 
 
 def _check_memberlist(facts: Facts) -> CheckOutput:
-    found = [Finding("LB053", text) for text in general.key_mismatches(facts.statuses)]
-    found += (
-        Finding("LB055", f"memberlist state of {one.node}: {one.state}")
-        for one in members(facts)
-        if one.gossip is not None and one.gossip.keys() - {"alive"} and (one.pod or facts.daemons is None)
-    )
-    if found or not _all_queried(facts):
-        return found or None
-    return [] if any(map(live_members, facts.speakers.values())) else "memberlist is disabled"
+    lists = [one.get("gossip", {}).get("members") for one in facts.speakers.values()]
+    if lists and all(one is None for one in lists) and not general.key_mismatches(facts.statuses):
+        return "memberlist is disabled"
+    found = causes.memberlist_findings(facts)
+    return found if found or (_all_queried(facts) and all(lists)) else None
 
 
 def _check_health(facts: Facts) -> CheckOutput:
@@ -307,7 +307,7 @@ def _check_configuration(facts: Facts) -> CheckOutput:
 
 def _check_pools(facts: Facts) -> CheckOutput:
     listed = pools(facts)
-    found = pool_findings(listed) if listed or facts.objects_of("IPAddressPool") is not None else []
+    found = pool_findings(listed, facts) if listed or facts.objects_of("IPAddressPool") is not None else []
     return found if found or (listed and all_known(listed, facts) and all(one.advertisements for one in listed)) else None
 
 
@@ -339,7 +339,7 @@ CHECKS: Final = (
         "the ports 7946 and 179 are free on the nodes",
         _check_host_ports,
         before=True,
-        title="host ports 7946 and 179 are free",
+        title="no other Pod uses host port 7946 or 179, and no speaker reports them taken",
     ),
     Check(
         "cluster",
@@ -380,7 +380,8 @@ CHECKS: Final = (
         "configuration",
         "pools have free addresses and are advertised",
         _check_pools,
-        title="pools have available IPs and are advertised",
+        title="pools are advertised, and no Service waits for a full one",
+        warnings=lambda facts: pool_warnings(pools(facts), facts),
     ),
     Check("configuration", "Gateways have the IPs that they request", _check_gateways),
     Check("processes", "nodes pass their health checks", _check_health, unverified=node_health.not_checked),

@@ -5,11 +5,11 @@ Facts that could not be read are omitted; the others stay valid.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from cli.analysis import aggregation, bgp_reason, node_health, steering
+from cli.analysis import aggregation, bgp_reason, causes, node_health, reachability, steering
 from cli.analysis.announcements import Announcers, advertised, announcers, by_peer, condition, service_report, speaker_state
 from cli.analysis.bgp_reason import NOT_REPORTED, SESSION_DOWN
 from cli.analysis.findings import Finding
@@ -18,6 +18,7 @@ from cli.facts.model import Facts, Status
 from config import codes
 from config.lb_class import serves
 from config.model import ServiceKey
+from config.text import join_limited
 from controller.decide.decision import Outcome
 from controller.decide.reason import Reason
 from controller.observe import ADDRESS_ASSIGNED, ANNOUNCED
@@ -30,6 +31,10 @@ _WARNINGS_UP_TO_0_3: Final = {
     "of a Node": "ADDRESS_OF_NODE",
     "outside the cluster": "ADDRESS_TAKEN",
 }
+_ABOUT_ITS_NODES: Final = frozenset({"LB036", "LB041", "LB044"})
+_ABOUT_ANY_NODE: Final = frozenset({"LB032", "LB033", "LB037"})
+"""Findings whose cause lies with the speakers: with those that announce the Service or are elected, or with any."""
+CAUSES_MAX: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,16 +91,16 @@ def explain(key: str, facts: Facts, prediction: Prediction = NO_PREDICTION) -> E
     if view is None and report is None and not speakers:
         return None
     if view is not None and (unmanaged := _unmanaged(key, view, facts)) is not None:
-        return unmanaged
+        return _with_spec(unmanaged, view)
     address = _address(view, report, next(iter(speakers.values()), None))
     if not address.addresses:
-        return _without_address(key, address, facts, prediction)
+        return _with_spec(_without_address(key, address, facts, prediction), view)
     if report is None and facts.has_all_config and (planned := prediction.allocated.get(ServiceKey(key))) is not None:
         address = replace(address, warnings={reason.value: text for reason, text in planned.warnings})
     announcing_nodes = announcers(key, facts)
     if not announcing_nodes and not announcing_nodes.known:
         found = _unknown_announcers(key, address, announcing_nodes, facts, prediction.elected.get(ServiceKey(key)), speakers)
-        return _with_aggregation(found, view, facts)
+        return _with_ports(_with_aggregation(found, view, facts), view, facts)
     reason, detail = _reason(key, announcing_nodes, prediction, speakers)
     if not announcing_nodes:
         if reason == "NO_MATCHING_ADVERTISEMENT":  # That is only the layer 2 election's reason.
@@ -105,18 +110,50 @@ def explain(key: str, facts: Facts, prediction: Prediction = NO_PREDICTION) -> E
         )
     chain = _chain(key, view, address, announcing_nodes, facts)
     explanation = _with_health(_with_address(key, address, announcing_nodes, reason, detail, chain), announcing_nodes, facts)
-    explanation = _with_aggregation(explanation, view, facts)
-    bound = tuple(_bound_ips(key, facts))
-    sentence = explanation.sentence + "".join(f" Conflict: {one.text}." for one in bound)
-    return replace(explanation, sentence=sentence, findings=(*explanation.findings, *bound))
+    explanation = _with_ports(_with_aggregation(explanation, view, facts), view, facts)
+    return _with_network(explanation, announcing_nodes, facts)
 
 
-def _bound_ips(key: str, facts: Facts) -> Iterator[Finding]:
-    """Yield the nodes whose kernel replies for the Service's IP, because an interface has it."""
-    for node, status in sorted(facts.speakers.items()):
-        for one in status.get("bound_ips", ()):
-            if one["service"] == key:
-                yield Finding("LB091", f"{one['address']} is configured on {one['interface']} of node {node}")
+def with_causes(explanation: Explanation, facts: Facts) -> Explanation:
+    """Add what is wrong with the speakers, if that matters to the Service. Overviews list it once for all Services."""
+    found = {one.code for one in explanation.findings}
+    if not found & (_ABOUT_ITS_NODES | _ABOUT_ANY_NODE):
+        return explanation
+    reports = (service_report(explanation.service, one) or {} for one in facts.speakers.values())
+    own = {one["winner"] for one in reports if one.get("winner")} | set(announcers(explanation.service, facts).layer2)
+    for cause in causes.speaker_findings(facts, None if found & _ABOUT_ANY_NODE or not own else own)[:CAUSES_MAX]:
+        explanation = _with_finding(explanation, cause, "No cause is visible" if cause.code == "LB055" else "Cause")
+    return explanation
+
+
+def _with_network(explanation: Explanation, announcing_nodes: Announcers, facts: Facts) -> Explanation:
+    """Add other hosts that have one of the IPs, and announcements from outside the IP's subnet."""
+    key, addresses = explanation.service, explanation.addresses
+    for one in reachability.bound_ips(key, facts):
+        explanation = _with_finding(explanation, one, "Conflict")
+    for one, ongoing in reachability.conflicts(key, addresses, announcing_nodes.layer2, facts):
+        explanation = _with_finding(explanation, one, "Conflict") if ongoing else _with_warning(explanation, one)
+    if not any(one.code == "LB009" for one in explanation.warnings):
+        for one in reachability.outside_subnet(key, addresses, announcing_nodes, facts):
+            explanation = _with_warning(explanation, one)
+    return explanation
+
+
+def _with_ports(explanation: Explanation, view: objects.Service | None, facts: Facts) -> Explanation:
+    """Add the ports that no endpoint has: warnings while another port works."""
+    if view is None:
+        return explanation
+    unserved = reachability.unserved_ports(view, facts)
+    some_work = len(unserved) < len(view.spec.ports or ())
+    for port in unserved[:CAUSES_MAX]:
+        one = reachability.port_finding(view, port)
+        explanation = _with_warning(explanation, one) if some_work else _with_finding(explanation, one, "Broken")
+    return explanation
+
+
+def _with_finding(explanation: Explanation, finding: Finding, label: str) -> Explanation:
+    sentence = f"{explanation.sentence} {label}: {finding.text.rstrip('.')}."
+    return replace(explanation, sentence=sentence, findings=(*explanation.findings, finding))
 
 
 def _with_aggregation(explanation: Explanation, view: objects.Service | None, facts: Facts) -> Explanation:
@@ -267,7 +304,7 @@ def _without_address(key: str, address: _Allocation, facts: Facts, prediction: P
             address = replace(
                 address,
                 reason="NO_CONTROLLER",
-                detail=f"no controller Pod is ready in namespace {facts.lb_namespace}",
+                detail=causes.no_controller(facts),
                 by="Pods",
             )
         elif facts.has_all_config and planned is not None and planned.outcome is Outcome.REFUSED:
@@ -368,6 +405,21 @@ def _with_address(
     )
 
 
+def _spec_steps(view: objects.Service | None) -> list[Step]:
+    """Return the fields of the Service that decide who can reach it, and that metallb-py does not act on."""
+    steps = []
+    if view is not None and (ranges := view.spec.load_balancer_source_ranges):
+        steps.append(Step("clients", f"spec.loadBalancerSourceRanges admits only {join_limited(ranges, 10)}", "Service"))
+    if view is not None and (extra := view.spec.external_ips):
+        fact = f"spec.externalIPs has {join_limited(extra, 10)}; speakers do not announce the IPs of that field"
+        steps.append(Step("other IPs", fact, "Service"))
+    return steps
+
+
+def _with_spec(explanation: Explanation, view: objects.Service | None) -> Explanation:
+    return replace(explanation, chain=(*explanation.chain, *_spec_steps(view)))
+
+
 def _chain(
     key: str, view: objects.Service | None, address: _Allocation, announcing_nodes: Announcers, facts: Facts
 ) -> tuple[Step, ...]:
@@ -378,6 +430,7 @@ def _chain(
         ready = [one.node_name or "no node" for part in facts.about(key).slices for one in part.endpoints or () if one.is_ready]
         where = f" on {', '.join(sorted(set(ready)))}" if ready else ""
         steps.append(Step("endpoints", f"{len(ready)} ready{where}", "EndpointSlice"))
+    steps += _spec_steps(view)
     for one in facts.about(key).layer2:
         on = f" on {', '.join(one.where)}" if one.where else " on all interfaces"
         stale = (

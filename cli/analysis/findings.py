@@ -45,25 +45,6 @@ def key_mismatches(statuses: Iterable[Status]) -> list[str]:
     return [messages[node] for node in sorted(messages)]
 
 
-def daemon_findings(facts: Facts) -> Iterator[Finding]:
-    """Yield controller and speaker Pods that are missing or not ready."""
-    if facts.daemons is None:
-        return
-    controllers = facts.daemons_of("controller")
-    if not any(one.ready for one in controllers):
-        yield Finding(
-            "LB050",
-            f"no controller Pod is ready in namespace {facts.lb_namespace}"
-            if controllers
-            else f"no controller Pod found in namespace {facts.lb_namespace}",
-        )
-    if not facts.daemons_of("speaker"):
-        yield Finding("LB054", f"no speaker Pod found in namespace {facts.lb_namespace}")
-    for one in facts.daemons_of("speaker"):
-        if not one.ready:
-            yield Finding("LB054", f"speaker Pod {one.pod} ({one.node or 'unscheduled'}) is not ready")
-
-
 def config_findings(facts: Facts) -> Iterator[Finding]:
     """Yield each error in the ConfigurationStates once, and invalid Namespace quotas."""
     messages: dict[str, list[str]] = {}

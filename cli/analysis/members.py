@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 
 from cli.analysis import node_health
 from cli.analysis.prediction import excluded_nodes
@@ -39,7 +40,8 @@ class Member:
         return self.ready is not False and (self.gossip is None or self.gossip.keys() <= {"alive"})
 
 
-def members(facts: Facts) -> list[Member]:
+@lru_cache(maxsize=2)
+def members(facts: Facts) -> Sequence[Member]:
     """Return all nodes that have a speaker, or should have one."""
     seen: dict[str, dict[str, list[str]]] = {}
     views = {
@@ -48,7 +50,7 @@ def members(facts: Facts) -> list[Member]:
     for viewer, view in sorted(views.items()):
         for one in view:
             seen.setdefault(one["name"], {}).setdefault(one["state"], []).append(viewer)
-    pods = {one.node: one for one in facts.daemons_of("speaker")}
+    pods = {one.home: one for one in facts.daemons_of("speaker") if one.home}
     excluded = excluded_nodes(facts)
     names = {*seen, *pods, *facts.speakers}
     health = node_health.health(facts)

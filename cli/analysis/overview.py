@@ -10,6 +10,7 @@ from cli.analysis.checks import installation_findings
 from cli.analysis.explanation import Explanation, explain
 from cli.analysis.findings import Finding
 from cli.analysis.pools import PoolUsage, all_known, pools
+from cli.analysis.pools import warnings as pool_warnings
 from cli.analysis.prediction import lb_class, predict
 from cli.facts.model import Facts
 from config.lb_class import serves
@@ -140,5 +141,5 @@ def overview(facts: Facts, explained: Sequence[Explanation]) -> Overview:
         tuple(found),
         tuple(unverified(facts, explained)),
         len(facts.read_failures),
-        warnings(explained),
+        (*pool_warnings(found, facts), *warnings(explained)),
     )

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
+from cli.analysis import causes
 from cli.analysis.announcements import speaker_state
 from cli.analysis.findings import Finding, down_reason
 from cli.facts.model import Facts, Status
@@ -69,7 +70,9 @@ def findings(facts: Facts) -> Iterator[Finding]:
     """Yield the BGP and BFD sessions that are down, and the peers that cannot have one."""
     found = all_sessions(facts)
     for one in found:
-        if one["up"] is False:
+        if one["up"] is False and one["node"] not in facts.speakers and (cause := causes.visible(facts).get(one["node"])):
+            yield Finding(cause.code, f"no BGP session with {one['peer']}: {cause.text}")
+        elif one["up"] is False:
             yield Finding(
                 "LB042",
                 f"the BGP session between {one['node']} and {one['peer']} ({one['address']}) is down: {down_reason(one)}",

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache
 
 from cli.analysis.findings import Finding
-from cli.analysis.prediction import compiled, planner_of
+from cli.analysis.prediction import compiled, planner_of, predict
 from cli.facts.model import Facts, Status
 from config.model import IPAddress, Pool, PoolName
 from config.problem import Severity
 from config.text import TextError
 from config.values import parse_address
+from controller import observe
 from controller.decide.plan import Planner
+from controller.decide.reason import Reason
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,16 +117,54 @@ def all_known(found: Sequence[PoolUsage], facts: Facts) -> bool:
     return listed and all(one.problem or one.free is not None for one in found)
 
 
-def findings(found: Sequence[PoolUsage]) -> list[Finding]:
-    """Return the problems of the pools."""
+def findings(found: Sequence[PoolUsage], facts: Facts) -> list[Finding]:
+    """Return the problems of the pools. A full pool is one only while a Service waits for it."""
     problems = [Finding("LB001", "no IPAddressPool found")] if not found else []
     for one in found:
         if one.problem:
             problems.append(Finding("LB011", f"pool {one.name}: {one.problem}"))
-        elif one.free == 0:
-            problems.append(Finding("LB002", f"pool {one.name} is exhausted"))
-        elif full := [family for family, count in one.free_by_family.items() if count == 0]:
-            problems.append(Finding("LB002", f"pool {one.name} has no {full[0]} address left"))
-        elif one.advertisements == ():
+            continue
+        if (full := _exhaustion(one)) is not None and _is_awaited(one, facts):
+            problems.append(full)
+        if one.advertisements == ():
             problems.append(Finding("LB030", f"no L2Advertisement or BGPAdvertisement selects pool {one.name}"))
     return problems
+
+
+def warnings(found: Sequence[PoolUsage], facts: Facts) -> list[Finding]:
+    """Return the full pools that the next Service would wait for. Pools of single or requested IPs are meant to be full."""
+    return [
+        full
+        for one in found
+        if (full := _exhaustion(one)) is not None and not _is_awaited(one, facts) and not _is_static(one, facts)
+    ]
+
+
+def _exhaustion(pool: PoolUsage) -> Finding | None:
+    if pool.free == 0:
+        return Finding("LB002", f"pool {pool.name} is exhausted")
+    full = [family for family, count in pool.free_by_family.items() if count == 0]
+    return Finding("LB002", f"pool {pool.name} has no {full[0]} address left") if full else None
+
+
+def _is_static(usage: PoolUsage, facts: Facts) -> bool:
+    pool = compiled(facts).config.pools.get(PoolName(usage.name))
+    if pool is None:
+        return usage.in_use == 1
+    return usage.auto_assign is False or all(one.size == 1 for one in pool.ranges)
+
+
+def _is_awaited(pool: PoolUsage, facts: Facts) -> bool:
+    awaited = _awaited(facts)
+    return pool.name in awaited or (None in awaited and pool.auto_assign is not False)
+
+
+@lru_cache(maxsize=2)
+def _awaited(facts: Facts) -> frozenset[str | None]:
+    """Return the pools that Services wait for; None stands for any pool with autoAssign."""
+    reported = (facts.controller or {}).get("plan", {}).get("services", {})
+    reasons = {key: one.reason for key, one in predict(facts).allocated.items()} | {
+        key: one["reason"] for key, one in reported.items()
+    }
+    waiting = (facts.service(key) for key, reason in reasons.items() if reason == Reason.POOL_EXHAUSTED)
+    return frozenset(None if one is None else observe.service(one).wanted_pool for one in waiting)

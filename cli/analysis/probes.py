@@ -12,15 +12,18 @@ from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
 from typing import Any
 
+from cli.analysis import reachability
 from cli.analysis.checks import CheckResult
 from cli.analysis.findings import Finding
 from cli.facts.model import Facts
-from config.networks import NETWORKS, read
+from config.networks import Networks
+from config.text import join_limited
+from kube.objects import Service
 from speaker.layer2.probe.policy import MAX_TARGETS
 
 ProbeResult = Mapping[str, Any]
 GROUP, CLAIM = "Services", "the right node answers for each address, and its port accepts connections"
-TITLE = "external IPs resolve to the announcing node and accept connections"
+TITLE = "external IPs resolve to the announcing node, and their TCP ports accept connections"
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,30 +52,53 @@ def plan(facts: Facts, probers: Sequence[str]) -> ProbePlan:
     owners = {
         one.service: one.node for one in facts.layer2 if announcing[one.service] == 1
     }  # The others are failing over, or LB041.
-    reach = {
-        (one.metadata.labels or {}).get("metallb.io/node-name"): read((one.metadata.annotations or {}).get(NETWORKS, ""))
-        for one in facts.states or ()
-    }
-    probes: dict[str, list[Probe]] = {}
-    unreachable = too_many = 0
+    reach = reachability.networks(facts)
+    wanted: list[tuple[int, Probe]] = []
+    untested: dict[str, list[str]] = {}
     for service in facts.services:
-        owner = owners.get(service.key)
-        limited = service.spec.load_balancer_source_ranges
-        ports = [one.port for one in service.spec.ports or () if one.protocol == "TCP" and not limited]
-        for entry in (one for one in service.status.load_balancer.ingress or () if owner and one.ip):
-            nodes = [one for one in probers if one != owner and _reaches(reach.get(one), entry.ip)]
-            free = [one for one in nodes if len(probes.get(one, ())) < MAX_TARGETS]
-            if free:
-                hosts = _endpoint_nodes(facts, service.key)
-                probed = min(free, key=lambda one: (hosts == {one}, len(probes.get(one, ())), one))
-                probes.setdefault(probed, []).append(Probe(service.key, entry.ip, ports[0] if ports else 0, str(owner)))
-            unreachable, too_many = unreachable + (not nodes), too_many + (bool(nodes) and not free)
-    left_out = [f"{unreachable} IPs: no other node with a speaker is on their subnet"] if unreachable else []
-    left_out += [f"{too_many} more IPs: each node probes at most {MAX_TARGETS}"] if too_many else []
+        if (owner := owners.get(service.key)) is not None:
+            ports = _ports(service, facts, untested) or [0]
+            addresses = [one.ip for one in service.status.load_balancer.ingress or () if one.ip]
+            wanted += ((rank, Probe(service.key, ip, port, owner)) for ip in addresses for rank, port in enumerate(ports))
+    probes: dict[str, list[Probe]] = {}
+    unreachable: set[str] = set()
+    too_many: list[int] = []
+    for rank, probe in sorted(wanted, key=lambda one: one[0]):  # Every IP gets a probe before any gets a second.
+        nodes = [one for one in probers if one != probe.owner and _reaches(reach.get(one), probe.address)]
+        if free := [one for one in nodes if len(probes.get(one, ())) < MAX_TARGETS]:
+            hosts = _endpoint_nodes(facts, probe.service)
+            probes.setdefault(min(free, key=lambda one: (hosts == {one}, len(probes.get(one, ())), one)), []).append(probe)
+        elif nodes:
+            too_many.append(rank)
+        else:
+            unreachable.add(probe.address)
+    left_out = [f"{len(unreachable)} IPs: no other node with a speaker is on their subnet"] if unreachable else []
+    for count, what in ((too_many.count(0), "IPs"), (len(too_many) - too_many.count(0), "ports")):
+        left_out += [f"{count} more {what}: each node probes at most {MAX_TARGETS}"] if count else []
+    if wanted and (routed := sorted({one.service for one in facts.bgp or ()} - announcing.keys())):
+        untested["advertised only over BGP"] = routed
+    left_out += (f"{join_limited(some, 5)}: {why}" for why, some in untested.items())
     return ProbePlan(probes, tuple(left_out))
 
 
-def _reaches(networks: Any, address: str) -> bool:
+def _ports(service: Service, facts: Facts, untested: dict[str, list[str]]) -> list[int]:
+    """Return the ports of a Service that a node can try, and add the others to `untested` under their reason."""
+    found, unserved = [], reachability.unserved_ports(service, facts)
+    for one in service.spec.ports or ():
+        if one in unserved:
+            why = "no endpoint has the port (LB067)"
+        elif one.protocol != "TCP":
+            why = "only TCP ports are tried"
+        elif service.spec.load_balancer_source_ranges:
+            why = "loadBalancerSourceRanges may exclude the nodes"
+        else:
+            found.append(one.port)
+            continue
+        untested.setdefault(why, []).append(f"{service.key} port {one.port}/{one.protocol}")
+    return found
+
+
+def _reaches(networks: Networks | None, address: str) -> bool:
     """Return whether a node is on the IP's subnet; True if its subnets are unknown."""
     return networks is None or any(ip_address(address) in network for _, network in networks)
 
@@ -102,11 +128,20 @@ def evaluate(facts: Facts, probed: Sequence[tuple[str, Probe, ProbeResult]], lef
     return CheckResult(
         GROUP,
         CLAIM,
-        tuple(findings),
+        tuple(dict.fromkeys(findings)),
         known=len(probed) > inconclusive.total() or not missing,
         left_out=missing,
         skipped=skipped,
         title=TITLE,
+    )
+
+
+def uncontested(probed: Sequence[tuple[str, Probe, ProbeResult]]) -> frozenset[str]:
+    """Return the IPs for which only speakers replied."""
+    return frozenset(
+        probe.address
+        for _, probe, result in probed
+        if result.get("replies") and all(one.get("node") for one in result["replies"])
     )
 
 

@@ -9,14 +9,14 @@ import argparse
 import asyncio
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from itertools import groupby
 
 from cli.analysis import overview
 from cli.analysis.changes import applied
 from cli.analysis.checks import CheckResult, run_checks
 from cli.analysis.explanation import Explanation
-from cli.analysis.probes import Probe, ProbeResult, evaluate, plan
+from cli.analysis.probes import Probe, ProbeResult, evaluate, plan, uncontested
 from cli.commands.diff import read_objects
 from cli.facts import collect, environment, probe_client
 from cli.facts.model import Facts
@@ -68,11 +68,11 @@ def render(facts: Facts, output: str, *, before: bool, probe_results: Sequence[C
     return EXIT_OK if conclusive else EXIT_ERROR
 
 
-async def _probe(client: KubeClient, facts: Facts) -> CheckResult:
-    """Have the speakers probe the announced IPs, and evaluate the replies."""
+async def _probe(client: KubeClient, facts: Facts) -> tuple[CheckResult, frozenset[str]]:
+    """Have the speakers probe the announced IPs; return the result, and the IPs that no foreign host has."""
     found = await probe_client.connect(client, facts)
     if isinstance(found, str):
-        return evaluate(facts, (), [found])
+        return evaluate(facts, (), [found]), frozenset()
     facts, senders = found
     wanted = plan(facts, sorted(senders))
 
@@ -82,7 +82,7 @@ async def _probe(client: KubeClient, facts: Facts) -> CheckResult:
 
     results = await asyncio.gather(*(on(node, probes) for node, probes in wanted.probes.items()))
     probed = [one for some in results if not isinstance(some, str) for one in some]
-    return evaluate(facts, probed, [*wanted.left_out, *(one for one in results if isinstance(one, str))])
+    return evaluate(facts, probed, [*wanted.left_out, *(one for one in results if isinstance(one, str))]), uncontested(probed)
 
 
 def _data(result: CheckResult) -> object:
@@ -126,7 +126,9 @@ def run(options: argparse.Namespace) -> int:
 
     async def read_extra(client: KubeClient, facts: Facts) -> Facts:
         if not options.pre and not options.filename:
-            probe_results.append(await _probe(client, facts))
+            result, addresses = await _probe(client, facts)
+            probe_results.append(result)
+            facts = replace(facts, uncontested=addresses)
         return await environment.read(client, facts)
 
     return collect.run(

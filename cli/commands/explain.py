@@ -7,7 +7,7 @@ import sys
 from collections.abc import Sequence
 from dataclasses import asdict
 
-from cli.analysis.explanation import Explanation, explain
+from cli.analysis.explanation import Explanation, explain, with_causes
 from cli.analysis.findings import key_mismatches, stale_caches
 from cli.analysis.prediction import predict
 from cli.facts import collect
@@ -19,6 +19,8 @@ from config.text import LINE_MAX
 
 SOURCES = {"worked out here": "computed by lbctl"}
 """The text for a source whose JSON value must stay."""
+UNREACHABLE = frozenset({"LB020", "LB067"})
+"""The findings with which an announced Service fails: another host claims its IP, or none of its ports has an endpoint."""
 
 
 def service_key(name: str, namespace: str) -> str:
@@ -35,7 +37,7 @@ def namespace_of(options: argparse.Namespace) -> str | None:
 
 
 def render(facts: Facts, service: str, namespace: str, output: str) -> int:
-    """Print the explanation; return the exit status: 0 announced, 1 no IP or not announced, 2 unknown."""
+    """Print the explanation; return the exit status: 0 announced, 1 no IP, not announced or unreachable, 2 unknown."""
     key = service_key(service, namespace)
     explanation = explain(key, facts, predict(facts))
     daemon_warnings = [*stale_caches(facts.statuses), *key_mismatches(facts.statuses)]
@@ -46,6 +48,7 @@ def render(facts: Facts, service: str, namespace: str, output: str) -> int:
         print(format_message(f"lbctl: {message}"))
         print(*map(format_message, daemon_warnings), sep="\n", end="\n" if daemon_warnings else "")
         return EXIT_ERROR if unread else EXIT_PROBLEM
+    explanation = with_causes(explanation, facts)
     if output in {"json", "yaml"}:
         print(format_data(_data(explanation, facts), output, indent=2 if sys.stdout.isatty() else None))
     else:
@@ -56,7 +59,7 @@ def render(facts: Facts, service: str, namespace: str, output: str) -> int:
 def exit_status(explanation: Explanation) -> int:
     """Return the exit status for an explanation."""
     if explanation.announced:
-        return EXIT_OK
+        return EXIT_PROBLEM if any(one.code in UNREACHABLE for one in explanation.findings) else EXIT_OK
     return EXIT_PROBLEM if explanation.certain else EXIT_ERROR
 
 
@@ -75,13 +78,14 @@ def _data(explanation: Explanation, facts: Facts) -> object:
 def _print(explanation: Explanation, daemon_warnings: Sequence[str], *, wide: bool) -> None:
     print(format_message(explanation.sentence, longest=LINE_MAX))
     for one in daemon_warnings:
-        print(format_message(one))
+        if not any(one == finding.text for finding in explanation.findings):
+            print(format_message(one))
     width = max((len(step.what) for step in explanation.chain), default=0)
     for step in explanation.chain:
         by = f" ({SOURCES.get(step.by, step.by)})" if wide or step.by != "Service" else ""
         print(format_message(f"  {step.what:{width}}  {step.fact}{by}", " " * (width + 4)))
-    for finding in explanation.findings + explanation.warnings:
-        print(format_message(f"{finding.code}: {finding.remedy}"))
+    for code, remedy in {one.code: one.remedy for one in explanation.findings + explanation.warnings}.items():
+        print(format_message(f"{code}: {remedy}"))
 
 
 def configure(parser: argparse.ArgumentParser) -> None:

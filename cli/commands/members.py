@@ -5,8 +5,7 @@ from __future__ import annotations
 import argparse
 from dataclasses import asdict
 
-from cli.analysis import node_health
-from cli.analysis.findings import Finding, key_mismatches
+from cli.analysis import causes, node_health
 from cli.analysis.members import members
 from cli.facts import collect
 from cli.facts.model import Facts
@@ -17,12 +16,12 @@ from cli.output.formats import format_data, format_message, format_table
 def render(facts: Facts, output: str) -> int:
     """Print the members; return the exit status: 0 all are healthy, 1 one is not, 2 unknown."""
     found = members(facts)
-    findings = [Finding("LB053", text) for text in key_mismatches(facts.statuses)] + list(node_health.findings(facts))
+    findings = [*causes.speaker_findings(facts), *node_health.findings(facts)]
     if output in {"json", "yaml"}:
         print(format_data([{**asdict(one), "state": one.state} for one in found], output))
     else:
         rows = [
-            (one.node or "-", _flag(one.ready, "ready", "not ready"), one.services if one.services is not None else "?", one.pod,
+            (one.node, _flag(one.ready, "ready", "not ready"), one.services if one.services is not None else "?", one.pod,
              one.state + (", excluded from load balancing" if one.excluded else ""), one.health)
             for one in found
         ]  # fmt: skip

@@ -176,7 +176,34 @@ def parse_daemon(pod: Mapping[str, Any]) -> Daemon | None:
         arguments=tuple(map(str, container.get("args") or ())),
         image=str(container.get("image") or ""),
         running=speaker_running(pod),
+        problem=sanitize(_pod_problem(status), MESSAGE_MAX),
+        meant_for=_meant_for(spec),
     )
+
+
+def _pod_problem(status: Mapping[str, Any]) -> str:
+    """Return what the scheduler or the kubelet says about a Pod that does not run."""
+    for one in status.get("conditions") or ():
+        if one.get("type") == "PodScheduled" and one.get("status") == "False":
+            return f"it cannot be scheduled: {one.get('message') or one.get('reason')}"
+    for one in status.get("containerStatuses") or ():
+        state = one.get("state") or {}
+        if "running" in state:
+            continue
+        if ended := state.get("terminated") or (one.get("lastState") or {}).get("terminated"):
+            last_line = (ended.get("message") or "").strip().rpartition("\n")[2]
+            how = f"container {one['name']} exited with status {ended.get('exitCode')} ({ended.get('reason') or 'Error'})"
+            return f"{how}: {last_line}" if last_line and ended.get("reason") != "OOMKilled" else how
+        if waiting := state.get("waiting"):
+            return f"container {one['name']} waits: {': '.join(filter(None, (waiting.get('reason'), waiting.get('message'))))}"
+    return ""
+
+
+def _meant_for(spec: Mapping[str, Any]) -> str:
+    """Return the node to which the DaemonSet controller has pinned a Pod."""
+    required = ((spec.get("affinity") or {}).get("nodeAffinity") or {}).get("requiredDuringSchedulingIgnoredDuringExecution")
+    fields = (one for term in (required or {}).get("nodeSelectorTerms") or () for one in term.get("matchFields") or ())
+    return next((str(one["values"][0]) for one in fields if one.get("operator") == "In" and one.get("values")), "")
 
 
 def parse_announcement(document: Mapping[str, Any], field: str) -> Announcement | None:

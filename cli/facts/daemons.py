@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 import msgspec
@@ -58,7 +58,9 @@ async def query(client: KubeClient, facts: Facts) -> Facts:
             return await _status(client, facts.lb_namespace, daemon, token)
 
     answers = await asyncio.gather(*(one(daemon) for daemon in some[:MAX_DAEMONS]))
-    return facts.with_statuses(
+    failed = [daemon for daemon, answer in zip(some, answers, strict=False) if isinstance(answer, ReadFailure)]
+    silent = frozenset(one.node for one in failed if one.component == "speaker" and len(failed) < len(answers))
+    return replace(facts, silent=silent).with_statuses(
         [answer for answer in answers if not isinstance(answer, ReadFailure)],
         [*_grouped([answer for answer in answers if isinstance(answer, ReadFailure)]), *_skipped(len(some) - MAX_DAEMONS)],
     )

@@ -45,6 +45,15 @@ class Daemon:
     image: str = ""
     running: bool | None = None
     """Whether its speaker container runs; None if it reports none."""
+    problem: str = ""
+    """Why it is not scheduled, or why a container does not run."""
+    meant_for: str = ""
+    """The node for which a DaemonSet created it."""
+
+    @property
+    def home(self) -> str:
+        """Its node, even before it is scheduled; empty if it has none."""
+        return self.node or self.meant_for
 
     def is_on(self, flag: str) -> bool:
         """Return whether a boolean command-line flag is on."""
@@ -125,7 +134,8 @@ class Facts:
 
     `configuration` has the raw metallb.io objects by kind. `gateways` are read only if the controller runs with
     --gateway-addresses. `layer2` and `bgp` come from ServiceL2Status and ServiceBGPStatus objects. `statuses` are the /status
-    documents of the daemons that responded. `lost` are nodes that a prediction treats as down.
+    documents of the daemons that responded. `silent` are the nodes of speakers that did not, while others did. `lost` are nodes
+    that a prediction treats as down.
     """
 
     lb_namespace: str = "metallb-system"
@@ -146,6 +156,9 @@ class Facts:
     partial: NamespacedFacts = field(default_factory=NamespacedFacts)
     statuses: tuple[Status, ...] = ()
     read_failures: tuple[ReadFailure, ...] = ()
+    silent: frozenset[str] = frozenset()
+    uncontested: frozenset[str] = frozenset()
+    """The IPs for which no foreign host answered a probe just now."""
     lost: frozenset[str] = frozenset()
     environment: Environment | None = None
 

@@ -6,6 +6,7 @@ FAULTS has a row for each: how it comes and goes, the code that doctor must give
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any
@@ -70,6 +71,10 @@ ADVERTISED = configured("L2Advertisement", "another", ipAddressPools=["another"]
 def a_service(name: str = "another", app: str = BACKENDS, **spec: Any) -> dict[str, Any]:
     whole = {"type": "LoadBalancer", "ports": [{"port": 80}], "selector": {"app": app}, **spec}
     return an_object("Service", name, NAMESPACE, spec=whole)
+
+
+def from_another_pool(service: dict[str, Any]) -> dict[str, Any]:
+    return service | {"metadata": service["metadata"] | {"annotations": {"metallb.io/address-pool": "another"}}}
 
 
 def a_peer(**spec: Any) -> dict[str, Any]:
@@ -147,6 +152,18 @@ def a_machine_with_the_address(lab: Lab) -> Iterator[None]:
 
 
 @contextmanager
+def a_machine_that_uses_the_address(lab: Lab) -> Iterator[None]:
+    """Its ARP request for an unused IP tells everybody that it has the address of the Service."""
+    with a_machine_with_the_address(lab):
+        send = (
+            f"socket.socket(type=socket.SOCK_DGRAM); s.bind(('{address_of_web(lab)}', 0)); s.sendto(b'', ('192.168.20.250', 9))"
+        )
+        done = lab.run_on("client", sys.executable, "-c", f"import socket; s = {send}")
+        assert done.returncode == 0, done.stderr
+        yield
+
+
+@contextmanager
 def a_switch_that_drops_arp(lab: Lab) -> Iterator[None]:
     """What is said about the address of the Service reaches no node."""
     rules = f"""table netdev deaf {{
@@ -192,13 +209,20 @@ FAULTS: dict[str, tuple[str, str, Fault]] = {
     "a pool is full": (
         "LB002",
         "another",
-        with_objects(a_pool("198.51.100.7/32"), ADVERTISED, a_service(loadBalancerIP="198.51.100.7")),
+        with_objects(a_pool("198.51.100.7/32"), ADVERTISED, *(from_another_pool(a_service(name)) for name in ("a", "b"))),
     ),
     "nobody advertises a pool": ("LB030", "another", with_objects(a_pool("198.51.100.0/28"))),
     "no Pod belongs to a Service": ("LB012", "another", with_objects(a_service(app="nobody"))),
     "another machine has the address": ("LB071", "replies too", a_machine_with_the_address),
+    "a speaker sees another machine use the address": ("LB020", "foreign host", a_machine_that_uses_the_address),
     "nobody hears who has the address": ("LB070", "got no reply", a_switch_that_drops_arp),
     "nothing listens on the port": ("LB072", "port 81 refuses", with_objects(a_service(ports=[{"port": 81}]))),
+    "nothing listens on the second port": (
+        "LB072",
+        "port 81 refuses",
+        with_objects(a_service(ports=[{"name": "a", "port": 80}, {"name": "b", "port": 81}])),
+    ),
+    "no Pod has the named port": ("LB067", '"htpp"', with_objects(a_service(ports=[{"port": 80, "targetPort": "htpp"}]))),
     "a Service asks for an address of no pool": ("LB005", "192.0.2.1", with_objects(a_service(loadBalancerIP="192.0.2.1"))),
 }
 

@@ -29,7 +29,8 @@ def a_service(
 def endpoints(service: str = "web", *nodes: str, ready: bool = True) -> dict[str, Any]:
     labels = {"kubernetes.io/service-name": service}
     some = [{"addresses": ["198.18.0.1"], "nodeName": node, "conditions": {"ready": ready}} for node in nodes or ("n1", "n2")]
-    return an_object("EndpointSlice", f"{service}-1", "default", metadata={"labels": labels}, endpoints=some)
+    ports = [{"name": "", "port": 8080, "protocol": "TCP"}]
+    return an_object("EndpointSlice", f"{service}-1", "default", metadata={"labels": labels}, endpoints=some, ports=ports)
 
 
 def a_pool(name: str = "public", *addresses: str, **spec: Any) -> dict[str, Any]:

@@ -127,8 +127,11 @@ FAULTS: dict[str, tuple[str, Facts]] = {
             )
         ),
     ),
-    "a pool is full": ("LB002", cluster_with(a_pool("public", "192.0.2.10/32"))),
-    "the IPv4 range of a dual-stack pool is full": ("LB002", cluster_with(a_pool("public", "192.0.2.10/32", "2001:db8::/64"))),
+    "a pool is full": ("LB002", cluster_with(a_pool("public", "192.0.2.10/32"), a_service("other", ""))),
+    "the IPv4 range of a dual-stack pool is full": (
+        "LB002",
+        cluster_with(a_pool("public", "192.0.2.10/32", "2001:db8::/64"), a_service("other", "")),
+    ),
     "keepalived left the IP on a node": (
         "LB091",
         cluster_with(

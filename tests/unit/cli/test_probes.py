@@ -38,7 +38,31 @@ def test_another_node_of_the_same_network_asks() -> None:
     "spec", [{"ports": [{"port": 53, "protocol": "UDP"}]}, {"loadBalancerSourceRanges": ["203.0.113.0/24"]}]
 )
 def test_a_port_that_nodes_cannot_try_is_not_tried(spec: dict[str, Any]) -> None:
-    assert asked_for(a_cluster(a_service(**spec), announced("n1"))) == {"n2": [("192.0.2.10", 0)]}
+    facts = a_cluster(a_service(**spec), announced("n1"))
+    assert asked_for(facts) == {"n2": [("192.0.2.10", 0)]}
+    (untested,) = plan(facts, NODES).left_out
+    assert untested.startswith("default/web port ")
+    answer = {"replies": [RIGHT], "all_known": True, "connection": None}
+    assert evaluate(facts, [("n2", Probe("default/web", "192.0.2.10", 0, "n1"), answer)], [untested]).status == "WARN"
+
+
+def test_every_tcp_port_is_tried_unless_no_endpoint_has_it() -> None:
+    ports = [{"name": name, "port": port} for name, port in (("a", 80), ("b", 443), ("c", 8443))]
+    facts = a_cluster(a_service(ports=ports), announced("n1"), endpoints() | {"ports": ports[:2]})
+    assert asked_for(facts) == {"n2": [("192.0.2.10", 80)], "n3": [("192.0.2.10", 443)]}
+    assert plan(facts, NODES).left_out == ("default/web port 8443/TCP: no endpoint has the port (LB067)",)
+
+
+def test_a_service_with_many_ports_leaves_room_for_the_others() -> None:
+    many = a_service(ports=[{"name": f"p{port}", "port": port} for port in range(1, 101)])
+    facts = a_cluster(many, announced("n1"), a_service("z", "192.0.2.11"), announced("n1", "z"))
+    assert ("192.0.2.11", 80) in asked_for(facts)["n3"]
+    assert plan(facts, NODES).left_out == ("37 more ports: each node probes at most 32",)
+
+
+def test_an_ok_does_not_cover_what_only_bgp_advertises() -> None:
+    facts = a_cluster(a_service(), announced("n1"), a_service("routed", "192.0.2.11"), announced("n1", "routed", "tor"))
+    assert plan(facts, NODES).left_out == ("default/routed: advertised only over BGP",)
 
 
 def test_what_nobody_announces_by_layer_2_is_not_asked_for() -> None:
