@@ -372,7 +372,7 @@ _ALL: Final = (
         "LB059",
         "Node lost its address",
         "The address that its speaker uses for memberlist is gone, as after a new DHCP lease or a pulled cable.",
-        "Check the node's link, and give it a static address. If the new address is to stay, delete its speaker Pod.",
+        "Restore the link or the address, or let the kubelet report the new one (--node-ip). The speaker then follows.",
     ),
     Code(
         "LB060",

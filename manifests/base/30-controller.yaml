@@ -22,6 +22,7 @@ spec:
       containers:
       - name: controller
         image: localhost/metallb-py:v0.4.0
+        terminationMessagePolicy: FallbackToLogsOnError
         args: [controller, --port=9120, --log-level=info]
         env:
         - {name: METALLB_POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}

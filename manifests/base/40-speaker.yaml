@@ -21,6 +21,7 @@ spec:
       containers:
       - name: speaker
         image: localhost/metallb-py:v0.4.0
+        terminationMessagePolicy: FallbackToLogsOnError
         args: [speaker, --port=9120, --log-level=info]
         env:
         - {name: METALLB_NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}

@@ -43,6 +43,7 @@ spec:
       containers:
       - name: controller
         {{- include "metallb-py.image" .Images.controller | nindent 8 }}
+        terminationMessagePolicy: FallbackToLogsOnError
         {{- with $values.command }}
         command: [{{ quote . }}]
         {{- end }}

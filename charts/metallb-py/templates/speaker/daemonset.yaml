@@ -36,6 +36,7 @@ spec:
       containers:
       - name: speaker
         {{- include "metallb-py.image" .Images.speaker | nindent 8 }}
+        terminationMessagePolicy: FallbackToLogsOnError
         {{- with $values.command }}
         command: [{{ quote . }}]
         {{- end }}
