@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from memberlist.config import PORT, Config
 from memberlist.core import Core
 from memberlist.effects import (
+    BePatient,
     BroadcastMessage,
     CheckLiveness,
     CloseStream,
@@ -240,6 +241,13 @@ class Agent:
         if len(meta) > self._config.meta_max:
             raise ConfigError(f"meta has {len(meta)} bytes; at most {self._config.meta_max} may be gossiped")
         self._take(UpdateMeta(meta))
+
+    def be_patient(self, reason: str, *, ask_others: bool = False) -> None:
+        """Use no profile faster than `patient`, until called with an empty reason. With `ask_others`, all members do so.
+
+        Only members with Config.grants_patience comply, this one included.
+        """
+        self._take(BePatient(reason, ask_others))
 
     # User messages.
 

@@ -44,6 +44,7 @@ class Config:
     extensions: the enabled extensions to hashicorp/memberlist's algorithm.
     safeguards: wait for slow and restarting members, and verify deaths (safeguards.py). The detection times below then hold
     for hosts that are silent.
+    grants_patience: use no profile faster than `patient` while a living member asks for that (Agent.be_patient).
     """
 
     name: str
@@ -83,6 +84,7 @@ class Config:
     inbound_streams_per_source_max: int = 16
     report_pings: bool = False
     safeguards: bool = False
+    grants_patience: bool = False
 
     def __post_init__(self) -> None:
         _check_names_and_addresses(self)

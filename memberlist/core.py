@@ -20,6 +20,7 @@ from memberlist.awareness import Awareness
 from memberlist.broadcast import BroadcastQueue
 from memberlist.config import Config, lone_detection_time_max_s
 from memberlist.effects import (
+    BePatient,
     BroadcastMessage,
     Cause,
     Effect,
@@ -104,6 +105,7 @@ class Core:
         self._seen_changes = -1
         self._seen_lossy = False
         self._seen_backing_off = False
+        self._patience = ""
         self._limit = SourceLimit()
         self._room_for_answers: int | None = None  # bytes left for replies to an unknown sender; None if unlimited
         self._rng = rng
@@ -193,6 +195,10 @@ class Core:
                 self._leave_unreported = True
             case UpdateMeta(meta=meta):
                 self.members.set_meta(meta)
+            case BePatient():
+                self._patience = event.reason
+                self.members.ask_patience(asks=event.ask_others)
+                return self._choose_profile(now)
             case LivenessChecked(check=check, outcome=outcome):
                 if self._safeguards is not None:
                     self._safeguards.checked(check, outcome, now)
@@ -293,7 +299,10 @@ class Core:
         if not given:
             return []
         lossy = self._seen_lossy and self._given.extensions.loss_fall_back
-        chosen, reason = in_effect(given, foreign=self.members.foreign(), lossy=lossy, backing_off=self._seen_backing_off)
+        asking = self.members.asking_patience()
+        patience = (self._patience or (asking and f"{asking} asks for patience")) if self._given.grants_patience else ""
+        foreign = self.members.foreign()
+        chosen, reason = in_effect(given, foreign=foreign, lossy=lossy, backing_off=self._seen_backing_off, patience=patience)
         if chosen == self.profile:
             return []
         self.profile = chosen

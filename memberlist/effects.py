@@ -272,6 +272,13 @@ class UpdateMeta(msgspec.Struct, frozen=True):
     meta: bytes
 
 
+class BePatient(msgspec.Struct, frozen=True):
+    """Use no profile faster than `patient` unless the reason is empty, and with `ask_others` ask all members to do the same."""
+
+    reason: str
+    ask_others: bool = False
+
+
 class LivenessChecked(msgspec.Struct, frozen=True):
     """The result of the CheckLiveness with the same number."""
 
@@ -316,6 +323,7 @@ Input: TypeAlias = (
     | Join
     | Leave
     | UpdateMeta
+    | BePatient
     | LivenessChecked
     | SendMessage
     | SendReliably

@@ -2,7 +2,8 @@
 
 Go members forward metadata without reading it. While a member without the marker ("foreign") is alive, no profile faster than
 `balanced` is used. Members that accept all keys of a mixed-key cluster add `any key;`, which older versions of this package
-treat as metadata. The marker is not authenticated beyond the shared key.
+treat as metadata. A member that asks all others for patience names ASKS_PATIENCE instead of its profile, which older versions
+take for an unknown profile. The marker is not authenticated beyond the shared key.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ _START: Final = b"mlpy1 "
 _END: Final = b";"
 _ANY_KEY: Final = b"any key;"
 _ONE_KEY: Final = b"one key;"  # Only needed where the application's own metadata could be mistaken for one of the two.
+ASKS_PATIENCE: Final = "waiting"
 MARK_MAX: Final = len(_START) + max(map(len, PROFILE_NAMES)) + len(_END)
 
 

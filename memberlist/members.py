@@ -37,7 +37,7 @@ from memberlist.effects import (
     Suspected,
     Updated,
 )
-from memberlist.marker import marked, read_mark
+from memberlist.marker import ASKS_PATIENCE, marked, read_mark
 from memberlist.messages import VERSIONS_LENGTH, Alive, Dead, Gossip, State, Suspect
 from memberlist.suspicion import Suspicion
 
@@ -148,6 +148,8 @@ class Members:
         self._suspects: dict[str, Record] = {}
         self._living = {config.name}
         self._foreign: dict[str, None] = {}
+        self._asking: dict[str, None] = {}
+        self._asks_patience = False
         self._at = self._places()
 
     # Queries.
@@ -197,6 +199,10 @@ class Members:
         """Return the name of a living member without a profile; "" when there is none."""
         return next(iter(self._foreign), "")
 
+    def asking_patience(self) -> str:
+        """Return the name of another living member that asks for patience; "" when there is none."""
+        return next(iter(self._asking), "")
+
     @property
     def leaving(self) -> bool:
         """Whether this member has announced that it leaves."""
@@ -232,10 +238,17 @@ class Members:
 
     def set_meta(self, meta: bytes) -> None:
         """Gossip new metadata under a new incarnation."""
-        self.own.meta = marked(self._config.profile, meta, any_key=self._any_key)
+        profile = self._config.profile and (ASKS_PATIENCE if self._asks_patience else self._config.profile)
+        self.own.meta = marked(profile, meta, any_key=self._any_key)
         self.own.incarnation += 1
         self.changes += 1
         self._tell(self.own_alive())
+
+    def ask_patience(self, *, asks: bool) -> None:
+        """Publish whether this member asks for patience."""
+        if asks != self._asks_patience and self._config.profile and not self.leaving:
+            self._asks_patience = asks
+            self.set_meta(self.own.seen().meta)
 
     def leave(self, now: float) -> None:
         """Broadcast that this member is leaving. Idempotent."""
@@ -444,10 +457,13 @@ class Members:
         self.changes += 1
         self._living.discard(record.name)
         self._foreign.pop(record.name, None)
+        self._asking.pop(record.name, None)
         if record.state not in GONE:
             self._living.add(record.name)
             if record is not self.own and not record.profile():
                 self._foreign[record.name] = None
+            elif record is not self.own and record.profile() == ASKS_PATIENCE:
+                self._asking[record.name] = None
 
     def _clear_suspicion(self, record: Record) -> None:
         record.suspicion = None

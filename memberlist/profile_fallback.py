@@ -1,4 +1,4 @@
-"""Selects the active profile: the configured one, unless a false death, foreign members or packet loss need a slower one.
+"""Selects the active profile: the configured one, unless a request, a false death, foreign members or packet loss need a slower one.
 
 A dead message is believed immediately, so the fastest member decides for all. Go members refute only at their next gossip tick,
 so no member may be faster than `balanced` while one is present.
@@ -14,13 +14,16 @@ CAREFUL: Final = "balanced"
 PATIENT: Final = "patient"
 
 
-def in_effect(configured: str, *, foreign: str, lossy: bool, backing_off: bool = False) -> tuple[str, str]:
+def in_effect(configured: str, *, foreign: str, lossy: bool, backing_off: bool = False, patience: str = "") -> tuple[str, str]:
     """Return the active profile and the reason for it.
 
     foreign: the name of a living member without our marker, or "".
     lossy: the verdict of loss.py; it only affects profiles faster than `balanced`.
     backing_off: a death has proved false (safeguards.py); likewise.
+    patience: why a member wants patience, or ""; likewise.
     """
+    if patience and slower(configured, CAREFUL) != configured:
+        return PATIENT, patience
     if backing_off and slower(configured, CAREFUL) != configured:
         return PATIENT, "a member was silent or slow, but not dead"
     if foreign and slower(configured, CAREFUL) != configured:

@@ -6,6 +6,7 @@ The reflectors fill the stores, and set `dirty` when an object's fingerprint cha
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from ipaddress import ip_address
 from typing import Any
 
@@ -131,6 +132,16 @@ def is_draining(view: objects.Node) -> bool:
         or any(one.key in DRAINING_TAINTS for one in view.spec.taints or ())
         or any(one.type == READY and SHUTTING_DOWN in one.message for one in view.status.conditions or ())
     )
+
+
+def internal_ips(nodes: Store[objects.Node], node: NodeName) -> list[IPAddress]:
+    """Return a Node's InternalIPs."""
+    view, found = nodes.get(ObjectKey(node)), []
+    for one in () if view is None else view.status.addresses or ():
+        if one.type == "InternalIP":
+            with suppress(ValueError):
+                found.append(ip_address(one.address))
+    return found
 
 
 def probe_port(view: objects.Service) -> int:

@@ -18,7 +18,7 @@ from contextlib import ExitStack, suppress
 from typing import Final
 
 from config.model import IPAddress
-from speaker.failover.quorum import HostState
+from speaker.failover.host_watch import HostState
 
 KUBELET_PORT: Final = 10250
 ROUNDS: Final = 4

@@ -29,14 +29,23 @@ CONDITION_REASON: Final = "NodeUnreachable"
 CONCURRENCY: Final = 8
 TIMEOUT_S: Final = 1.0
 """For a request of the first attempt; it grows with each. It is short because an API server may have died with the node."""
+_READY: Final = ("Ready", "True")
 
 
 class Outcome(msgspec.Struct):
-    """The Pods that one attempt marked, those it left alone with the reason, and the requests that failed."""
+    """The Pods that one attempt marked, those it left alone with the reason, and the requests that failed.
+
+    `deferred` says that Pods behind UDP ports are left for a later attempt.
+    """
 
     marked: list[str] = []
     skipped: dict[str, str] = {}
     errors: list[str] = []
+    deferred: bool = False
+
+
+def _conditions(pod: Pod) -> list[tuple[str, str]]:
+    return [(one.type, one.status) for one in pod.status.conditions or ()]
 
 
 async def check_permission(client: KubeClient, namespace: str) -> None:
@@ -89,20 +98,32 @@ class Marker:
         if candidate.objection:
             self._outcome.skipped[key] = candidate.objection
             return
+        if candidate.udp and self._mark.may_be_paused:
+            self._outcome.deferred = True
+            return
         async with self._requests(f"Pod {key}", count=2):
-            path = resources.PODS.path(namespace=candidate.namespace, name=candidate.name, subresource="status")
-            pod = decode_object(resources.PODS, await self._client.call(Request("GET", path)))
-            conditions = [(one.type, one.status) for one in pod.status.conditions or ()]
-            if pod.uid != candidate.uid or pod.spec.node_name != self._mark.node or ("Ready", "True") not in conditions:
+            if (pod := await self._read_if_ready(candidate)) is None:
                 return
             if objection := pod_objection(candidate, pod):
                 self._outcome.skipped[key] = objection
             elif not self._still_dead():
                 self._outcome.errors.append(f"Pod {key}: a majority no longer confirms that its node is dead")
             else:
-                await self._write(pod, conditions.index(("Ready", "True")))
+                try:
+                    await self._write(pod, _conditions(pod).index(_READY))
+                except KubeError:
+                    if await self._read_if_ready(candidate) is None:  # Somebody else was faster.
+                        return
+                    raise
                 self._mark.written.add(pod.uid)
                 self._outcome.marked.append(key)
+
+    async def _read_if_ready(self, candidate: Candidate) -> Pod | None:
+        path = resources.PODS.path(namespace=candidate.namespace, name=candidate.name, subresource="status")
+        pod = decode_object(resources.PODS, await self._client.call(Request("GET", path)))
+        return (
+            pod if pod.uid == candidate.uid and pod.spec.node_name == self._mark.node and _READY in _conditions(pod) else None
+        )
 
     async def _write(self, pod: Pod, index: int) -> None:
         """Replace the Ready condition, on the precondition that the Pod has not changed since it was read."""

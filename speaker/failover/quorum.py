@@ -1,9 +1,9 @@
 """Decides by majority vote that a node's host is dead, and which speaker marks its Pods. A pure state machine.
 
-memberlist only knows that a speaker stopped responding. So every speaker probes the host of a suspected or lost member
-(host_probe.py), and sends the result as a vote to the coordinators, which are the first live members by name. A coordinator
-acts when more than half of all speakers find the host silent, itself included, and none reaches it. The first coordinator acts at
-once; the others follow in turn unless one reports the incident as handled. runner.py carries out the effects.
+Every speaker that has lost a member sends what it knows about the host (host_watch.py) as a vote to the coordinators, which are
+the first live members by name. A coordinator acts when more than half of all speakers find the host silent, itself included, and
+none reaches it. The first coordinator acts at once. The others follow in turn, unless one is at work or has finished. runner.py
+carries out the effects.
 """
 
 from __future__ import annotations
@@ -11,239 +11,197 @@ from __future__ import annotations
 import heapq
 import math
 from collections.abc import Callable, Iterable
-from enum import StrEnum
 from typing import Final, TypeAlias
 
 import msgspec
 
-from memberlist import effects
-from memberlist.effects import Endpoint, Member, MemberEvent
+from config.model import NodeName
+from memberlist.effects import Endpoint
+from speaker.failover.host_watch import CHECKERS, FRESH_S, LINGER_S, TURN_S, HostWatch, Send, Watch
+from speaker.failover.host_watch import HostState as HostState  # noqa: PLC0414
 
-COORDINATORS: Final = 3
-TURN_S: Final = 1.0
-"""How long a coordinator waits for each one before it, and between its own attempts."""
-PROBE_PAUSE_S: Final = 0.5
-VOTE_TTL_S: Final = 2.0
-INCIDENT_S: Final = 60.0
-"""How long a lost member's host is watched. By then the node lifecycle controller has taken over."""
 DEAD_NODES_MAX: Final = 3
 """More silent hosts at once point to a network fault, which is left to Kubernetes."""
-PROBES_MAX: Final = 16
+PAUSE_MAX_S: Final = 2.0
+"""A host that stays silent for longer after the first failed probe has not just paused."""
 
 
-class HostState(StrEnum):
-    """The result of probing a host."""
+class Vote(msgspec.Struct, frozen=True, omit_defaults=True, tag_field="kind", tag="lb.metallb-py.io/host-vote/v1"):
+    """What `voter` knows about the host of `node`. MetalLB ignores this message, and older releases ignore `marking`."""
 
-    ALIVE = "alive"
-    SILENT = "silent"
-    UNKNOWN = "unknown"  # A live member's host does not answer the same probe either.
-
-
-class Vote(msgspec.Struct, frozen=True, tag_field="kind", tag="lb.metallb-py.io/host-vote/v1"):
-    """The result of `voter`'s probe of the host of `node`. MetalLB and older releases ignore this message."""
-
-    voter: str
-    node: str
+    voter: NodeName
+    node: NodeName
     host: HostState
     handled: bool = False
-
-
-class Probe(msgspec.Struct, frozen=True):
-    """Probe the host of `target`, and that of the live member `control` for comparison; then call probed()."""
-
-    target: Member
-    control: Member
-
-
-class Send(msgspec.Struct, frozen=True):
-    """Send a memberlist user message."""
-
-    to: Endpoint
-    payload: bytes
+    marking: bool = False
 
 
 class Mark(msgspec.Struct, frozen=True):
-    """Mark the node's Pods, then call marked(). `written` collects their UIDs over all attempts of one incident."""
+    """Mark the node's Pods, then call marked(). `written` collects their UIDs over all attempts of one incident.
 
-    node: str
+    While the node `may_be_paused`, Pods behind UDP ports are left for later: kube-proxy would delete their flows.
+    """
+
+    node: NodeName
     votes: int
     speakers: int
     attempt: int
     written: set[str]
+    may_be_paused: bool = False
 
 
-class Report(msgspec.Struct, frozen=True):
-    """Log a probe result that differs from the previous one."""
-
-    node: str
-    host: HostState
-
-
-Effect: TypeAlias = Probe | Send | Mark | Report
+Effect: TypeAlias = Send | Mark
 
 
 class _Incident(msgspec.Struct):
-    member: Member
-    probe_at: float
-    ends_at: float = math.inf  # Infinite while the member is only suspected.
-    host: HostState | None = None
-    probed_at: float = -math.inf
+    watch: Watch
     speakers: int = 0
+    voted: Vote | None = None
+    voted_at: float = -math.inf
     mark_at: float | None = None
-    attempts: int = 0
+    failures: int = 0
+    deferred: bool = False
     handled: bool = False
     written: set[str] = msgspec.field(default_factory=set)
 
-    @property
-    def lost(self) -> bool:
-        return self.ends_at < math.inf
-
 
 class Quorum:
-    """One speaker's part in the vote. Call tick() after every input and at wake_at().
+    """One speaker's part in the vote. Call tick() after every input, after every tick of `hosts`, and at wake_at().
 
     `speaker_nodes` returns the nodes with a speaker Pod according to the API server, or None while that is unknown. They all count
-    towards the size of the cluster, so one side of a long partition never becomes a majority.
+    towards the size of the cluster, so one side of a long partition never becomes a majority. `patient` returns whether a pause must
+    mark no Pod at all.
     """
 
-    def __init__(self, me: str, speaker_nodes: Callable[[], Iterable[str] | None]) -> None:
-        self._me = me
+    def __init__(
+        self, hosts: HostWatch, speaker_nodes: Callable[[], Iterable[str] | None], patient: Callable[[], bool] = lambda: False
+    ) -> None:
+        self._hosts = hosts
+        self._view = hosts.view
+        self._me = hosts.view.me
         self._speaker_nodes = speaker_nodes
-        self._members: dict[str, Member] = {}
-        self._incidents: dict[str, _Incident] = {}
-        self._votes: dict[str, dict[str, tuple[Vote, float]]] = {}
-        self._probing: dict[str, tuple[_Incident, float]] = {}
+        self._patient = patient
+        self._incidents: dict[NodeName, _Incident] = {}
+        self._votes: dict[NodeName, dict[NodeName, tuple[Vote, float]]] = {}
         self._marking: _Incident | None = None
+        self._first: tuple[frozenset[NodeName], list[NodeName]] = frozenset(), []
 
-    def handle(self, event: MemberEvent, now: float) -> list[Effect]:
-        """Handle a memberlist event."""
-        match event:
-            case effects.Joined(member=member) | effects.Refuted(member=member):
-                self._members[member.name] = member
-                self._close(member.name)
-            case effects.Suspected(member=member):  # Probing starts now, so that the result is ready at the declaration.
-                self._incidents.setdefault(member.name, _Incident(member, now))
-            case effects.Left(member=member):
-                self._members.pop(member.name, None)
-                incident = self._incidents.setdefault(member.name, _Incident(member, now))
-                incident.ends_at = now + INCIDENT_S
-                return self._vote(incident, now)
-            case effects.MessageReceived(payload=payload):
-                self._receive(payload, now)
-        return []
-
-    def probed(self, node: str, host: HostState, now: float, *, extra_s: float = 0) -> list[Effect]:
-        """Handle the result of a Probe. It is as old as the probe, less the `extra_s` that a slow host was given."""
-        incident, started_at = self._probing.pop(node)
-        if self._incidents.get(node) is not incident:
+    def receive(self, payload: bytes, now: float) -> list[Effect] | None:
+        """Handle a memberlist user message; None if it is no vote. Whoever still votes on a finished incident is told so."""
+        try:
+            vote = msgspec.json.decode(payload, type=Vote)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            return None
+        if vote.voter not in self._view.others or not (vote.node in self._hosts.watches or vote.node in self._view.others):
+            return None
+        self._votes.setdefault(vote.node, {})[vote.voter] = (vote, now)
+        incident = self._incidents.get(vote.node)
+        if incident is None or incident.watch is not self._hosts.watches.get(vote.node):
             return []
-        changed = [] if host is incident.host else [Report(node, host)]
-        incident.host, incident.probed_at, incident.probe_at = host, min(now, started_at + extra_s), now + PROBE_PAUSE_S
-        if host is HostState.SILENT and (listed := self._speaker_nodes()) is not None:
-            incident.speakers = len({self._me, *listed, *self._members, *self._incidents})
-        return [*changed, *self._vote(incident, now)]
+        incident.handled |= vote.handled
+        return [self._send([vote.voter], self._ballot(incident))] if incident.handled and not vote.handled else []
 
-    def marked(self, now: float, *, complete: bool) -> list[Effect]:
+    def forget(self, node: NodeName) -> None:
+        """Discard the votes on a member that is back."""
+        self._votes.pop(node, None)
+
+    def marked(self, now: float, *, complete: bool, deferred: bool = False) -> None:
         """Handle the result of a Mark. An incomplete one is retried with backoff while the majority holds."""
         incident, self._marking = self._marking, None
         assert incident is not None
-        incident.handled |= complete
-        incident.mark_at = now + TURN_S * (incident.attempts - 1)
-        return self._vote(incident, now) if self._incidents.get(incident.member.name) is incident else []
+        incident.mark_at = now + (0 if complete else TURN_S * incident.failures)
+        incident.failures += not complete
+        incident.deferred = complete and deferred
+        incident.handled |= complete and not deferred
 
     def tick(self, now: float) -> list[Effect]:
         """Do what is due."""
+        watches = self._watches(now)
+        for node in [node for node, one in self._incidents.items() if watches.get(node) is not one.watch]:
+            del self._incidents[node]
+            self.forget(node)
         due: list[Effect] = []
-        for node, incident in list(self._incidents.items()):
-            if now >= incident.ends_at:
-                self._close(node)
-            else:
-                due += self._probe(incident, now) + self._mark(incident, now)
+        for node, watch in watches.items():
+            if watch.lost:
+                incident = self._incidents.setdefault(node, _Incident(watch))
+                marks = self._mark(node, incident, now)
+                due += [*self._vote(incident, now), *marks]
         return due
 
     def wake_at(self) -> float | None:
         """Return when tick() is due next."""
-        times = [min(one.probe_at, one.ends_at) for one in self._incidents.values()]
-        if self._marking is None:
-            times += [one.mark_at for one in self._incidents.values() if one.mark_at is not None]
-        return min((at for at in times if at < math.inf), default=None)
+        times = (one.mark_at for one in self._incidents.values() if one.mark_at is not None and self._marking is None)
+        return min(times, default=None)
 
-    def unreachable(self) -> frozenset[str]:
+    def unreachable(self, now: float) -> frozenset[str]:
         """Return the suspected and lost nodes whose host is not known to be alive."""
-        return frozenset(node for node, one in self._incidents.items() if one.host is not HostState.ALIVE)
+        return frozenset(node for node, one in self._watches(now).items() if one.state is not HostState.ALIVE)
 
-    def majority(self, node: str, now: float) -> int:
+    def majority(self, node: NodeName, now: float) -> int:
         """Return how many speakers find the node's host dead, or 0 if that does not allow marking its Pods now."""
         incident, votes = self._incidents.get(node), self._votes.get(node, {})
-        if (
-            incident is None
-            or not incident.lost
-            or incident.host is not HostState.SILENT
-            or now - incident.probed_at > VOTE_TTL_S
-        ):
+        if incident is None or (watch := incident.watch) is not self._hosts.watches.get(node):
             return 0
-        if not 0 < incident.speakers < 2 * (len(votes) + 1) or len(self.unreachable()) > DEAD_NODES_MAX:
+        if watch.own is not HostState.SILENT or now - watch.probed_at > FRESH_S:
             return 0
-        found = [vote.host for vote, at in votes.values() if now - at <= VOTE_TTL_S and vote.voter in self._members]
+        if not incident.speakers and (listed := self._speaker_nodes()) is not None:
+            incident.speakers = len({*listed, *self._view.names, *self._watches(now)})
+        if not 0 < incident.speakers < 2 * (len(votes) + 1) or len(self.unreachable(now)) > DEAD_NODES_MAX:
+            return 0
+        since = now - self._hosts.fresh_s
+        found = [vote.host for vote, at in votes.values() if at >= since and vote.voter in self._view.others]
         silent = 1 + found.count(HostState.SILENT)
-        return silent if 2 * silent > incident.speakers and HostState.ALIVE not in found else 0
-
-    def controls(self) -> list[Member]:
-        """Return the member that control probes go to, and the one that replaces it if it is lost."""
-        live = self._members.keys() - self._incidents.keys() - {self._me}
-        successors = heapq.nsmallest(2, live, key=lambda name: (name < self._me, name))  # Spreads the probes over all nodes.
-        return [self._members[name] for name in successors]
+        return silent if 2 * silent > max(incident.speakers, len(self._view.names)) and HostState.ALIVE not in found else 0
 
     def coordinates(self) -> bool:
         """Return whether this speaker is one of those that mark Pods."""
         return self._me in self._coordinators()
 
-    def _close(self, node: str) -> None:
-        self._incidents.pop(node, None)
-        self._votes.pop(node, None)
+    def _watches(self, now: float) -> dict[NodeName, Watch]:
+        return {node: one for node, one in self._hosts.watches.items() if now < one.lost_at + LINGER_S}
 
-    def _coordinators(self) -> list[str]:
-        return heapq.nsmallest(COORDINATORS, (self._me, *self._members))
+    def _coordinators(self) -> list[NodeName]:
+        if self._first[0] is not self._view.names:
+            self._first = self._view.names, heapq.nsmallest(CHECKERS, self._view.names)
+        return self._first[1]
 
-    def _receive(self, payload: bytes, now: float) -> None:
-        try:
-            vote = msgspec.json.decode(payload, type=Vote)
-        except (msgspec.DecodeError, UnicodeDecodeError):
-            return
-        incident = self._incidents.get(vote.node)
-        if vote.voter in self._members and (incident is not None or vote.node in self._members):
-            self._votes.setdefault(vote.node, {})[vote.voter] = (vote, now)
-            if incident is not None:
-                incident.handled |= vote.handled
+    def _ballot(self, incident: _Incident) -> Vote:
+        state = incident.watch.state
+        host = state if state in {HostState.ALIVE, HostState.SILENT} else None
+        marking = incident is self._marking or (incident.deferred and host is HostState.SILENT)
+        return Vote(self._me, NodeName(incident.watch.member.name), host or HostState.UNKNOWN, incident.handled, marking)
+
+    def _send(self, nodes: Iterable[NodeName], vote: Vote) -> Send:
+        members = (self._view.others[name] for name in nodes if name != self._me)
+        return Send(tuple(Endpoint(one.address, one.port) for one in members), msgspec.json.encode(vote))
 
     def _vote(self, incident: _Incident, now: float) -> list[Effect]:
-        if not incident.lost or incident.host is None or now - incident.probed_at > VOTE_TTL_S:
+        """Vote after each own probe. What a speaker was only told is sent if it is, or was, a reason to mark."""
+        watch, vote, before = incident.watch, self._ballot(incident), incident.voted
+        if now - watch.checked_at > self._hosts.fresh_s or (incident.handled and not self.coordinates()):
             return []
-        payload = msgspec.json.encode(Vote(self._me, incident.member.name, incident.host, incident.handled))
-        coordinators = (self._members[name] for name in self._coordinators() if name != self._me)
-        return [Send(Endpoint(one.address, one.port), payload) for one in coordinators]
+        probed = watch.probed_at > incident.voted_at and now - watch.probed_at <= FRESH_S
+        told_again = watch.checked_at >= incident.voted_at + max(TURN_S / 2, self._hosts.repeat_s)
+        silent = vote.host is HostState.SILENT
+        changed = silent if before is None else vote != before
+        if not (changed or (not incident.handled and (probed or (silent and told_again)))):
+            return []
+        incident.voted, incident.voted_at = vote, now
+        return [self._send(self._coordinators(), vote)]
 
-    def _probe(self, incident: _Incident, now: float) -> list[Effect]:
-        if now < incident.probe_at:
-            return []
-        node = incident.member.name
-        busy = node in self._probing or len(self._probing) >= PROBES_MAX
-        if busy or not (controls := self.controls()):
-            incident.probe_at = now + PROBE_PAUSE_S
-            return []
-        incident.probe_at = math.inf
-        self._probing[node] = (incident, now)
-        return [Probe(incident.member, controls[0])]
-
-    def _mark(self, incident: _Incident, now: float) -> list[Effect]:
-        votes = 0 if incident.handled else self.majority(incident.member.name, now)
-        if not votes or self._me not in (coordinators := self._coordinators()):
+    def _mark(self, node: NodeName, incident: _Incident, now: float) -> list[Effect]:
+        coordinators = self._coordinators()
+        theirs = (one for name in coordinators if (one := self._votes.get(node, {}).get(name)) is not None)
+        others_at_work = any((vote.marking or vote.handled) and now - at <= FRESH_S for vote, at in theirs)
+        may_be_paused = incident.watch.probed_at - self._hosts.silent_since.get(node, now) <= PAUSE_MAX_S
+        waits = others_at_work or (may_be_paused and (incident.deferred or self._patient()))
+        votes = 0 if incident.handled or waits or self._me not in coordinators else self.majority(node, now)
+        if not votes:
             incident.mark_at = None
             return []
         if incident.mark_at is None:
-            incident.mark_at = now + TURN_S * coordinators.index(self._me)
+            incident.mark_at = now + (0 if incident.deferred else TURN_S * coordinators.index(self._me))
         if now < incident.mark_at or self._marking is not None:
             return []
         self._marking = incident
-        incident.attempts += 1
-        return [Mark(incident.member.name, votes, incident.speakers, incident.attempts, incident.written)]
+        return [Mark(node, votes, incident.speakers, incident.failures + 1, incident.written, may_be_paused)]

@@ -1,4 +1,4 @@
-"""Runs fast failover in a speaker: connects quorum.py to memberlist, the host probe and the marker, and reports what was done.
+"""Runs fast failover in a speaker: connects quorum.py to memberlist, hosts.py and the marker, and reports what was done.
 
 The controller takes no part, so it does not matter where it runs. While all members respond, a speaker only checks that it
 could act.
@@ -7,26 +7,27 @@ could act.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
-from ipaddress import ip_address
 from typing import Final
 
-from config.model import IPAddress, NodeName
+from config.model import NodeName
 from kube import rbac
 from kube.client import KubeClient
 from kube.errors import KubeError
 from kube.events import EventRecorder
-from kube.objects import ObjectKey, Pod
+from kube.objects import Pod
 from kube.store import Store
-from memberlist.effects import Endpoint, Joined, Member, MemberEvent
+from memberlist.effects import Joined, MemberEvent, MessageReceived, Refuted
 from speaker import node_events
-from speaker.failover import host_probe
+from speaker.failover.host_watch import Send
+from speaker.failover.hosts import Hosts
 from speaker.failover.marker import Marker, Outcome, check_permission
-from speaker.failover.quorum import DEAD_NODES_MAX, Effect, HostState, Mark, Probe, Quorum, Report, Send
+from speaker.failover.quorum import Effect, Mark, Quorum
 from speaker.failover.selection import Scope, Selection
 from speaker.failover.status import SelfCheck
+from speaker.gossip.membership import Membership
 from speaker.metrics import FailoverMetrics
 from speaker.observe import Observer
 from speaker.timer import wait_until
@@ -37,7 +38,7 @@ SELF_CHECK_S: Final = 30.0
 
 
 class FastFailover:
-    """Pass every memberlist event to on_event(), and keep run() running."""
+    """Keep run() running."""
 
     def __init__(
         self,
@@ -47,7 +48,8 @@ class FastFailover:
         recorder: EventRecorder,
         metrics: FailoverMetrics,
         *,
-        me: NodeName,
+        membership: Membership,
+        hosts: Hosts,
         namespace: str,
         lb_class: str,
         scope: Scope,
@@ -63,23 +65,28 @@ class FastFailover:
         self._scope = scope
         self._log = get_logger("speaker")
         self._now = asyncio.get_running_loop().time
-        self._quorum = Quorum(me, self._speaker_nodes)
+        self._membership = membership
+        self._hosts = hosts
+        self._quorum = Quorum(hosts.watch, self._speaker_nodes, lambda: membership.patient)
         self._pending: list[Effect] = []
         self._wake = asyncio.Event()
-        self._round_trips = host_probe.RoundTrips()
-        self._measuring: set[str] = set()
         self._joined = asyncio.Event()
         self._permitted: bool | None = None
         self._unanswered: set[str] | None = None
+        membership.listeners.append(self._on_event)
+        hosts.listeners.append(self._wake.set)
 
-    def on_event(self, event: MemberEvent) -> None:
-        """Handle a memberlist event."""
-        self._queue(self._quorum.handle(event, self._now()))
-        if isinstance(event, Joined):
-            self._joined.set()
+    def _on_event(self, event: MemberEvent) -> None:
+        if isinstance(event, MessageReceived) and (due := self._quorum.receive(event.payload, self._now())) is not None:
+            self._pending += due
+            self._wake.set()
+        elif isinstance(event, Joined | Refuted):
+            self._quorum.forget(NodeName(event.member.name))
+            if isinstance(event, Joined):
+                self._joined.set()
 
-    async def run(self, send: Callable[[Endpoint, bytes], None]) -> None:
-        """Carry out the quorum's effects until cancelled. `send` sends a memberlist user message."""
+    async def run(self) -> None:
+        """Carry out the quorum's effects until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._check_permission(), name="check fast failover RBAC")
             group.create_task(self._check_probes(), name="check host probes")
@@ -87,21 +94,12 @@ class FastFailover:
                 self._wake.clear()
                 due, self._pending = self._pending + self._quorum.tick(self._now()), []
                 for effect in due:
-                    match effect:
-                        case Send(to=to, payload=payload):
-                            send(to, payload)
-                        case Report(node=node, host=host):
-                            self._log.info("host_probed", member=node, result=host.value)
-                        case Probe():
-                            group.create_task(self._probe(effect), name="probe host")
-                            group.create_task(self._await_late_reply(effect.target), name="await a late reply")
-                        case Mark():
-                            group.create_task(self._mark(effect), name="mark Pods")
+                    if isinstance(effect, Send):
+                        for to in effect.to:
+                            self._membership.send(to, effect.payload)
+                    else:
+                        group.create_task(self._mark(effect), name="mark Pods")
                 await wait_until(self._wake, self._quorum.wake_at())
-
-    def _queue(self, due: Iterable[Effect]) -> None:
-        self._pending += due
-        self._wake.set()
 
     def _speaker_nodes(self) -> set[str] | None:
         pods = self._speaker_pods
@@ -109,7 +107,7 @@ class FastFailover:
 
     def report(self) -> SelfCheck:
         """Return what would keep this speaker from acting, for /status."""
-        controls = {one.name for one in self._quorum.controls()}
+        controls = {one.name for one in self._hosts.watch.controls()}
         return SelfCheck(self._permitted, None if self._unanswered is None else sorted(self._unanswered & controls))
 
     async def _check_permission(self) -> None:
@@ -134,58 +132,32 @@ class FastFailover:
         """Send the control probes of an incident beforehand. Without a reply to them, this speaker would abstain."""
         while True:
             self._joined.clear()
-            controls = self._quorum.controls()
-            replies = await asyncio.gather(*(self._round_trips.measure(one.name, self._addresses(one)) for one in controls))
+            controls = self._hosts.watch.controls()
+            replies = await asyncio.gather(*map(self._hosts.replies, controls))
             self._unanswered = {one.name for one, replied in zip(controls, replies, strict=True) if not replied}
             with suppress(TimeoutError):
                 async with asyncio.timeout(SELF_CHECK_S):
                     await self._joined.wait()
             await asyncio.sleep(1)  # Members join in bursts.
 
-    def _addresses(self, member: Member) -> set[IPAddress]:
-        found = {member.address}
-        if (node := self._stores.nodes.get(ObjectKey(member.name))) is not None:
-            for one in node.status.addresses or ():
-                if one.type == "InternalIP":
-                    with suppress(ValueError):
-                        found.add(ip_address(one.address))
-        return found
-
-    async def _probe(self, probe: Probe) -> None:
-        target, control = self._addresses(probe.target), self._addresses(probe.control)
-        patience = partial(self._round_trips.patience, probe.target.name, probe.control.name)
-        host = HostState.UNKNOWN
-        try:
-            host = await host_probe.probe(target, control, probe.target.port, patience)
-        finally:
-            extra_s = (patience() - host_probe.ROUNDS) * host_probe.ROUND_S
-            self._queue(self._quorum.probed(probe.target.name, host, self._now(), extra_s=extra_s))
-
-    async def _await_late_reply(self, member: Member) -> None:
-        """Outlast a probe of the member's host, to learn whether it is only slow."""
-        if member.name not in self._measuring and len(self._measuring) < DEAD_NODES_MAX:
-            self._measuring.add(member.name)
-            try:
-                await self._round_trips.measure(member.name, self._addresses(member))
-            finally:
-                self._measuring.discard(member.name)
-
     async def _mark(self, mark: Mark) -> None:
         def still_dead() -> bool:
             return bool(self._quorum.majority(mark.node, self._now()))
 
-        complete = False
+        complete = deferred = False
         try:
             services, slices = self._stores.services.snapshot(), self._stores.slices.snapshot().values()
-            selection = Selection(mark.node, self._quorum.unreachable(), services, self._observer.world, self._lb_class)
+            unreachable = self._quorum.unreachable(self._now())
+            selection = Selection(mark.node, unreachable, services, self._observer.world, self._lb_class)
             outcome = await Marker(self._client, selection, mark, still_dead).run(slices, self._scope)
-            complete = not outcome.errors
+            complete, deferred = not outcome.errors, outcome.deferred
             self._record(mark, outcome)
         finally:
-            self._queue(self._quorum.marked(self._now(), complete=complete))
+            self._quorum.marked(self._now(), complete=complete, deferred=deferred)
+            self._wake.set()
 
     def _record(self, mark: Mark, outcome: Outcome) -> None:
-        node = NodeName(mark.node)
+        node = mark.node
         if outcome.marked:
             self._metrics.marked.inc(len(outcome.marked))
             self._log.warning("pods_marked_not_ready", dead_node=node, votes=mark.votes, pods=outcome.marked)
@@ -196,7 +168,7 @@ class FastFailover:
             if mark.attempt == 1:
                 self._log.warning("fast_failover_failed", dead_node=node, errors=_summarize(outcome.errors))
                 node_events.warn(self._recorder, node, "FastFailoverFailed", f"Will retry: {_summarize(outcome.errors)}")
-        elif outcome.skipped:
+        elif outcome.skipped and not outcome.deferred:
             self._log.info("pods_left_ready", dead_node=node, pods=outcome.skipped)
             note = _summarize(f"{pod}: {why}" for pod, why in outcome.skipped.items())
             node_events.warn(self._recorder, node, "FastFailoverSkipped", f"Left to Kubernetes: {note}")

@@ -44,6 +44,7 @@ class Candidate(msgspec.Struct, frozen=True):
     services: frozenset[ObjectKey]
     opted_in: bool
     objection: str
+    udp: bool = False
 
 
 class Selection:
@@ -87,7 +88,8 @@ class Selection:
             if in_scope := [service for service in selecting if self._in_scope(service, scope)]:
                 objections = (self._objection(service, surviving) for service in selecting)
                 opted_in = any(_setting(service) == "true" for service in in_scope)
-                found.append(Candidate(*identity, frozenset(keys), opted_in, next(filter(None, objections), "")))
+                udp = any(port.protocol == "UDP" for service in selecting for port in service.spec.ports or ())
+                found.append(Candidate(*identity, frozenset(keys), opted_in, next(filter(None, objections), ""), udp))
         return found
 
     def _in_scope(self, service: Service | None, scope: Scope) -> bool:

@@ -1,7 +1,7 @@
 """This speaker's membership in the memberlist cluster: which speakers are alive, and whether this one may announce yet.
 
 The reconcile loop reads the `speakers` snapshot; a change sets `dirty`. This module runs the memberlist agent and dispatches
-its events to MemberView (members), peers.py and sticky.py (user messages) and partition_monitor.py (isolation). joiner.py
+its events to member_view.py (members), peers.py and sticky.py (user messages) and partition_monitor.py (isolation). joiner.py
 contacts the other speakers. NoMembership replaces it when memberlist is disabled.
 """
 
@@ -11,7 +11,6 @@ import asyncio
 import errno
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from types import MappingProxyType
 from typing import Final
@@ -23,13 +22,14 @@ from memberlist import config as memberlist_config
 from memberlist import effects, profile_fallback, profiles
 from memberlist.agent import Agent
 from memberlist.config import Config
-from memberlist.effects import Member, MemberEvent
+from memberlist.effects import MemberEvent
 from memberlist.errors import ConfigError
 from memberlist.keyring import metallb_keyring
 from speaker.decide.world import Speakers
 from speaker.gossip.event_log import log_line
 from speaker.gossip.joiner import Joiner
 from speaker.gossip.key_mismatch import mismatch_message
+from speaker.gossip.member_view import MemberView
 from speaker.gossip.own_address import OwnAddress
 from speaker.gossip.partition_guard import CarrierChanged, IsolationBegan, IsolationEnded, MemberLost
 from speaker.gossip.partition_monitor import PartitionMonitor
@@ -67,7 +67,10 @@ def agent_config(settings: MemberlistSettings, me: NodeName) -> Config:
         if settings.overrides is None and not settings.wan:
             auto = FAST_PROFILE if settings.fast_failover else DEFAULT_PROFILE
             profile = auto if settings.profile == AUTO else settings.profile
-            return replace(profiles.configured(profile, *where, safeguards=True), dead_reclaim_s=RECLAIM_S)
+            return replace(
+                profiles.configured(profile, *where, safeguards=True, grants_patience=settings.profile == AUTO),
+                dead_reclaim_s=RECLAIM_S,
+            )
         preset = memberlist_config.wan if settings.wan else memberlist_config.lan
         chosen = preset(*where, dead_reclaim_s=RECLAIM_S)
         return chosen if settings.overrides is None else memberlist_config.from_json(settings.overrides, chosen)
@@ -77,82 +80,6 @@ def agent_config(settings: MemberlistSettings, me: NodeName) -> Config:
 
 class _AddressChangedError(Exception):
     """Ends an agent and its tasks, so that another can bind the new address."""
-
-
-class MemberView:
-    """The members as the agent reports them. `died` maps dead members to their time of death; it is replaced, never mutated."""
-
-    def __init__(self, me: NodeName) -> None:
-        self._me = me
-        self._present: set[NodeName] = {me}
-        self._foreign: set[NodeName] = set()
-        self._names: frozenset[NodeName] | None = None
-        self._suspected_at: dict[NodeName, float] = {}
-        self.died: Mapping[NodeName, float] = MappingProxyType({})
-
-    def reset(self) -> None:
-        """Forget all other members, for a new agent."""
-        self._present, self._foreign, self._names = {self._me}, set(), None
-
-    @property
-    def present(self) -> AbstractSet[NodeName]:
-        """The current members, including this one."""
-        return self._present
-
-    @property
-    def names(self) -> frozenset[NodeName]:
-        """An immutable copy of `present`; a new object after each change."""
-        if self._names is None:
-            self._names = frozenset(self._present)
-        return self._names
-
-    @property
-    def changed(self) -> bool:
-        """Whether anything has changed since `names` was last read."""
-        return self._names is None
-
-    @property
-    def all_ours(self) -> bool:
-        """Whether every member runs metallb-py."""
-        return not self._foreign
-
-    def joined(self, member: Member) -> None:
-        """Record that a member joined or returned."""
-        name = NodeName(member.name)
-        self._present.add(name)
-        self._names = None
-        if name in self.died:
-            self.died = MappingProxyType({node: at for node, at in self.died.items() if node != name})
-        self.updated(member)
-
-    def updated(self, member: Member) -> None:
-        """Record a member's new metadata."""
-        name = NodeName(member.name)
-        if bool(member.profile) == (name in self._foreign):
-            (self._foreign.discard if member.profile else self._foreign.add)(name)
-            self._names = None
-
-    def suspected(self, name: NodeName, now: float) -> None:
-        """Record that a member is suspected."""
-        self._suspected_at.setdefault(name, now)
-
-    def refuted(self, name: NodeName) -> None:
-        """Record that a suspect is alive."""
-        self._suspected_at.pop(name, None)
-
-    def left(self, name: NodeName) -> None:
-        """Record that a member has left."""
-        self._present.discard(name)
-        self._foreign.discard(name)
-        self._suspected_at.pop(name, None)
-        self._names = None
-
-    def failed(self, name: NodeName, now: float) -> float:
-        """Record that a member was declared dead; return the seconds since it was first suspected."""
-        suspected_at = self._suspected_at.get(name, now)
-        self.left(name)
-        self.died = MappingProxyType({**self.died, name: now})
-        return now - suspected_at
 
 
 class NoMembership:
@@ -208,9 +135,10 @@ class Membership:
         self._bind_error: OSError | None = None
         self.configured_address = self._config.bind_address
         self._address = OwnAddress(self.configured_address)
-        self._members = MemberView(me)
+        self.view = MemberView(me)
+        self._patience_reason = ""
         self._joiner = Joiner(
-            me, self._config.bind_port, lambda: self._members.names, others, on_key_mismatch, wake=wake, dirty=dirty, log=log
+            me, self._config.bind_port, lambda: self.view.names, others, on_key_mismatch, wake=wake, dirty=dirty, log=log
         )
         self._partition = PartitionMonitor(read_own_node, dirty, log)
         self._peers = Peers(me)
@@ -218,10 +146,10 @@ class Membership:
         self._healed_partitions = 0
         self._left = False
         self.listeners: list[Callable[[MemberEvent], None]] = []
-        """Called with every memberlist event."""
+        """Called with every memberlist event, once `view` has seen it."""
         self.prerequisites: list[asyncio.Event] = []
         """Further events to wait for before joining."""
-        self._speakers = Speakers(self._members.names)
+        self._speakers = Speakers(self.view.names)
 
     @property
     def speakers(self) -> Speakers:
@@ -231,8 +159,8 @@ class Membership:
         if self._joiner.released and self._joiner.join_wait:  # After a restart, keep the old view until rejoined.
             unreached, lost_address = unreached | before.unreached, lost_address or before.lost_address
         else:
-            members, all_ours = self._members.names, bool(self._config.profile) and self._members.all_ours
-        isolation, macs, died = self._partition.isolation, self._peers.macs, self._members.died
+            members, all_ours = self.view.names, bool(self._config.profile) and self.view.all_ours
+        isolation, macs, died = self._partition.isolation, self._peers.macs, self.view.died
         carrier = self._partition.carrier
         found = Speakers(members, all_ours, self._join_wait, isolation, macs, died, self._healed_partitions, unreached, carrier)
         found = replace(found, lost_address=lost_address)
@@ -241,14 +169,30 @@ class Membership:
         return self._speakers
 
     @property
+    def patient(self) -> bool:
+        """Whether failure detection tolerates a pause now."""
+        profile = (self._config.profile if self._agent is None else self._agent.profile) or profile_fallback.CAREFUL
+        asked = self._config.grants_patience and bool(self._patience_reason)
+        return asked or profiles.slower(profile, profile_fallback.CAREFUL) == profile
+
+    @property
     def patience_s(self) -> float:
         """How long a link or host may be silent before its IPs move; short only while failure detection is fast."""
-        profile = (self._config.profile if self._agent is None else self._agent.profile) or profile_fallback.CAREFUL
-        return PATIENCE_S if profiles.slower(profile, profile_fallback.CAREFUL) == profile else FAST_PATIENCE_S
+        return PATIENCE_S if self.patient else FAST_PATIENCE_S
+
+    def request_patience(self, reason: str) -> None:
+        """Make all speakers whose profile is `auto` detect failures as `patient` does, until called with an empty reason."""
+        if reason != self._patience_reason:
+            self._patience_reason = reason
+            self._publish_patience()
+
+    def _publish_patience(self) -> None:
+        if self._agent is not None and not self._left:
+            self._agent.be_patient(self._patience_reason, ask_others=bool(self._patience_reason))
 
     def is_cut_off(self, now: float) -> bool:
         """Return whether this speaker seems to have no contact with the others."""
-        heard_at = None if self._agent is None or len(self._members.present) == 1 else self._agent.heard_at
+        heard_at = None if self._agent is None or not self.view.others else self._agent.heard_at
         return bool(self._partition.isolation) or (heard_at is not None and now - heard_at >= self.patience_s - IN_FLIGHT_S)
 
     def set_dead_networks(self, networks: Iterable[Network]) -> None:
@@ -275,7 +219,7 @@ class Membership:
         """Return whether to move to another address now. Peers accept that only after a leave or a death at the old one."""
         if self._address.address == self._config.bind_address or self._address.lost or self._left:
             return False
-        return len(self._members.present) == 1 or self._address.address == self.configured_address
+        return not self.view.others or self._address.address == self.configured_address
 
     @property
     def _join_wait(self) -> str:
@@ -297,12 +241,13 @@ class Membership:
             and {"errno": errno.errorcode.get(self._bind_error.errno or 0, ""), "message": self._bind_error.strerror},
             "profile": self._config.profile if self._agent is None else self._agent.profile,
             "profile_configured": self._config.profile,
+            "patience_requested": self._patience_reason,
             "isolated": self._partition.isolated,
             "takeovers_held": self._partition.isolation,
             "detection": {} if self._agent is None else self._agent.counters(),
             "refused": {} if self._agent is None else self._agent.rejections(),
             "other_key": {
-                node: mismatch_message(node) for node in sorted(self._joiner.key_mismatches.minority(self._members.present))
+                node: mismatch_message(node) for node in sorted(self._joiner.key_mismatches.minority(self.view.names))
             },
             "members": [
                 {
@@ -333,8 +278,9 @@ class Membership:
         self._speakers = self.speakers
         self._joiner.reset()
         self._local_info.repeat()
-        self._members.reset()
+        self.view.reset()
         agent = await self._start()
+        self._publish_patience()
         self._wake.set()
         async with asyncio.TaskGroup() as group:
             group.create_task(agent.run(), name="gossip agent")
@@ -388,46 +334,34 @@ class Membership:
 
     def _on_event(self, event: MemberEvent) -> None:
         """Handle a memberlist event; the agent calls this in order."""
+        line, now = log_line(event), asyncio.get_running_loop().time()
+        if isinstance(event, effects.Left) and event.cause is effects.Cause.FAILED:
+            self._detected(now - self.view.suspected_at.get(NodeName(event.member.name), now))
+        if self.view.handle(event, now):
+            self._defer_if_lost()
+            self._dirty.set()
+            self._wake.set()
         for listener in self.listeners:
             listener(event)
-        line, now = log_line(event), asyncio.get_running_loop().time()
         if line is not None:
             (self._log.warning if line.is_warning else self._log.info)(line.event, **line.fields)
         match event:
             case effects.Joined(member=member):
-                self._members.joined(member)
                 if member.name in self._peers.missing:
                     self._local_info.repeat()
-                if self._partition.isolated and not self._members.died:
+                if self._partition.isolated and not self.view.died:
                     self._partition.handle(IsolationEnded(all_back=True))
-            case effects.Updated(member=member):
-                self._members.updated(member)
-            case effects.Suspected(member=member):
-                self._members.suspected(NodeName(member.name), now)
-            case effects.Refuted(member=member):
-                self._members.refuted(NodeName(member.name))
             case effects.Left(member=member, cause=effects.Cause.FAILED):
-                self._detected(self._members.failed(NodeName(member.name), now))
                 self._peers.lost(NodeName(member.name))
-                self._partition.handle(MemberLost(alone=len(self._members.present) == 1))
-            case effects.Left(member=member):
-                self._members.left(NodeName(member.name))
+                self._partition.handle(MemberLost(alone=not self.view.others))
             case effects.Isolated(lost=lost, of=of):
                 self._partition.handle(IsolationBegan(lost, of))
             case effects.IsolationEnded():
                 self._partition.handle(IsolationEnded())
             case effects.UserStateReceived(state=data) | effects.MessageReceived(payload=data):
                 self._on_user_data(data)
-                return
             case effects.KeyRefused(at=at):
                 self._joiner.key_mismatches.refused(at.address)
-                return
-            case _:
-                return
-        self._defer_if_lost()
-        if self._members.changed:
-            self._dirty.set()
-        self._wake.set()
 
     def broadcast(self, messages: Sequence[bytes]) -> None:
         """Broadcast user messages, and refresh the state that new members receive."""
@@ -454,7 +388,7 @@ class Membership:
     def _on_user_data(self, data: bytes) -> None:
         """Handle another speaker's user messages: its SpeakerInfo, or sticky table entries."""
         for line in data.splitlines():
-            if self._peers.learn(line, self._members.present):
+            if self._peers.learn(line, self.view):
                 self._healed_partitions += 1
                 self._local_info.repeat()
             elif not self._sticky_table.learn(line):

@@ -9,8 +9,7 @@ non-members are ignored.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from collections.abc import Set as AbstractSet
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from types import MappingProxyType
 
 import msgspec
@@ -104,7 +103,7 @@ class Peers:
         """Record that a member was declared dead."""
         self._lost[node] = None
 
-    def learn(self, data: bytes, members: AbstractSet[NodeName]) -> bool:
+    def learn(self, data: bytes, members: Container[NodeName]) -> bool:
         """Store a member's SpeakerInfo; return whether it shows that the member was alive behind a partition."""
         info = decode(data)
         if info is None or info.node not in members:

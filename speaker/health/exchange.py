@@ -26,7 +26,6 @@ class HealthExchange:
     def __init__(self, me: NodeName, membership: Membership, dirty: asyncio.Event) -> None:
         self.me = me
         self.reports: dict[NodeName, Report | None] = {}
-        self.endpoints: dict[NodeName, Endpoint] = {}
         self.on_message: list[Callable[[NodeName, messages.Message], None]] = []
         self.membership = membership
         self._dirty = dirty
@@ -67,8 +66,8 @@ class HealthExchange:
 
     def send(self, node: NodeName, message: messages.Message, *, reliably: bool = False) -> None:
         """Send a message to a node, if it is a member."""
-        if node in self.endpoints:
-            self.membership.send(self.endpoints[node], messages.encode(self.me, message), reliably=reliably)
+        if (member := self.membership.view.others.get(node)) is not None:
+            self.membership.send(Endpoint(member.address, member.port), messages.encode(self.me, message), reliably=reliably)
 
     def _publish(self) -> None:
         meta = report.encode(self._own)
@@ -86,11 +85,9 @@ class HealthExchange:
     def _on_event(self, event: MemberEvent) -> None:
         match event:
             case effects.Joined(member=member) | effects.Updated(member=member) if member.name != self.me:
-                self.endpoints[NodeName(member.name)] = Endpoint(member.address, member.port)
                 self._learn(NodeName(member.name), member.meta)
             case effects.Left(member=member) if member.name != self.me:
                 self.reports.pop(NodeName(member.name), None)
-                self.endpoints.pop(NodeName(member.name), None)
             case effects.MessageReceived(payload=payload) if found := messages.decode(payload):
                 for receive in self.on_message:  # Not from within memberlist, which an exception would stop.
                     asyncio.get_running_loop().call_soon(receive, *found)

@@ -17,6 +17,7 @@ from speaker.bgp.eligibility import peers_of_node
 from speaker.decide.health import Check, Fault, peer_id
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.world import World
+from speaker.failover.hosts import Hosts
 from speaker.gossip.membership import Membership
 from speaker.health.checks import HealthChecker
 from speaker.health.exchange import HealthExchange
@@ -55,12 +56,12 @@ class HealthMonitor:
         self._set_metric()
 
     def use_memberlist(
-        self, membership: Membership, links: LinkWatch, plan: Plan, dirty: asyncio.Event, *, stand_in: bool
+        self, membership: Membership, hosts: Hosts, links: LinkWatch, plan: Plan, dirty: asyncio.Event, *, stand_in: bool
     ) -> None:
         """Check, probe and stand in, and exchange the results through memberlist."""
         self.source = self._exchange = HealthExchange(self._observer.world.me, membership, dirty)
         self._checks = HealthChecker(self._exchange, self._observer, links, dirty)
-        self._restarts = StandIns(self._exchange, plan, lambda: self._observer.world, self._metrics)
+        self._restarts = StandIns(self._exchange, hosts, plan, lambda: self._observer.world, self._metrics)
         self._restarts.enabled = stand_in
         # Joining with a fault that is about to end, or without one that is about to begin, would move this node's IPs.
         membership.prerequisites += [self._checks.proxy_known, self._checks.carrier_known]

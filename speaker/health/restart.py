@@ -3,22 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
-from config.model import IPAddress, NodeName, ServiceKey
+from config.model import NodeName, ServiceKey
 from memberlist import effects
-from memberlist.effects import Endpoint, MemberEvent
+from memberlist.effects import Member, MemberEvent
 from speaker.decide import interfaces
 from speaker.decide.health import Check
 from speaker.decide.penalties import has_pool
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.world import Link, World
-from speaker.failover import host_probe
-from speaker.failover.quorum import HostState
+from speaker.failover.hosts import Hosts
 from speaker.health.exchange import HealthExchange
 from speaker.health.messages import Interface, Message, StandInRejected, StandInRequest
 from speaker.health.proxy_arp import CannotAnswerError, ProxyArp
@@ -34,8 +34,6 @@ ANSWER_S: Final = 3.0
 """Longer than a harmless silence of either node."""
 REPEAT_S: Final = 0.2
 """The interval at which a request and its acceptance are repeated: gossip does not reach a member that is silent for a moment."""
-PROBE_ROUNDS: Final = 12
-"""How long the host may take to reply; a slow link is no reason to stop standing in."""
 POLL_S: Final = 0.05
 
 
@@ -60,8 +58,11 @@ def _steady_links(world: World) -> tuple[Link, ...]:
 class StandIns:
     """Finds a stand-in for this node, and stands in for one other node at a time."""
 
-    def __init__(self, exchange: HealthExchange, plan: Plan, world: Callable[[], World], counters: Counters) -> None:
+    def __init__(
+        self, exchange: HealthExchange, hosts: Hosts, plan: Plan, world: Callable[[], World], counters: Counters
+    ) -> None:
         self._exchange = exchange
+        self._hosts = hosts
         self._plan = plan
         self._world = world
         self._counters = counters
@@ -71,7 +72,7 @@ class StandIns:
         self._stopping = False
         self._rejected_by: set[NodeName] = set()
         self._proxy: ProxyArp | None = None
-        self._host: Endpoint | None = None
+        self._host: Member | None = None
         self._began = asyncio.Event()
         self._ends_at = 0.0
         self._returned = False
@@ -99,7 +100,7 @@ class StandIns:
             missing = subnets - {one.network for one in health[node].addresses}
             return len(missing), len(health[node].faults), node < world.me, node
 
-        for peer in sorted(self._exchange.endpoints.keys() & health.keys(), key=preference)[:PEERS_ASKED]:
+        for peer in sorted(self._hosts.members.keys() & health.keys(), key=preference)[:PEERS_ASKED]:
             if await self._ask(peer, request):
                 self._log.info("restart_hold_accepted", by=peer)
                 return True
@@ -137,12 +138,13 @@ class StandIns:
             or self._stopping
             or world.join_wait
             or last is None
+            or node not in self._hosts.members
             or (self._proxy is not None and not self._returned)
         ):
             return
         self._end("the speaker is back")
         self._proxy = ProxyArp(node, request, _steady_links(world), self._counters, self._log)
-        self._host, self._returned = self._exchange.endpoints[node], False
+        self._host, self._returned = self._hosts.members[node], False
         self._ends_at = asyncio.get_running_loop().time() + STAND_IN_MAX_S
         self._began.set()
         self._log.info("restart_hold_started", node=node)
@@ -187,30 +189,30 @@ class StandIns:
             await asyncio.sleep(REPEAT_S)
             self._exchange.membership.repeat_meta()
 
-    async def _watch(self, proxy: ProxyArp, host: Endpoint) -> str:
-        async def responding(addresses: list[IPAddress]) -> list[IPAddress]:
-            results = await asyncio.gather(*(host_probe.probe([one], (), host.port, lambda: PROBE_ROUNDS) for one in addresses))
-            return [one for one, result in zip(addresses, results, strict=True) if result is HostState.ALIVE]
-
+    async def _watch(self, proxy: ProxyArp, host: Member) -> str:
         cluster = self._world().cluster
         addresses = cluster.health[proxy.node].addresses if proxy.node in cluster.health else ()
         further = [one.ip for one in addresses if one.ip != host.address and has_pool(one.network, cluster.config)]
-        watched = [host.address, *await responding(further)]  # A firewall may drop probes on the service networks.
+        main, *others = self._hosts.follow(host, [host.address, *further])
         loop, membership = asyncio.get_running_loop(), self._exchange.membership
-        responded_at = loop.time()
+        excused_at = loop.time()
         while self._proxy is proxy and loop.time() < self._ends_at:
             if not self._exchange.speakers.health or not self._stands_in(self._exchange.me, proxy.node):
                 return "the other speakers cannot follow the hold"
-            if await responding(watched) == watched or membership.is_cut_off(loop.time()) or not membership.speakers.carrier:
-                responded_at = loop.time()
-            elif loop.time() - responded_at >= membership.patience_s:
-                return "the host does not respond"
-            await asyncio.sleep(2 * POLL_S)
+            if membership.is_cut_off(loop.time()) or not membership.speakers.carrier:
+                excused_at = loop.time()
+            # A firewall may drop probes on the service networks, so those count only once they have replied.
+            for one in (main, *(one for one in others if math.isfinite(one.replied_at))):
+                silent_s = one.failed_at - max(excused_at, one.replied_at)
+                if silent_s >= membership.patience_s:
+                    return "the host does not respond"
+            await asyncio.sleep(POLL_S)
         return "the speaker is back" if self._returned else "the speaker did not return"
 
     def _end(self, cause: str) -> None:
         if self._proxy is not None:
             self._log.info("restart_hold_ended", node=self._proxy.node, cause=cause)
+            self._hosts.unfollow()
             self._proxy.close()
             self._proxy = None
             self._exchange.update(stands_in_for=None)

@@ -1,4 +1,4 @@
-"""Which speakers are alive and healthy: memberlist, key rotation, node health and fast failover."""
+"""Which speakers are alive and healthy: memberlist, key rotation, silent hosts, node health and fast failover."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from kube.informer import Reflector
 from kube.store import Store
 from speaker import node_events
 from speaker.decide.world import World
+from speaker.failover.hosts import Hosts
 from speaker.failover.runner import FastFailover
 from speaker.gossip import peers
 from speaker.gossip.key_rotation import KeyRotation
@@ -23,7 +24,7 @@ from speaker.gossip.own_address import own_address
 from speaker.gossip.sticky import StickyTable
 from speaker.health.monitor import HealthMonitor
 from speaker.layer2.ownership import SpeakerSource
-from speaker.stores import other_speakers, pod_fingerprint
+from speaker.stores import internal_ips, other_speakers, pod_fingerprint
 from speaker.subsystems.api import ApiSubsystem
 from speaker.subsystems.context import Context, Tasks
 
@@ -43,6 +44,7 @@ class MembershipSubsystem:
         self._address_inputs: tuple[object, ...] = ()
         self.sticky_table = StickyTable(context.me)
         self.memberlist = self._new_memberlist()
+        self.hosts = self._new_hosts()
         self.health = self._new_health_monitor()
         self.source: SpeakerSource = self.health.source or self.memberlist or NoMembership()
 
@@ -65,13 +67,22 @@ class MembershipSubsystem:
             on_key_mismatch=lambda node, message: node_events.warn(self._api.recorder, node, "GossipKeyDiffers", message),
         )
 
+    def _new_hosts(self) -> Hosts | None:
+        if self.memberlist is None:
+            return None
+        settings = self._context.settings
+        addresses = partial(internal_ips, self._api.stores.nodes)
+        return Hosts(self.memberlist, addresses, enabled=settings.fast_failover or settings.traffic_steering)
+
     def _new_health_monitor(self) -> HealthMonitor:
         context, settings = self._context, self._context.settings
         own_pod = f"{context.namespace}/{settings.pod_name}"
         monitor = HealthMonitor(self._api.observer, self._pods, own_pod, self._api.recorder, context.metrics)
         monitor.follow_address = self._follow_address
-        if settings.node_health and self.memberlist is not None:
-            monitor.use_memberlist(self.memberlist, context.links, context.plan, context.dirty, stand_in=settings.stand_in)
+        if settings.node_health and self.memberlist is not None and self.hosts is not None:
+            monitor.use_memberlist(
+                self.memberlist, self.hosts, context.links, context.plan, context.dirty, stand_in=settings.stand_in
+            )
         elif settings.node_health and settings.pod_name:
             monitor.use_api(self._pods_changed, context.dirty)
         return monitor
@@ -101,7 +112,8 @@ class MembershipSubsystem:
     def tasks(self, caches_synced: asyncio.Event) -> Tasks:
         """Return the tasks. memberlist joins only after `caches_synced` is set."""
         tasks: Tasks = dict(self.health.tasks)
-        if self.memberlist is not None:
+        if self.memberlist is not None and self.hosts is not None:
+            tasks["hosts"] = self.hosts.run
             tasks["gossip"] = partial(self.memberlist.run, caches_synced)
             keyring, gossip = self.memberlist.keyring, self._context.settings.gossip
             if keyring is not None and gossip is not None and gossip.secret_file is not None:
@@ -113,7 +125,7 @@ class MembershipSubsystem:
 
     def _fast_failover(self) -> Tasks:
         context = self._context
-        if self.memberlist is None:
+        if self.memberlist is None or self.hosts is None:
             context.log.warning("fast_failover_disabled", reason="it needs memberlist")
             return {}
         self._failover = failover = FastFailover(
@@ -122,13 +134,13 @@ class MembershipSubsystem:
             self._pods,
             self._api.recorder,
             context.metrics.fast_failover,
-            me=context.me,
+            membership=self.memberlist,
+            hosts=self.hosts,
             namespace=context.namespace,
             lb_class=context.settings.lb_class,
             scope=context.settings.fast_failover_scope,
         )
-        self.memberlist.listeners.append(failover.on_event)
-        return {"fast-failover": partial(failover.run, self.memberlist.send)}
+        return {"fast-failover": failover.run}
 
     async def leave(self, hand_over: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Leave the memberlist cluster. Unless a peer stands in for this speaker, run `hand_over` at the same time."""

@@ -14,7 +14,7 @@ from lab.faults.injector import Delayer
 from lab.network import namespaces, netns, topology
 from lab.network.topology import Topology
 from speaker.failover import host_probe
-from speaker.failover.quorum import HostState
+from speaker.failover.host_watch import HostState
 from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.needs("root")

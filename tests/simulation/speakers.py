@@ -33,8 +33,8 @@ from speaker import settings
 from speaker.bgp import routes
 from speaker.decide.election import elect
 from speaker.decide.world import Link
-from speaker.failover.host_probe import ROUND_S, ROUNDS
-from speaker.failover.quorum import HostState
+from speaker.failover.host_probe import LATE_ROUNDS, ROUND_S, ROUNDS
+from speaker.failover.host_watch import HostState
 from speaker.health.kube_proxy import Result
 from speaker.layer2.ownership import Ownership
 from speaker.layer2.responder.request_sampler import RequestSampler
@@ -52,7 +52,7 @@ NAMESPACE = "metallb-system"
 PORT = 7946
 SUBNETS = {"eth0": "192.0.2", "eth1": "198.51.100"}
 """memberlist uses eth0. Every node has one IP on each."""
-TASKS = ("gossip", "kube-proxy-check", "restart-holds")
+TASKS = ("gossip", "kube-proxy-check", "restart-holds", "hosts")
 _HOST: ContextVar[Host] = ContextVar("host")
 
 
@@ -235,8 +235,12 @@ class Site:
             "speaker.gossip.joiner.random": seeded,
             "speaker.health.checks.get_healthz": self._healthz,
             "speaker.failover.host_probe.probe": self._probe_host,
+            "speaker.failover.host_probe.RoundTrips.measure": self._measure,
             "speaker.health.proxy_arp._OwnSource": lambda link, protocol: Wire(self, link.name, protocol),
-            **{f"speaker.{one}.get_logger": self._logger for one in ("subsystems.context", "health.restart", "health.monitor")},
+            **{
+                f"speaker.{one}.get_logger": self._logger
+                for one in ("subsystems.context", "health.restart", "health.monitor", "failover.hosts")
+            },
         }.items():
             patch.setattr(name, value)
 
@@ -365,7 +369,14 @@ class Site:
     async def _healthz(self) -> Result:
         return Result.SYNCED
 
-    async def _probe_host(self, target, _control, _port, patience) -> HostState:
+    async def _measure(self, _node, addresses) -> bool:
+        return await self._replies(addresses, lambda: LATE_ROUNDS)
+
+    async def _probe_host(self, target, control, _port, patience) -> HostState:
+        alive, *passes = await asyncio.gather(*(self._replies(one, patience) for one in (target, control) if one))
+        return HostState.ALIVE if alive else HostState.SILENT if any(passes) else HostState.UNKNOWN
+
+    async def _replies(self, target, patience) -> bool:
         host, probed = _HOST.get(), self.hosts[f"n{target[0].packed[-1]}"]
         interface, reply_at = self.interface_of(target[0]), math.inf
         for number in range(patience()):
@@ -373,8 +384,8 @@ class Site:
                 reply_at = min(reply_at, self.loop.time() + 2 * max(host.delay_s, probed.delay_s))
             await asyncio.sleep(ROUND_S)
             if self.loop.time() >= reply_at:
-                return HostState.ALIVE
-        return HostState.UNKNOWN
+                return True
+        return False
 
     def _packet(self, to: Host, sender: Host, data: bytes) -> None:
         if to.transport is not None:

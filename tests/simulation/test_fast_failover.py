@@ -3,107 +3,76 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Collection, Iterable
 from itertools import combinations
 
 import pytest
 
-from memberlist import profiles
-from memberlist.effects import Left, MemberEvent, SendMessage
-from speaker.failover.host_probe import ROUND_S, ROUNDS
-from speaker.failover.quorum import (
-    DEAD_NODES_MAX,
-    INCIDENT_S,
-    PROBE_PAUSE_S,
-    VOTE_TTL_S,
-    Effect,
-    HostState,
-    Mark,
-    Probe,
-    Quorum,
-    Send,
-)
+from memberlist.effects import Left
+from speaker.failover.host_watch import LINGER_S
+from speaker.failover.quorum import DEAD_NODES_MAX
 from tests.marks import LONG
 from tests.simulation.network import Power
-from tests.simulation.ring import Node, Ring
+from tests.simulation.voters import Voters
 
 SEEDS = range(150 if LONG else 2)
 
 
-class Speakers(Ring):
-    """A ring whose members vote, except the `old` ones. Cut links to a `firewalled` node affect only the memberlist port."""
-
-    def __init__(self, size: int, *, seed: int = 0, old: Collection[str] = ()) -> None:
-        super().__init__(
-            size, seed=seed, checked=False, recorded=False, configure=lambda *where: profiles.configured("subsecond", *where)
-        )
-        self.marks: list[tuple[str, str]] = []
-        self.firewalled: set[str] = set()
-        self._quorums = {name: Quorum(name, lambda: self.nodes) for name in self.nodes if name not in old}
-        self._timers: set[tuple[str, float]] = set()
-        self._cut_at: dict[tuple[str, str], float] = {}
-        self.join_all()
-
-    def marked(self) -> list[str]:
-        return sorted(victim for _, victim in self.marks)
-
-    def _note(self, node: Node, event: MemberEvent) -> None:
-        super()._note(node, event)
-        if node.name in self._quorums:
-            self.clock.after(0, self._execute, node, self._quorums[node.name].handle(event, self.now))
-
-    def _execute(self, node: Node, effects: Iterable[Effect] = ()) -> None:
-        if node.power is not Power.ON:
-            return
-        quorum = self._quorums[node.name]
-        for effect in (*effects, *quorum.tick(self.now)):
-            match effect:
-                case Send(to=to, payload=payload):
-                    self.give(node, SendMessage(to, payload))
-                case Probe():
-                    self.clock.after(ROUNDS * ROUND_S, self._probed, node, effect)
-                case Mark(node=victim):
-                    self._check_majority(node.name, victim)
-                    self.marks.append((node.name, victim))
-                    self.clock.after(0.05, lambda: self._execute(node, quorum.marked(self.now, complete=True)))
-        if (at := quorum.wake_at()) is not None and (node.name, at) not in self._timers:
-            self._timers.add((node.name, at))
-            self.clock.at(at, self._execute, node)
-
-    def _reaches(self, node: Node, name: str) -> bool:
-        if {node.name, name} & self.firewalled:
-            return True
-        if self.network.passes(node, self[name]) and not self.network.between(self[name], node).cut:
-            return True
-        self._cut_at[node.name, name] = self.now
-        return False
-
-    def _probed(self, node: Node, probe: Probe) -> None:
-        silence = HostState.SILENT if self._reaches(node, probe.control.name) else HostState.UNKNOWN
-        host = HostState.ALIVE if self._reaches(node, probe.target.name) else silence
-        self._execute(node, self._quorums[node.name].probed(probe.target.name, host, self.now))
-
-    def _check_majority(self, marker: str, victim: str) -> None:
-        """The safety property, judged by the state of the network and not by the votes."""
-        cut_off = {
-            name for (name, to), at in self._cut_at.items() if to == victim and self.now - at <= VOTE_TTL_S + PROBE_PAUSE_S
-        }
-        assert marker in cut_off
-        assert 2 * len(cut_off) > len(self.nodes), f"{marker} marked {victim}, which only {cut_off} could not reach"
-
-
 @pytest.mark.parametrize(("size", "victim", "marker"), [(3, "n1", "n2"), (3, "n3", "n1"), (9, "n5", "n1")])
 def test_a_dead_host_is_marked_once_within_a_second(size: int, victim: str, marker: str) -> None:
-    ring = Speakers(size)
+    ring = Voters(size)
     ring.kill(victim)
     assert ring.run_until(lambda: bool(ring.marks), within_s=1)
     ring.run(10)
     assert ring.marks == [(marker, victim)]
 
 
+def test_a_second_coordinator_does_not_mark_while_the_first_is_at_work() -> None:
+    ring = Voters(5)
+    ring.marking_s = 6
+    ring.kill("n5")
+    ring.run(15)
+    assert ring.marks == [("n1", "n5")]
+
+
+def test_the_second_coordinator_takes_over_if_the_first_dies_at_work() -> None:
+    ring = Voters(7)
+    ring.marking_s = 2
+    ring.kill("n7")
+    assert ring.run_until(lambda: bool(ring.marks), within_s=1)
+    ring.kill("n1")
+    ring.run(15)
+    assert [marker for marker, victim in ring.marks if victim == "n7"] == ["n1", "n2"]
+
+
+@pytest.mark.parametrize("seed", range(20 if LONG else 3))
+@pytest.mark.parametrize(("pause_s", "marked"), [(2, False), (5, True)])
+def test_pods_behind_udp_ports_are_marked_only_after_more_than_a_pause(pause_s: float, seed: int, *, marked: bool) -> None:
+    ring = Voters(3 + seed % 3, seed=seed)
+    ring.udp = True
+    ring.freeze("n3", pause_s)
+    ring.run(10)
+    assert ring.marks == [("n1", "n3")]
+    assert ring.udp_marks == (ring.marks if marked else [])
+
+
+@pytest.mark.parametrize("old", [set(), {"n1", "n10", "n11"}, {"n1", "n10", "n11", "n12", "n13", "n14", "n15"}])
+def test_every_speaker_learns_that_a_host_is_silent_and_that_it_answers_again(old: set[str]) -> None:
+    ring = Voters(20, old=old)
+    ring.kill("n5")
+    ring.run(5)
+    others = [one for name, one in ring.hosts.items() if name != "n5"]
+    assert all(one.silent_since.keys() == {"n5"} for one in others)
+    ring.probers.clear()
+    ring.run(10)
+    assert 1 <= len(ring.probers) <= 3
+    ring["n5"].power = Power.PROCESS_KILLED
+    ring.run(1.5)
+    assert not any(one.silent_since for one in others)
+
+
 @pytest.mark.parametrize("fault", ["killed", "stalled", "left", "port blocked"])
 def test_a_lost_speaker_is_not_marked_until_its_host_dies_too(fault: str) -> None:
-    ring = Speakers(3)
+    ring = Voters(3)
     match fault:
         case "killed":
             ring.kill("n3", Power.PROCESS_KILLED)
@@ -125,7 +94,7 @@ def test_a_lost_speaker_is_not_marked_until_its_host_dies_too(fault: str) -> Non
 
 @pytest.mark.parametrize(("size", "minority"), [(2, 1), (3, 1), (4, 2), (5, 2), (6, 3)])
 def test_only_the_majority_side_of_a_partition_marks(size: int, minority: int) -> None:
-    ring = Speakers(size)
+    ring = Voters(size)
     names = list(ring.nodes)
     ring.partition(names[:minority], names[minority:])
     ring.run(10)
@@ -133,9 +102,9 @@ def test_only_the_majority_side_of_a_partition_marks(size: int, minority: int) -
 
 
 def test_a_minority_does_not_become_a_majority_with_time() -> None:
-    ring = Speakers(7)
+    ring = Voters(7)
     ring.partition(["n1", "n2", "n3"], ["n4", "n5", "n6", "n7"])
-    ring.run(INCIDENT_S + 15)
+    ring.run(LINGER_S + 15)
     ring.marks.clear()
     ring["n3"].cable = False
     ring.run(5)
@@ -145,7 +114,7 @@ def test_a_minority_does_not_become_a_majority_with_time() -> None:
 
 @pytest.mark.parametrize("dead", [DEAD_NODES_MAX, DEAD_NODES_MAX + 2])
 def test_a_mass_failure_marks_a_limited_number_of_nodes(dead: int) -> None:
-    ring = Speakers(12)
+    ring = Voters(12)
     for name in list(ring.nodes)[:dead]:
         ring.kill(name)
         ring.run(2)
@@ -154,7 +123,7 @@ def test_a_mass_failure_marks_a_limited_number_of_nodes(dead: int) -> None:
 
 @pytest.mark.parametrize(("old", "marks"), [({"n1"}, [("n2", "n5")]), ({"n1", "n2"}, [])])
 def test_speakers_that_do_not_vote_count_towards_the_cluster_size(old: set[str], marks: list[tuple[str, str]]) -> None:
-    ring = Speakers(5, old=old)
+    ring = Voters(5, old=old)
     ring.kill("n5")
     ring.run(5)
     assert ring.marks == marks
@@ -164,7 +133,7 @@ def test_speakers_that_do_not_vote_count_towards_the_cluster_size(old: set[str],
 def test_no_minority_marks_a_live_host_under_flapping_partitions_and_one_way_loss(seed: int) -> None:
     chance = random.Random(seed)  # noqa: S311
     size = chance.randint(4, 7)
-    ring = Speakers(size, seed=seed, old={f"n{chance.randint(1, size)}"} if seed % 2 else ())
+    ring = Voters(size, seed=seed, old={f"n{chance.randint(1, size)}"} if seed % 2 else ())
     names = list(ring.nodes)
     for _ in range(12):
         chance.shuffle(names)

@@ -209,6 +209,29 @@ def test_fast_failover_backs_off_after_a_false_death_and_then_recovers(monkeypat
     run(main)
 
 
+@pytest.mark.parametrize(("flags", "granted"), [(FAST, True), ((*FAST, "--ml-profile=subsecond"), False)])
+def test_one_speakers_request_makes_all_patient_unless_the_profile_is_explicit(flags, granted, monkeypatch):
+    async def main():
+        async with a_site(4, 0, monkeypatch, flags) as site:
+            await site.kill(site.hosts["n4"])
+            site.start(site.hosts["n4"])
+            asking = site.hosts["n4"].speaker.membership.memberlist
+            asking.request_patience("no traffic steering")
+            await asyncio.sleep(1)
+            assert {one.speaker.membership.memberlist.patient for one in site.hosts.values()} == {granted}
+            for host in site.hosts.values():
+                await silence(site, host, 1.5)
+                await asyncio.sleep(3)
+                await unplug(site, host, 1.5, "eth1")
+                await asyncio.sleep(3)
+            assert (site.moves == []) is granted
+            asking.request_patience("")
+            await asyncio.sleep(1 if granted else BACK_OFF_S)
+            assert not any(one.speaker.membership.memberlist.patient for one in site.hosts.values())
+
+    run(main)
+
+
 @pytest.mark.parametrize("flags", [(), FAST])
 @pytest.mark.parametrize("size", [2, 4])
 def test_a_slow_link_moves_nothing(size, flags, monkeypatch):

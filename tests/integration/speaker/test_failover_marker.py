@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from kube import resources
 from kube.auth import Credentials
@@ -41,7 +43,7 @@ class Shop:
     async def mark(self, client: KubeClient | None = None, *, dead: bool = True, scope: Scope = Scope.LOAD_BALANCER) -> Outcome:
         return await self.marker(client, dead=dead).run(self.stores.slices.snapshot().values(), scope)
 
-    async def expose(self, service: str, kind: str, pods: dict[str, str]) -> None:
+    async def expose(self, service: str, kind: str, pods: dict[str, str], protocol: str = "TCP") -> None:
         endpoints = []
         for number, (name, node) in enumerate(pods.items(), start=1):
             reference = {"kind": "Pod", "name": name, "uid": (await self.start(name, node)).uid}
@@ -51,7 +53,10 @@ class Shop:
         created = await self.admin.create(cache_transform.ENDPOINT_SLICES, body | {"metadata": metadata}, namespace="default")
         self.stores.slices.put(created, full_fingerprint)
         self.stores.services.put(
-            cache_transform.SERVICES.from_mapping({"metadata": metadata, "spec": {"type": kind}}), full_fingerprint
+            cache_transform.SERVICES.from_mapping(
+                {"metadata": metadata, "spec": {"type": kind, "ports": [{"port": 53, "protocol": protocol}]}}
+            ),
+            full_fingerprint,
         )
 
     async def start(self, name: str, node: str) -> Pod:
@@ -113,6 +118,22 @@ async def test_a_pod_that_changed_since_it_was_read_is_not_written(shop: Shop) -
     with pytest.raises(KubeError):
         await shop.marker()._write(read, 1)  # The race cannot be timed from outside.
     assert not await shop.false_conditions()
+
+
+async def test_a_pod_that_another_speaker_marks_at_the_same_time_is_no_failure(shop: Shop) -> None:
+    slices = shop.stores.slices.snapshot().values()
+    outcomes = await asyncio.gather(*(shop.marker().run(slices, Scope.LOAD_BALANCER) for _ in range(3)))
+    assert sorted(pod for one in outcomes for pod in one.marked) == ["default/a", "default/b"]
+    assert not any(one.errors for one in outcomes)
+
+
+async def test_pods_behind_udp_ports_wait_while_the_node_may_be_paused(shop: Shop) -> None:
+    await shop.expose("dns", "LoadBalancer", {"d": "n1", "e": "n2"}, protocol="UDP")
+    shop.incident = replace(shop.incident, may_be_paused=True)
+    assert (await shop.mark()).deferred
+    assert await shop.false_conditions() == ["a Ready", "b Ready"]
+    shop.incident = replace(shop.incident, may_be_paused=False)
+    assert await shop.mark() == Outcome(marked=["default/d"])
 
 
 async def test_nothing_is_written_once_the_majority_is_gone(shop: Shop) -> None:

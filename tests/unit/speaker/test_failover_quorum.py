@@ -7,50 +7,92 @@ from ipaddress import ip_address
 import msgspec
 import pytest
 
-from memberlist.effects import Cause, Endpoint, Joined, Left, Member, MessageReceived, Refuted, Suspected, Updated
+from memberlist.effects import Cause, Endpoint, Joined, Left, Member, Refuted, Suspected, Updated
 from memberlist.messages import State
-from speaker.failover.quorum import INCIDENT_S, PROBES_MAX, TURN_S, VOTE_TTL_S, HostState, Mark, Probe, Quorum, Send, Vote
-
-SOURCE = Endpoint.of("192.0.2.1", 7946)
+from speaker.failover.host_watch import FRESH_S, LINGER_S, PROBES_MAX, TURN_S, HostState, HostWatch, Probe, Send
+from speaker.failover.quorum import Mark, Quorum, Vote
+from speaker.gossip.member_view import MemberView
 
 
 def member(name: str) -> Member:
     return Member(name, ip_address(f"192.0.2.{name[1:]}"), 7946, b"", State.ALIVE, 1)
 
 
-def speaker(me: str = "n1", size: int = 3, *, listed: bool = True) -> Quorum:
-    names = [f"n{number}" for number in range(1, size + 1)]
-    quorum = Quorum(me, lambda: names if listed else None)
-    for name in set(names) - {me}:
-        quorum.handle(Joined(member(name)), 0)
-    return quorum
+class Speaker:
+    def __init__(self, me: str = "n1", size: int = 3, *, listed: bool = True, patient: bool = False) -> None:
+        names = [f"n{number}" for number in range(1, size + 1)]
+        self.hosts = HostWatch(MemberView(me))
+        self.quorum = Quorum(self.hosts, lambda: names if listed else None, lambda: patient)
+        self.probes: dict[str, Probe] = {}
+        for name in set(names) - {me}:
+            self.handle(Joined(member(name)))
+
+    def handle(self, event, now: float = 0) -> None:
+        self.hosts.view.handle(event, now)
+        self.hosts.handle(event, now)
+
+    def probe(self, now: float) -> dict[str, Probe]:
+        self.probes |= {one.target.name: one for one in self.hosts.tick(now) if isinstance(one, Probe)}
+        return self.probes
+
+    def probed(self, node: str, host: HostState, now: float, extra_s: float = 0) -> None:
+        self.hosts.probed(self.probe(now).pop(node), host, now, extra_s=extra_s)
 
 
-def lose(quorum: Quorum, node: str, host: HostState = HostState.SILENT, now: float = 0) -> None:
-    quorum.handle(Left(member(node), Cause.FAILED, "n1"), now)
-    quorum.tick(now)
-    quorum.probed(node, host, now)
+def lose(one: Speaker, node: str, host: HostState = HostState.SILENT, now: float = 0) -> None:
+    one.handle(Left(member(node), Cause.FAILED, "n1"), now)
+    one.probed(node, host, now)
 
 
-def hear(quorum: Quorum, *votes: Vote, now: float = 0) -> None:
+def hear(one: Speaker, *votes: Vote, now: float = 0) -> None:
     for vote in votes:
-        quorum.handle(MessageReceived(SOURCE, msgspec.json.encode(vote)), now)
+        one.quorum.receive(msgspec.json.encode(vote), now)
 
 
-def marks(quorum: Quorum, now: float = 0) -> list[tuple[str, int]]:
-    return [(one.node, one.attempt) for one in quorum.tick(now) if isinstance(one, Mark)]
+def marks(one: Speaker, now: float = 0) -> list[tuple[str, int]]:
+    return [(effect.node, effect.attempt) for effect in one.quorum.tick(now) if isinstance(effect, Mark)]
 
 
 def test_a_suspect_is_probed_at_once_but_marked_only_after_it_is_declared_dead() -> None:
-    quorum = speaker()
-    quorum.handle(Suspected(member("n3"), "n2"), 0)
-    assert quorum.tick(0) == [Probe(member("n3"), control=member("n2"))]
-    quorum.probed("n3", HostState.SILENT, 0.3)
-    hear(quorum, Vote("n2", "n3", HostState.SILENT), now=0.3)
-    assert not marks(quorum, 0.3)
-    sent = quorum.handle(Left(member("n3"), Cause.FAILED, "n2"), 0.4)
-    assert sent == [Send(Endpoint.of("192.0.2.2", 7946), msgspec.json.encode(Vote("n1", "n3", HostState.SILENT)))]
-    assert marks(quorum, 0.4) == [("n3", 1)]
+    one = Speaker()
+    one.handle(Suspected(member("n3"), "n2"))
+    assert one.probe(0) == {"n3": Probe(member("n3"), controls=(member("n2"),))}
+    one.probed("n3", HostState.SILENT, 0.3)
+    hear(one, Vote("n2", "n3", HostState.SILENT), now=0.3)
+    assert not one.quorum.tick(0.3)
+    one.handle(Left(member("n3"), Cause.FAILED, "n2"), 0.4)
+    assert marks(one, 0.4) == [("n3", 1)]
+
+
+def test_a_vote_has_the_form_that_released_speakers_read() -> None:
+    one = Speaker()
+    lose(one, "n3", HostState.UNCONFIRMED)
+    payload = b'{"kind":"lb.metallb-py.io/host-vote/v1","voter":"n1","node":"n3","host":"unknown"}'
+    assert one.quorum.tick(0) == [Send((Endpoint.of("192.0.2.2", 7946),), payload)]
+
+
+def test_with_patience_a_host_without_a_speaker_may_pause() -> None:
+    one = Speaker(patient=True)
+    one.handle(Left(member("n3"), Cause.LEFT, "n3"))
+    found = []
+    for now in (0, 1, 2, 3):
+        one.probed("n3", HostState.SILENT, now)
+        hear(one, Vote("n2", "n3", HostState.SILENT), now=now)
+        found.append(bool(marks(one, now)))
+    assert found == [False, False, False, True]
+
+
+def test_the_survivor_of_two_nodes_finds_the_other_silent_and_watches_it_while_it_is_needed() -> None:
+    one = Speaker(size=2)
+    lose(one, "n2", HostState.UNCONFIRMED)
+    assert (one.hosts.silent_since, one.hosts.alone) == ({"n2": 0}, True)
+    one.hosts.keep({"n2"}, 1)
+    one.probe(5 * LINGER_S)
+    one.hosts.keep((), 5.5 * LINGER_S)
+    one.probe(6 * LINGER_S)
+    assert one.hosts.silent_since
+    one.probe(6.5 * LINGER_S)
+    assert not one.hosts.silent_since
 
 
 @pytest.mark.parametrize(
@@ -68,79 +110,80 @@ def test_a_suspect_is_probed_at_once_but_marked_only_after_it_is_declared_dead()
 def test_it_takes_a_majority_with_the_own_vote_and_nobody_who_reaches_the_host(
     own: str, others: str, *, confirmed: bool
 ) -> None:
-    quorum = speaker(size=5)
-    lose(quorum, "n5", HostState(own))
-    hear(quorum, *(Vote(f"n{number}", "n5", HostState(found)) for number, found in enumerate(others.split(), start=2)))
-    assert bool(marks(quorum)) is confirmed
+    one = Speaker(size=5)
+    lose(one, "n5", HostState(own))
+    hear(one, *(Vote(f"n{number}", "n5", HostState(found)) for number, found in enumerate(others.split(), start=2)))
+    assert bool(marks(one)) is confirmed
 
 
 def test_repeated_expired_foreign_and_malformed_votes_do_not_count() -> None:
-    quorum, now = speaker(size=5), VOTE_TTL_S + 0.1
-    hear(quorum, Vote("n3", "n5", HostState.SILENT))
-    lose(quorum, "n5", now=now)
-    hear(quorum, *(Vote(voter, "n5", HostState.SILENT) for voter in ("n2", "n2", "n1", "n5", "n9")), now=now)
+    one, now = Speaker(size=5), FRESH_S + 0.1
+    hear(one, Vote("n3", "n5", HostState.SILENT))
+    lose(one, "n5", now=now)
+    hear(one, *(Vote(voter, "n5", HostState.SILENT) for voter in ("n2", "n2", "n1", "n5", "n9")), now=now)
     for payload in (b"", b"\xff", b'{"voter": "\xff"}', b'{"kind": "other", "voter": "n4", "node": "n5", "host": "silent"}'):
-        quorum.handle(MessageReceived(SOURCE, payload), now)
-    assert not marks(quorum, now)
-    hear(quorum, Vote("n4", "n5", HostState.SILENT), now=now)
-    assert marks(quorum, now)
+        one.quorum.receive(payload, now)
+    assert not marks(one, now)
+    hear(one, Vote("n4", "n5", HostState.SILENT), now=now)
+    assert marks(one, now)
 
 
 def test_nothing_is_marked_before_the_speaker_pods_are_listed() -> None:
-    quorum = speaker(listed=False)
-    lose(quorum, "n3")
-    hear(quorum, Vote("n2", "n3", HostState.SILENT))
-    assert not marks(quorum)
+    one = Speaker(listed=False)
+    lose(one, "n3")
+    hear(one, Vote("n2", "n3", HostState.SILENT))
+    assert not marks(one)
 
 
 def test_a_failed_attempt_is_repeated_and_a_complete_one_is_not() -> None:
-    quorum = speaker()
-    lose(quorum, "n3")
-    hear(quorum, Vote("n2", "n3", HostState.SILENT))
-    assert marks(quorum) == [("n3", 1)]
-    assert quorum.wake_at() != 0, "it would spin while the attempt runs"
-    assert not marks(quorum)
-    quorum.marked(0, complete=False)
-    assert marks(quorum) == [("n3", 2)]
-    quorum.marked(0, complete=True)
-    assert not marks(quorum, TURN_S)
+    one = Speaker()
+    lose(one, "n3")
+    hear(one, Vote("n2", "n3", HostState.SILENT))
+    assert marks(one) == [("n3", 1)]
+    assert one.quorum.wake_at() != 0, "it would spin while the attempt runs"
+    assert not marks(one)
+    one.quorum.marked(0, complete=False)
+    assert marks(one) == [("n3", 2)]
+    one.quorum.marked(0, complete=True)
+    assert not marks(one, TURN_S)
 
 
 @pytest.mark.parametrize("handled", [False, True])
 def test_the_second_coordinator_steps_in_unless_the_first_has_handled_it(*, handled: bool) -> None:
-    quorum = speaker("n2")
-    lose(quorum, "n3")
-    hear(quorum, Vote("n1", "n3", HostState.SILENT, handled))
-    assert not marks(quorum)
-    assert bool(marks(quorum, TURN_S)) is not handled
+    one = Speaker("n2")
+    lose(one, "n3")
+    hear(one, Vote("n1", "n3", HostState.SILENT, handled))
+    assert not marks(one)
+    assert bool(marks(one, TURN_S)) is not handled
 
 
 def test_a_probe_from_before_a_refutation_says_nothing_about_the_next_incident() -> None:
-    quorum = speaker()
-    quorum.handle(Suspected(member("n3"), "n2"), 0)
-    quorum.tick(0)
-    quorum.handle(Refuted(member("n3")), 0)
-    lose(quorum, "n3")
-    hear(quorum, Vote("n2", "n3", HostState.SILENT))
-    assert not marks(quorum)
+    one = Speaker()
+    one.handle(Suspected(member("n3"), "n2"), 0)
+    one.probe(0)
+    one.handle(Refuted(member("n3")), 0)
+    lose(one, "n3")
+    hear(one, Vote("n2", "n3", HostState.SILENT))
+    assert not marks(one)
 
 
-@pytest.mark.parametrize(("extra_s", "counts"), [(0, False), (VOTE_TTL_S, True)])
+@pytest.mark.parametrize(("extra_s", "counts"), [(0, False), (FRESH_S, True)])
 def test_a_long_probe_counts_if_the_host_was_slow_but_not_if_the_speaker_was(extra_s: float, *, counts: bool) -> None:
-    quorum, now = speaker(), VOTE_TTL_S + 0.3
-    quorum.handle(Left(member("n3"), Cause.FAILED, "n1"), 0)
-    quorum.tick(0)
-    quorum.probed("n3", HostState.SILENT, now, extra_s=extra_s)
-    hear(quorum, Vote("n2", "n3", HostState.SILENT), now=now)
-    assert bool(marks(quorum, now)) is counts
+    one, now = Speaker(), FRESH_S + 0.3
+    one.handle(Left(member("n3"), Cause.FAILED, "n1"), 0)
+    one.probe(0)
+    one.probed("n3", HostState.SILENT, now, extra_s=extra_s)
+    hear(one, Vote("n2", "n3", HostState.SILENT), now=now)
+    assert bool(marks(one, now)) is counts
 
 
 def test_probes_are_bounded_and_no_timer_runs_outside_an_incident() -> None:
-    quorum = speaker(size=100)
-    quorum.handle(Updated(member("n2")), 0)
-    assert quorum.wake_at() is None
+    one = Speaker(size=100)
+    one.handle(Updated(member("n2")), 0)
+    assert not one.probe(0)
+    assert one.hosts.wake_at() is None
     for number in range(50, 100):
-        quorum.handle(Left(member(f"n{number}"), Cause.FAILED, "n1"), 0)
-    assert len(quorum.tick(0)) == PROBES_MAX
-    assert not quorum.tick(INCIDENT_S)
-    assert quorum.wake_at() is None
+        one.handle(Left(member(f"n{number}"), Cause.FAILED, "n1"), 0)
+    assert len(one.probe(0)) == PROBES_MAX
+    assert not one.hosts.tick(LINGER_S)
+    assert one.hosts.wake_at() is None

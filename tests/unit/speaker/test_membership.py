@@ -96,6 +96,7 @@ async def test_nothing_is_bound_before_the_caches_are_complete() -> None:
             "bind_error": None,
             "profile": "subsecond",
             "profile_configured": "subsecond",
+            "patience_requested": "",
             "isolated": False,
             "takeovers_held": "",
             "detection": {},

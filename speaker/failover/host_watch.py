@@ -1,0 +1,290 @@
+"""Finds out which hosts are silent, with a number of probes that does not grow with the cluster. A pure state machine.
+
+memberlist only knows that a speaker stopped responding, so the host of a suspected or lost member is probed (host_probe.py). A
+switch floods frames for a dead host to every port, so few speakers do that. Of the responding members, in the order of their names:
+
+    the first CHECKERS    probe it again and again, and tell all members what they find
+    the first WITNESSES   probe it once, and again whenever they are told something else
+    all others            believe what they are told
+
+If nobody tells, as in a rollout from an older release, the next CHECKERS take over after each TURN_S. hosts.py carries out the effects.
+"""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_left
+from collections.abc import Collection, Container
+from enum import StrEnum
+from typing import Final, TypeAlias
+
+import msgspec
+
+from config.model import IPAddress, NodeName
+from memberlist import effects
+from memberlist.effects import Endpoint, Member, MemberEvent
+from speaker.gossip.member_view import MemberView
+
+CHECKERS: Final = 3
+WITNESSES: Final = 12
+PROBES_MAX: Final = 16
+TOLD_PER_SECOND: Final = 50
+"""Findings are repeated so rarely that a checker sends about this many a second."""
+MESSAGE_MAX: Final = 1000
+"""The bytes of node names in one message."""
+PAUSE_S: Final = 0.25
+"""Between two probes of a host; once its speaker is lost, between those of all checkers together."""
+TURN_S: Final = 1.0
+"""How long a speaker waits for those before it."""
+FRESH_S: Final = 2.0
+"""How long a finding counts, beyond the interval at which it is repeated."""
+LINGER_S: Final = 60.0
+"""How long a host is watched after it was lost or last needed. By then Kubernetes has noticed its death."""
+
+
+class HostState(StrEnum):
+    """The result of probing a host. Of several findings, the first in this order counts."""
+
+    ALIVE = "alive"
+    SILENT = "silent"
+    UNCONFIRMED = (
+        "unconfirmed"  # Silent, but a firewall could be the cause: no live host answers except on the memberlist port.
+    )
+    UNKNOWN = "unknown"  # Live members' hosts do not answer either.
+
+
+class Findings(msgspec.Struct, frozen=True, tag_field="kind", tag="lb.metallb-py.io/host-findings/v1"):
+    """What a checker has found. MetalLB and older releases ignore this message."""
+
+    checker: NodeName
+    hosts: dict[NodeName, HostState]
+
+
+class Probe(msgspec.Struct, frozen=True):
+    """Probe the host of `target`, or only its `address`, and those of the live `controls` for comparison; then call probed()."""
+
+    target: Member
+    controls: tuple[Member, ...] = ()
+    address: IPAddress | None = None
+
+
+class Send(msgspec.Struct, frozen=True):
+    """Send a memberlist user message to each of these members."""
+
+    to: tuple[Endpoint, ...]
+    payload: bytes
+
+
+Effect: TypeAlias = Probe | Send
+
+
+class Watch(msgspec.Struct, eq=False):
+    """What is known about a host, or about one `address` of it. `state` was last confirmed at `checked_at`."""
+
+    member: Member
+    waiting_since: float  # For a checker's word.
+    address: IPAddress | None = None
+    lost_at: float = math.inf  # Infinite while the member is only suspected.
+    ends_at: float = math.inf
+    state: HostState | None = None
+    checked_at: float = -math.inf
+    replied_at: float = -math.inf
+    failed_at: float = -math.inf
+    own: HostState | None = None  # The result of this speaker's last probe.
+    probed_at: float = -math.inf
+    probe_at: float = -math.inf
+    told: HostState | None = None
+
+    @property
+    def lost(self) -> bool:
+        """Whether the member has left or was declared dead."""
+        return self.lost_at < math.inf
+
+
+class HostWatch:
+    """One speaker's view of the hosts. Call tick() after every input and at wake_at()."""
+
+    def __init__(self, view: MemberView) -> None:
+        self.view = view
+        self.watches: dict[NodeName, Watch] = {}
+        """The members that are suspected or gone."""
+        self.followed: list[Watch] = []
+        self.silent_since: dict[NodeName, float] = {}
+        self._needed: Container[str | None] = ()
+        self._order: list[NodeName] | None = None
+        self._words: dict[NodeName, dict[NodeName, tuple[HostState, float]]] = {}
+        self._probing: dict[Probe, tuple[Watch, float]] = {}
+        self._told_at = -math.inf
+        self._wake_at = math.inf
+
+    @property
+    def alone(self) -> bool:
+        """Whether all other hosts are silent, or all other members are missing and none of their hosts answers."""
+        if self.silent_since and self.view.others.keys() <= self.silent_since.keys():
+            return True
+        states = {one.state for one in self.watches.values()} - {None}
+        return bool(states) and HostState.ALIVE not in states and self.view.others.keys() <= self.watches.keys()
+
+    @property
+    def repeat_s(self) -> int:
+        """The interval at which unchanged findings are repeated; 0 for after every probe."""
+        return len(self.view.others) // TOLD_PER_SECOND
+
+    @property
+    def fresh_s(self) -> float:
+        """How long another speaker's finding counts."""
+        return FRESH_S + 3 * self.repeat_s
+
+    def responding(self) -> list[NodeName]:
+        """Return the members that are not suspected, including this one, in order."""
+        if self._order is None:
+            self._order = sorted(self.view.names - self.watches.keys())
+        return self._order
+
+    def controls(self) -> tuple[Member, ...]:
+        """Return the two responding members after this one, which spreads control probes over the nodes."""
+        order = self.responding()
+        rank = bisect_left(order, self.view.me)
+        after = (order[(rank + step) % len(order)] for step in range(1, min(3, len(order))))
+        return tuple(self.view.others[name] for name in after if name in self.view.others)
+
+    def handle(self, event: MemberEvent, now: float) -> bool:
+        """Handle a memberlist event that `view` has seen; return whether it mattered."""
+        match event:
+            case effects.Joined(member=member) | effects.Refuted(member=member):
+                self._heard(NodeName(member.name))
+                self._forget(NodeName(member.name))
+            case effects.Suspected(member=member) | effects.Left(member=member):
+                # Probing starts with the suspicion, so that the result is ready at the declaration.
+                watch = self.watches.setdefault(NodeName(member.name), Watch(member, now))
+                if isinstance(event, effects.Left):
+                    watch.lost_at, watch.ends_at = now, now + LINGER_S
+                self._order = None
+            case effects.MessageReceived(payload=payload):
+                return self._receive(payload, now)
+            case _:
+                return False
+        return True
+
+    def keep(self, needed: Container[str | None], now: float) -> None:
+        """Go on watching these hosts, however long they have been lost."""
+        for node, watch in self.watches.items():
+            if watch.lost and node in self._needed:
+                watch.ends_at = now + LINGER_S
+        self._needed = needed
+
+    def follow(self, member: Member, addresses: Collection[IPAddress], now: float) -> None:
+        """Probe each of a host's addresses from here, instead of those followed so far."""
+        self.followed = [Watch(member, now, address) for address in addresses]
+
+    def probed(self, probe: Probe, state: HostState, now: float, *, extra_s: float = 0) -> bool:
+        """Handle the result of a Probe; return whether it differs from the last.
+
+        It is as old as the probe, less the `extra_s` that a slow host was given.
+        """
+        watch, started_at = self._probing.pop(probe)
+        if watch is not self.watches.get(NodeName(probe.target.name)) and watch not in self.followed:
+            return False
+        before, watch.own, watch.probed_at = watch.own, state, min(now, started_at + extra_s)
+        watch.probe_at = now + PAUSE_S * (min(CHECKERS, len(self.responding())) if watch.lost else 0.5 if watch.address else 1)
+        self._found(watch, state, watch.probed_at, now)
+        return state is not before
+
+    def tick(self, now: float) -> list[Effect]:
+        """Do what is due."""
+        rank = bisect_left(self.responding(), self.view.me) if self.watches else 0
+        wanted, checked, times = list(self.followed), [], [math.inf]
+        for node, watch in list(self.watches.items()):
+            if now >= watch.ends_at:
+                if node not in self._needed:
+                    self._forget(node)
+                    continue
+                watch.ends_at = now + LINGER_S
+            word, at = self._word(node, now)
+            if word is not None:
+                watch.waiting_since = at + self.fresh_s
+            turn_at = watch.waiting_since + TURN_S * (rank // CHECKERS)
+            if rank < CHECKERS or now >= turn_at:
+                wanted.append(watch)
+                checked.append(watch)
+            elif rank < WITNESSES and (word is None or word is not watch.own):
+                wanted.append(watch)
+            elif word is not None:
+                self._found(watch, word, at, now)
+            times += [watch.ends_at, turn_at if now < turn_at else math.inf]
+        due = [*self._probe(wanted, now), *self._tell(checked, now)]
+        self._wake_at = min(times + [one.probe_at for one in wanted if one.probe_at > now])
+        return due
+
+    def wake_at(self) -> float | None:
+        """Return when tick() is due next."""
+        return self._wake_at if self._wake_at < math.inf else None
+
+    def _probe(self, wanted: list[Watch], now: float) -> list[Effect]:
+        probes: list[Effect] = []
+        for watch in sorted((one for one in wanted if now >= one.probe_at), key=lambda one: (not one.address, one.probe_at)):
+            probe = Probe(watch.member, () if watch.address else self.controls(), watch.address)
+            if len(self._probing) < PROBES_MAX and probe not in self._probing:
+                watch.probe_at, self._probing[probe] = math.inf, (watch, now)
+                probes.append(probe)
+        return probes
+
+    def _tell(self, checked: list[Watch], now: float) -> list[Effect]:
+        """Tell all members at once what has changed, and everything again after a while."""
+        found = [one for one in checked if one.own is not None and now - one.probed_at <= FRESH_S]
+        if any(one.probed_at > self._told_at + max(2 * PAUSE_S, self.repeat_s) for one in found):
+            self._told_at = now
+        else:
+            found = [one for one in found if one.own is not one.told]
+        messages: list[dict[NodeName, HostState]] = []
+        for watch in found:
+            assert watch.own is not None
+            if not messages or sum(len(name) + 18 for name in messages[-1]) > MESSAGE_MAX:
+                messages.append({})
+            messages[-1][NodeName(watch.member.name)] = watch.told = watch.own
+        if not messages:
+            return []
+        after = (self.view.others.get(name) for name in self.responding() if name > self.view.me)
+        to = tuple(Endpoint(one.address, one.port) for one in after if one is not None)
+        return [Send(to, msgspec.json.encode(Findings(self.view.me, hosts))) for hosts in messages if to]
+
+    def _receive(self, payload: bytes, now: float) -> bool:
+        try:
+            findings = msgspec.json.decode(payload, type=Findings)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            return False
+        if findings.checker in self.view.others and findings.checker < self.view.me:
+            for node, state in findings.hosts.items():
+                if node in self.watches or node in self.view.others:  # The suspicion may still be on its way.
+                    self._words.setdefault(node, {})[findings.checker] = state, now
+        return True
+
+    def _word(self, node: NodeName, now: float) -> tuple[HostState | None, float]:
+        """Return what the checkers before this speaker say about a host, and when they last said it."""
+        words = [word for checker, word in self._words.get(node, {}).items() if checker not in self.watches]
+        for wanted in HostState:
+            if times := [at for state, at in words if state is wanted and now < at + self.fresh_s]:
+                return wanted, max(times)
+        return None, now
+
+    def _found(self, watch: Watch, state: HostState, at: float, now: float) -> None:
+        watch.state, watch.checked_at = state, at
+        if state is HostState.ALIVE:
+            watch.replied_at = now
+        else:
+            watch.failed_at = now
+        if watch.address is None:
+            if state is HostState.ALIVE:
+                self._heard(NodeName(watch.member.name))
+            elif state is not HostState.UNKNOWN:
+                self.silent_since.setdefault(NodeName(watch.member.name), now)
+
+    def _heard(self, node: NodeName) -> None:
+        if node in self.silent_since and self.view.others.keys() <= self.silent_since.keys():
+            self.silent_since.clear()  # This node may have been cut off, so the others' silence must be shown again.
+        self.silent_since.pop(node, None)
+
+    def _forget(self, node: NodeName) -> None:
+        for known in (self.watches, self.silent_since, self._words):
+            known.pop(node, None)
+        self._order = None

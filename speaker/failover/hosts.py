@@ -1,0 +1,141 @@
+"""The speaker's one watcher of hosts: connects host_watch.py to memberlist and the host probe.
+
+Fast failover, traffic steering and a stand-in all read it. It needs no API server, and sends nothing while all members respond.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Container, Mapping
+from functools import partial
+from typing import Final
+
+from config.model import IPAddress, NodeName
+from memberlist.effects import Member, MemberEvent
+from speaker.failover import host_probe
+from speaker.failover.host_watch import CHECKERS, HostState, HostWatch, Probe, Send, Watch
+from speaker.gossip.membership import Membership
+from speaker.timer import wait_until
+from telemetry.log import get_logger
+
+FOLLOW_ROUNDS: Final = 12
+"""How long a followed address may take to reply; a slow link is no reason to stop standing in."""
+SENDS_AT_ONCE: Final = 32
+
+
+class Hosts:
+    """Keep run() running. `node_addresses` returns a node's further IPs. Unless `enabled`, only followed addresses are probed."""
+
+    def __init__(
+        self, membership: Membership, node_addresses: Callable[[NodeName], Collection[IPAddress]], *, enabled: bool
+    ) -> None:
+        self.watch = HostWatch(membership.view)
+        self.members: Mapping[NodeName, Member] = membership.view.others
+        """The other members, including suspected ones. Always the same object."""
+        self.silent_since: Mapping[NodeName, float] = self.watch.silent_since
+        """When each silent host was found so, by the event loop's clock. Always the same object."""
+        self.listeners: list[Callable[[], None]] = []
+        """Called after a member is suspected, lost or back, and after each finding about a host."""
+        self._membership = membership
+        self._node_addresses = node_addresses
+        self._log = get_logger("speaker")
+        self._now = asyncio.get_running_loop().time
+        self._wake = asyncio.Event()
+        self._round_trips = host_probe.RoundTrips()
+        self._measuring: set[str] = set()
+        if enabled:
+            membership.listeners.append(self._on_event)
+
+    @property
+    def missing(self) -> Mapping[NodeName, Member]:
+        """The members that are suspected, or gone and still watched."""
+        return {node: one.member for node, one in self.watch.watches.items()}
+
+    @property
+    def answering(self) -> set[NodeName]:
+        """The missing members whose host answered the last probe."""
+        return {node for node, one in self.watch.watches.items() if one.state is HostState.ALIVE}
+
+    @property
+    def alone(self) -> bool:
+        """Whether all other hosts are silent, or all other members are missing and none of their hosts answers."""
+        return self.watch.alone
+
+    def keep(self, needed: Container[str | None]) -> None:
+        """Watch these hosts until a minute after a later call omits them. Others are watched for a minute after their loss."""
+        self.watch.keep(needed, self._now())
+
+    def follow(self, member: Member, addresses: Collection[IPAddress]) -> list[Watch]:
+        """Probe each of a host's addresses from here until the next call or unfollow(); return where the results appear."""
+        self.watch.follow(member, addresses, self._now())
+        self._wake.set()
+        return self.watch.followed
+
+    def unfollow(self) -> None:
+        """Stop probing the followed addresses."""
+        self.watch.followed = []
+
+    async def replies(self, member: Member) -> bool:
+        """Return whether a member's host answers a control probe, however late."""
+        return await self._round_trips.measure(member.name, self._addresses(member))
+
+    async def run(self) -> None:
+        """Probe and tell until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            while True:
+                self._wake.clear()
+                for effect in self.watch.tick(self._now()):
+                    if isinstance(effect, Send):
+                        group.create_task(self._send(effect), name="tell findings")
+                        continue
+                    group.create_task(self._probe(effect), name="probe host")
+                    if effect.address is None:
+                        group.create_task(self._await_late_reply(effect.target), name="await a late reply")
+                for listener in self.listeners:
+                    listener()
+                await wait_until(self._wake, self.watch.wake_at())
+
+    def _on_event(self, event: MemberEvent) -> None:
+        if self.watch.handle(event, self._now()):
+            self._wake.set()
+
+    def _addresses(self, member: Member) -> list[IPAddress]:
+        return list(dict.fromkeys((member.address, *self._node_addresses(NodeName(member.name)))))
+
+    async def _send(self, send: Send) -> None:
+        for number, to in enumerate(send.to, start=1):
+            self._membership.send(to, send.payload)
+            if number % SENDS_AT_ONCE == 0:
+                await asyncio.sleep(0)
+
+    async def _probe(self, probe: Probe) -> None:
+        patience = partial(self._round_trips.patience, probe.target.name, *(one.name for one in probe.controls))
+        state = HostState.UNKNOWN
+        try:
+            if probe.address is not None:
+                state = await host_probe.probe([probe.address], (), probe.target.port, lambda: FOLLOW_ROUNDS)
+            else:
+                state = await self._compare(probe, patience)
+        finally:
+            extra_s = patience() * host_probe.ROUND_S
+            if self.watch.probed(probe, state, self._now(), extra_s=extra_s) and probe.address is None:
+                self._log.info("host_probed", member=probe.target.name, result=state.value)
+            self._wake.set()
+
+    async def _compare(self, probe: Probe, patience: Callable[[], int]) -> HostState:
+        """The first control shows that no firewall drops the probes; the last, that this node is not cut off."""
+        control = self._addresses(probe.controls[0]) if probe.controls else ()
+        state, *last = await asyncio.gather(
+            host_probe.probe(self._addresses(probe.target), control, probe.target.port, patience),
+            *(host_probe.probe([one.address], (), one.port, patience) for one in probe.controls[-1:]),
+        )
+        return HostState.UNCONFIRMED if state is HostState.UNKNOWN and last in ([], [HostState.ALIVE]) else state
+
+    async def _await_late_reply(self, member: Member) -> None:
+        """Outlast a probe of the member's host, to learn whether it is only slow."""
+        if member.name not in self._measuring and len(self._measuring) < CHECKERS:
+            self._measuring.add(member.name)
+            try:
+                await self.replies(member)
+            finally:
+                self._measuring.discard(member.name)
