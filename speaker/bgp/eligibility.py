@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
 from itertools import combinations
+from typing import Final
 
 from config.eligibility import selecting
 from config.model import BgpAdvertisement, NodeName, Peer, PeerName, PoolName
@@ -14,6 +15,8 @@ from speaker.decide.election import Ineligible
 from speaker.decide.health import peer_id
 from speaker.decide.reason import Reason
 from speaker.decide.world import Cluster, Node, Service, TrafficPolicy
+
+_HOSTNAME_LABEL: Final = "kubernetes.io/hostname"
 
 
 def applicable_advertisements(service: Service, cluster: Cluster, node: NodeName) -> tuple[BgpAdvertisement, ...] | Ineligible:
@@ -111,8 +114,15 @@ def _lists(advertisements: Iterable[BgpAdvertisement], peer: PeerName) -> bool:
 
 
 def _router(peer: Peer) -> object:
-    """Identify the router of a BGPPeer: nodes may each have their own BGPPeer for it, with their own source address."""
-    return peer.address, peer.port, peer.interface, peer.vrf
+    """Identify the router of a BGPPeer: nodes may each have their own BGPPeer for it, with their own source address.
+
+    An interface name leads to another router in every rack. So unnumbered peers must also agree in the router's ASN, and
+    select the same nodes apart from their host names.
+    """
+    if peer.address is not None:
+        return peer.address, peer.port, peer.vrf
+    rack = {frozenset(each for each in one.requirements if each.key != _HOSTNAME_LABEL) for one in peer.node_selectors}
+    return peer.interface, peer.port, peer.vrf, peer.peer_asn, frozenset(filter(None, rack))
 
 
 @lru_cache(maxsize=4)

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from config.model import BgpAdvertisement, Peer, Requirement, Selector
+from config.model import BgpAdvertisement, InterfaceName, Peer, PeerName, Requirement, Selector
+from speaker.bgp.draining import withdrawals
 from speaker.bgp.routes import decide
 from speaker.decide.health import Check, Fault, NodeHealth, peer_id
 from speaker.decide.reason import Reason
@@ -90,6 +91,30 @@ def test_a_router_keeps_the_route_unless_it_has_one_from_another_node(
         assert verdict.reason is (
             Reason.BGP_ANNOUNCED if verdict.peer in kept else reason if listed else Reason.PEER_NOT_LISTED
         )
+
+
+def unnumbered(name: str, selectors: tuple[Selector, ...] = (), asn: int = 65001) -> Peer:
+    return Peer(PeerName(name), 65000, asn, interface=InterfaceName("eth1"), node_selectors=selectors)
+
+
+HOSTNAME = "kubernetes.io/hostname"
+ONLY_A, ONLY_B = ((labelled(**{HOSTNAME: name}),) for name in "ab")
+
+
+@pytest.mark.parametrize(
+    ("peers", "withdrawn"),
+    [
+        ((unnumbered("tor"),), True),
+        ((unnumbered("tor", ONLY_A), unnumbered("from-b", ONLY_B)), True),
+        ((unnumbered("tor", ONLY_A), unnumbered("from-b", ONLY_B, asn=65002)), False),
+        ((unnumbered("tor", ON_A), unnumbered("other", ON_B)), False),
+    ],
+    ids=["one BGPPeer", "one for each node", "another ASN", "another rack"],
+)
+def test_the_name_of_an_interface_does_not_identify_an_unnumbered_router(peers: tuple[Peer, ...], *, withdrawn: bool) -> None:
+    cluster = a_cluster(an_ad(), peers=peers)
+    named = {name: replace(one, labels={**one.labels, HOSTNAME: name}) for name, one in cluster.nodes.items()}
+    assert ("tor" in withdrawals(LEAVING, replace(cluster, nodes=named), ME)) == withdrawn
 
 
 @pytest.mark.parametrize(
