@@ -7,6 +7,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cache
+from ipaddress import ip_address
 from types import MappingProxyType
 
 import msgspec
@@ -129,6 +130,17 @@ def condition_reason(reason: Reason) -> str:
 def format_ips(addresses: Iterable[IPAddress]) -> str:
     """Return the IPs as a comma-separated list."""
     return ", ".join(map(str, addresses))
+
+
+def leading_ips(message: str) -> tuple[IPAddress, ...]:
+    """Return the IPs that format_ips() put at the start of a message, whatever words follow."""
+    found = []
+    for word in message.split(maxsplit=2):
+        try:
+            found.append(ip_address(word.removesuffix(",")))
+        except ValueError:
+            break
+    return tuple(found)
 
 
 def deprecation_events(service: Service) -> tuple[ServiceEvent, ...]:

@@ -6,13 +6,18 @@ writing other IPs of a pool, and clearing the status together with the ip-alloca
 
 from __future__ import annotations
 
-from ipaddress import ip_address
+from typing import Final
 
 from config.model import IPAddress
 from config.transfer import TransferRole
-from controller.decide.decision import Decision, Outcome
+from controller.decide.decision import Decision, Outcome, condition_reason, leading_ips
 from controller.decide.ipam.ledger import Ledger
+from controller.decide.reason import Reason
+from controller.decide.transfer import HANDOVER_REFUSED, TOOK_OVER
 from controller.decide.world import AssignedCondition, Recorded, family_of
+
+_HOLDING: Final = frozenset({condition_reason(Reason.HOLDS_ADDRESS), TOOK_OVER, HANDOVER_REFUSED})
+"""The reasons of the conditions whose message begins with the Service's IPs."""
 
 
 def overwritten_ips(assumed: Recorded, last: Decision | None, ledger: Ledger) -> tuple[IPAddress, ...]:
@@ -32,10 +37,7 @@ def _is_from_pools(addresses: tuple[IPAddress, ...], ledger: Ledger) -> bool:
 
 def _named_in(condition: AssignedCondition | None) -> tuple[IPAddress, ...]:
     """Return the IPs that decision.condition_for wrote into the condition: after a restart, nothing else has them."""
-    if condition is None or not condition.assigned:
+    if condition is None or condition.reason not in _HOLDING:
         return ()
-    try:
-        addresses = tuple(map(ip_address, condition.message.partition(" from pool ")[0].split(", ")))
-    except ValueError:
-        return ()
+    addresses = leading_ips(condition.message)
     return addresses if family_of(addresses) is not None else ()

@@ -59,6 +59,8 @@ MISMATCH_GRACE_S: Final = 3.0
 TOOK_OVER: Final = "TookOver"
 HANDOVER_REFUSED: Final = "HandoverRefused"
 """Reasons of the AddressAssigned condition, for a completed and for a blocked transfer."""
+_TEXTS: Final = {TOOK_OVER: "taken over from ", HANDOVER_REFUSED: REFUSED}
+"""Releases up to 0.3 lack these reasons, and write and match the texts instead: do not reword."""
 
 
 class Transfer(msgspec.Struct, frozen=True):
@@ -174,7 +176,7 @@ class Transfers:
         source = self._completed.get(service.key)
         if source is None or decision.reason is not Reason.HOLDS_ADDRESS or not took_over(service, source):
             return ""
-        return _receipt(source)
+        return f'{_TEXTS[TOOK_OVER]}"{source}"'
 
     def with_reason(
         self, service: Service, decision: Decision, condition: AssignedCondition | None
@@ -280,20 +282,22 @@ def took_over(target: Service, source: ServiceKey) -> bool:
     condition = target.recorded.condition
     if condition is None or not _marked_as_taken(target, source):
         return False
-    return in_progress(target) or condition.reason == TOOK_OVER or _receipt(source) in condition.message
+    return in_progress(target) or _transfer_reason(condition) == TOOK_OVER
 
 
 def refusal(source: Service) -> str:
     """Return why a Service's transfer is blocked, according to its condition; empty if it is not."""
     condition = source.recorded.condition
-    if condition is None:
+    if condition is None or _transfer_reason(condition) != HANDOVER_REFUSED:
         return ""
-    why = condition.message.partition(REFUSED)[2]
-    return why or (condition.message if condition.reason == HANDOVER_REFUSED else "")
+    return condition.message.partition(REFUSED)[2] or condition.message
 
 
-def _receipt(source: ServiceKey) -> str:
-    return f'taken over from "{source}"'  # Releases up to 0.3 have no TOOK_OVER, and write and match this text: do not reword.
+def _transfer_reason(condition: AssignedCondition) -> str:
+    """Return a condition's reason. Only where it has none for the transfer, as up to release 0.3, does its message count."""
+    if condition.reason in _TEXTS:
+        return condition.reason
+    return next((reason for reason, text in _TEXTS.items() if text in condition.message), condition.reason)
 
 
 def _marked_as_taken(target: Service, source: ServiceKey) -> bool:

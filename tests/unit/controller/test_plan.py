@@ -1035,6 +1035,12 @@ class TestOverwrittenStatus:
         assert write is not None
         assert write.reverts
 
+    @pytest.mark.parametrize(("reason", "own"), [("HoldsAddress", "10.0.0.1"), ("AddressInUse", "10.0.0.0")])
+    def test_after_a_restart_the_reason_of_the_condition_counts_and_not_its_wording(self, reason: str, own: str) -> None:
+        condition = AssignedCondition(True, reason, "10.0.0.1 in other words")
+        service = self.overwritten(self.second_in_the_pool(), "192.0.2.1", condition=condition)
+        assert ips(change(planner(), service)["web"]) == own
+
     def test_a_user_may_write_another_ip_of_a_pool(self) -> None:
         made = self.second_in_the_pool()
         decision = change(made, self.overwritten(made, "10.0.0.3"))["web"]
