@@ -205,6 +205,8 @@ class Membership:
         """Record which address to use. With an advertise address, the user has chosen how peers reach this node."""
         if address == self._address or self._config.advertise_address is not None:
             return
+        if address.address != self._address.address:
+            self._log.info("node_address_changed", was=str(self._address.address), address=str(address.address))
         if address.lost:
             self._log.warning("node_address_lost", detail=address.lost)
         self._address = address
@@ -272,7 +274,7 @@ class Membership:
             try:
                 await in_own_task(self._run_agent)
             except* _AddressChangedError:
-                self._log.info("gossip_address_changed", was=str(self._config.bind_address), address=str(self._address.address))
+                self._left = False
 
     async def _run_agent(self) -> None:
         self._speakers = self.speakers
@@ -292,7 +294,6 @@ class Membership:
                 self._wake.clear()
             await self.leave(timeout_s=MOVE_LEAVE_S)
             await agent.stop()
-            self._left = False
             raise _AddressChangedError
 
     async def leave(self, *, timeout_s: float) -> None:
