@@ -152,7 +152,8 @@ def _with_ports(explanation: Explanation, view: objects.Service | None, facts: F
 
 
 def _with_finding(explanation: Explanation, finding: Finding, label: str) -> Explanation:
-    sentence = f"{explanation.sentence} {label}: {finding.text.rstrip('.')}."
+    known = explanation.detail and finding.text.endswith(explanation.detail)
+    sentence = explanation.sentence if known else f"{explanation.sentence} {label}: {finding.text.rstrip('.')}."
     return replace(explanation, sentence=sentence, findings=(*explanation.findings, finding))
 
 
