@@ -75,7 +75,8 @@ def test_a_new_service_answers_after_etcd_was_restored(cluster: Cluster) -> None
     assert cluster.external_ip("fresh") == lost, "the IP of a Service that is not in the snapshot is free"
     assert cluster.external_ip("web") == web
     assert restarts(cluster) == before
-    assert "resource_version_went_back" in cluster.kubectl("logs", "deployment/controller", "-n", NAMESPACE)
+    log = ("logs", "deployment/controller", "-n", NAMESPACE)
+    wait_for(lambda: "resource_version_went_back" in cluster.kubectl(*log), "the controller's log line", retry=CommandError)
 
 
 @contextmanager

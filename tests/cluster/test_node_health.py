@@ -171,7 +171,7 @@ def test_a_peer_answers_for_a_deleted_speaker_until_the_time_is_over_or_the_host
             if "host" in cause:
                 cluster.inject(faults.Kill(owner))
             wait_moved(cluster, ips[0], owner)
-            assert cause in logs(cluster)
+            wait_for(lambda cause=cause: cause in logs(cluster), f"{cause} in the log", retry=CommandError)
             cluster.kubectl("label", "node", owner, "speaker=yes")
     cluster.kubectl("label", "nodes", "--all", "speaker-")
 

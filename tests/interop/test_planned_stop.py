@@ -141,5 +141,6 @@ async def test_routers_have_notice_withdrawal_and_cease_or_keep_the_routes_until
         us.want(NEIGHBORS, routes(ONE, THREE))
         await us.until(lambda: routers.everywhere(ONE, THREE), "all have what the next speaker announces")
     gone, new = f"keeps.ipv4 > removed [sole] {TWO}", f"keeps.ipv4 > added [best] {THREE}"
+    await us.until(lambda: gone in routers.log(), "BIRD logs the withdrawal")
     assert said(routers.log(), gone, new) == [new, gone]
     assert f"keeps.ipv4 > removed [sole] {ONE}" not in routers.log()

@@ -27,18 +27,27 @@ FLAGS = ("--gateway-addresses", "--lease-retry-period=50ms")
 
 
 async def test_a_controller_in_the_wrong_namespace_releases_nothing(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    printed = ""
+
+    def warnings() -> list[str]:
+        nonlocal printed
+        printed += capfd.readouterr().out
+        return [line for line in printed.splitlines() if "no_pools_found" in line]
+
     async with a_cluster(tmp_path) as cluster:
         await cluster.pool()
         async with cluster.controlled():
             await cluster.service()
             before = await cluster.address()
+        capfd.readouterr()
         async with cluster.controlled("--namespace=default"):
+            await until(warnings, "the warning")
             await cluster.quiet()
             assert b"metallb_controller_status_writes_total 0.0" in await cluster.ask("/metrics")
         after = await cluster.get()
     assert ips(after) == before
     assert [one.status for one in after.status.conditions or () if one.type == ADDRESS_ASSIGNED] == ["True"]
-    (warning,) = (line for line in capfd.readouterr().out.splitlines() if "no_pools_found" in line)
+    (warning,) = warnings()
     assert "default" in warning
 
 
