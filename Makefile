@@ -1,5 +1,6 @@
 # Entry points for users and CI. The logic is in the modules that they call.
-.PHONY: demo demo-bgp test test-code test-units test-parts test-lab test-cluster test-versions compare-apiserver lint lab cluster down clean
+.PHONY: demo demo-bgp test test-all test-long test-oldest test-nftables
+.PHONY: test-code test-units test-parts test-lab test-cluster test-versions compare-apiserver lint lab cluster down clean
 .PHONY: bench generate docs parity image release
 
 PYTHON := .venv/bin/python
@@ -49,9 +50,22 @@ cluster: set-up-cluster  ## Kubernetes with containers, and metallb-py installed
 down: set-up-python
 	@$(PYTHON) -m lab down
 
-test: set-up-tests  ## every test
+test: set-up-tests  ## lint, and all but the long tests and the upgrades; 30 minutes at most on two cores
 	@echo 'Running in parallel, with output as each part ends: the real cluster; the lab and interop tests; lint, unit and integration tests.'
 	@$(MAKE) --no-print-directory --jobs=3 --keep-going --output-sync=target $(SET_UP_DONE) test-cluster test-lab lint test-units test-parts
+
+test-all: set-up-tests  ## everything, for hours: test-long, then the real cluster with the oldest Kubernetes and with nftables
+	@$(MAKE) --no-print-directory --jobs=1 --keep-going $(SET_UP_DONE) test-long test-oldest test-nftables
+
+test-long: set-up-tests  ## `make test` with the long tests, the upgrades and, where Go is installed, MetalLB's own programs
+	@METALLB_LONG_TESTS=1 $(PYTHON) -m tests.programs
+	@METALLB_LONG_TESTS=1 METALLB_UPGRADE_TESTS=1 $(MAKE) --no-print-directory $(SET_UP_DONE) test
+
+test-oldest: set-up-cluster-tests
+	@$(PYTHON) -m tools.version_matrix --only=oldest-iptables
+
+test-nftables: set-up-cluster-tests
+	@$(PYTHON) -m tools.version_matrix --only=newest-nftables
 
 test-code: test-units test-parts  ## the CPU-bound tests; they run at low priority because the lab is timing-sensitive
 

@@ -61,16 +61,30 @@ class Programs:
         """Whether they are there or can be built."""
         return bool(self.named) or self.may_build
 
-    def speaker(self, version: str) -> Path:
-        """The speaker of a version such as v0.16.2."""
+    def program(self, name: str, version: str) -> Path:
+        """The speaker or controller of a version such as v0.16.2."""
         folder = Path(self.named or ROOT / "build" / "metallb").resolve() / version
-        if not (folder / "speaker").exists():
+        if not (folder / name).exists():
             assert self.may_build, (
-                f"METALLB_PROGRAMS has no {version}/speaker; install Go and set METALLB_LONG_TESTS=1 to build it"
+                f"METALLB_PROGRAMS has no {version}/{name}; install Go and set METALLB_LONG_TESTS=1 to build it"
             )
-            words = ["go", "install", f"go.universe.tf/metallb/speaker@{version}"]
+            words = ["go", "install", f"go.universe.tf/metallb/{name}@{version}"]
             subprocess.run(words, env=os.environ | {"GOBIN": str(folder)}, check=True)
-        return folder / "speaker"
+        return folder / name
+
+    def speaker(self, version: str) -> Path:
+        """The speaker of a version."""
+        return self.program("speaker", version)
+
+    def both(self, version: str) -> Path:
+        """The directory with the controller and the speaker of a version."""
+        self.program("controller", version)
+        return self.speaker(version).parent
 
 
 METALLB: Final = Programs()
+NEWEST_METALLB: Final = "v0.16.2"
+
+if __name__ == "__main__" and METALLB.may_build:  # Beforehand, because it takes longer than a test may.
+    METALLB.speaker("v0.16.1")
+    METALLB.both(NEWEST_METALLB)

@@ -1,11 +1,12 @@
 """`make test-versions`: runs tests/cluster, upgrade and rollback included, for each Kubernetes version and kube-proxy mode.
 
-It ends with the table for docs/development/cluster.md. Arguments are passed on to pytest; the reports stay in build/versions.
+It ends with the table for docs/development/cluster.md. `--only=oldest-iptables` runs one combination. Other arguments are passed
+on to pytest; the reports stay in build/versions.
 """
 
 from __future__ import annotations
 
-import itertools
+import argparse
 import os
 import subprocess
 import sys
@@ -17,6 +18,8 @@ from lab.cluster.handle import PROXY_MODES
 
 REPORTS = Path("build/versions")
 COLUMNS = ("Kubernetes", "kube-proxy", "passed", "failed", "skipped")
+VERSIONS = {"newest": KUBERNETES, "oldest": OLDEST_KUBERNETES}
+COMBINATIONS = {f"{age}-{mode}": (version, mode) for age, version in VERSIONS.items() for mode in PROXY_MODES}
 
 
 def results(report: Path) -> list[object]:
@@ -30,9 +33,12 @@ def results(report: Path) -> list[object]:
 
 def main() -> int:
     """Run every combination; return 1 if one failed."""
+    parser = argparse.ArgumentParser(allow_abbrev=False)
+    parser.add_argument("--only", choices=COMBINATIONS)
+    options, for_pytest = parser.parse_known_args()
     rows: list[list[object]] = [[*COLUMNS], ["---"] * len(COLUMNS)]
     statuses = []
-    for version, mode in itertools.product((KUBERNETES, OLDEST_KUBERNETES), PROXY_MODES):
+    for version, mode in [COMBINATIONS[options.only]] if options.only else COMBINATIONS.values():
         report = REPORTS / f"{version}-{mode}.xml"
         report.unlink(missing_ok=True)
         environment = os.environ | {
@@ -41,7 +47,7 @@ def main() -> int:
             "METALLB_UPGRADE_TESTS": "1",
             "METALLB_REQUIRE_CLUSTER": "1",
         }
-        command = [sys.executable, "-m", "pytest", "tests/cluster", "--maxfail=3", f"--junit-xml={report}", *sys.argv[1:]]
+        command = [sys.executable, "-m", "pytest", "tests/cluster", "--maxfail=3", f"--junit-xml={report}", *for_pytest]
         statuses.append(subprocess.call(command, env=environment))
         rows.append([version, mode, *results(report)])
     sys.stdout.writelines(f"| {' | '.join(map(str, row))} |\n" for row in rows)

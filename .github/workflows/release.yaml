@@ -8,7 +8,7 @@ permissions: {contents: read}
 
 jobs:
   test:
-    uses: ./.github/workflows/test.yaml
+    uses: ./.github/workflows/test-all.yaml
 
   build:
     needs: test
@@ -20,11 +20,11 @@ jobs:
       shell: bash
       run: echo "name=ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/metallb-py:$GITHUB_REF_NAME" >> "$GITHUB_OUTPUT"
     - run: apt-get update && apt-get install --yes git make python3-venv
-    - uses: actions/checkout@v4
+    - uses: actions/checkout@v6
     - run: git config --global --add safe.directory "$PWD"
     - run: python3 -m venv .venv && .venv/bin/python -m release all --architecture=amd64 --architecture=arm64 --name="$IMAGE"
       env: {IMAGE: "${{ steps.image.outputs.name }}"}
-    - uses: actions/upload-artifact@v4
+    - uses: actions/upload-artifact@v6
       with: {name: dist, path: dist}
     - run: make docs  # A broken link in the manual stops the release.
 
@@ -34,10 +34,10 @@ jobs:
       matrix: {os: [macos-15, ubuntu-24.04, ubuntu-24.04-arm], python: ["3.11", "3.14"]}
     runs-on: ${{ matrix.os }}
     steps:
-    - uses: actions/checkout@v4
-    - uses: actions/setup-python@v5
+    - uses: actions/checkout@v6
+    - uses: actions/setup-python@v6
       with: {python-version: "${{ matrix.python }}"}
-    - uses: actions/download-artifact@v4
+    - uses: actions/download-artifact@v7
       with: {name: dist, path: dist}
     - run: python3 dist/lbctl check docs/examples/*.yaml
     - run: python3 dist/lbctl maintenance --help
@@ -48,7 +48,7 @@ jobs:
     runs-on: ubuntu-24.04
     permissions: {contents: write, packages: write, id-token: write}
     steps:
-    - uses: actions/download-artifact@v4
+    - uses: actions/download-artifact@v7
       with: {name: dist, path: dist}
     - uses: sigstore/cosign-installer@v3
     - run: |

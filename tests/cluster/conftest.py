@@ -148,7 +148,7 @@ def empty_cluster(shared_cluster: SharedCluster) -> Cluster:
 def previous_release(request: pytest.FixtureRequest) -> images.Release:
     """The image of the previous release is loaded."""
     if os.environ.get("METALLB_UPGRADE_TESTS") != "1":
-        pytest.skip("make test-versions runs the upgrades")
+        pytest.skip("make test-all runs the upgrades")
     cluster, release = request.getfixturevalue("empty_cluster"), images.released(PREVIOUS_RELEASE)
     cluster.load_image(release.archive)
     return release

@@ -21,6 +21,7 @@ from lab.waiting import wait_for
 from release.chart import CHART
 from speaker.layer2.defense import FOREIGN_AFTER_S
 from tests.marks import long
+from tests.programs import METALLB, NEWEST_METALLB
 
 pytestmark = [pytest.mark.needs("promtool"), pytest.mark.timeout(3600)]
 MONITORING = MANIFESTS / "components" / "prometheus"
@@ -95,11 +96,11 @@ def test_no_chart_option_fires_an_alert(empty_cluster: Cluster, tmp_path: Path) 
 
 
 @long
-@pytest.mark.skipif("METALLB_BIN" not in os.environ, reason="METALLB_BIN names no MetalLB")
+@pytest.mark.skipif(not (METALLB.offered() or "METALLB_BIN" in os.environ), reason="MetalLB's own programs need Go")
 def test_a_migration_from_metallb_leaves_no_alert(empty_cluster: Cluster, tmp_path: Path) -> None:
     cluster = empty_cluster
     cluster.kubectl("delete", "--raw", "/api/v1/namespaces/default/events")
-    install_metallb(cluster, Path(os.environ["METALLB_BIN"]))
+    install_metallb(cluster, Path(os.environ.get("METALLB_BIN") or METALLB.both(NEWEST_METALLB)))
     ip = cluster.deploy_web()
     for number in range(12):  # Every node has some IPs to hand over.
         cluster.kubectl("expose", "deployment/web", f"--name=web-{number}", "--type=LoadBalancer", "--port=80")

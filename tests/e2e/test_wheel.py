@@ -16,6 +16,7 @@ import pytest
 from lab.paths import Paths
 from lab.supervision.cleanup import leftovers
 from tests.e2e.pages import ROOT
+from tests.marks import long
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft"), pytest.mark.timeout(600)]
 OURS = {"bootstrap", "cli", "config", "controller", "kube", "lab", "memberlist", "speaker", "telemetry"}
@@ -43,6 +44,24 @@ def a_wheel(tmp_path: Path) -> Path:
     return next(tmp_path.glob("*.whl"))
 
 
+def run_demo(python: Path, at: Path) -> None:
+    last = run(python, "-m", "lab", "demo", at=at).rstrip().splitlines()[-1]
+    assert re.fullmatch(r"demo: ok service=192\.168\.20\.20 ingress=192\.168\.20\.21 failover_s=\d+\.\d+", last)
+    assert leftovers(Paths(at / ".lab")) == []
+
+
+@long
+@pytest.mark.timeout(1200)
+def test_the_demo_runs_from_a_git_url_with_the_newest_dependencies(tmp_path: Path) -> None:
+    """It installs the last commit, and no lock file holds a dependency back."""
+    place, empty = tmp_path / "venv", tmp_path / "empty"
+    empty.mkdir()
+    venv.create(place, symlinks=True, with_pip=True)
+    python = place / "bin" / "python"
+    run(python, "-m", "pip", "install", "--quiet", f"metallb-py[lab] @ git+{ROOT.as_uri()}", at=empty)
+    run_demo(python, empty)
+
+
 def test_an_installed_package_runs_the_demo_and_leaves_nothing_behind(tmp_path: Path) -> None:
     place, empty = tmp_path / "venv", tmp_path / "empty"
     empty.mkdir()
@@ -61,9 +80,7 @@ def test_an_installed_package_runs_the_demo_and_leaves_nothing_behind(tmp_path: 
     assert run(python, "-c", "import lab; print(lab.__file__)", at=empty).startswith(str(packages))
     cluster = subprocess.run([python, "-Em", "lab.cluster", "up"], cwd=empty, capture_output=True, text=True, check=False)
     assert "needs a clone of the repository" in cluster.stderr
-    last = run(python, "-m", "lab", "demo", at=empty).rstrip().splitlines()[-1]
-    assert re.fullmatch(r"demo: ok service=192\.168\.20\.20 ingress=192\.168\.20\.21 failover_s=\d+\.\d+", last)
-    assert leftovers(Paths(empty / ".lab")) == []
+    run_demo(python, empty)
     run(python, "-m", "pip", "uninstall", "--quiet", "--yes", "metallb-py", at=empty)
     assert {path.name for path in packages.iterdir()} & OURS == set()
     assert [path.name for path in empty.iterdir()] == [".lab"]
