@@ -191,7 +191,7 @@ class Speaker:
             for index, name in enumerate(SUBNETS, 1)
         }
         watch._addresses = {index: (ip_interface(f"{net}.{host.number}/24"),) for index, net in enumerate(SUBNETS.values(), 1)}
-        watch._publish()
+        watch._set_gateways(frozenset())
 
     def set_pods(self, site: Site) -> None:
         self.membership._pods.replace([one.pod for one in site.hosts.values() if one.pod is not None], id)
