@@ -177,6 +177,7 @@ def service(document: objects.Service) -> Service:
         keep_for_s=keep_for_s,
         retention_problem=retention_problem,
         deprecated_annotations=tuple(sorted(key for key in annotations if key in DEPRECATED)),
+        legacy_pool=_wanted_pool(annotations.get(f"{DEPRECATED_PREFIX}ip-allocated-from-pool", ""))[0],
         unknown_annotations=_unknown(annotations),
         gateway=gateway_of(meta),
         transfer_request=read_request(annotations, meta.namespace),

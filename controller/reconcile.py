@@ -15,12 +15,13 @@ from dataclasses import replace
 from types import MappingProxyType
 from typing import Any, Final
 
-from config.model import ServiceKey
+from config.model import Config, ServiceKey
 from config.problem import as_json
-from controller import status_view
+from controller import installation, status_view
 from controller.apply import Recorder, StatusWriter
 from controller.configuration import Configuration
 from controller.decide.plan import Change, Decision, Planner
+from controller.decide.pool_changes import Doubt, PoolChanges
 from controller.decide.world import Service
 from controller.decide.writes import Write
 from controller.decision_events import DecisionReporter
@@ -70,6 +71,8 @@ class Reconciler:
         )
         self._reporter = DecisionReporter(recorder, log)
         self._speaker_wait = SpeakerWait(client, stores, log, namespace=namespace)
+        self._pool_changes: PoolChanges | None = None
+        self._client = client
         self._stores = stores
         self._log = log
         self._leads = leads
@@ -84,6 +87,9 @@ class Reconciler:
         self._stores.dirty.set()
         while True:
             await self._until_due()
+            if self._pool_changes is not None and self._pool_changes.needs_check(asked_at := time.monotonic()):
+                intact = await installation.is_intact(self._client, self.configuration.namespace)
+                self._pool_changes.checked(time.monotonic() if intact is None else asked_at, installed=intact)
             if not self._resync and self._may_be_a_restore():
                 await self.retention_store.refresh()
             if self._speaker_wait.is_due():
@@ -103,10 +109,11 @@ class Reconciler:
         return len(self._stores.pools) > len(self.planner.ledger.pools) + len(self.planner.ledger.broken_pools)
 
     async def _until_due(self) -> None:
-        """Wait for a change, or for the planner's next deadline."""
-        at = self.planner.wake_at() if self._leads() else None
+        """Wait for a change, or for the next deadline."""
+        pools_at = None if self._pool_changes is None else self._pool_changes.wake_at()
+        deadlines = ((self.planner.wake_at(), self._clock()), (pools_at, time.monotonic())) if self._leads() else ()
         try:
-            async with asyncio.timeout(None if at is None else max(0.0, at - self._clock())):
+            async with asyncio.timeout(min((max(0.0, at - now) for at, now in deadlines if at is not None), default=None)):
                 await self._stores.dirty.wait()
         except TimeoutError:
             pass
@@ -165,8 +172,18 @@ class Reconciler:
             now=self._clock(),
             nodes=self._stores.node_stores.take_facts(announcements_known=self._stores.validated_synced, resync=self._resync),
             gateway_ips=gateways.gateway_ips,
+            doubt=self._doubt(config),
         )
         return change, {key: seen.version for key, seen in unconfirmed.items() if seen is not None}
+
+    def _doubt(self, changed: Config | None) -> Doubt:
+        """Return which missing pools may yet appear."""
+        if self._pool_changes is None:
+            self._pool_changes = PoolChanges(arriving=installation.is_arriving(self._stores))
+        self._pool_changes.tick(time.monotonic())
+        if changed is not None:
+            self._pool_changes.observe(changed, time.monotonic())
+        return self._pool_changes.doubt
 
     def _apply(self, decisions: Iterable[Decision]) -> None:
         for decision in decisions:
@@ -286,6 +303,7 @@ class Reconciler:
                 "lb_class": planner.lb_class,
                 "pools": status_view.pools(planner.ledger),
                 "broken_pools": sorted(planner.ledger.broken_pools),
+                "pool_removal_unconfirmed": planner.ledger.doubt.unconfirmed,
             },
             "plan": {
                 "services": status_view.services(planner),

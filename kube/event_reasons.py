@@ -29,6 +29,9 @@ EVENT_REASONS: Final = (
     EventReason("not enough clusterips", "Service", "Dual-stack is required, but there is one cluster IP."),
     EventReason("noclusterIPsIPFamily", "Service", "The IP family cannot be derived from the cluster IPs."),
     EventReason("nolbIPsIPFamily", "Service", "IPs of unknown family in the status were replaced."),
+    EventReason(
+        "AwaitsPool", "Service", "The IP's pool is missing while pools are still being created; the Service keeps the IP."
+    ),
     EventReason("AddressOfNode", "Service", "The IP belongs to a Node; the Service keeps it."),
     EventReason(
         "AddressOfGateway",
@@ -51,7 +54,7 @@ EVENT_REASONS: Final = (
     EventReason("KeepAddressInvalid", "Service", "keep-address-for is malformed."),
     EventReason("nodeAssigned", "Service", "A node started announcing the IP."),
     EventReason("notAnnounced", "Service", "The IP has not been announced for 5 seconds. Includes the cause."),
-    EventReason("announceFailed", "Service", "The elected node has no usable interface."),
+    EventReason("announceFailed", "Service", "The elected node has no usable interface, or the IP is its default gateway."),
     EventReason("addressConflict", "Service", "Another host, or an interface of a node, has the IP too. Names it."),
     EventReason("communityRefused", "Service", "The advertisement does not allow a requested BGP community."),
     EventReason("ConfigurationInvalid", "configuration", "The resource is invalid; its last valid version stays in effect."),

@@ -47,14 +47,14 @@ def settle(service: Service, assumed: Recorded, ledger: Ledger, lb_class: str) -
 
 
 def freeze(service: Service, assumed: Recorded, ledger: Ledger) -> Decision:
-    """Leave a Service's IPs and condition as they are, because the controller may be reading the wrong namespace."""
+    """Leave a Service's IPs and condition as they are, because the pools may return, or be in another namespace."""
     clash = ledger.conflict(service.key, assumed.addresses, service.sharing)
     ledger.claim(service.key, () if clash else assumed.addresses, service.sharing)
     return Decision(
         service=service.key,
         outcome=Outcome.IGNORED if clash else Outcome.KEPT,
         reason=Reason.NO_POOLS,
-        detail=f"keeping {format_ips(assumed.addresses)}: the controller has found no IPAddressPool since it started",
+        detail=f"keeping {format_ips(assumed.addresses)}: there is no IPAddressPool, but none was removed on purpose",
         recorded=msgspec.structs.replace(assumed, condition=None),
     )
 
@@ -169,11 +169,11 @@ def _check_current(service: Service, assumed: Recorded, ledger: Ledger) -> Decis
 def _check_against_pools(service: Service, assumed: Recorded, ledger: Ledger) -> Decision | NeedsAllocation:
     """Check that a pool still allows the Service's IPs, and that they match the user's request."""
     held = assumed.addresses
-    broken = _came_from_broken_pool(assumed, ledger)
+    lacking = _lacking_pool(service, assumed, ledger)
     found: Allocation | Refusal = assign(service.key, service.labels, held, ledger, service.sharing, already_assigned=True)
-    if broken:
+    if lacking:
         clash = ledger.conflict(service.key, held, service.sharing)
-        found = Refusal(Reason.ADDRESS_IN_USE, str(clash)) if clash else Allocation(held, broken)
+        found = Refusal(Reason.ADDRESS_IN_USE, str(clash)) if clash else Allocation(held, lacking)
     if isinstance(found, Refusal):
         note = f'current IP of "{service.key}" not allowed by config, will try another: {found.detail}'
         return _release(service, ledger, (ServiceEvent("Normal", "ClearAssignment", note),))
@@ -187,16 +187,24 @@ def _check_against_pools(service: Service, assumed: Recorded, ledger: Ledger) ->
     if service.wanted_addresses and set(service.wanted_addresses) != set(held):
         return _release(service, ledger, ())
     kept = keep(service, Allocation(service.wanted_addresses or held, found.pool), ledger)
-    if broken:
-        detail = f"{kept.detail}, whose configuration is invalid"
-        return replace(kept, reason=Reason.HOLDS_FROM_BROKEN_POOL, detail=detail)
-    return kept
+    return _without_pool(kept, lacking, ledger) if lacking else kept
 
 
-def _came_from_broken_pool(assumed: Recorded, ledger: Ledger) -> PoolName | None:
-    """Return the invalid pool that assigned the IPs, if no valid pool contains them."""
+def _lacking_pool(service: Service, assumed: Recorded, ledger: Ledger) -> PoolName | None:
+    """Return the pool that assigned the IPs, if no valid pool contains them and it is invalid or may yet appear."""
+    pool = assumed.pool or service.legacy_pool
     understood = all(ledger.pool_of(address) is not None for address in assumed.addresses)
-    return assumed.pool if assumed.pool in ledger.broken_pools and not understood else None
+    return pool if not understood and (pool in ledger.broken_pools or ledger.doubt.awaits(pool)) else None
+
+
+def _without_pool(kept: Decision, pool: PoolName, ledger: Ledger) -> Decision:
+    """Explain why a Service keeps IPs that are in no valid pool. A wait of a few seconds is not worth an Event."""
+    if pool in ledger.broken_pools:
+        return replace(kept, reason=Reason.HOLDS_FROM_BROKEN_POOL, detail=f"{kept.detail}, whose configuration is invalid")
+    if ledger.doubt.unconfirmed:
+        return replace(kept, reason=Reason.AWAITS_POOL, detail=f"{kept.detail}; waiting for changes of the pools to end")
+    detail = f"{kept.detail}, which does not exist yet"
+    return replace(kept, reason=Reason.AWAITS_POOL, detail=detail, problem_event=warning_events.awaits_pool(detail))
 
 
 def _release(service: Service, ledger: Ledger, events: NeedsAllocation) -> NeedsAllocation:

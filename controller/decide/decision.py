@@ -13,6 +13,7 @@ from types import MappingProxyType
 import msgspec
 
 from config.model import Config, IPAddress, ServiceKey
+from controller.decide.pool_changes import Doubt
 from controller.decide.reason import Reason, ServiceEvent
 from controller.decide.retention import RetentionEntry
 from controller.decide.world import NOTHING_RECORDED, AssignedCondition, Nodes, Recorded, Service
@@ -76,7 +77,7 @@ class Decision:
 class Change(msgspec.Struct, frozen=True, kw_only=True):
     """The changes since the last planning pass.
 
-    None in `services` marks a deleted Service; None for `config`, `quotas` or `nodes` means unchanged. `retention` has
+    None in `services` marks a deleted Service; None for `config`, `quotas`, `nodes` or `doubt` means unchanged. `retention` has
     entries from an earlier process or a restored backup, passed once. `now` is in Unix seconds. Retention is extended for
     `gateway_ips`.
     """
@@ -88,6 +89,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     now: float = 0.0
     nodes: Nodes | None = None
     gateway_ips: AbstractSet[IPAddress] = frozenset()
+    doubt: Doubt | None = None
 
 
 def condition_for(decision: Decision, assumed: Recorded, problem: str) -> AssignedCondition | None:
@@ -101,7 +103,9 @@ def condition_for(decision: Decision, assumed: Recorded, problem: str) -> Assign
             return AssignedCondition(bool(recorded.addresses), condition_reason(decision.reason), decision.detail + and_problem)
         case Outcome.KEPT | Outcome.ASSIGNED if decision.reason in {Reason.HANDS_OVER, Reason.TAKES_OVER}:
             return AssignedCondition(bool(recorded.addresses), condition_reason(decision.reason), decision.detail + and_problem)
-        case Outcome.KEPT if decision.reason is Reason.NO_POOLS:
+        case Outcome.KEPT if decision.reason is Reason.AWAITS_POOL and decision.problem_event is not None:
+            return AssignedCondition(True, condition_reason(decision.reason), decision.detail + and_problem)
+        case Outcome.KEPT if decision.reason in {Reason.NO_POOLS, Reason.AWAITS_POOL}:
             return assumed.condition
         case Outcome.KEPT if assumed == recorded and not problem:
             return None

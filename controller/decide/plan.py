@@ -46,6 +46,7 @@ from controller.decide.ipam.allocate import FAMILY_OF, Allocation, Refusal, Requ
 from controller.decide.ipam.ledger import Ledger
 from controller.decide.ipam.unusable import find_unusable
 from controller.decide.overwritten import overwritten_ips
+from controller.decide.pool_changes import NO_DOUBT, Doubt
 from controller.decide.reason import Reason, ServiceEvent
 from controller.decide.retention import RetentionEntry, RetentionTable
 from controller.decide.transfer import Transfers
@@ -87,6 +88,7 @@ class World:
     retention: Mapping[ServiceKey, RetentionEntry] = field(default_factory=lambda: MappingProxyType({}), hash=False)
     now: float = 0.0
     nodes: Nodes = NO_NODES
+    doubt: Doubt = NO_DOUBT
 
 
 def plan(world: World) -> Mapping[ServiceKey, Decision]:
@@ -98,6 +100,7 @@ def plan(world: World) -> Mapping[ServiceKey, Decision]:
         retention=world.retention,
         now=world.now,
         nodes=world.nodes,
+        doubt=world.doubt,
     )
     decisions = Planner(world.lb_class).handle(everything)
     return {decision.service: decision for decision in decisions}
@@ -173,14 +176,16 @@ class Planner:
         before = self.config
         self.nodes = change.nodes or self.nodes
         self.config = change.config or before
-        if self.config is None or (change.config is None and change.nodes is None):
+        doubted, self.ledger.doubt = self.ledger.doubt, change.doubt or self.ledger.doubt
+        if self.config is None or (change.config is None and change.nodes is None and doubted == self.ledger.doubt):
             return False
         found = find_unusable(self.config, self.nodes)
         pools = (self.config.pools, self.config.broken_pools)
         self._pool_seen |= any(pools)
-        if before is not None and found == self.ledger.unusable and pools == (before.pools, before.broken_pools):
+        same_pools = before is not None and pools == (before.pools, before.broken_pools)
+        if same_pools and found == self.ledger.unusable and doubted == self.ledger.doubt:
             return False
-        self.ledger = Ledger(self.config, found)
+        self.ledger = Ledger(self.config, found, self.ledger.doubt)
         return True
 
     def _update_quotas(self, quotas: Mapping[str, int] | None) -> frozenset[str]:
@@ -286,10 +291,11 @@ class Planner:
         return [self._isolated(self._record, self.services[key], decision) for key, decision in decisions.items()]
 
     def _settle(self, service: Service) -> Decision | NeedsAllocation:
-        """Decide whether a Service keeps its IPs. None is released before the first pool has been seen."""
+        """Decide whether a Service keeps its IPs. Without any pool, none is released unless the last was removed on purpose."""
         assumed = self._writes.assumed(service)
         ours = service.load_balancer and serves(self.lb_class, service.load_balancer_class)
-        if ours and assumed.addresses and not self._pool_seen:
+        no_pools = not self.ledger.pools and not self.ledger.broken_pools
+        if ours and assumed.addresses and no_pools and (not self._pool_seen or self.ledger.doubt.awaits(assumed.pool)):
             return freeze(service, assumed, self.ledger)
         own = self._overwritten_ips(service) if ours else ()
         if not own:

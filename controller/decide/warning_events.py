@@ -1,4 +1,4 @@
-"""Builds the Warning Events for failed allocations, rejected transfers, unknown annotations and overwritten IPs. Pure."""
+"""Builds the Warning Events for failed allocations, missing pools, rejected transfers, unknown annotations and overwritten IPs. Pure."""
 
 from __future__ import annotations
 
@@ -15,6 +15,11 @@ def allocation_failed(service: Service, reason: Reason, detail: str) -> ServiceE
     remedy = f" ({code.remedy})" if code else ""
     causes = "; ".join((f"{detail}{remedy}", *service.unknown_annotations))
     return ServiceEvent("Warning", "AllocationFailed", f'Failed to allocate IP for "{service.key}": {causes}')
+
+
+def awaits_pool(detail: str) -> ServiceEvent:
+    """Return the Event about IPs that are kept for a pool that may yet be created, with the remedy."""
+    return ServiceEvent("Warning", "AwaitsPool", f"{detail} ({codes.CODES['LB023'].remedy})")
 
 
 def transfer_rejected(problem: str) -> ServiceEvent | None:

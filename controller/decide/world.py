@@ -98,6 +98,7 @@ class Service:
         request_problem: why the request is invalid; empty if it is valid.
         keep_for_s: how long to retain the IPs after deletion; None for no retention.
         retention_problem: why the keep-address-for annotation is invalid.
+        legacy_pool: the pool that assigned its IPs, as MetalLB recorded it under its deprecated prefix.
         unknown_annotations: messages about unknown annotations with one of our prefixes.
         gateway: namespace/name of the Gateway that owns the Service; empty if none is known.
         requested_by: that Gateway, if it requests the IPs instead of the Service.
@@ -124,6 +125,7 @@ class Service:
     keep_for_s: float | None = None
     retention_problem: str = ""
     deprecated_annotations: tuple[str, ...] = ()
+    legacy_pool: PoolName | None = None
     unknown_annotations: tuple[str, ...] = ()
     gateway: str = ""
     requested_by: str = ""

@@ -18,8 +18,6 @@ def test_the_manifests_serve_a_client_and_uninstall_leaves_nothing(cluster_to_un
     assert ip == "192.168.20.20"
     assert wait_for(lambda: cluster.curl(ip), f"an answer from {ip}").startswith("web-")
 
-    # A controller that sees its pools deleted releases their IPs, so it goes first.
-    cluster.kubectl("delete", "deployment/controller", "-n", NAMESPACE, "--cascade=foreground")
     cluster.kubectl("delete", "-k", "manifests/", "--ignore-not-found")
     assert set(cluster.kubectl("get", KINDS, "--selector=!kubernetes.io/bootstrapping", "-o", "name").split()) == BUILT_IN
     assert cluster.external_ip("web") == ip

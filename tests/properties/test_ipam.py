@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 from config.model import Config, InterfaceName, IPAddress, L2Advertisement, PoolName, RetentionPolicy, ServiceKey
 from controller.decide.ipam.ledger import Ledger
 from controller.decide.plan import Change, Decision, Outcome, Planner, plan
+from controller.decide.pool_changes import NO_DOUBT, Doubt
 from controller.decide.sharing import Sharing, conflict
 from controller.decide.world import NO_NODES, NOTHING_RECORDED, FamilyPolicy, Nodes, Recorded, Service
 from tests.builders import a_config, a_pool, a_service, a_use, a_world, addresses
@@ -106,13 +107,14 @@ class Step:
     nodes: Nodes | None
     settle: bool
     later_s: int = 0
+    doubt: Doubt | None = None
 
 
 ALL_NAMES = [f"{namespace}/{name}" for namespace in "xy" for name in NAMES]
 NODES = (
     NO_NODES,
     Nodes(frozenset(addresses("10.0.0.1 fc00::"))),
-    Nodes(frozenset(addresses("10.0.0.0 10.0.0.3 192.0.2.1"))),
+    Nodes(frozenset(addresses("10.0.0.0 10.0.0.3 192.0.2.1")), gateways=frozenset(addresses("10.0.0.2"))),
     Nodes(
         frozenset(addresses("10.0.0.1")),
         frozenset({(InterfaceName("eth0"), ip_network("10.0.0.0/30"))}),
@@ -126,6 +128,7 @@ CIRCUMSTANCES = list(
         (None, None, None, *NODES),
         (False, True),
         (0, 1, 2),
+        (None, None, NO_DOUBT, Doubt(unconfirmed=True), Doubt(arrived=frozenset({PoolName("a")}))),
     )
 )  # Like the choices for a Service, these are drawn at once.
 STEPS = st.builds(
@@ -217,7 +220,9 @@ def test_step_by_step_leads_where_a_full_plan_stays(config: Config, steps: list[
         now += step.later_s
         puts: dict[ServiceKey, Service | None] = {ServiceKey(key): None for key in step.deleted}
         puts |= {service.key: service for service in step.put}
-        planner.handle(Change(services=puts, config=step.config, quotas=step.quotas, now=now, nodes=step.nodes))
+        planner.handle(
+            Change(services=puts, config=step.config, quotas=step.quotas, now=now, nodes=step.nodes, doubt=step.doubt)
+        )
         planner.check_invariants()
         wake_at = planner.retention.wake_at()
         assert wake_at is None or wake_at > now
@@ -229,7 +234,7 @@ def test_step_by_step_leads_where_a_full_plan_stays(config: Config, steps: list[
         assert planner.config is not None
         world = a_world(*settled(planner.services, planner.decisions).values(), config=planner.config)
         world = replace(world, quotas=planner.quotas, retention=dict(planner.retention.entries), now=now, nodes=planner.nodes)
-        full = plan(world)
+        full = plan(replace(world, doubt=planner.ledger.doubt))
         assert {key: one.recorded for key, one in full.items()} == {key: one.recorded for key, one in planner.decisions.items()}
         for key, one in full.items():
             if one.outcome is Outcome.REFUSED:

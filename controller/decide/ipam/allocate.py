@@ -84,6 +84,8 @@ def allocate(request: Request, ledger: Ledger) -> Allocation | Refusal:
         return _requested(request, ledger)
     if request.retained and (had := _retained(request, ledger)):
         return had
+    if request.retained and _may_yet_get_retained(request, ledger):
+        return Refusal(Reason.AWAITS_POOL, f"no pool contains its retained IP {request.retained[0]} yet")
     if request.pool is not None:
         return _from_pool(request, request.pool, ledger)
     return _automatic(request, ledger)
@@ -175,6 +177,13 @@ def _retained(request: Request, ledger: Ledger) -> Allocation | None:
         return None
     found = assign(request.service, request.labels, request.retained, ledger, request.sharing)
     return found if isinstance(found, Allocation) and request.pool in {None, found.pool} else None
+
+
+def _may_yet_get_retained(request: Request, ledger: Ledger) -> bool:
+    """Return whether the pool of the retained IPs may be on its way. It is not if a pool that had arrived was removed again."""
+    arriving = ledger.doubt.arrived is not None and ledger.doubt.arrived <= ledger.pools.keys() | ledger.broken_pools
+    lacking = request.pool not in ledger.pools and ledger.pool_of(request.retained[0]) is None
+    return lacking and (arriving or ledger.doubt.unconfirmed)
 
 
 def _from_pool(request: Request, name: PoolName, ledger: Ledger) -> Allocation | Refusal:

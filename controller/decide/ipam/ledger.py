@@ -19,6 +19,7 @@ from controller.decide.ipam.pool_index import RangeIndex, ShareableAddresses
 from controller.decide.ipam.quota_usage import NamespaceUsage
 from controller.decide.ipam.ranges import PoolSpace, Reserved, is_buggy
 from controller.decide.ipam.unusable import ALL_USABLE, NO_UNUSABLE, UnusableByPool
+from controller.decide.pool_changes import NO_DOUBT, Doubt
 from controller.decide.reason import Reason
 from controller.decide.sharing import NOT_SHARED, Conflict, Sharing, conflict
 
@@ -52,10 +53,12 @@ class Ledger:
     a recount; the lowest free address is not held.
     """
 
-    def __init__(self, config: Config, unusable: UnusableByPool = NO_UNUSABLE) -> None:
+    def __init__(self, config: Config, unusable: UnusableByPool = NO_UNUSABLE, doubt: Doubt = NO_DOUBT) -> None:
         self.unusable = unusable
         self.pools: Mapping[PoolName, Pool] = config.pools
         self.broken_pools = config.broken_pools
+        self.doubt = doubt
+        """Which missing pools may yet appear."""
         automatic = [pool for pool in sorted(config.pools.values(), key=_preference) if pool.auto_assign]
         self.pinned = tuple(pool for pool in automatic if pool.pinned)
         self.unpinned = tuple(pool for pool in automatic if not pool.pinned)

@@ -45,7 +45,7 @@ def _next_hops(attributes: dict[int, bytes]) -> Iterator[tuple[int, bytes | None
         rest = rest[aligned(max(length, _RTNEXTHOP.size)) :]
 
 
-async def watch(publish: Callable[[Gateways], None]) -> None:
+async def follow(publish: Callable[[Gateways], None]) -> None:
     """Call `publish` with the gateways once they are known, and after a default route was added, until cancelled."""
     with netlink_socket() as notifications:
         notifications.bind((0, RTMGRP_IPV4_ROUTE | RTMGRP_IPV6_ROUTE))

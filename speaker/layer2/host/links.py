@@ -185,7 +185,7 @@ class LinkWatch:
 
     async def _watch_gateways(self) -> None:
         try:
-            await gateways.watch(self._set_gateways)
+            await gateways.follow(self._set_gateways)
         except FAILURES:
             self._set_gateways(self._gateways or frozenset())  # Announcements do not wait for the retry.
             raise

@@ -272,7 +272,7 @@ async def test_namespace_labels_decide_about_pinned_pools(tmp_path: Path) -> Non
         assert await cluster.address() == "10.1.0.0"
 
 
-async def test_deleting_a_pool_moves_its_services_at_once(tmp_path: Path) -> None:
+async def test_deleting_a_pool_moves_its_services(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster, cluster.controlled():
         await cluster.pool("a", "10.1.0.0/24")
         await cluster.service()

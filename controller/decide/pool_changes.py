@@ -1,0 +1,91 @@
+"""Decides whether a pool that is missing was removed on purpose, because only then may its Services lose their IPs.
+
+Pools also vanish in an uninstall, before the controller does, and a restore or a GitOps sync brings them one at a time. A state
+machine without a clock: controller/reconcile.py feeds it and passes `doubt` to the planner.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from config.model import AddressRange, Config, PoolName
+
+CONFIRM_S: Final = 5.0
+"""How long the installation must outlive the removal of a pool or range. Another pool may take the IPs over meanwhile."""
+CHECK_S: Final = 0.2
+RECHECK_S: Final = 1.0
+"""How often to check the installation meanwhile, so that a CRD is missed even if it is recreated; and after a failed check."""
+ARRIVAL_S: Final = 600.0
+"""A new configuration counts as complete this long after its last pool was created."""
+
+
+class Doubt(msgspec.Struct, frozen=True):
+    """Which missing pools may yet appear. By default, none.
+
+    `unconfirmed` means that a pool has just been removed or shrunk. `arrived` has the pools so far while a new configuration is
+    arriving, including those that were removed again, and is None otherwise.
+    """
+
+    unconfirmed: bool = False
+    arrived: frozenset[PoolName] | None = None
+
+    def awaits(self, pool: PoolName | None) -> bool:
+        """Return whether an IP that came from this pool, and is in none now, should be kept."""
+        return self.unconfirmed or (self.arrived is not None and pool not in self.arrived)
+
+
+NO_DOUBT: Final = Doubt()
+
+
+class PoolChanges:
+    """The pools of one leadership term. `arriving` says that the term may begin with an incomplete configuration."""
+
+    def __init__(self, *, arriving: bool) -> None:
+        self._pools: dict[PoolName, frozenset[AddressRange]] = {}
+        self._arrived = frozenset[PoolName]() if arriving else None
+        self._complete_at: float | None = None
+        self._confirmed_at: float | None = None
+        self._check_at = 0.0
+
+    @property
+    def doubt(self) -> Doubt:
+        """The planner's input."""
+        return Doubt(self._confirmed_at is not None, self._arrived)
+
+    def observe(self, config: Config, now: float) -> None:
+        """Record the current pools."""
+        before = self._pools
+        self._pools = dict.fromkeys(config.broken_pools, frozenset[AddressRange]())
+        self._pools |= {name: frozenset(pool.ranges) for name, pool in config.pools.items()}
+        if any(name not in self._pools or not ranges <= self._pools[name] for name, ranges in before.items()):
+            self._confirmed_at, self._check_at = now + CONFIRM_S, now
+        if self._arrived is not None and not self._arrived.issuperset(self._pools):
+            self._arrived, self._complete_at = self._arrived.union(self._pools), now + ARRIVAL_S
+
+    def needs_check(self, now: float) -> bool:
+        """Return whether checked() is due."""
+        return self._confirmed_at is not None and now >= self._check_at
+
+    def checked(self, now: float, *, installed: bool | None) -> None:
+        """Record whether the installation still stands; None if the API server did not say."""
+        assert self._confirmed_at is not None
+        if installed is None:
+            self._check_at = now + RECHECK_S
+        elif not installed:
+            self._confirmed_at, self._arrived = None, frozenset(self._pools)
+            self._complete_at = now + ARRIVAL_S if self._pools else None
+        elif now >= self._confirmed_at:
+            self._confirmed_at = None
+        else:
+            self._check_at = now + CHECK_S
+
+    def tick(self, now: float) -> None:
+        """Stop waiting for more pools, if it is time."""
+        if self._complete_at is not None and now >= self._complete_at:
+            self._arrived = self._complete_at = None
+
+    def wake_at(self) -> float | None:
+        """Return when checked() or tick() is due next."""
+        return self._complete_at if self._confirmed_at is None else self._check_at

@@ -1,0 +1,138 @@
+"""Services keep their IPs through an uninstall, a restore and a GitOps sync, on a real API server."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from config import crd
+from config.kinds import KINDS
+from controller.decide import pool_changes
+from kube.errors import NotFound
+from kube.resources import IP_ADDRESS_POOLS, NAMESPACES
+from lab.apiserver.server import serving
+from lab.cluster.relay import Listen
+from lab.waiting import until
+from tests.api_servers import CUSTOM_RESOURCES, ROLE_BINDINGS, client_of, define, rbac_in_force
+from tests.builders import NAMESPACE
+from tests.integration.permissions import tokens
+from tests.marks import LONG
+from tests.ports import free_port
+from tests.unit.controller.cluster import Cluster, a_cluster, annotation, ips
+
+FAST_LEASE = "--lease-retry-period=50ms"
+POOLS = {"a": "192.168.20.20-192.168.20.29", "b": "192.168.20.30-192.168.20.39"}
+HELD = {"films": "192.168.20.25", "music": "192.168.20.35"}
+"""Not the lowest IPs, which a Service that lost its own would get."""
+
+
+async def served(cluster: Cluster) -> None:
+    for (pool, addresses), (name, ip) in zip(POOLS.items(), HELD.items(), strict=True):
+        await cluster.pool(pool, addresses)
+        await cluster.service(name)
+        await cluster.write_status(name, {"ip": ip}, pool=pool)
+
+
+async def held(cluster: Cluster, *pools: str, unconfirmed: bool = False) -> dict[str, str]:
+    """Return the Services' IPs once the controller has acted on exactly these pools."""
+
+    async def seen() -> bool:
+        world = (await cluster.status())["world"]
+        return world["ready"] and (set(world["pools"]), world["pool_removal_unconfirmed"]) == (set(pools), unconfirmed)
+
+    await until(seen)
+    await cluster.quiet()
+    return {name: ips(await cluster.get(name)) for name in HELD}
+
+
+async def delete(cluster: Cluster, *pools: str) -> None:
+    for name in pools:
+        await cluster.client.delete(IP_ADDRESS_POOLS, name, namespace=NAMESPACE)
+
+
+@pytest.mark.parametrize("first", ["namespace", "permissions"])
+async def test_pools_that_go_in_an_uninstall_take_no_ip_with_them(tmp_path: Path, first: str) -> None:
+    async with a_cluster(tmp_path) as cluster:
+        token = (await tokens(cluster))["controller"]
+        await served(cluster)
+        async with cluster.controlled(token=token):
+            assert await held(cluster, "a", "b") == HELD
+            if first == "namespace":
+                await cluster.client.delete(NAMESPACES, NAMESPACE)
+            else:
+                await cluster.client.delete(ROLE_BINDINGS, "controller", namespace=NAMESPACE)
+                await rbac_in_force(cluster.client)
+            await delete(cluster, "a")
+            assert await held(cluster, "b") == HELD
+            await delete(cluster, "b")
+            assert await held(cluster) == HELD
+
+
+async def test_ips_outlive_the_crd_under_a_running_controller(tmp_path: Path) -> None:
+    name = "ipaddresspools.metallb.io"
+    async with serving([Listen("127.0.0.1", free_port())], tmp_path / "api") as server, client_of(server) as client:
+        cluster = Cluster(server, client, tmp_path)
+
+        async def crd_is_gone() -> bool:
+            return name not in [one.metadata.name for one in (await client.list(CUSTOM_RESOURCES))[0]]
+
+        await define(client, *map(crd.definition, KINDS.values()))
+        await client.create(NAMESPACES, {"metadata": {"name": NAMESPACE}})
+        await until(lambda: client.get(NAMESPACES, "default"), retry=NotFound)
+        await served(cluster)
+        async with cluster.controlled():
+            assert await held(cluster, "a", "b") == HELD
+            for _ in range(10 if LONG else 1):
+                await client.delete(CUSTOM_RESOURCES, name)
+                await until(crd_is_gone)
+                assert await held(cluster) == HELD
+                await define(client, crd.definition(KINDS["IPAddressPool"]))
+                await cluster.pool("b", POOLS["b"])
+                assert await held(cluster, "b") == HELD
+                await cluster.pool("a", POOLS["a"])
+                assert await held(cluster, "a", "b") == HELD
+
+
+async def test_a_restore_may_bring_the_pools_one_by_one_and_outlast_a_controller(tmp_path: Path) -> None:
+    async with a_cluster(tmp_path) as cluster:
+        await served(cluster)
+        await delete(cluster, "a")
+        async with cluster.controlled(FAST_LEASE):
+            assert 'pool "a", which does not exist yet' in await cluster.event("films", "AwaitsPool")
+
+            async def has_status() -> bool:
+                return "status" in (await cluster.client.get(IP_ADDRESS_POOLS, "b", NAMESPACE)).document
+
+            await until(has_status)
+            assert await held(cluster, "b") == HELD
+        async with cluster.controlled(FAST_LEASE):
+            assert await held(cluster, "b") == HELD
+            await cluster.pool("a", POOLS["a"])
+            assert await held(cluster, "a", "b") == HELD
+            assert [one.reason for one in (await cluster.get("films")).status.conditions or ()] == ["HoldsAddress"]
+
+
+async def test_a_pool_that_never_arrives_is_given_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pool_changes, "ARRIVAL_S", 0.5)
+    async with a_cluster(tmp_path) as cluster:
+        await served(cluster)
+        await delete(cluster, "a")
+        async with cluster.controlled():
+            await cluster.event("films", "ClearAssignment")
+            assert await held(cluster, "b") == HELD | {"films": "192.168.20.30"}
+
+
+async def test_a_sync_may_rename_or_split_a_pool_in_two_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pool_changes, "CONFIRM_S", 600.0)
+    async with a_cluster(tmp_path) as cluster:
+        await served(cluster)
+        async with cluster.controlled():
+            assert await held(cluster, "a", "b") == HELD
+            await cluster.change_pool("b", addresses=["192.168.20.30-192.168.20.34"])
+            await delete(cluster, "a")
+            assert await held(cluster, "b", unconfirmed=True) == HELD
+            await cluster.pool("renamed", POOLS["a"])
+            await cluster.pool("split", "192.168.20.35-192.168.20.39")
+            assert await held(cluster, "b", "renamed", "split", unconfirmed=True) == HELD
+            assert [annotation(await cluster.get(name)) for name in HELD] == ["renamed", "split"]
