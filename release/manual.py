@@ -206,6 +206,7 @@ def _speaker_metrics() -> Iterable[Metric]:
         count(address)
     metrics.foreign_claims(address, 1)
     metrics.node_unhealthy.labels("n1", "NoCarrier").set(0)
+    metrics.steering.services.labels("steered").set(0)
     return registry.collect()
 
 

@@ -88,9 +88,8 @@ FLAGS: Final = (
     Flag(
         name="fast-failover",
         default=False,
-        help="Detect a dead node in under a second and mark its Pods not ready. A pause of over half a second (by default about "
-        "3 s) then moves a node's IPs and breaks their connections, unless traffic steering is on. Needs the RBAC of the "
-        "fast-failover component.",
+        help="Detect a dead node in under a second and mark its Pods not ready. A node that pauses for half a second then "
+        "loses its IPs, and without traffic steering their connections. Needs the RBAC of the fast-failover component.",
     ),
     Flag(
         name="fast-failover-scope",

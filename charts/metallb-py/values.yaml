@@ -23,7 +23,7 @@ recommended:
   enabled: false
 
 fastFailover:
-  # -- Detect a dead node in under a second and mark its Pods not ready. A pause of over half a second (by default about 3 s) then moves a node's IPs and breaks their connections, unless traffic steering is on. Lets speakers patch `pods/status`; needs Kubernetes 1.30.
+  # -- Detect a dead node in under a second and mark its Pods not ready. A node that pauses for half a second then loses its IPs, and without traffic steering their connections. Lets speakers patch `pods/status`; needs Kubernetes 1.30.
   enabled: false
   # -- Services whose Pods are marked. `All` includes those behind an ingress controller. One of: LoadBalancer, All
   scope: LoadBalancer
