@@ -11,7 +11,7 @@ import msgspec
 from config.model import NodeName
 from memberlist import effects
 from memberlist.effects import Endpoint, MemberEvent
-from speaker.decide.health import Rules
+from speaker.decide.health import Rules, agreed_rules
 from speaker.decide.world import Speakers
 from speaker.gossip.membership import Membership
 from speaker.health import messages, report
@@ -46,7 +46,8 @@ class HealthExchange:
             health = self._common.apply(report.cluster_health(plain.members or (), self.reports), now)
             self._timer.set(self._common.wake_at())
             self._derived_from = plain
-            self._speakers = replace(plain, members=frozenset(health), health=health) if health else plain
+            all_ours = plain.all_ours or agreed_rules(health) > Rules.FIRST  # With fixed timings, members have no marker.
+            self._speakers = replace(plain, members=frozenset(health), health=health, all_ours=all_ours) if health else plain
         return self._speakers
 
     def broadcast(self, messages: Sequence[bytes]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections import Counter
 from collections.abc import Mapping
@@ -17,9 +18,14 @@ from speaker.decide.election import elect
 from speaker.decide.health import Rules
 from speaker.decide.plan import decide
 from speaker.decide.world import World
+from speaker.gossip.membership import Membership
+from speaker.gossip.sticky import StickyTable
 from speaker.health import status
+from speaker.health.exchange import HealthExchange
 from speaker.health.report import Report, cluster_health, decode, encode
+from speaker.settings import MemberlistSettings
 from tests.builders_speaker import a_config, a_service, a_world, an_advertisement
+from tests.wires import Lines
 
 NODES = tuple(map(NodeName, "abc"))
 IPS = [ip for last in range(1, 99) if elect(ip := IPv4Address(f"192.0.2.{last}"), NODES, {})[0] == "a"][:6]
@@ -60,3 +66,19 @@ def test_the_last_upgrade_has_every_service_decided_again_and_lbctl_follows() ->
     after = world_of(dict.fromkeys(NODES, NEW)).cluster
     assert not penalties.same_ranking(world_of({**dict.fromkeys(NODES, NEW), NODES[2]: RELEASED}).cluster, after)
     assert status.read(json.loads(json.dumps({"health": status.write(after.health)}))) == after.health
+
+
+async def test_speakers_with_wan_timing_know_each_other_by_their_rules() -> None:
+    wake, settings = asyncio.Event(), MemberlistSettings(IPv4Address("127.0.0.1"), 7946, "x", b"key", True, None)
+    membership = Membership(
+        NODES[0],
+        settings,
+        others=lambda: None,
+        read_own_node=lambda: asyncio.sleep(0, ""),
+        macs=frozenset,
+        sticky_table=StickyTable(NODES[0]),
+        wake=wake,
+        dirty=wake,
+        log=Lines(),
+    )
+    assert (membership.speakers.all_ours, HealthExchange(NODES[0], membership, wake).speakers.all_ours) == (False, True)
