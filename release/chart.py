@@ -12,6 +12,7 @@ from typing import Any, Final
 import yaml
 
 from release.product import CHART, ROOT
+from telemetry import tls
 
 SHARED: Final = ("crds/*.yaml", "*/prometheus/alerts.yaml", "*/prometheus/dashboard.json", "*/fast-failover/policy.yaml")
 DESCRIPTION: Final = "# -- "
@@ -24,9 +25,15 @@ def generated() -> dict[str, str]:
     shared = [path for pattern in SHARED for path in (ROOT / "manifests").glob(pattern)]
     values = (CHART / "values.yaml").read_text(encoding="utf-8")
     schema = {"$comment": "Written by `make generate` from values.yaml."} | _schema(yaml.compose(values), values.splitlines())
+    accepted = {
+        "cipherSuites": [*tls.CIPHERS, *sorted(tls.FIXED_CIPHERS)],
+        "curvePreferences": list(map(str, tls.CURVES)),
+        "minVersion": list(filter(None, tls.VERSIONS)),
+    }
     return {f"manifests/{path.name}": path.read_text(encoding="utf-8") for path in shared} | {
         "defaults.yaml": "# Written by `make generate` from values.yaml; see templates/_values.tpl.\n"
         + yaml.safe_dump(yaml.safe_load(values), sort_keys=False),
+        "tls.yaml": "# Written by `make generate`: what the daemons accept in these values.\n" + yaml.safe_dump(accepted),
         "values.schema.json": json.dumps(schema, indent=1) + "\n",
     }
 

@@ -110,7 +110,7 @@ def flags_page() -> str:
         "controller/settings.py and speaker/settings.py",
         "# Flags and environment variables",
         "",
-        "Set them on the containers in `manifests/base`, or through [Helm values](helm-values.md).",
+        "Set them on the containers in `manifests/base`, or through [Helm values](helm-values.md); `extraArgs` and `extraEnv` take those without a value of their own.",
         "",
         "    args: [controller, --port=9120, --log-level=debug]",
         "",

@@ -34,6 +34,8 @@ controller:
   strategy: {}
   image: {}
   command: ''
+  extraArgs: []
+  extraEnv: []
   logLevel: info
   serviceAccount:
     create: true
@@ -59,9 +61,12 @@ controller:
 speaker:
   enabled: true
   bgp: true
+  layer2: true
+  gratuitousARPInterval: 0
   tolerateMaster: true
   memberlist:
     enabled: true
+    profile: auto
     mlBindPort: 7946
     mlBindAddrOverride: ''
     mlSecretKeyPath: /etc/ml_secret_key
@@ -79,6 +84,8 @@ speaker:
   updateStrategy: {}
   image: {}
   command: ''
+  extraArgs: []
+  extraEnv: []
   logLevel: info
   serviceAccount:
     create: true
@@ -111,6 +118,8 @@ tls:
   minVersion: ''
   controllerMetricsTLSSecret: ''
   speakerMetricsTLSSecret: ''
+  webhookSecret: ''
+  webhookCA: ''
 prometheus:
   scrapeAnnotations: false
   metricsPort: 9120

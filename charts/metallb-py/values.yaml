@@ -67,6 +67,10 @@ controller:
   image: {}
   # -- Executable to run instead of the image's entrypoint.
   command: ""
+  # -- Additional [flags](flags.md), after the chart's own.
+  extraArgs: []
+  # -- Additional environment variables, as in a container's `env`.
+  extraEnv: []
   # -- Log level. One of: all, debug, info, warn, error, none
   logLevel: info
   # -- Whether to create the ServiceAccount, its name and its annotations.
@@ -101,11 +105,17 @@ speaker:
   enabled: true
   # -- Run the BGP container. Turn off for layer 2 only.
   bgp: true
+  # -- Run as root with `NET_RAW`, for layer 2 and data path probes. Turn off for BGP only, without root.
+  layer2: true
+  # -- Repeat gratuitous ARP and NDP at this interval in seconds. With 0 they are sent only when an IP moves.
+  gratuitousARPInterval: 0
   # -- Tolerate all taints; in a release migrated from MetalLB, only the control plane's.
   tolerateMaster: true
   memberlist:
     # -- Detect dead nodes with memberlist. Otherwise failover waits until the Node is NotReady.
     enabled: true
+    # -- Failure detection profile, see `--ml-profile`. One of: auto, compat, patient, balanced, fast, subsecond, ring
+    profile: auto
     # -- TCP and UDP port.
     mlBindPort: 7946
     # -- Bind address. Empty: the Pod IP.
@@ -114,7 +124,7 @@ speaker:
     mlSecretKeyPath: /etc/ml_secret_key
   # -- Secret with the memberlist key; the controller creates it. Empty: `memberlist`, after the name prefix.
   secretName: ""
-  # -- Use memberlist's WAN timing.
+  # -- Use memberlist's WAN timing, which takes over 30 s to detect a dead node. Excludes fast failover.
   wanConfig: false
   nodeHealth:
     # -- Move IPs away from nodes that cannot serve traffic.
@@ -136,6 +146,10 @@ speaker:
   image: {}
   # -- Executable to run instead of the image's entrypoint.
   command: ""
+  # -- Additional [flags](flags.md), after the chart's own.
+  extraArgs: []
+  # -- Additional environment variables, as in a container's `env`.
+  extraEnv: []
   # -- Log level. One of: all, debug, info, warn, error, none
   logLevel: info
   # -- Whether to create the ServiceAccount, its name and its annotations.
@@ -178,6 +192,10 @@ tls:
   controllerMetricsTLSSecret: ""
   # -- Secret with the speakers' metrics certificate. Empty: self-signed.
   speakerMetricsTLSSecret: ""
+  # -- Secret with your own webhook certificate. Empty: the controller makes one.
+  webhookSecret: ""
+  # -- The CA of that certificate, as PEM.
+  webhookCA: ""
 
 prometheus:
   # -- Add `prometheus.io/*` annotations to the Pods.

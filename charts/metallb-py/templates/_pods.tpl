@@ -57,6 +57,20 @@ affinity: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end }}
 
+{{/* A component's values: the Pod security context without root, with the user's keys over it. */}}
+{{- define "metallb-py.unprivileged" -}}
+{{- $security := dict "runAsNonRoot" true "runAsUser" 65534 "fsGroup" 65534 "seccompProfile" (dict "type" "RuntimeDefault") }}
+{{- range $key, $value := .securityContext }}{{ $_ := set $security $key $value }}{{ end }}
+{{- toYaml $security }}
+{{- end }}
+
+{{/* A list of environment variables. The API server rejects a value that YAML read as a number or a boolean. */}}
+{{- define "metallb-py.env" -}}
+{{- range . }}
+- {{ merge (include "metallb-py.stringMap" (list (pick . "value")) | fromYaml) . | toJson }}
+{{- end }}
+{{- end }}
+
 {{/* The timing fields that are set in a probe's values. */}}
 {{- define "metallb-py.probeTiming" -}}
 {{- $timing := dict }}

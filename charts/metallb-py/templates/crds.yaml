@@ -4,7 +4,10 @@
   {{- if $.Values.crds.enabled }}
     {{- $crd := include "metallb-py.file" (list $ (printf "manifests/%s.yaml" $plural)) | fromYaml }}
     {{- $_ := set $crd.metadata "labels" (include "metallb-py.labels" $ | fromYaml) }}
-    {{- with $crd.spec.conversion }}{{ $_ := set .webhook.clientConfig.service "namespace" $.Release.Namespace }}{{ end }}
+    {{- with $crd.spec.conversion }}
+      {{- $_ := set .webhook.clientConfig.service "namespace" $.Release.Namespace }}
+      {{- if $.Values.tls.webhookCA }}{{ $_ := set .webhook.clientConfig "caBundle" (b64enc $.Values.tls.webhookCA) }}{{ end }}
+    {{- end }}
 ---
 {{ toYaml $crd }}
   {{- else }}

@@ -42,6 +42,10 @@ OTHERS = {
     "logLevel": "debug",
     "naming": "metallb-py",
     "validationFailurePolicy": "Fail",
+    "profile": "fast",
+    "minVersion": "VersionTLS12",
+    "curvePreferences": "29",
+    "mlBindAddrOverride": "192.0.2.1",
     "thresholds": [{"percent": 50}],
 }
 
@@ -144,7 +148,7 @@ def test_every_value_has_an_effect() -> None:
     need_memberlist = {"fastFailover": {}, "trafficSteering": {}}
     without = everything | need_memberlist
     current = dict(leaves(yaml.safe_load((CHART / "values.yaml").read_text()))) | dict(leaves(everything))
-    tested_elsewhere = {"frr-k8s", "confirm", "recommended"}
+    tested_elsewhere = {"frr-k8s", "confirm", "recommended", "cipherSuites", "layer2", "webhookSecret", "webhookCA"}
     changed = {
         path: with_value(everything if path[0] in need_memberlist else without, path, another(path[-1], value))
         for path, value in list(current.items())[:: 1 if LONG else 4]
@@ -194,8 +198,8 @@ def test_leftover_empty_and_misshapen_values_change_nothing_and_are_listed(value
     ("theirs", "ours"),
     [
         (
-            "{controller: {tlsCipherSuites: A}, prometheus: {rbacProxy: {}, speakerMetricsTLSSecret: s}}",
-            "tls: {minVersion: VersionTLS12, cipherSuites: A, speakerMetricsTLSSecret: s}",
+            "{controller: {tlsCipherSuites: TLS_AES_128_GCM_SHA256}, prometheus: {rbacProxy: {}, speakerMetricsTLSSecret: s}}",
+            "tls: {minVersion: VersionTLS12, cipherSuites: TLS_AES_128_GCM_SHA256, speakerMetricsTLSSecret: s}",
         ),
         ("prometheus: {podMonitor: {enabled: true, interval: 30}}", "prometheus: {podMonitor: {enabled: true, interval: 30s}}"),
         (

@@ -30,11 +30,11 @@ async def test_reused_values_keep_their_meaning_and_one_more_gives_the_recommend
     program, old = helm(), released_chart(tmp_path)
     async with serving([Listen("127.0.0.1", free_port())], tmp_path / "api") as server:
 
-        def run(*words: str | Path) -> str:
+        def run(*words: str | Path, status: int = 0) -> str:
             environment = {"HOME": str(tmp_path), "KUBECONFIG": str(server.kubeconfig)}
             done = subprocess.run([program, *words], env=environment, capture_output=True, text=True, check=False)
-            assert done.returncode == 0, done.stderr
-            return done.stdout
+            assert done.returncode == status, done.stderr
+            return done.stdout + done.stderr
 
         def features() -> set[str]:
             lines = {line.strip(" -") for line in run("get", "manifest", "lb").splitlines()}
@@ -45,3 +45,4 @@ async def test_reused_values_keep_their_meaning_and_one_more_gives_the_recommend
         assert features() == {"fast-failover"}
         assert "WARNING" not in run("upgrade", "lb", CHART, "--reuse-values", "--set=recommended.enabled=true")
         assert features() == {"fast-failover", "fast-failover-scope=All", "traffic-steering"}
+        assert "speaker.secretName" in run("upgrade", "lb", CHART, "--reuse-values", "--set=controller.enabled=false", status=1)

@@ -40,6 +40,10 @@ def predicted(text: str, code: str) -> list[str]:
         "speaker: {logLevel: verbose}",
         "crds: {enabled: 'true'}",
         "{fastFailover: {enabled: true}, speaker: {memberlist: {enabled: false}}}",
+        "{recommended: {enabled: true}, speaker: {memberlist: {enabled: false}}}",
+        "{recommended: {enabled: true}, speaker: {wanConfig: true}}",
+        "speaker: {securityContext: {runAsNonRoot: true, runAsUser: 999}}",
+        "controller: {securityContext: {runAsUser: 0}}",
     ],
 )
 def test_the_plan_names_what_the_chart_rejects(text: str) -> None:

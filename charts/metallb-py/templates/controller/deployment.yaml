@@ -37,9 +37,7 @@ spec:
           matchLabels: {{- toYaml .Names.controller.selector | nindent 12 }}
         matchLabelKeys: [pod-template-hash]
       {{- end }}
-      {{- $security := dict "runAsNonRoot" true "runAsUser" 65534 "fsGroup" 65534 "seccompProfile" (dict "type" "RuntimeDefault") }}
-      {{- range $key, $value := $values.securityContext }}{{ $_ := set $security $key $value }}{{ end }}
-      securityContext: {{- toYaml $security | nindent 8 }}
+      securityContext: {{- include "metallb-py.unprivileged" $values | nindent 8 }}
       containers:
       - name: controller
         {{- include "metallb-py.image" .Images.controller | nindent 8 }}
@@ -61,11 +59,19 @@ spec:
         - --gateway-service-namespaces={{ join "," $values.gatewayServiceNamespaces }}
         {{- end }}
         {{- end }}
+        {{- if .Values.tls.webhookSecret }}
+        - --disable-cert-rotation
+        - --cert-dir=/etc/webhook
+        {{- end }}
+        {{- range $values.extraArgs }}
+        - {{ toString . | quote }}
+        {{- end }}
         env:
         - {name: METALLB_POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
         - {name: METALLB_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
         - {name: METALLB_ML_SECRET_NAME, value: {{ quote .Names.memberlistSecret }}}
         - {name: METALLB_DEPLOYMENT, value: {{ .Names.controller.name }}}
+        {{- with $values.extraEnv }}{{ include "metallb-py.env" . | trim | nindent 8 }}{{ end }}
         ports:
         - {name: metricshttps, containerPort: {{ int .Values.prometheus.metricsPort }}}
         - {name: webhook-server, containerPort: 9443}
@@ -90,6 +96,9 @@ spec:
           capabilities: {drop: [ALL]}
         volumeMounts:
         - {name: run, mountPath: /run/metallb}
+        {{- if .Values.tls.webhookSecret }}
+        - {name: webhook-certificate, mountPath: /etc/webhook, readOnly: true}
+        {{- end }}
         {{- if .Values.tls.controllerMetricsTLSSecret }}
         - {name: metrics-certificate, mountPath: /etc/metrics, readOnly: true}
         {{- end }}
@@ -97,6 +106,10 @@ spec:
       volumes:
       - name: run
         emptyDir: {}
+      {{- with .Values.tls.webhookSecret }}
+      - name: webhook-certificate
+        secret: {secretName: {{ quote . }}, defaultMode: 288}
+      {{- end }}
       {{- with .Values.tls.controllerMetricsTLSSecret }}
       - name: metrics-certificate
         secret: {secretName: {{ quote . }}, defaultMode: 288}

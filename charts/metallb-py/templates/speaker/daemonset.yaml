@@ -30,8 +30,10 @@ spec:
       - {operator: Exists, effect: NoExecute}
       {{- end }}
       {{- with $values.tolerations }}{{ toYaml . | nindent 6 }}{{ end }}
-      {{- with $values.securityContext }}
-      securityContext: {{- toYaml . | nindent 8 }}
+      {{- if not $values.layer2 }}
+      securityContext: {{- include "metallb-py.unprivileged" $values | nindent 8 }}
+      {{- else if $values.securityContext }}
+      securityContext: {{- toYaml $values.securityContext | nindent 8 }}
       {{- end }}
       containers:
       - name: speaker
@@ -63,6 +65,15 @@ spec:
         {{- if .Values.trafficSteering.enabled }}
         - --traffic-steering
         {{- end }}
+        {{- if ne $memberlist.profile "auto" }}
+        - --ml-profile={{ $memberlist.profile }}
+        {{- end }}
+        {{- with int $values.gratuitousARPInterval }}
+        - --gratuitous-arp-interval={{ . }}
+        {{- end }}
+        {{- range $values.extraArgs }}
+        - {{ toString . | quote }}
+        {{- end }}
         env:
         - {name: METALLB_NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: METALLB_POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
@@ -90,6 +101,7 @@ spec:
         {{- with include "metallb-py.bgpType" . }}
         - {name: METALLB_BGP_TYPE, value: {{ . }}}
         {{- end }}
+        {{- with $values.extraEnv }}{{ include "metallb-py.env" . | trim | nindent 8 }}{{ end }}
         ports:
         - {name: metricshttps, containerPort: {{ int .Values.prometheus.metricsPort }}}
         {{- if $memberlist.enabled }}
@@ -105,10 +117,14 @@ spec:
         {{- end }}
         {{- end }}
         securityContext:
-          runAsUser: 0
           allowPrivilegeEscalation: false
           readOnlyRootFilesystem: true
+          {{- if $values.layer2 }}
+          runAsUser: 0
           capabilities: {drop: [ALL], add: [NET_RAW{{ if .Values.trafficSteering.enabled }}, NET_ADMIN{{ end }}]}
+          {{- else }}
+          capabilities: {drop: [ALL]}
+          {{- end }}
           seccompProfile: {type: RuntimeDefault}
         volumeMounts:
         {{- if $memberlist.enabled }}
@@ -132,9 +148,11 @@ spec:
         resources:
           requests: {cpu: 10m, memory: 40Mi}
         securityContext:
+          {{- if $values.layer2 }}{{/* Otherwise it has the speaker's user: it serves only that and root. */}}
           runAsNonRoot: true
           runAsUser: 65534
           runAsGroup: 65534
+          {{- end }}
           allowPrivilegeEscalation: false
           readOnlyRootFilesystem: true
           capabilities: {drop: [ALL]}

@@ -11,6 +11,9 @@ webhooks:
 {{- $onDelete := eq $kind "bfdprofile" }}
 - name: {{ $kind }}{{ if and (eq $kind "bgppeer") (not $.Names.metallb) }}s{{ end }}validationwebhook.metallb.io
   clientConfig:
+    {{- with $.Values.tls.webhookCA }}
+    caBundle: {{ b64enc . }}
+    {{- end }}
     service:
       name: metallb-webhook-service
       namespace: {{ $.Release.Namespace | quote }}
