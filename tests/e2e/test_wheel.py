@@ -58,7 +58,7 @@ def test_the_demo_runs_from_a_git_url_with_the_newest_dependencies(tmp_path: Pat
     empty.mkdir()
     venv.create(place, symlinks=True, with_pip=True)
     python = place / "bin" / "python"
-    run(python, "-m", "pip", "install", "--quiet", f"metallb-py[lab] @ git+{ROOT.as_uri()}", at=empty)
+    run(python, "-m", "pip", "install", "--quiet", f"metallb-py[lab] @ git+file://localhost{ROOT}", at=empty)
     run_demo(python, empty)
 
 
