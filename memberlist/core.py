@@ -406,7 +406,10 @@ class Core:
         if accused is not None and self._keying.passed_on(verdict, now):
             return self._exchanges.push_pull(accused.endpoint, now)  # Its refutation may have been lost.
         if self._safeguards is not None and self._safeguards.doubts(verdict, now):
-            return self._suspected(Suspect(verdict.incarnation, verdict.node, verdict.accuser), now)
+            effects = self._suspected(Suspect(verdict.incarnation, verdict.node, verdict.accuser), now)
+            if accused is not None and verdict.incarnation >= accused.incarnation:
+                self._safeguards.dispute(verdict.node, now)
+            return effects
         return self.members.dead(verdict, now)
 
     def _suspected(self, heard: Suspect, now: float) -> list[Effect]:

@@ -11,6 +11,7 @@ from typing import Final
 
 _REMEMBERED_S: Final = 30.0
 _REMEMBERED: Final = 256
+_STARVED_WITHIN: Final = 4  # probe intervals, of which stalls take more than half
 
 
 class LagGuard:
@@ -31,7 +32,10 @@ class LagGuard:
         return now
 
     def served(self, due: float | None, now: float, *, interval_s: float, worth_noting_s: float) -> None:
-        """Record that work due at `due` ran at `now`. A stall longer than one interval suspends failure verdicts for two."""
+        """Record that work due at `due` ran at `now`. A stall longer than one interval suspends failure verdicts for two.
+
+        So do many short ones, which show that this process is short of CPU.
+        """
         if due is None or now - due <= worth_noting_s:
             return
         late_s = now - due
@@ -39,7 +43,8 @@ class LagGuard:
         while self._stalls and self._stalls[0][0] < now - _REMEMBERED_S:
             self._stalls.popleft()
         self._stalls.append((now, late_s))
-        if late_s > interval_s:
+        window_s = _STARVED_WITHIN * interval_s
+        if late_s > interval_s or 2 * sum(late for ended, late in self._stalls if ended > now - window_s) > window_s:
             self.judging_from = max(self.judging_from, now + 2 * interval_s)
 
     def stalled(self, since: float, longer_than_s: float) -> bool:

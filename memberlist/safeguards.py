@@ -1,15 +1,16 @@
 """Safeguards against false positives, for applications to which a wrongly declared death costs more than a late one.
 
     when                                                  then
-    a member is suspected                                 its host is checked, and it is told, ten times a second
+    a member is suspected                                 the first CHECKERS accusers check its host and tell it, ten times a second
     the suspect's kernel accepts or refuses a connection  the process is slow or restarting: wait, for up to RESTART_LIMIT_S
     the suspect sends a packet                            the link is slow: the suspicion lasts at least PATIENCE_S
     this member hears others again after a silence        it was cut off itself: no verdicts for as long again
     another member declares a death                       it counts as an accusation, unless this member's own suspicion agrees
-    a member is declared dead                             it is told until it is reaped, so that it can refute at once
+    a member is declared dead                             the first two members by name tell it until it is reaped, so that it can refute at once
     a dead member is back within FALSE_WITHIN_S           back off: no profile faster than `patient` for BACK_OFF_S
     a round trip takes longer than a suspicion            likewise
 
+All other members await the checkers' verdict, so a silent host gets the same traffic in a cluster of any size.
 Config.safeguards enables them. They send only messages that hashicorp/memberlist understands.
 """
 
@@ -17,6 +18,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
+from itertools import islice, takewhile
 from typing import Final
 
 from memberlist.config import Config, suspicion_min_s
@@ -25,6 +27,7 @@ from memberlist.members import Members, Record
 from memberlist.messages import Dead, State, Suspect
 from memberlist.suspicion import Suspicion
 
+CHECKERS: Final = 3
 PATIENCE_S: Final = 2.72
 """How long a host that has shown a sign of life may be silent; as long as in the `patient` profile."""
 RESTART_LIMIT_S: Final = 10.0
@@ -32,7 +35,7 @@ FALSE_WITHIN_S: Final = 5.0
 BACK_OFF_S: Final = 60.0
 _RETURN_LIMIT_S: Final = 10.0  # After a switch reboot, other members' ports may come up this much later.
 _REPEAT_S: Final = 0.1
-_REPEAT_FLAT_UP_TO: Final = 25  # members; more of them repeat less often, since one host receives it all
+_ANSWERED_REPEATS: Final = 5  # A host that answers is checked only every fifth time.
 _FIRST_AFTER_S: Final = 0.05  # Most suspicions are refuted sooner.
 _CHECK_TIMEOUT_S: Final = 0.9  # A repeated SYN would look like a slow link.
 
@@ -47,6 +50,8 @@ class Safeguards:
         self.backing_off_until: float | None = None
         self._verdicts_from = -math.inf
         self._died_at: dict[str, float] = {}
+        self._checked: set[str] = set()  # the suspects that this member checks and tells
+        self._tells_the_dead = False
         self._repeat_at: float | None = None
         self._checks: dict[int, tuple[Suspicion, float]] = {}
         self._last_check = 0  # Negative, because suspicion_resolver.py uses the positive numbers.
@@ -95,12 +100,43 @@ class Safeguards:
         if record is None or record is self._members.own or verdict.accuser == verdict.node:
             return False
         suspicion = record.suspicion
-        return suspicion is None or now < max(suspicion.held_until, suspicion.since + self._given.probe_interval_s)
+        if suspicion is None or now < max(suspicion.held_until, suspicion.since + self._given.probe_interval_s):
+            return True
+        accuser = self._members.get(verdict.accuser)
+        was_present = accuser is not None and accuser.state is State.ALIVE and accuser.since <= suspicion.since
+        return not (was_present or record.name in self._checked)
+
+    def dispute(self, name: str, now: float) -> None:
+        """Check a suspect from here, because a verdict on it was doubted."""
+        if (record := self._members.get(name)) is not None and record.suspicion is not None:
+            record.suspicion.disputed = True
+            self._assign_checks(now)
+
+    def _is_checker(self, suspicion: Suspicion) -> bool:
+        """Other implementations check no host, so beside them every member does, as in a cluster that has no more members."""
+        if suspicion.disputed or self._members.living() <= CHECKERS + 1 or self._members.foreign():
+            return True
+        before = map(self._members.get, takewhile(self._config.name.__ne__, suspicion.confirming))
+        return suspicion.first_hand and sum(one is not None and one.state is State.ALIVE for one in before) < CHECKERS
+
+    def _assign_checks(self, now: float) -> None:
+        for record in self._members.suspects():
+            suspicion = record.suspicion
+            assert suspicion is not None
+            if not self._is_checker(suspicion):
+                self._checked.discard(record.name)
+                suspicion.delegated_until = suspicion.since + RESTART_LIMIT_S + _CHECK_TIMEOUT_S
+                continue
+            self._checked.add(record.name)
+            if suspicion.delegated_until > now > suspicion.since + self._timeout_s:  # Its own check must come first.
+                suspicion.hold(now + 3 * _REPEAT_S, limit_s=math.inf)
+            suspicion.delegated_until = -math.inf
 
     def checked(self, number: int, outcome: Liveness, now: float) -> None:
         """Handle the result of a host check."""
         suspicion, asked_at = self._checks.pop(number, (None, now))
         if suspicion is not None and outcome is not Liveness.SILENT:
+            suspicion.answered_at = now
             suspicion.hold(now + PATIENCE_S, limit_s=RESTART_LIMIT_S)
             if now - asked_at >= self._timeout_s:
                 self.backing_off_until = now + BACK_OFF_S
@@ -116,6 +152,10 @@ class Safeguards:
                     if now - self._died_at.pop(member.name, -math.inf) <= FALSE_WITHIN_S:
                         self.backing_off_until = now + BACK_OFF_S
         self._delay_verdicts()
+        self._assign_checks(now)
+        if self._died_at:
+            before = (one for one in self._members if one.state is State.ALIVE and one.name < self._config.name)
+            self._tells_the_dead = next(islice(before, 1, None), None) is None
         if self._repeat_at is None and (self._died_at or self._members.suspects()):
             self._repeat_at = now + _FIRST_AFTER_S
 
@@ -126,16 +166,21 @@ class Safeguards:
         if self._repeat_at is None or now < self._repeat_at:
             return []
         self._died_at = {name: at for name, at in self._died_at.items() if now - at < self._config.gossip_to_the_dead_s}
+        self._assign_checks(now)
+        suspects = self._members.suspects()
         dead = [one for name in self._died_at if (one := self._members.get(name)) is not None and one.state is State.DEAD]
-        accused = [*self._members.suspects(), *dead]
-        self._repeat_at = now + _REPEAT_S * max(1.0, len(self._members) / _REPEAT_FLAT_UP_TO) if accused else None
+        self._checked &= {one.name for one in suspects}
+        accused = [*(one for one in suspects if one.name in self._checked), *(dead if self._tells_the_dead else ())]
+        self._repeat_at = now + _REPEAT_S if suspects or dead else None
         checks: list[Effect] = []
         for record in accused:
-            self._members.tell_now(Suspect(record.incarnation, record.name, self._config.name), record.endpoint)
             if record.suspicion is not None:
+                if now < record.suspicion.answered_at + (_ANSWERED_REPEATS - 1) * _REPEAT_S:
+                    continue
                 self._last_check -= 1
                 self._checks[self._last_check] = record.suspicion, now
                 checks.append(CheckLiveness(self._last_check, record.endpoint, _CHECK_TIMEOUT_S))
+            self._members.tell_now(Suspect(record.incarnation, record.name, self._config.name), record.endpoint)
         return checks
 
     def wake_at(self) -> float | None:

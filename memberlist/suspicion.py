@@ -45,7 +45,8 @@ class Suspicion:
         window_s: float = 0.0,
         quorum: int = 2,
     ) -> None:
-        self._confirming: set[str] = {accuser}
+        self.confirming = [accuser]
+        """The accusers that counted, in order."""
         self._accusers = {accuser}  # capped at the quorum, since names can be forged
         self._needed = needed
         self._quorum = quorum
@@ -58,12 +59,18 @@ class Suspicion:
         """Whether this member's own probe of the suspect failed."""
         self.process_gone = False
         """Whether the suspect's host refused a connection."""
+        self.delegated_until = -math.inf
+        """Until when this member leaves the verdict to those that check the suspect's host (safeguards.py)."""
+        self.disputed = False
+        """Whether this member has doubted another's verdict, and so must reach its own."""
+        self.answered_at = -math.inf
+        """When the suspect's host last answered this member's check."""
         self._runs_out = now + timeout_s(0, needed, minimum_s, maximum_s)
 
     @property
     def confirmations(self) -> int:
         """How many accusers after the first counted."""
-        return len(self._confirming) - 1
+        return len(self.confirming) - 1
 
     @property
     def wants_confirmation(self) -> bool:
@@ -73,7 +80,7 @@ class Suspicion:
     @property
     def deadline(self) -> float:
         """When the suspect may be declared dead."""
-        return max(self._runs_out, self.held_until)
+        return max(self._runs_out, self.held_until, self.delegated_until)
 
     @property
     def agreed(self) -> bool:
@@ -84,9 +91,9 @@ class Suspicion:
         """Count an accuser once; return whether it was new and needed, and so should be gossiped."""
         if not self.agreed:
             self._accusers.add(accuser)
-        if self.confirmations >= self._needed or accuser in self._confirming:
+        if self.confirmations >= self._needed or accuser in self.confirming:
             return False
-        self._confirming.add(accuser)
+        self.confirming.append(accuser)
         if self._window_s and self.confirmations == self._needed:
             self._runs_out = now + self._window_s
         else:

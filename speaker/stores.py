@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import lru_cache
 from ipaddress import ip_address
 from typing import Any
 
@@ -156,6 +157,9 @@ def pod_fingerprint(view: objects.Pod) -> object:
     return (view.status.phase, view.status.pod_ip, view.spec.node_name)
 
 
+_pod_ip = lru_cache(maxsize=1 << 13)(ip_address)
+
+
 def other_speakers(pods: Store[objects.Pod], me: NodeName) -> Mapping[IPAddress, NodeName] | None:
     """Return the running speaker Pods on other nodes, by address; None before the API server has listed them."""
     if not pods.synced:
@@ -165,7 +169,7 @@ def other_speakers(pods: Store[objects.Pod], me: NodeName) -> Mapping[IPAddress,
         if view.status.phase != "Running" or view.spec.node_name in {me, ""}:
             continue
         try:
-            found[ip_address(view.status.pod_ip)] = NodeName(view.spec.node_name)
+            found[_pod_ip(view.status.pod_ip)] = NodeName(view.spec.node_name)
         except ValueError:
             continue  # It has no address yet.
     return found

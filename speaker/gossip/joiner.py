@@ -6,18 +6,19 @@ It also reports speakers that respond but share no memberlist key with this one 
 from __future__ import annotations
 
 import asyncio
+import heapq
 import random
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, assert_never
 
 from config.model import IPAddress, NodeName
 from memberlist.agent import Agent
+from memberlist.safeguards import CHECKERS
 from speaker.gossip.joining import Effect, Join, JoinEnded, JoinState, MembersChanged, PodsListed, ReleaseCause, Released
 from speaker.gossip.key_mismatch import KeyMismatches, mismatch_message
 from telemetry.log_protocol import Logger
 
-UNANSWERED_LOGGED_MAX: Final = 16
-"""The most unresponsive Pods to log."""
+PODS_LOGGED_MAX: Final = 16
 
 
 class Joiner:
@@ -25,7 +26,8 @@ class Joiner:
 
     `port` is the memberlist port of all nodes. `members` returns the members, including this one. `others` returns the other
     running speaker Pods by IP, or None until they have been listed. `dirty` is set when this speaker may announce.
-    `on_key_mismatch` gets the node of a live speaker without a common key, and a message.
+    `on_key_mismatch` gets the node of a live speaker without a common key, and a message. `forming` returns whether no member
+    announces yet.
     """
 
     def __init__(
@@ -36,6 +38,7 @@ class Joiner:
         others: Callable[[], Mapping[IPAddress, NodeName] | None],
         on_key_mismatch: Callable[[NodeName, str], None],
         *,
+        forming: Callable[[], bool],
         wake: asyncio.Event,
         dirty: asyncio.Event,
         log: Logger,
@@ -45,6 +48,7 @@ class Joiner:
         self._members = members
         self._others = others
         self._on_key_mismatch = on_key_mismatch
+        self._forming = forming
         self._wake = wake
         self._dirty = dirty
         self._log = log
@@ -65,12 +69,17 @@ class Joiner:
         """Forget all join attempts, for a new agent."""
         self._state = JoinState(random.Random())  # noqa: S311 - picks Pods, not a secret
         self._listed: Mapping[IPAddress, NodeName] | None = None
-        self._known_members: frozenset[NodeName] = frozenset()
+        self._known = MembersChanged(frozenset())
 
     @property
     def join_wait(self) -> str:
         """What joining waits for; empty once this speaker has joined or is alone."""
         return self._state.join_wait
+
+    @property
+    def settled(self) -> bool:
+        """Whether the membership has stopped growing since this speaker joined."""
+        return self._state.settled
 
     def wake_at(self) -> float | None:
         """Return when sync() is due next."""
@@ -81,10 +90,11 @@ class Joiner:
         now = asyncio.get_running_loop().time()
         effects = self._sync_members(now)
         others = self._others()
-        if others is not None and others != self._listed:
+        if others is not None and others is not self._listed and others != self._listed:
             self._listed = others
             self.key_mismatches.listed(others)
-            self._log.info("speaker_pods_listed", others=sorted(others.values()))
+            names = {"others": sorted(others.values())} if len(others) <= PODS_LOGGED_MAX else {}
+            self._log.info("speaker_pods_listed", count=len(others), **names)
             effects += self._state.handle(PodsListed(others), now)
         self._perform([*effects, *self._state.tick(now)], agent, group)
         join_wait = "" if self.released else self.join_wait
@@ -106,11 +116,11 @@ class Joiner:
             self._dirty.set()
 
     def _sync_members(self, now: float) -> list[Effect]:
-        members = self._members()
-        if members == self._known_members:
+        members, forming = self._members(), not self.released and self._forming()
+        if members is self._known.names and forming == self._known.forming:
             return []
-        self._known_members = members
-        return self._state.handle(MembersChanged(members), now)
+        self._known = MembersChanged(members, forming, search=self._me in heapq.nsmallest(CHECKERS, members))
+        return self._state.handle(self._known, now)
 
     def _perform(self, effects: Sequence[Effect], agent: Agent, group: asyncio.TaskGroup) -> None:
         for effect in effects:
@@ -125,6 +135,7 @@ class Joiner:
                         self._never_joined = frozenset((self._listed or {}).values())
                     self.released = True
                     self._dirty.set()
+                    self._wake.set()
                 case _:
                     assert_never(effect)
         if self._never_joined:
@@ -172,6 +183,6 @@ class Joiner:
         among = (len(self._members()), id(self._listed))
         if among != self._unanswered_among:
             self._unanswered_among, self._unanswered = among, set()
-        if seed not in self._unanswered and len(self._unanswered) < UNANSWERED_LOGGED_MAX:
+        if seed not in self._unanswered and len(self._unanswered) < PODS_LOGGED_MAX:
             self._unanswered.add(seed)
             self._log.info("join_unanswered", seed=str(seed))

@@ -4,6 +4,9 @@ A speaker that has just started sees only itself and would win every election. S
 memberlist cluster or can assume that it is alone. It contacts a few random speaker Pods at a time until enough have answered;
 each answer lists all members. joiner.py feeds it the speaker Pods, the members and the result of each attempt, and carries out
 its effects.
+
+When all speakers start together, the first to join would take IPs that belong to the others. So while no member announces yet, a
+speaker also waits for as long as the membership grows.
 """
 
 from __future__ import annotations
@@ -27,7 +30,8 @@ ANSWERS_NEEDED = 3
 AFTER_ANSWER_S = 1.0
 """How long to keep contacting further Pods after the first answer."""
 ALONE_S = 3.0
-"""How long no other speaker Pod must be listed before this speaker assumes that it is alone."""
+"""How long no other speaker Pod must be listed before this speaker assumes that it is alone, and no member must have joined
+before the membership counts as settled."""
 JOIN_WAIT_MAX_S = 15.0
 """The longest that unresponsive Pods can hold back announcements."""
 SETTLE_S = 0.05
@@ -54,9 +58,14 @@ class PodsListed(msgspec.Struct, frozen=True):
 
 
 class MembersChanged(msgspec.Struct, frozen=True):
-    """The names of all members, our own included."""
+    """The names of all members, our own included. The cluster is `forming` while none of them announces.
+
+    In a majority, only the speakers that `search` contact Pods that are no members, so that a dead node is not called by all.
+    """
 
     names: frozenset[NodeName]
+    forming: bool = False
+    search: bool = True
 
 
 class JoinEnded(msgspec.Struct, frozen=True):
@@ -111,6 +120,10 @@ class JoinState:
         self._lost_at: dict[NodeName, float] = {}
         self._has_lost = False
         self._released = False
+        self._forming, self._search = False, True
+        self._largest, self._settles_at = 1, 0.0
+        self.settled = False
+        """Whether this speaker is released and the membership has once stopped growing."""
         self._alone_since: float | None = None
         self._listed_since: float | None = None
         self._answered_at: float | None = None
@@ -126,6 +139,8 @@ class JoinState:
             return "the API server has not listed the speaker Pods yet"
         if not self._others:
             return f"no other speaker Pod is known; waiting {ALONE_S:g} s in case one appears"
+        if self._forming and len(self._members) > 1:
+            return "the other speakers are still starting"
         return f"{len(self._others)} other speaker Pods are listed, but none has been joined yet"
 
     @property
@@ -139,6 +154,7 @@ class JoinState:
             case PodsListed():
                 self._listed(event.others, now)
             case MembersChanged():
+                self._forming, self._search = event.forming, event.search
                 self._change_members(event.names, now)
             case JoinEnded():
                 self._in_flight.discard(event.seed)
@@ -159,14 +175,19 @@ class JoinState:
             self._contacted, self._answers, self._next_batch_at = set(), 0, now if missing else None
         if self._next_batch_at is not None and now >= self._next_batch_at:
             effects += self._next_batch(now)
+        if now >= self._settles_at:
+            self._settles_at = 0.0
         if not self._released and (released := self._release(now)) is not None:
             self._released = True
             effects.append(released)
+        self.settled |= self._released and not self._settles_at
         return effects
 
     def wake_at(self) -> float | None:
         """Return when tick() is due next; None if only an event can change anything."""
         times = [at for at in (self._next_round_at, self._next_batch_at) if at is not None]
+        if self._settles_at:
+            times.append(self._settles_at)
         if not self._released:
             times += [
                 since + wait
@@ -175,7 +196,7 @@ class JoinState:
                     (self._listed_since, JOIN_WAIT_MAX_S),
                     (self._answered_at if self._next_batch_at is None else None, SETTLE_S),
                 )
-                if since is not None
+                if since is not None and (wait == ALONE_S or not self._is_growing())
             ]
         return min(times, default=None)
 
@@ -217,6 +238,9 @@ class JoinState:
         lost = self._members - names
         self._members = names
         self._has_lost |= bool(lost)
+        in_time = self._released or self._listed_since is None or now < self._listed_since + 2 * JOIN_WAIT_MAX_S
+        if len(names) > self._largest and in_time and not self.settled:
+            self._largest, self._settles_at = len(names), now + ALONE_S
         known = self._lost_at | dict.fromkeys(lost, now)
         self._lost_at = {node: at for node, at in known.items() if node not in names and now - at <= LOST_FOR_S}
         if lost and not self._in_flight and self._recently_lost(now):
@@ -240,13 +264,21 @@ class JoinState:
     def _missing(self) -> list[IPAddress]:
         """Return the listed Pods that are neither members nor being contacted."""
         others = self._others or {}
+        if self._released and not self._search and 2 * len(self._members) > len(others) + 1:
+            return []
         return [address for address, node in others.items() if node not in self._members and address not in self._in_flight]
+
+    def _is_growing(self) -> bool:
+        return self._forming and bool(self._settles_at)
 
     def _release(self, now: float) -> Released | None:
         if self._others is None:
             return None
         if self._others and not self._in_flight and not self._missing():
             return Released(ReleaseCause.JOINED, "all listed speakers are members")
+        if self._is_growing():
+            everybody = self._members.issuperset(self._others.values())
+            return Released(ReleaseCause.JOINED, "all listed speakers are members") if everybody and self._others else None
         overdue = self._listed_since is not None and now >= self._listed_since + JOIN_WAIT_MAX_S
         settled = self._answered_at is not None and (not self._in_flight or now >= self._answered_at + SETTLE_S)
         if settled and (self._next_batch_at is None or overdue):

@@ -137,8 +137,17 @@ class Membership:
         self._address = OwnAddress(self.configured_address)
         self.view = MemberView(me)
         self._patience_reason = ""
+        self._settled = False
         self._joiner = Joiner(
-            me, self._config.bind_port, lambda: self.view.names, others, on_key_mismatch, wake=wake, dirty=dirty, log=log
+            me,
+            self._config.bind_port,
+            lambda: self.view.names,
+            others,
+            on_key_mismatch,
+            forming=self._is_forming,
+            wake=wake,
+            dirty=dirty,
+            log=log,
         )
         self._partition = PartitionMonitor(read_own_node, dirty, log)
         self._peers = Peers(me)
@@ -188,7 +197,11 @@ class Membership:
 
     def _publish_patience(self) -> None:
         if self._agent is not None and not self._left:
-            self._agent.be_patient(self._patience_reason, ask_others=bool(self._patience_reason))
+            reason = self._patience_reason or ("" if self._settled else "the membership has not settled yet")
+            self._agent.be_patient(reason, ask_others=bool(self._patience_reason))
+
+    def _is_forming(self) -> bool:
+        return self.view.all_ours and not self._peers.announcing
 
     def is_cut_off(self, now: float) -> bool:
         """Return whether this speaker seems to have no contact with the others."""
@@ -282,6 +295,7 @@ class Membership:
         self._local_info.repeat()
         self.view.reset()
         agent = await self._start()
+        self._settled = False
         self._publish_patience()
         self._wake.set()
         async with asyncio.TaskGroup() as group:
@@ -290,6 +304,9 @@ class Membership:
             while not self._may_move():
                 self._publish_local_info(agent)
                 self._joiner.sync(agent, group)
+                if self._joiner.settled and not self._settled:
+                    self._settled = True
+                    self._publish_patience()
                 await wait_until(self._wake, self._joiner.wake_at())
                 self._wake.clear()
             await self.leave(timeout_s=MOVE_LEAVE_S)
@@ -388,6 +405,8 @@ class Membership:
 
     def _on_user_data(self, data: bytes) -> None:
         """Handle another speaker's user messages: its SpeakerInfo, or sticky table entries."""
+        if self._joiner.join_wait:
+            self._wake.set()
         for line in data.splitlines():
             if self._peers.learn(line, self.view):
                 self._healed_partitions += 1

@@ -91,6 +91,8 @@ class Peers:
         self._me = me
         self._infos: dict[NodeName, SpeakerInfo] = {}
         self._lost: dict[NodeName, None] = {}
+        self.announcing = False
+        """Whether any other speaker has said that it announces."""
         self.macs: Mapping[NodeName, Collection[bytes]] = MappingProxyType({})
         """The MAC addresses that each speaker announces with. Replaced, never mutated."""
 
@@ -113,6 +115,7 @@ class Peers:
         if before is not None and info.number < before.number and not appears:
             return False
         self._infos[info.node] = info
+        self.announcing |= info.announcing
         if before is None or info.macs != before.macs:
             self.macs = MappingProxyType({**self.macs, info.node: info.macs})
         self._lost.pop(info.node, None)

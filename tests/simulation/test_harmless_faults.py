@@ -1,6 +1,7 @@
 """Harmless faults move no IP and withdraw no route, and a real fault moves only the faulty node's IPs. See speakers.py."""
 
 import asyncio
+import gc
 import os
 import random
 from contextlib import asynccontextmanager
@@ -233,7 +234,7 @@ def test_one_speakers_request_makes_all_patient_unless_the_profile_is_explicit(f
 
 
 @pytest.mark.parametrize("flags", [(), FAST])
-@pytest.mark.parametrize("size", [2, 4])
+@pytest.mark.parametrize("size", [2, 4, 8] if LONG else [2, 4])
 def test_a_slow_link_moves_nothing(size, flags, monkeypatch):
     async def main(seed):
         async with a_site(size, seed, monkeypatch, flags) as site:
@@ -272,6 +273,27 @@ def test_a_switch_reboot_leaves_one_owner_and_no_hold_down(ports, seconds, flags
                 assert {name: one.faults for name, one in health.items()} == dict.fromkeys(site.hosts, ())
             await settled(site)
             assert site.moves == []
+
+    run(main)
+
+
+@pytest.mark.parametrize("absent", [0, 1])
+def test_speakers_that_start_together_announce_each_ip_only_where_it_stays(absent, monkeypatch):
+    async def main():
+        site = Site(6, 0, monkeypatch, FAST)
+        hosts = list(site.hosts.values())
+        for host in hosts:
+            site.set_pod(host, running=True)
+        try:
+            for host in hosts[absent:]:
+                site.start(host)
+                await asyncio.sleep(2)
+            await asyncio.sleep(1.5)
+            gc.unfreeze()
+            assert site.owner.keys() == site.home.keys()
+            assert {home for _, _, home, _ in site.moves} == {host.name for host in hosts[:absent]}
+        finally:
+            await site.down()
 
     run(main)
 

@@ -33,6 +33,9 @@ class Voters(Ring):
         self._quorums = {name: Quorum(hosts, lambda: self.nodes) for name, hosts in self.hosts.items()}
         self._timers: set[tuple[str, float]] = set()
         self._cut_at: dict[tuple[str, str], float] = {}
+        self._form()
+
+    def _form(self) -> None:
         self.join_all()
 
     def marked(self) -> list[str]:

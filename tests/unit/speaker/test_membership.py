@@ -122,7 +122,8 @@ async def test_two_speakers_meet_and_may_announce() -> None:
         report = a.member.report()
         assert [one["name"] for one in report["members"]] == ["a", "b"]  # type: ignore[attr-defined]  # JSON-like.
         assert [one["profile"] for one in report["members"]] == ["subsecond"] * 2  # type: ignore[attr-defined]  # JSON-like.
-        assert report["profile"] == "subsecond"
+        await until(lambda: not a.member.patient, "the membership has settled")
+        assert [facts["profile"] for facts in a.log.facts("gossip_profile_changed")] == ["patient", "subsecond"]
         await until(lambda: a.member.speakers.node_of and b.member.speakers.node_of, "both have told their MAC addresses")
         assert a.member.speakers.node_of == {bytes.fromhex("020000000002"): "b"}
         assert b.member.speakers.node_of == {bytes.fromhex("020000000001"): "a"}
@@ -306,7 +307,7 @@ async def test_beside_a_foreign_member_a_speaker_is_balanced_until_that_one_leav
     async with running(a):
         await foreign.start()
         await until(lambda: a.member.report()["profile"] == "balanced", "it slows down")
-        assert a.log.facts("gossip_profile_changed")[0] == {
+        assert a.log.facts("gossip_profile_changed")[-1] == {
             "profile": "balanced",
             "configured": "subsecond",
             "reason": "go runs another memberlist implementation",
