@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import lru_cache
 from ipaddress import IPv6Address, ip_address
 from types import MappingProxyType
@@ -38,7 +38,7 @@ from kube import objects
 from kube.error_isolation import Failures
 from kube.objects import ObjectKey
 from kube.store import Store
-from speaker.decide import interfaces, penalties
+from speaker.decide import affected, interfaces, penalties
 from speaker.decide.backlog import Changes
 from speaker.decide.health import IGNORED, Health
 from speaker.decide.world import NO_LABELS, Cluster, Link, Node, Service, TrafficPolicy, World
@@ -86,6 +86,7 @@ class Observer:
         """The interfaces that are not excluded, including those on which no socket can be opened."""
         self.compiled: Compiled = Compiled(EMPTY, (), MappingProxyType({}))
         self._bgp_known = False
+        self._selected_labels: frozenset[str] = frozenset()
         self._count_endpoints = False
         self.endpoint_changes = 0
         """Increases whenever the endpoints of a LoadBalancer Service change."""
@@ -148,11 +149,16 @@ class Observer:
             holders,
             self._excluded,
         )
-        lost, all_services = _compare(before.cluster, cluster)
-        all_services |= resync
-        if (changed or lost) and any(one.election is Election.SPREAD for one in cluster.config.l2_advertisements):
+        nodes = affected.compare(before.cluster, cluster, before.me)
+        all_services = nodes.everything or resync
+        if (nodes.lost or nodes.touched) and not all_services:
+            changed |= _entangled(self.world, before.cluster, nodes.lost | nodes.touched)
+        spread = any(one.election is Election.SPREAD for one in cluster.config.l2_advertisements)
+        if spread and (changed or nodes.lost or nodes.touched):
             all_services = True  # A new or removed address may move others.
-        return Changes(changed, lost, all_services, own)
+        if all_services or not nodes.touched:
+            return Changes(changed, nodes.lost, all_services, own)
+        return Changes(changed, nodes.lost, all_services, own, nodes.touched, penalties.demoted(cluster))
 
     def _observe_cluster(
         self, before: Cluster, members: frozenset[NodeName] | None, health: Health, *, all_ours: bool
@@ -166,28 +172,32 @@ class Observer:
             *self.stores.bgp.values(),
         )
         changed = any([store.take_changed() for store in sources]) or self._resync  # noqa: C419 - drains every store
-        if self.stores.nodes.take_changed() or self._resync:
-            changed |= any(len(store) for store in self.stores.bgp.values())
-            nodes = self._nodes(before.nodes)
+        stale: Collection[str] = self.stores.nodes.take_changed()
+        changed |= bool(stale) and any(len(store) for store in self.stores.bgp.values())
         if self._bgp_known != self.stores.bgp_known:
             self._bgp_known = changed = True
         if changed:
             config = self._compile()
+            selected, self._selected_labels = self._selected_labels, _selected_labels(config)
+            if selected != self._selected_labels or self._resync:
+                stale = {*before.nodes, *self.stores.nodes.snapshot()}
+        if stale:
+            nodes = self._nodes(before.nodes, stale)
         known = before.config, before.nodes, before.members, before.all_ours, before.health
         if (config, nodes, members, all_ours, health) == known:
             return before
         return Cluster(config, nodes, members, before.honour_exclude_label, all_ours, health)
 
-    def _nodes(self, before: Mapping[NodeName, Node]) -> Mapping[NodeName, Node]:
-        """Return all Nodes; one that cannot be converted keeps its previous version."""
-        nodes: dict[NodeName, Node] = {}
-        for key, view in self.stores.nodes.snapshot().items():
-            name = NodeName(key)
-            with self.failures.isolate(f"Node {name}", READING) as attempt:
-                nodes[name] = node_of(view)
-            if attempt.failed and name in before:
-                nodes[name] = before[name]
-        return nodes
+    def _nodes(self, before: Mapping[NodeName, Node], stale: Collection[str]) -> Mapping[NodeName, Node]:
+        """Return all Nodes with the `stale` ones converted again; one that cannot be converted keeps its previous version."""
+        nodes = dict(before)
+        for name in map(NodeName, sorted(stale)):
+            if (view := self.stores.nodes.get(ObjectKey(name))) is None:
+                nodes.pop(name, None)
+                continue
+            with self.failures.isolate(f"Node {name}", READING):
+                nodes[name] = node_of(view, self._selected_labels)
+        return before if nodes == before else nodes
 
     def _compile(self) -> Config:
         namespaces = {view.metadata.name: view.metadata.labels or {} for view in self.stores.namespaces.snapshot().values()}
@@ -278,21 +288,22 @@ def _reindex(
         sharers[new.addresses[0]] = tuple(sorted((*sharers.get(new.addresses[0], ()), key)))
 
 
-def _compare(before: Cluster, after: Cluster) -> tuple[frozenset[NodeName], bool]:
-    """Return the nodes that were lost, and whether anything else changed."""
-    if after is before:
-        return frozenset(), False
-    lost_members = (before.members or frozenset()) - (after.members or frozenset())
-    lost_nodes = frozenset(before.nodes.keys() - after.nodes.keys())
-    remaining = {name: node for name, node in before.nodes.items() if name not in lost_nodes}
-    only_losses = (
-        (before.config, before.all_ours) == (after.config, after.all_ours)
-        and remaining == after.nodes
-        and penalties.same_ranking(before, after)
-        and (before.members is None) == (after.members is None)
-        and (after.members or frozenset()) <= (before.members or frozenset())
-    )
-    return lost_members | lost_nodes, not only_losses
+def _selected_labels(config: Config) -> frozenset[str]:
+    """Return the Node labels that a selector names. No other label can affect a decision."""
+    selectors = [preference.selector for one in config.l2_advertisements for preference in one.preferences]
+    for kind in (config.l2_advertisements, config.bgp_advertisements, config.peers):
+        selectors += [selector for one in kind for selector in one.node_selectors]
+    return frozenset(requirement.key for selector in selectors for requirement in selector.requirements)
+
+
+def _entangled(world: World, before: Cluster, nodes: frozenset[NodeName]) -> set[ServiceKey]:
+    """Return the Services that these nodes can affect other than by their rank: through another Service, or an IP that they have."""
+    versions = (cluster.nodes.get(name) for cluster in (before, world.cluster) for name in nodes)
+    own = {address for node in versions if node is not None for address in node.addresses}
+    held = {address for address, node in world.holders.items() if node in nodes}
+    found = {key for keys in world.sharers.values() if len(keys) > 1 for key in keys}
+    found.update(key for address in held for key in world.sharers.get(address, ()))
+    return found.union(key for key, one in world.services.items() if one.transfer or not own.isdisjoint(one.addresses))
 
 
 def service_of(
@@ -353,12 +364,12 @@ def _usable(endpoint: objects.Endpoint) -> bool:
     return endpoint.is_ready or endpoint.conditions.serving is True
 
 
-def node_of(view: objects.Node) -> Node:
-    """Convert a Node."""
+def node_of(view: objects.Node, keep: Collection[str] | None = None) -> Node:
+    """Convert a Node, with only the labels to `keep` if they are given."""
     labels = view.metadata.labels or {}
     return Node(
         NodeName(view.metadata.name),
-        MappingProxyType(labels),
+        MappingProxyType(labels if keep is None else {key: labels[key] for key in keep if key in labels}),
         view.network_unavailable,
         EXCLUDE_LABEL in labels,
         node_addresses.read((one.type, one.address) for one in view.status.addresses or ()),

@@ -12,7 +12,9 @@ from collections.abc import Iterable, Mapping, Sequence
 import msgspec
 
 from config.model import IPAddress, NodeName, ServiceKey
+from speaker.decide.affected import may_change
 from speaker.decide.plan import Decision
+from speaker.decide.world import Service
 
 SERVICES_PER_BATCH = 50
 """Each Service may cost a few frames, log lines and an Event."""
@@ -24,16 +26,19 @@ class Changes(msgspec.Struct, frozen=True):
     """What changed since the previous World.
 
     `services` were added, updated or deleted. `lost` are nodes that are no longer candidates. With `all_services` any decision
-    may change; with `own_services`, those that this node won (its interfaces or its permission to announce changed).
+    may change; with `own_services`, those that this node won (its interfaces or its permission to announce changed). `touched`
+    nodes have returned or may rank differently, and `demoted` are then all that may have a penalty; see affected.py.
     """
 
     services: frozenset[ServiceKey] = frozenset()
     lost: frozenset[NodeName] = frozenset()
     all_services: bool = False
     own_services: bool = False
+    touched: frozenset[NodeName] = frozenset()
+    demoted: frozenset[NodeName] = frozenset()
 
     def __bool__(self) -> bool:
-        return bool(self.services or self.lost or self.all_services or self.own_services)
+        return bool(self.services or self.lost or self.all_services or self.own_services or self.touched)
 
 
 class Backlog:
@@ -50,7 +55,7 @@ class Backlog:
         self,
         changes: Changes,
         decisions: Mapping[ServiceKey, Decision],
-        services: Iterable[ServiceKey],
+        services: Mapping[ServiceKey, Service],
         me: NodeName,
         requested: Sequence[IPAddress] = (),
     ) -> None:
@@ -69,6 +74,16 @@ class Backlog:
             return
         if changes.lost:
             self._put(2, [key for key, one in decisions.items() if not changes.lost.isdisjoint(one.ranking)])
+        if changes.touched:
+            known = ((key, decisions.get(key), service) for key, service in services.items())
+            self._put(
+                2,
+                [
+                    key
+                    for key, one, service in known
+                    if one is None or may_change(one, service, changes.touched, changes.demoted)
+                ],
+            )
         if changes.own_services:
             self._put(2, [key for key, one in decisions.items() if one.winner == me])
 

@@ -200,6 +200,8 @@ def candidates(match: Match, service: Service, cluster: Cluster) -> tuple[NodeNa
     reached = _selected_candidates(tuple(one.name for one in match.advertisements), cluster)
     if service.policy is TrafficPolicy.CLUSTER and not match.node_ips:
         return reached  # The usual case: thousands of nodes need not be checked again for each Service.
+    if service.policy is TrafficPolicy.LOCAL:
+        reached = tuple(sorted(service.ready_nodes))
     return tuple(node for node in reached if _eligibility(match, service, node, cluster) is ELIGIBLE)
 
 

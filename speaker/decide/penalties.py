@@ -10,7 +10,7 @@ from config.model import Config, IPAddress, NodeName
 from config.networks import Network
 from speaker.decide import election
 from speaker.decide.election import Ineligible, Match
-from speaker.decide.health import ADDRESSES_MAX, Penalty, agreed_rules
+from speaker.decide.health import ADDRESSES_MAX, Penalty
 from speaker.decide.world import Cluster, Service, World
 
 
@@ -29,7 +29,7 @@ def _bounds(network: Network) -> tuple[int, int]:
 
 def penalties(service: Service, world: World) -> Mapping[NodeName, int]:
     """Return the layer 2 penalty of each node that has one. Services that share an IP get the same result."""
-    if not _faulty(world.cluster) and not _partial_subnets(world.cluster):
+    if not _faulty(world.cluster) and not partial_subnets(world.cluster):
         return {}
     worst: dict[tuple[NodeName, IPAddress], Penalty] = {}
     for node, address, penalty, _ in _findings(service, world):
@@ -40,11 +40,9 @@ def penalties(service: Service, world: World) -> Mapping[NodeName, int]:
     return total
 
 
-def same_ranking(before: Cluster, after: Cluster) -> bool:
-    """Return True if the change in health between two states of the cluster cannot affect any decision."""
-    if agreed_rules(before.health) != agreed_rules(after.health):
-        return False
-    return before.health == after.health or not any(_faulty(one) or _partial_subnets(one) for one in (before, after))
+def demoted(cluster: Cluster) -> frozenset[NodeName]:
+    """Return the nodes that may have a penalty for some Service."""
+    return frozenset(_faulty(cluster)).union(*partial_subnets(cluster).values())
 
 
 def explain(service: Service, world: World, node: NodeName) -> str:
@@ -71,7 +69,7 @@ def _findings(service: Service, world: World) -> Iterator[tuple[NodeName, IPAddr
 
 def _in_other_subnets(address: IPAddress, found: Match, cluster: Cluster) -> frozenset[NodeName]:
     """Return the nodes that lack the IP's subnet while others have it. Named interfaces and preferred nodes need no address."""
-    outside = [nodes for network, nodes in _partial_subnets(cluster).items() if address in network]
+    outside = [nodes for network, nodes in partial_subnets(cluster).items() if address in network]
     if not outside or any(one.interfaces for one in found.advertisements):
         return frozenset()
     return frozenset.intersection(*outside).difference(election.scores(found, cluster))
@@ -83,7 +81,7 @@ def _faulty(cluster: Cluster) -> tuple[NodeName, ...]:
 
 
 @lru_cache(maxsize=2)
-def _partial_subnets(cluster: Cluster) -> Mapping[Network, frozenset[NodeName]]:
+def partial_subnets(cluster: Cluster) -> Mapping[Network, frozenset[NodeName]]:
     """Return the nodes outside each subnet that has a pool; empty if there are none at all."""
     inside: dict[Network, set[NodeName]] = {}
     for node, health in cluster.health.items():

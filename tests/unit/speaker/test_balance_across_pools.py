@@ -13,7 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from config.model import AddressRange, Election, NodeName, Pool, PoolName
-from speaker.decide import penalties
+from speaker.decide import affected
 from speaker.decide.election import elect
 from speaker.decide.health import Rules
 from speaker.decide.plan import decide
@@ -64,7 +64,7 @@ def test_nothing_moves_while_a_peer_stands_in_for_a_speaker_of_either_kind() -> 
 
 def test_the_last_upgrade_has_every_service_decided_again_and_lbctl_follows() -> None:
     after = world_of(dict.fromkeys(NODES, NEW)).cluster
-    assert not penalties.same_ranking(world_of({**dict.fromkeys(NODES, NEW), NODES[2]: RELEASED}).cluster, after)
+    assert affected.compare(world_of({**dict.fromkeys(NODES, NEW), NODES[2]: RELEASED}).cluster, after, NODES[0]).everything
     assert status.read(json.loads(json.dumps({"health": status.write(after.health)}))) == after.health
 
 

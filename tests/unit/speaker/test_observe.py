@@ -274,14 +274,22 @@ def test_a_lost_node_is_named_too() -> None:
     assert harness.observe() == Changes(lost=nodes("b"))
 
 
-def test_a_new_member_and_a_new_label_concern_everybody() -> None:
+def test_a_new_member_is_named_and_a_label_counts_only_once_a_selector_names_it() -> None:
     harness = ObserverHarness()
     harness.members = nodes("a")
     harness.observe()
     harness.members = nodes("a b")
-    assert harness.observe() == Changes(all_services=True)
+    assert harness.observe() == Changes(touched=nodes("b"))
+    world = harness.observer.world
     harness.put(harness.stores.nodes, node("b", {"rack": "1"}), by=node_fingerprint)
+    assert not harness.observe()
+    assert harness.observer.world is world
+    selecting = advertisement("rack", nodeSelectors=[{"matchLabels": {"rack": "1"}}])
+    harness.put(harness.stores.advertisements, selecting, by=config_fingerprint)
     assert harness.observe() == Changes(all_services=True)
+    assert harness.observer.world.cluster.nodes["b"].labels == {"rack": "1"}
+    harness.put(harness.stores.nodes, node("b", {"rack": "2"}), by=node_fingerprint)
+    assert harness.observe() == Changes(touched=nodes("b"))
 
 
 def test_where_addresses_are_balanced_a_new_service_concerns_everybody() -> None:
