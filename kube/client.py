@@ -10,15 +10,25 @@ import asyncio
 import builtins
 import functools
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager
 from enum import Enum
 from typing import Any, Final, TypeVar
 
 import msgspec
 
-from kube.decode import EventKind, Listing, Undecoded, WatchEvent, decode_event, decode_object, decode_page
-from kube.errors import Gone, Malformed
-from kube.objects import KeyedObject, ObjectKey
+from kube.decode import (
+    BATCH_BYTES,
+    EventKind,
+    Listing,
+    ListReader,
+    Undecoded,
+    WatchEvent,
+    decode_event,
+    decode_object,
+    decode_page,
+)
+from kube.errors import Gone, Malformed, Unreachable
+from kube.objects import KeyedObject
 from kube.resources import Resource
 from kube.staleness import Freshness, stale_seconds
 from kube.transport import CALL_LIMIT_S, JSON, Request, Transport
@@ -29,8 +39,6 @@ T = TypeVar("T", bound=KeyedObject)
 
 PAGE_SIZE: Final = 500
 LIST_LIMIT_S: Final = 60.0
-STREAM_IDLE_S: Final = 5.0
-"""How long a streaming list may go without a new object or its end-of-list bookmark."""
 WATCH_GRACE_S: Final = 10.0
 """How much longer than its timeoutSeconds a watch may be silent. A live server has ended it by then."""
 
@@ -109,7 +117,7 @@ class KubeClient(Transport):
         selectors = [*_selectors(label_selector, field_selector)]
         path = resource.path(namespace=namespace)
         if at_least:
-            return await self._pages(resource, path, [*_not_older_than(at_least), *selectors])
+            return await self._whole_list(resource, Request("GET", path, [*_not_older_than(at_least), *selectors]))
         try:
             return await self._pages(resource, path, [("limit", str(PAGE_SIZE)), *selectors])
         except Gone:
@@ -134,46 +142,18 @@ class KubeClient(Transport):
             if not token:
                 return Listing(items, tuple(undecoded), version)
 
-    async def stream_all(
-        self,
-        resource: Resource[T],
-        *,
-        at_least: str,
-        namespace: str | None = None,
-        label_selector: str = "",
-        field_selector: str = "",
-    ) -> Listing[T]:
-        """Like list_all with `at_least`, but as a streaming list (WatchList).
-
-        Raises:
-            Malformed: the end-of-list bookmark did not arrive.
-            KubeError: the server rejected the request; the status depends on its version and on etcd's.
-        """
-        found: dict[ObjectKey, T | Undecoded] = {}
-        watch = self.open_watch(
-            resource,
-            resource_version=at_least,
-            namespace=namespace,
-            label_selector=label_selector,
-            field_selector=field_selector,
-            timeout_s=LIST_LIMIT_S,
-            send_initial_events=True,
-        )
-        with suppress(TimeoutError):
-            async with watch as events, asyncio.timeout(STREAM_IDLE_S) as idle:
-                async for event in events:
-                    if event.initial_events_end:
-                        undecoded = tuple(one for one in found.values() if isinstance(one, Undecoded))
-                        items = [one for one in found.values() if not isinstance(one, Undecoded)]
-                        return Listing(items, undecoded, event.resource_version)
-                    if event.kind is EventKind.ADDED:
-                        idle.reschedule(asyncio.get_running_loop().time() + STREAM_IDLE_S)
-                    one = event.undecoded if event.object is None else event.object
-                    if one is not None and event.kind is EventKind.DELETED:
-                        found.pop(ObjectKey(one.key), None)
-                    elif one is not None:
-                        found[ObjectKey(one.key)] = one
-        raise Malformed(f"the streaming list of {resource.plural} had no end-of-list bookmark")
+    async def _whole_list(self, resource: Resource[T], request: Request) -> Listing[T]:
+        """Return an unpaginated list. The API server compresses it, unlike the events of a streaming list."""
+        reader = ListReader(resource)
+        try:
+            async with asyncio.timeout(LIST_LIMIT_S), self.stream(request, 2 * LIST_LIMIT_S) as chunks:
+                async for chunk in chunks:
+                    for start in range(0, len(chunk), BATCH_BYTES):
+                        reader.feed(chunk[start : start + BATCH_BYTES])
+                        await asyncio.sleep(0)
+        except TimeoutError:
+            raise Unreachable(f"GET {request.path}: the list did not end in {LIST_LIMIT_S:g} s", phase="exchange") from None
+        return reader.end()
 
     async def create(self, resource: Resource[T], body: object, *, namespace: str | None = None) -> T:
         """Create an object; `body` is a Struct or plain JSON values."""
@@ -276,23 +256,19 @@ class KubeClient(Transport):
         label_selector: str = "",
         field_selector: str = "",
         timeout_s: float = 300.0,
-        send_initial_events: bool = False,
         batched: bool = False,
     ) -> AsyncGenerator[AsyncGenerator[WatchEvent[T], None], None]:
         """Open a watch. The server has accepted it when the `with` block is entered.
 
-        With `send_initial_events`, it starts with all existing objects and a bookmark. With `batched`, events may be delayed
-        slightly under load, which saves CPU.
+        With `batched`, events may be delayed slightly under load, which saves CPU.
         """
         query = [
             ("watch", "true"),
             ("allowWatchBookmarks", "true"),
-            *(_not_older_than(resource_version) if send_initial_events else [("resourceVersion", resource_version)]),
+            ("resourceVersion", resource_version),
             ("timeoutSeconds", str(max(1, round(timeout_s)))),
             *_selectors(label_selector, field_selector),
         ]
-        if send_initial_events:
-            query.append(("sendInitialEvents", "true"))
         request = Request("GET", resource.path(namespace=namespace), query)
         async with (
             self.stream(request, timeout_s + WATCH_GRACE_S, batched=batched) as chunks,

@@ -6,6 +6,7 @@ An undecodable object is reported by key and does not affect the others.
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from enum import StrEnum
 from typing import Final, Generic, TypeVar
 
@@ -55,8 +56,6 @@ class WatchEvent(msgspec.Struct, Generic[T], frozen=True):
     object: T | None
     resource_version: str
     undecoded: Undecoded | None = None
-    initial_events_end: bool = False
-    """Marks the bookmark that ends the initial events of a streaming list."""
 
 
 class _ListMeta(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
@@ -82,7 +81,6 @@ class _Name(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
 
 class _BookmarkMeta(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     resource_version: str = ""
-    annotations: dict[str, str] | None = None
 
 
 class _Bookmark(msgspec.Struct, frozen=True, kw_only=True):
@@ -106,7 +104,10 @@ _READ_LINE: Final = msgspec.json.Decoder(_WatchLine)
 _READ_STATUS: Final = msgspec.json.Decoder(Status)
 _READ_BOOKMARK: Final = msgspec.json.Decoder(_Bookmark)
 _READ_IDENTITY: Final = msgspec.json.Decoder(_Identified)
-_INITIAL_EVENTS_END: Final = "k8s.io/initial-events-end"
+_ITEMS: Final = b'"items":['
+_NEXT_ITEM: Final = (b',{"metadata":', b',{"apiVersion":')
+"""How built-in and custom resources begin in a list."""
+BATCH_BYTES: Final = 1 << 18
 
 
 def decode_object(resource: Resource[T], document: bytes) -> T:
@@ -139,6 +140,49 @@ def decode_page(resource: Resource[T], body: bytes) -> tuple[Listing[T], str]:
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             undecoded.append(_undecoded(_key_in(raw), error))
     return Listing(items, tuple(undecoded), page.metadata.resource_version), page.metadata.continue_
+
+
+class ListReader(Generic[T]):
+    """Decodes an unpaginated list while it arrives, so that the document is never in memory as a whole.
+
+    It cuts where an item seems to begin. If that was inside an item, the part before is no JSON, and it waits for more.
+    """
+
+    def __init__(self, resource: Resource[T]) -> None:
+        self._resource = resource
+        self._pending = bytearray()
+        self._cut_at = BATCH_BYTES
+        self._items: list[T] = []
+        self._undecoded: list[Undecoded] = []
+
+    def feed(self, data: bytes) -> None:
+        """Take the next bytes."""
+        pending = self._pending
+        pending += data
+        if len(pending) < self._cut_at:
+            return
+        self._cut_at = 2 * len(pending)
+        start, cut = pending.find(_ITEMS) + len(_ITEMS), max(map(pending.rfind, _NEXT_ITEM))
+        if len(_ITEMS) <= start < cut:
+            with suppress(Malformed):
+                self._decode(bytes(pending[:cut]) + b"]}")
+                del pending[start : cut + 1]
+                self._cut_at = BATCH_BYTES
+
+    def end(self) -> Listing[T]:
+        """Return the list.
+
+        Raises:
+            Malformed: the response is not a list.
+        """
+        version = self._decode(bytes(self._pending))
+        return Listing(self._items, tuple(self._undecoded), version)
+
+    def _decode(self, document: bytes) -> str:
+        page, _ = decode_page(self._resource, document)
+        self._items += page.items
+        self._undecoded += page.undecoded
+        return page.resource_version
 
 
 def _read(decoder: msgspec.json.Decoder[D], document: bytes) -> D:
@@ -182,10 +226,7 @@ def decode_event(resource: Resource[T], line: bytes) -> WatchEvent[T]:
             raise error_from_status(_READ_STATUS.decode(parts.object))
         kind = EventKind(parts.type)
         if kind is EventKind.BOOKMARK:
-            mark = _READ_BOOKMARK.decode(parts.object).metadata
-            return WatchEvent(
-                kind, None, mark.resource_version, initial_events_end=_INITIAL_EVENTS_END in (mark.annotations or ())
-            )
+            return WatchEvent(kind, None, _READ_BOOKMARK.decode(parts.object).metadata.resource_version)
     except (msgspec.DecodeError, UnicodeDecodeError, ValueError) as error:
         raise Malformed(f"the watch of {resource.plural} sent an invalid event: {error}") from error
     try:

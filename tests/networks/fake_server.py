@@ -29,8 +29,6 @@ class FakeServer:
 
     async def answer(self, request: web.BaseRequest) -> web.StreamResponse:
         try:
-            if "sendInitialEvents" in request.query:
-                return _refusal(ApiError(422, "sendInitialEvents is forbidden"))  # As servers up to 1.31.
             if "watch" in request.query:
                 return await self._stream(request)
             body = json.loads(await request.read() or "{}")

@@ -111,7 +111,6 @@ def after_a_power_cut(size: int, profile: str) -> tuple[float, float]:
 @pytest.mark.parametrize("size", SIZES)
 def test_a_power_cut_costs_each_node_about_as_much_as_with_three_nodes(size: int, profile: str) -> None:
     (mean, busiest), (with_three, _) = after_a_power_cut(size, profile), after_a_power_cut(3, profile)
-    print(size, profile, mean, busiest, with_three)
     assert mean < 1.5 * with_three
     assert busiest < 1.5 * with_three + 2 * size / 15, "a coordinator also gets a vote or two from each speaker"
 
@@ -123,7 +122,6 @@ def test_a_stalled_speaker_is_neither_buried_nor_declared_dead(size: int, profil
     ring.packets.clear()
     ring.stall("n3", 3)
     ring.run(5)
-    print(size, profile, ring.packets["n3"] / 5)
     assert ring.packets["n3"] / 5 < 100
     ring.run(2)
     assert not ring.wrong_deaths

@@ -73,13 +73,27 @@ class _Stream:
 
 
 @dataclass
+class _Body:
+    data: bytes
+
+    async def iter_any(self) -> AsyncIterator[bytes]:
+        yield self.data
+
+    def close(self) -> None:
+        pass
+
+
+@dataclass
 class _Answer:
     status: int
     body: bytes
     url: URL
     headers: Mapping[str, str] = field(default_factory=dict)
-    content: _Stream | None = None
+    content: _Stream | _Body | None = None
     connection: None = None
+
+    def __post_init__(self) -> None:
+        self.content = self.content or _Body(self.body)
 
     async def read(self) -> bytes:
         return self.body
@@ -168,8 +182,6 @@ class Wire:
                 return _Answer(429, b"", url, {"Retry-After": str(self.rng.randint(0, 2))})
             case "500":
                 raise ApiError(500, "no")
-        if "sendInitialEvents" in query:
-            raise ApiError(422, "sendInitialEvents is forbidden")  # As servers up to 1.31.
         if "watch" in query:
             watcher = self.cluster.watch(url.path, int(query["resourceVersion"][0]))
             end_s = self.cluster.now_s + float(query["timeoutSeconds"][0])

@@ -58,8 +58,6 @@ async def lagging(cluster: Cluster, plural: str) -> AsyncIterator[KubeClient]:
 
     async def relay(request: web.Request) -> web.StreamResponse:
         lags, watch = request.path.endswith(f"/{plural}"), "watch" in request.query
-        if lags and "sendInitialEvents" in request.query:
-            return web.json_response({"kind": "Status", "reason": "Invalid", "code": 422}, status=422)
         url, body = cluster.server.url + request.path_qs, await request.read()
         headers = {"Authorization": f"Bearer {cluster.server.token}", "Content-Type": request.content_type}
         async with session.request(request.method, url, data=body, headers=headers, ssl=tls) as upstream:
