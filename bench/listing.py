@@ -1,6 +1,6 @@
-"""The former name of `python -m bench.startup_api_load`."""
+"""A former name of `python -m bench.big_cluster`."""
 
 import runpy
 
 if __name__ == "__main__":
-    runpy.run_module("bench.startup_api_load", run_name="__main__")
+    runpy.run_module("bench.big_cluster", run_name="__main__")

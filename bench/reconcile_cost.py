@@ -183,6 +183,7 @@ def measure(nodes: int, services: int) -> None:
 
     again("a new Service", lambda: speaker.stores.services.put(speaker.service(services), service_fingerprint))
     again("a lost member", lambda: setattr(speaker, "members", speaker.members - {name_of(nodes // 2)}))
+    again("it returns", lambda: setattr(speaker, "members", speaker.members | {name_of(nodes // 2)}))
     again("a Node's label", lambda: speaker.stores.nodes.put(speaker.node(7, role="x"), node_fingerprint))
 
 

@@ -1,0 +1,1 @@
+"""What bench.many_speakers and bench.big_cluster share."""
