@@ -1,16 +1,18 @@
 """Safeguards against false positives, for applications to which a wrongly declared death costs more than a late one.
 
     when                                                  then
-    a member is suspected                                 the first CHECKERS accusers check its host and tell it, ten times a second
+    a member is suspected                                 the checkers test its host and tell it, ten times a second
     the suspect's kernel accepts or refuses a connection  the process is slow or restarting: wait, for up to RESTART_LIMIT_S
     the suspect sends a packet                            the link is slow: the suspicion lasts at least PATIENCE_S
     this member hears others again after a silence        it was cut off itself: no verdicts for as long again
     another member declares a death                       it counts as an accusation, unless this member's own suspicion agrees
-    a member is declared dead                             the first two members by name tell it until it is reaped, so that it can refute at once
+    a member is declared dead                             the leaders tell it until it is reaped, so that it can refute at once
     a dead member is back within FALSE_WITHIN_S           back off: no profile faster than `patient` for BACK_OFF_S
     a round trip takes longer than a suspicion            likewise
 
-All other members await the checkers' verdict, so a silent host gets the same traffic in a cluster of any size.
+The leaders are the first two unsuspected members by name, and the checkers are they and the first accuser. All other members await
+their verdict, so a silent host gets the same traffic in a cluster of any size.
+
 Config.safeguards enables them. They send only messages that hashicorp/memberlist understands.
 """
 
@@ -18,7 +20,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
-from itertools import islice, takewhile
+from itertools import islice
 from typing import Final
 
 from memberlist.config import Config, suspicion_min_s
@@ -51,7 +53,7 @@ class Safeguards:
         self._verdicts_from = -math.inf
         self._died_at: dict[str, float] = {}
         self._checked: set[str] = set()  # the suspects that this member checks and tells
-        self._tells_the_dead = False
+        self._leads = False
         self._repeat_at: float | None = None
         self._checks: dict[int, tuple[Suspicion, float]] = {}
         self._last_check = 0  # Negative, because suspicion_resolver.py uses the positive numbers.
@@ -114,10 +116,8 @@ class Safeguards:
 
     def _is_checker(self, suspicion: Suspicion) -> bool:
         """Other implementations check no host, so beside them every member does, as in a cluster that has no more members."""
-        if suspicion.disputed or self._members.living() <= CHECKERS + 1 or self._members.foreign():
-            return True
-        before = map(self._members.get, takewhile(self._config.name.__ne__, suspicion.confirming))
-        return suspicion.first_hand and sum(one is not None and one.state is State.ALIVE for one in before) < CHECKERS
+        few = self._members.living() <= CHECKERS + 1
+        return self._leads or suspicion.accuser == self._config.name or suspicion.disputed or few or bool(self._members.foreign())
 
     def _assign_checks(self, now: float) -> None:
         for record in self._members.suspects():
@@ -152,10 +152,10 @@ class Safeguards:
                     if now - self._died_at.pop(member.name, -math.inf) <= FALSE_WITHIN_S:
                         self.backing_off_until = now + BACK_OFF_S
         self._delay_verdicts()
-        self._assign_checks(now)
-        if self._died_at:
+        if self._died_at or self._members.suspects():
             before = (one for one in self._members if one.state is State.ALIVE and one.name < self._config.name)
-            self._tells_the_dead = next(islice(before, 1, None), None) is None
+            self._leads = next(islice(before, CHECKERS - 2, None), None) is None
+        self._assign_checks(now)
         if self._repeat_at is None and (self._died_at or self._members.suspects()):
             self._repeat_at = now + _FIRST_AFTER_S
 
@@ -166,11 +166,10 @@ class Safeguards:
         if self._repeat_at is None or now < self._repeat_at:
             return []
         self._died_at = {name: at for name, at in self._died_at.items() if now - at < self._config.gossip_to_the_dead_s}
-        self._assign_checks(now)
         suspects = self._members.suspects()
         dead = [one for name in self._died_at if (one := self._members.get(name)) is not None and one.state is State.DEAD]
         self._checked &= {one.name for one in suspects}
-        accused = [*(one for one in suspects if one.name in self._checked), *(dead if self._tells_the_dead else ())]
+        accused = [*(one for one in suspects if one.name in self._checked), *(dead if self._leads else ())]
         self._repeat_at = now + _REPEAT_S if suspects or dead else None
         checks: list[Effect] = []
         for record in accused:

@@ -45,8 +45,8 @@ class Suspicion:
         window_s: float = 0.0,
         quorum: int = 2,
     ) -> None:
-        self.confirming = [accuser]
-        """The accusers that counted, in order."""
+        self.accuser = accuser
+        self._confirming: set[str] = {accuser}
         self._accusers = {accuser}  # capped at the quorum, since names can be forged
         self._needed = needed
         self._quorum = quorum
@@ -70,7 +70,7 @@ class Suspicion:
     @property
     def confirmations(self) -> int:
         """How many accusers after the first counted."""
-        return len(self.confirming) - 1
+        return len(self._confirming) - 1
 
     @property
     def wants_confirmation(self) -> bool:
@@ -91,9 +91,9 @@ class Suspicion:
         """Count an accuser once; return whether it was new and needed, and so should be gossiped."""
         if not self.agreed:
             self._accusers.add(accuser)
-        if self.confirmations >= self._needed or accuser in self.confirming:
+        if self.confirmations >= self._needed or accuser in self._confirming:
             return False
-        self.confirming.append(accuser)
+        self._confirming.add(accuser)
         if self._window_s and self.confirmations == self._needed:
             self._runs_out = now + self._window_s
         else:

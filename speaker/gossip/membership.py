@@ -372,6 +372,8 @@ class Membership:
             case effects.Left(member=member, cause=effects.Cause.FAILED):
                 self._peers.lost(NodeName(member.name))
                 self._partition.handle(MemberLost(alone=not self.view.others))
+            case effects.Left(member=member):
+                self._peers.left(NodeName(member.name))
             case effects.Isolated(lost=lost, of=of):
                 self._partition.handle(IsolationBegan(lost, of))
             case effects.IsolationEnded():

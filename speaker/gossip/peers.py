@@ -105,6 +105,11 @@ class Peers:
         """Record that a member was declared dead."""
         self._lost[node] = None
 
+    def left(self, node: NodeName) -> None:
+        """Record that a member has left. Its next process may start with a lower number, if the clock was set back."""
+        if node in self._infos:
+            self._infos[node] = msgspec.structs.replace(self._infos[node], number=0)
+
     def learn(self, data: bytes, members: Container[NodeName]) -> bool:
         """Store a member's SpeakerInfo; return whether it shows that the member was alive behind a partition."""
         info = decode(data)

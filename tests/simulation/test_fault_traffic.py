@@ -133,7 +133,7 @@ def test_all_wait_for_a_crashed_speaker_even_if_its_checkers_die(seed: int) -> N
     ring = Switch(20, "subsecond", seed)
     crashed_at = ring.kill("n3", Power.PROCESS_KILLED)
     ring.run(6)
-    checkers = ring["n1"].core.members.get("n3").suspicion.confirming
+    checkers = {"n1", "n10", ring["n1"].core.members.get("n3").suspicion.accuser}
     for name in checkers:
         ring.kill(name)
     ring.run(RESTART_LIMIT_S)

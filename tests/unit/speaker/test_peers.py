@@ -138,3 +138,11 @@ def test_a_card_fits_a_datagram_of_the_gossip_whatever_a_node_has_and_lost(lengt
     assert read is not None
     assert lost[-1] in read.lost
     assert macs[0] in read.macs
+
+
+def test_a_speaker_that_restarts_after_its_clock_was_set_back_is_believed() -> None:
+    table, node, mac = Peers(NodeName("a")), NodeName("b"), bytes.fromhex("020000000002")
+    table.learn(encode(node, (), announcing=True, number=1000), {node})
+    table.left(node)
+    table.learn(encode(node, (mac,), announcing=False, number=5), {node})
+    assert table.macs[node] == {mac}
