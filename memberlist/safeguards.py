@@ -117,7 +117,9 @@ class Safeguards:
     def _is_checker(self, suspicion: Suspicion) -> bool:
         """Other implementations check no host, so beside them every member does, as in a cluster that has no more members."""
         few = self._members.living() <= CHECKERS + 1
-        return self._leads or suspicion.accuser == self._config.name or suspicion.disputed or few or bool(self._members.foreign())
+        return (
+            self._leads or suspicion.accuser == self._config.name or suspicion.disputed or few or bool(self._members.foreign())
+        )
 
     def _assign_checks(self, now: float) -> None:
         for record in self._members.suspects():

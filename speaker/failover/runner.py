@@ -25,8 +25,9 @@ from speaker.failover.host_watch import Send
 from speaker.failover.hosts import Hosts
 from speaker.failover.marker import Marker, Outcome, check_permission
 from speaker.failover.quorum import Effect, Mark, Quorum
-from speaker.failover.selection import Scope, Selection
+from speaker.failover.selection import Selection
 from speaker.failover.status import SelfCheck
+from speaker.failover_scope import Scope
 from speaker.gossip.membership import Membership
 from speaker.metrics import FailoverMetrics
 from speaker.observe import Observer

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from enum import StrEnum
 from typing import Final
 
 import msgspec
@@ -22,17 +21,11 @@ from speaker.bgp.eligibility import replacements
 from speaker.decide import election
 from speaker.decide.health import Penalty
 from speaker.decide.world import TrafficPolicy, World
+from speaker.failover_scope import Scope
 
 ANNOTATION: Final = f"{OWN_PREFIX}fast-failover"
 
 Services = Mapping[ObjectKey, Service]
-
-
-class Scope(StrEnum):
-    """The Services whose endpoints are marked."""
-
-    LOAD_BALANCER = "LoadBalancer"
-    ALL = "All"
 
 
 class Candidate(msgspec.Struct, frozen=True):

@@ -21,7 +21,8 @@ from speaker.decide.world import World
 from speaker.failover import routed
 from speaker.failover.marker import CONCURRENCY, Marker, Outcome, check_permission
 from speaker.failover.quorum import Mark
-from speaker.failover.selection import Scope, Selection
+from speaker.failover.selection import Selection
+from speaker.failover_scope import Scope
 from speaker.stores import Stores
 from tests.api_servers import Server, access_to, running_server
 from tests.patience import PATIENCE_S
