@@ -281,6 +281,7 @@ class JoinState:
             return Released(ReleaseCause.JOINED, "all listed speakers are members") if everybody and self._others else None
         overdue = self._listed_since is not None and now >= self._listed_since + JOIN_WAIT_MAX_S
         settled = self._answered_at is not None and (not self._in_flight or now >= self._answered_at + SETTLE_S)
+        settled |= len(self._members) > 1 and not self._settles_at  # The others have joined this speaker.
         if settled and (self._next_batch_at is None or overdue):
             return Released(ReleaseCause.JOINED, f"{len(self._members)} members")
         if self._alone_since is not None and now >= self._alone_since + ALONE_S:
