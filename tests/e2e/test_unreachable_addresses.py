@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from kube.objects import SERVICE_NAME_LABEL
+from kube.resources import ENDPOINT_SLICES, IP_ADDRESS_POOLS
+from lab.scenarios.stage import SYSTEM
 from tests.e2e.conftest import Lab
-from tests.e2e.installed import install, opened
+from tests.e2e.installed import HOME, install, opened
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft")]
 
@@ -32,3 +35,29 @@ async def test_no_service_gets_an_address_that_cannot_work(installed: Lab) -> No
         assert "it is the broadcast address of the nodes' subnet" in await user.told("d", "AllocationFailed")
         await user.service("e")
         await user.has("e")
+
+
+async def test_the_default_gateway_is_assigned_only_on_request_and_never_announced(installed: Lab) -> None:
+    lab, node = installed, installed.topology.nodes[0].name
+    gateway = lab.topology.network[1]  # No other test's pool has it: a node's last gateway is remembered.
+    route = ("default", "via", str(gateway), "table", "99")
+    for one in lab.topology.nodes:
+        lab.handle.execute(one.name, "ip", "route", "add", *route, check=True)
+    try:
+        async with opened(lab) as user:
+            await user.pool("lan", f"{gateway}/32", "192.168.20.20/32")
+            await user.write("L2Advertisement", "lan")
+            assert "default gateway" in await user.told("lan", "ConfigurationQuestionable", SYSTEM, IP_ADDRESS_POOLS)
+            await user.service("first")
+            await user.has("first", "192.168.20.20")
+            await user.service("second", loadBalancerIP=str(gateway), selector=None)
+            await user.has("second", str(gateway))
+            await user.told("second", "AddressOfGateway")
+            endpoints = {"addressType": "IPv4", "endpoints": [{"addresses": ["198.18.0.9"], "nodeName": node}]}
+            metadata = {"name": "second", "labels": {SERVICE_NAME_LABEL: "second"}}
+            await user.kube.create(ENDPOINT_SLICES, {"metadata": metadata, **endpoints}, namespace=HOME)
+            assert "default gateway" in await user.told("second", "announceFailed")
+            await user.kube.delete(ENDPOINT_SLICES, "second", namespace=HOME)
+    finally:
+        for one in lab.topology.nodes:
+            lab.run_on(one.name, "ip", "route", "del", *route)

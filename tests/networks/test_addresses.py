@@ -56,7 +56,7 @@ async def test_addresses_come_and_go_and_tentative_ones_do_not_count() -> None:
         await until(lambda: not watch.addresses["eth1"], "all addresses to go")
 
 
-async def test_gateways_of_all_tables_and_next_hops_are_found_and_outlive_their_route() -> None:
+async def test_gateways_of_all_tables_and_next_hops_are_found_and_the_last_outlives_its_route() -> None:
     ip(SWITCH, "link set port1 up master core")
     ip(
         NODE,
@@ -76,8 +76,5 @@ async def test_gateways_of_all_tables_and_next_hops_are_found_and_outlive_their_
         )
         everything = {"198.51.100.1", "198.51.100.2", "198.51.100.3", "2001:db8:9::1"}
         await until(lambda: gateways() == everything, "the new gateways")
-        ip(NODE, "route del default metric 7; address flush dev eth1")
-        await until(lambda: not watch.addresses["eth1"], "all addresses to go")
-        assert gateways() == everything
-        ip(NODE, "address add 192.0.2.9/24 dev eth1; route add default via 192.0.2.1")
-        await until(lambda: "192.0.2.1" in gateways() and "198.51.100.1" not in gateways(), "the next lease's gateway")
+        ip(NODE, "route del ::/0 via 2001:db8:9::1; route del default table 9")
+        await until(lambda: gateways() == {"198.51.100.1", "2001:db8:9::1"}, "only the last gateway of a family to stay")

@@ -1,7 +1,7 @@
 """Watches this node's default gateways over netlink (rtnetlink(7)), for links.py. No Service may take a gateway's IP.
 
-Every routing table and every next hop counts, because a second VLAN's gateway is often in a table of its own. A gateway is
-forgotten only when a default route is added: the router is still there while a DHCP lease has lapsed or a cable is out.
+Every routing table and every next hop counts, because a second VLAN's gateway is often in a table of its own. The last
+gateways of a family outlive their routes: the router is still there while a DHCP lease has lapsed or a cable is out.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from config.model import IPAddress
 from speaker.layer2.host.addresses import aligned, dump, netlink_socket, read_attributes, receive
 
 # linux/rtnetlink.h.
-RTM_NEWROUTE, RTM_GETROUTE = 24, 26
+RTM_NEWROUTE, RTM_DELROUTE, RTM_GETROUTE = 24, 25, 26
 RTMGRP_IPV4_ROUTE, RTMGRP_IPV6_ROUTE = 0x40, 0x400
 RTA_OIF, RTA_GATEWAY, RTA_MULTIPATH = 4, 5, 9
 RTMSG_SIZE: Final = 12
@@ -28,8 +28,8 @@ Gateways = frozenset[tuple[int, IPAddress]]
 
 
 def read_gateways(kind: int, payload: bytes) -> Gateways:
-    """Return the next hops in a message about a new default route; none for any other."""
-    if kind != RTM_NEWROUTE or payload[0] not in {socket.AF_INET, socket.AF_INET6} or payload[1]:
+    """Return the next hops in a message about a default route; none for any other."""
+    if kind not in {RTM_NEWROUTE, RTM_DELROUTE} or payload[0] not in {socket.AF_INET, socket.AF_INET6} or payload[1]:
         return frozenset()
     hops = ((index, ip_address(packed)) for index, packed in _next_hops(read_attributes(payload[RTMSG_SIZE:])) if packed)
     return frozenset((index, address) for index, address in hops if not address.is_link_local)
@@ -46,13 +46,15 @@ def _next_hops(attributes: dict[int, bytes]) -> Iterator[tuple[int, bytes | None
 
 
 async def follow(publish: Callable[[Gateways], None]) -> None:
-    """Call `publish` with the gateways once they are known, and after a default route was added, until cancelled."""
+    """Call `publish` with the gateways once they are known, and after a default route changed, until cancelled."""
     with netlink_socket() as notifications:
         notifications.bind((0, RTMGRP_IPV4_ROUTE | RTMGRP_IPV6_ROUTE))
+        known: Gateways = frozenset()
         while True:
-            publish(
-                frozenset([one async for kind, _, data in dump(RTM_GETROUTE, RTMSG_SIZE) for one in read_gateways(kind, data)])
-            )
+            found = [one async for kind, _, data in dump(RTM_GETROUTE, RTMSG_SIZE) for one in read_gateways(kind, data)]
+            versions = {gateway.version for _, gateway in found}
+            known = frozenset((*found, *(one for one in known if one[1].version not in versions)))
+            publish(known)
             try:
                 async for kind, _, data in receive(notifications):
                     if read_gateways(kind, data):
