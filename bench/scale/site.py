@@ -31,9 +31,7 @@ from bench.versus_metallb import programs
 from kube.client import KubeClient, PatchKind
 from kube.errors import KubeError
 from kube.transport import JSON, Request
-from lab.apiserver import server
 from lab.clients.kubeconfig import admin_credentials, write_kubeconfig
-from lab.cluster.relay import Listen
 from lab.network import namespaces, netns, topology
 from lab.network.setns import inside
 from lab.network.topology import API_PORT, CONTROL_PLANE, SWITCH, Machine
@@ -127,22 +125,32 @@ class Site:
                 filled.touch()
             for kind in (MANIFESTS / "crds").glob("*.yaml"):  # The first list of a custom resource fills its watch cache.
                 await self.call("GET", f"{CUSTOM}/{kind.stem}?limit=1")
+            ca = await asyncio.to_thread(Path(served["ca"]).read_bytes)
             url = f"https://{self.topology.control_plane.ip}:{API_PORT}"
             for user, token in {
                 "speaker": await self._client.token(SYSTEM, "speaker", valid_s=86400),
-                METALLB: served.token,
+                METALLB: served["token"],
             }.items():
                 (self.state / user).mkdir(exist_ok=True)
-                write_kubeconfig(self.state / user, url, served.ca_file.read_bytes(), token)
+                write_kubeconfig(self.state / user, url, ca, token)
             (self.state / "secretkey").write_bytes(self.secret)
             yield
 
-    async def start_api_server(self) -> server.Served:
-        """Start etcd and kube-apiserver, after stopping those that run."""
+    async def start_api_server(self) -> Mapping[str, str]:
+        """Start etcd and kube-apiserver, after stopping those that run; return what `lab apiserver` prints."""
+
+        async def stop() -> None:
+            process.terminate()
+            await process.wait()
+
         await self._server.aclose()
-        own = Listen(str(self.topology.control_plane.ip), API_PORT, self.topology.netns(CONTROL_PLANE))
-        served = await self._server.enter_async_context(server.serving([Listen("127.0.0.1", 0), own], self.state))
-        self._client = await KubeClient.connect(admin_credentials(str(served.kubeconfig)), retry_for_s=60)
+        own = f"{self.topology.netns(CONTROL_PLANE)}={self.topology.control_plane.ip}:{API_PORT}"
+        arguments = ("-m", "lab", "apiserver", f"--state={self.state}", "--listen=127.0.0.1:0", f"--listen={own}")
+        process = await asyncio.create_subprocess_exec(sys.executable, *arguments, stdout=subprocess.PIPE)
+        self._server.push_async_callback(stop)
+        assert process.stdout is not None
+        served: Mapping[str, str] = json.loads(await process.stdout.readline())
+        self._client = await KubeClient.connect(admin_credentials(served["kubeconfig"]), retry_for_s=60)
         self._server.push_async_callback(self._client.close)
         return served
 
