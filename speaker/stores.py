@@ -21,6 +21,7 @@ from kube.objects import ObjectKey
 from kube.store import Store, generation_fingerprint
 from speaker.bgp.node_facts import SecretView
 from speaker.cache_transform import DRAINING_TAINTS, READY, SHUTTING_DOWN
+from speaker.decide.world import Node
 
 COMMUNITIES = f"{OWN_PREFIX}bgp-communities"
 """The Service annotation with comma-separated BGP communities for its routes."""
@@ -160,8 +161,13 @@ def pod_fingerprint(view: objects.Pod) -> object:
 _pod_ip = lru_cache(maxsize=1 << 13)(ip_address)
 
 
-def other_speakers(pods: Store[objects.Pod], me: NodeName) -> Mapping[IPAddress, NodeName] | None:
-    """Return the running speaker Pods on other nodes, by address; None before the API server has listed them."""
+def other_speakers(
+    pods: Store[objects.Pod], me: NodeName, nodes: Mapping[NodeName, Node]
+) -> Mapping[IPAddress, NodeName] | None:
+    """Return the running speaker Pods on other nodes, by address; None before the API server has listed them.
+
+    A running Pod keeps its old IP when its node gets another, so the speaker is then listed at the Node's address as well.
+    """
     if not pods.synced:
         return None
     found: dict[IPAddress, NodeName] = {}
@@ -169,7 +175,10 @@ def other_speakers(pods: Store[objects.Pod], me: NodeName) -> Mapping[IPAddress,
         if view.status.phase != "Running" or view.spec.node_name in {me, ""}:
             continue
         try:
-            found[_pod_ip(view.status.pod_ip)] = NodeName(view.spec.node_name)
+            address, name = _pod_ip(view.status.pod_ip), NodeName(view.spec.node_name)
         except ValueError:
             continue  # It has no address yet.
+        found.setdefault(address, name)
+        if name in nodes and address not in (current := nodes[name].addresses):
+            found[next((one for one in current if one.version == address.version), address)] = name
     return found

@@ -56,7 +56,7 @@ class MembershipSubsystem:
         return Membership(
             context.me,
             context.settings.gossip,
-            others=lambda: other_speakers(self._pods, context.me),
+            others=lambda: other_speakers(self._pods, context.me, self._api.observer.world.cluster.nodes),
             read_own_node=self._api.read_own_node,
             detected=context.metrics.death_detected,
             macs=lambda: peers.macs_of(context.links.links),
@@ -89,9 +89,10 @@ class MembershipSubsystem:
 
     def _follow_address(self, world: World) -> None:
         links = self._context.links
-        seen = world.cluster.nodes.get(world.me), world.links, links.generation
+        seen = world.cluster.nodes, world.links, links.generation
         if self.memberlist is not None and seen != self._address_inputs:
             self._address_inputs = seen
+            self._pods_changed.set()  # Another node's address may have changed too.
             self.memberlist.set_address(own_address(self.memberlist.configured_address, world, links.links, links.addresses))
 
     def reflectors(self) -> dict[str, Reflector[Any]]:

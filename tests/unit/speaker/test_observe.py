@@ -398,7 +398,7 @@ def test_running_speakers_on_other_nodes_are_the_seeds() -> None:
         return made
 
     pods: Store[objects.Pod] = Store()
-    assert other_speakers(pods, NodeName("a")) is None
+    assert other_speakers(pods, NodeName("a"), {}) is None
     pods.replace(
         [
             *(pod("own", "a", "192.0.2.1"), pod("other", "b", "192.0.2.2"), pod("pending", "c", "192.0.2.3", "Pending")),
@@ -406,7 +406,10 @@ def test_running_speakers_on_other_nodes_are_the_seeds() -> None:
         ],
         pod_fingerprint,
     )
-    assert other_speakers(pods, NodeName("a")) == {ip_address("192.0.2.2"): "b"}
+    assert other_speakers(pods, NodeName("a"), {}) == {ip_address("192.0.2.2"): "b"}
+    for listed, found in ((1, 2), [2]), ((102,), [2, 102]):  # The second Node has a new address, and its Pod the old one.
+        node = Node(NodeName("b"), addresses=tuple(ip_address(f"192.0.2.{last}") for last in listed))
+        assert other_speakers(pods, NodeName("a"), {node.name: node}) == {ip_address(f"192.0.2.{last}"): "b" for last in found}
 
 
 def with_unreadable_metadata(made: Any, member: str) -> Any:
