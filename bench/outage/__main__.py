@@ -22,20 +22,17 @@ import msgspec
 
 from bench.outage import report
 from bench.outage.measurement import Result, measure
-from bench.outage.scenarios import BGP, LAYOUTS, PRODUCTS, SCENARIOS
+from bench.outage.scenarios import BGP, DIRECT_RETURN, LAYOUTS, PRODUCTS, SCENARIOS
 from bench.outage.testbed import Testbed
 from lab.clients.kubectl import CommandError
-from lab.cluster.handle import running
-from lab.cluster.testbed import install, install_metallb
+from lab.cluster.handle import PROXY_MODES, running
+from lab.cluster.testbed import TARGETS, UDP, install, install_metallb
 from lab.paths import LabError
 
-COMPONENTS: Final = {
-    "default": (),
-    "fast-failover": ("fast-failover",),
-    "recommended": ("fast-failover", "fast-failover-all-services", "traffic-steering"),
-}
-LEFT_OUT: Final = {"metallb": BGP, "fast-failover": ("ingress",)}
-"""MetalLB's native BGP mode has no BFD, and fast-failover alone does nothing for Pods behind an ingress controller."""
+COMPONENTS: Final = {"default": (), "fast-failover": ("fast-failover",), "recommended": ("recommended",)}
+LEFT_OUT: Final = {"metallb": (*BGP, *DIRECT_RETURN), "fast-failover": ("ingress", *DIRECT_RETURN), "default": DIRECT_RETURN}
+"""MetalLB's native BGP mode has no BFD, fast-failover alone does nothing for Pods behind an ingress controller, and direct server
+return needs traffic steering."""
 
 
 def main() -> int:
@@ -45,6 +42,9 @@ def main() -> int:
     available = [one for one in PRODUCTS if programs or one != "metallb"]
     parser.add_argument("--products", nargs="+", choices=PRODUCTS, default=available)
     parser.add_argument("--scenarios", nargs="+", choices=SCENARIOS, help="default: those that concern each product")
+    targets = sorted({target for one in SCENARIOS.values() for target in one.targets})
+    parser.add_argument("--targets", nargs="+", choices=targets, default=targets, help="the Services; default: all")
+    parser.add_argument("--proxy-mode", choices=PROXY_MODES, default=PROXY_MODES[0], help="each has its own runs and tables")
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--jobs", type=int, default=1, help="how many clusters run at the same time")
     parser.add_argument("--output", type=Path, default=Path("build/outage"))
@@ -54,11 +54,12 @@ def main() -> int:
     options.output.mkdir(parents=True, exist_ok=True)
     saved = options.output / "results.jsonl"
     saved.touch()
-    jobs = [(*one, Path(programs).resolve(), saved) for one in _missing(options, _read(saved))]
+    jobs = [(*one, options, Path(programs).resolve(), saved) for one in _missing(options, _read(saved, options.proxy_mode))]
     with Pool(options.jobs) as pool:
         complete = all(pool.starmap(_run, jobs, chunksize=1))
-    print(report.tables(_read(saved)))
-    (options.output / "outage.svg").write_text(report.chart(_read(saved)), encoding="utf-8")
+    results = _read(saved, options.proxy_mode)
+    print(report.tables(results))
+    (options.output / "outage.svg").write_text(report.chart(results), encoding="utf-8")
     return 0 if complete else 1
 
 
@@ -68,52 +69,60 @@ def _missing(options: argparse.Namespace, results: list[Result]) -> Iterator[tup
         for product in options.products:
             names = options.scenarios or [name for name, one in SCENARIOS.items() if product in one.products]
             done = {
-                name: len(report.runs(results, product, name, SCENARIOS[name].targets[0]))
+                name: min(len(report.runs(results, product, name, target)) for target in targets)
                 for name in names
-                if SCENARIOS[name].layout == layout
+                if SCENARIOS[name].layout == layout and (targets := _targets(options, product, name))
             }
             if missing := [name for run in range(options.runs) for name in done if run >= done[name]]:
                 yield product, layout, missing
 
 
-def _read(saved: Path) -> list[Result]:
+def _targets(options: argparse.Namespace, product: str, scenario: str) -> set[str]:
+    return set(SCENARIOS[scenario].targets).intersection(options.targets).difference(LEFT_OUT.get(product, ()))
+
+
+def _read(saved: Path, proxy_mode: str) -> list[Result]:
     with saved.open("rb") as file:
         fcntl.flock(file, fcntl.LOCK_SH)
-        return msgspec.json.Decoder(Result).decode_lines(file.read())
+        return [one for one in msgspec.json.Decoder(Result).decode_lines(file.read()) if one.proxy_mode == proxy_mode]
 
 
-def _run(product: str, layout: str, scenarios: list[str], programs: Path, saved: Path) -> bool:
+def _run(product: str, layout: str, scenarios: list[str], options: argparse.Namespace, programs: Path, saved: Path) -> bool:
     """Return whether all runs were made. One that fails is skipped, and the rest get a new cluster."""
     complete = True
     while scenarios:
         state = Path(tempfile.mkdtemp(prefix=f"{product}-{layout}-", dir=saved.parent))
-        with running(state, **LAYOUTS[layout]) as cluster:
+        with running(state, proxy_mode=options.proxy_mode, **LAYOUTS[layout]) as cluster:
             if product == "metallb":
                 install_metallb(cluster, programs)
             else:
                 install(cluster, *COMPONENTS[product])
             cluster.deploy_web()
-            targets = {target for name in scenarios for target in SCENARIOS[name].targets}
-            bed = Testbed(cluster, sorted(targets.difference(LEFT_OUT.get(product, ()))))
+            targets = {target for name in scenarios for target in _targets(options, product, name)}
+            bed = Testbed(cluster, sorted(targets | ({one + UDP for one in targets} & TARGETS.keys())))
             try:
                 while scenarios:
-                    _record(bed, product, scenarios.pop(0), saved)
+                    _record(bed, product, scenarios.pop(0), options.proxy_mode, saved)
             except (LabError, CommandError) as error:
+                bed.save_logs()
                 print(f"{product}: a run failed: {error}; logs are in {cluster.paths.logs}", file=sys.stderr)
                 complete = False
     return complete
 
 
-def _record(bed: Testbed, product: str, name: str, saved: Path) -> None:
+def _record(bed: Testbed, product: str, name: str, proxy_mode: str, saved: Path) -> None:
     began = time.monotonic()
-    results = measure(bed, product, name)
+    results = measure(bed, product, name, proxy_mode)
     bed.save_logs()
     with saved.open("ab") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         file.write(msgspec.json.Encoder().encode_lines(results))
-    harm = ", ".join(f"{one.target} {one.lost_s:g} s/{one.broken}{'' if one.recovered else ' no recovery'}" for one in results)
+    harm = ", ".join(
+        f"{one.target} {one.lost_s:g} s/{one.broken}/{one.longest_wait_s} s/{one.udp_moved or 0}{'' if one.recovered else ' no recovery'}"
+        for one in results
+    )
     took = f"load {results[0].load}, took {time.monotonic() - began:.0f} s"
-    print(f"{time.strftime('%T')} {product} {name} of {bed.victim}, lost/broken: {harm}; {took}", flush=True)
+    print(f"{time.strftime('%T')} {product} {name} of {bed.victim}, lost/broken/wait/UDP moved: {harm}; {took}", flush=True)
 
 
 if __name__ == "__main__":

@@ -10,10 +10,10 @@ import msgspec
 
 from bench.outage.scenarios import SCENARIOS, Scenario
 from bench.outage.testbed import Testbed
-from lab.clients.kubectl import CommandError
 from lab.clients.open_connections import OpenConnections
 from lab.clients.traffic_runner import Traffic, clean_for_s
-from lab.cluster.testbed import RATE
+from lab.clients.udp_flows import UdpFlows
+from lab.cluster.testbed import RATE, UDP
 from lab.network.topology import CLIENT
 from lab.waiting import wait_for
 
@@ -34,6 +34,13 @@ class Result(msgspec.Struct, frozen=True):
     moved_s: float | None
     broken: int
     failed_at: list[float]
+    proxy_mode: str = "iptables"
+    longest_wait_s: float | None = None
+    """The longest wait on an open connection; None in the results of earlier releases."""
+    udp_moved: int | None = None
+    """The flows to the Service's UDP twin that were answered by another Pod; None without a twin."""
+    udp_silent: int = 0
+    """Those that got no answer any more."""
 
     @property
     def lost_s(self) -> float:
@@ -41,24 +48,19 @@ class Result(msgspec.Struct, frozen=True):
         return len(self.failed_at) / RATE
 
 
-def measure(bed: Testbed, product: str, name: str) -> list[Result]:
+def measure(bed: Testbed, product: str, name: str, proxy_mode: str) -> list[Result]:
     """Run a scenario once."""
     scenario = SCENARIOS[name]
     targets = [target for target in scenario.targets if target in bed.ips]
     moved_s: dict[str, float] = {}
-    bed.wait_ready()
-    bed.choose_victim()
-    # The kubelet delays every restart of a container but the first. New Pods are quicker than waiting for either back-off.
-    if bed.backing_off() or (name == "killed" and bed.victim in bed.restarted_speakers()):
-        bed.replace_speakers()
-        wait_for(lambda: not bed.backing_off(), "the speakers to use their configured profile", retry=CommandError)
+    bed.wait_calm(unrestarted=name == "killed")
+    netns = bed.cluster.topology.netns(CLIENT)
     with (
         bed.traffic(targets, clean_s=STEADY_S, timeout_s=scenario.timeout_s) as traffic,
-        OpenConnections(
-            bed.cluster.topology.netns(CLIENT), {name: bed.ips[name] for name in targets}, scenario.timeout_s
-        ) as held,
+        OpenConnections(netns, {name: bed.ips[name] for name in targets}, scenario.timeout_s) as held,
+        UdpFlows(netns, {name: bed.ips[name + UDP] for name in targets if name + UDP in bed.ips}) as udp,
     ):
-        wait_for(lambda: held.all_answered(since=0), "the open connections")
+        wait_for(lambda: held.all_answered(since=0) and udp.all_answered(since=0), "the open connections and UDP flows")
         before, began = bed.entry_nodes(), time.monotonic()
         with scenario.fault(bed):
             applied = time.monotonic()
@@ -77,6 +79,10 @@ def measure(bed: Testbed, product: str, name: str) -> list[Result]:
                     moved_s=moved_s.get(target),
                     broken=held.broken(target, silent_since=time.monotonic() - CLEAN_S),
                     failed_at=sorted(round(one.start - began, 2) for one in attempts if not one.good and one.end > began),
+                    proxy_mode=proxy_mode,
+                    longest_wait_s=round(held.longest_wait_s(target), 2),
+                    udp_moved=udp.moved(target) if target in udp.flows else None,
+                    udp_silent=udp.silent(target, since=time.monotonic() - CLEAN_S) if target in udp.flows else 0,
                 )
                 for target, attempts in traffic.items()
             ]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from statistics import median, median_high
 from typing import Final
 
@@ -17,6 +17,8 @@ ROWS: Final = {
     "on that node": ("l2-cluster", "nic-cluster"),
     "on other nodes": ("l2-elsewhere", "l2-third", "nic-elsewhere", "nic-third"),
     "on that node, ingress controller": ("ingress",),
+    "on that node, direct server return": ("direct-l2-local",),
+    "on that node, direct server return, ingress controller": ("direct-ingress",),
     "BGP, `Local`": ("bgp-local",),
     "BGP": ("bgp-cluster",),
 }
@@ -80,7 +82,7 @@ def _is_worse(ours: Cell, theirs: Cell) -> bool:
 
 
 def _text_of(cell: Cell) -> str:
-    """Return the medians of seconds lost and connections broken, each with its range if the runs differ."""
+    """Return the medians of seconds lost, connections broken, the longest wait and UDP flows, each with its range if the runs differ."""
     if not cell:
         return "not run"
     lost_s, broken = _lost_s(cell), _broken(cell)
@@ -88,7 +90,20 @@ def _text_of(cell: Cell) -> str:
         lost = f"{_failing_percent(cell):.0f} % keep failing"
     else:
         lost = f"{median_high(lost_s):.2f} s{_range(lost_s, '.2f').replace('inf', 'no recovery')}"
-    return f"{lost}, {median_high(broken)} broken{_range(broken, 'd')}"
+    parts = [lost, f"{median_high(broken)} broken{_range(broken, 'd')}"]
+    if waits_s := _worst(cell, lambda one: one.longest_wait_s):
+        parts.append(f"longest wait {median_high(waits_s):.1f} s{_range(waits_s, '.1f')}")
+    if moved := _worst(cell, lambda one: one.udp_moved):
+        parts.append(f"{median_high(moved):g} UDP flows moved{_range(moved, 'g')}")
+    if any(silent := _worst(cell, lambda one: one.udp_silent)):
+        parts.append(f"{median_high(silent):g} unanswered{_range(silent, 'g')}")
+    return ", ".join(parts)
+
+
+def _worst(cell: Cell, figure: Callable[[Result], float | None]) -> list[float]:
+    """Return the highest value of a figure in each run that measured it."""
+    measured = ([value for value in map(figure, run) if value is not None] for run in cell)
+    return [max(values) for values in measured if values]
 
 
 def _range(values: Sequence[float], form: str) -> str:

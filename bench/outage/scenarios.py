@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -28,10 +29,12 @@ LAYOUTS: Final[dict[str, dict[str, int]]] = {"standard": {}, "stacked": {"stacke
 EACH_NODE: Final = ("l2-cluster", "l2-elsewhere", "l2-third")
 EACH_SERVICE_NIC: Final = ("nic-cluster", "nic-elsewhere", "nic-third")
 BGP: Final = ("bgp-local", "bgp-cluster")
+DIRECT_RETURN: Final = ("direct-l2-local", "direct-ingress")
 SILENCES_S: Final = (0.5, 1, 1.5, 2)
 FLAP_S: Final = 1
 SLOW_S: Final = 15
 MAINTENANCE_S: Final = 3
+PROXY_LAG_S: Final = 3
 _EXCLUDE: Final = "node.kubernetes.io/exclude-from-external-load-balancers"
 
 
@@ -57,6 +60,25 @@ def _kube_proxy_hangs(bed: Testbed) -> Iterator[None]:
     bed.cluster.wait_installed("default")
     yield
     proxy.resume()
+
+
+@contextmanager
+def _slow_proxy(bed: Testbed) -> Iterator[None]:
+    """The node's Pods are not ready until its kubelet corrects that, which its kube-proxy learns late. They serve throughout."""
+    cluster = bed.cluster
+    kubelet, proxy = cluster.service(bed.victim, "kubelet"), cluster.service(bed.victim, "kube-proxy")
+    chosen = ("--selector=app in (web, ingress)", f"--field-selector=spec.nodeName={bed.victim}")
+    pods = cluster.kubectl("get", "pods", "--output=name", *chosen).split()
+    not_ready = json.dumps({"status": {"conditions": [{"type": "Ready", "status": "False"}]}})
+    kubelet.pause()
+    cluster.kubectl("patch", *pods, "--subresource=status", "--patch", not_ready)
+    time.sleep(PROXY_LAG_S)
+    proxy.pause()
+    kubelet.resume()
+    cluster.kubectl("wait", *pods, "--for=condition=Ready")
+    time.sleep(PROXY_LAG_S)
+    proxy.resume()
+    yield
 
 
 @contextmanager
@@ -116,7 +138,7 @@ def _speaker_rollout(bed: Testbed) -> Iterator[None]:
 def _maintenance(bed: Testbed) -> Iterator[None]:
     """Set the label that `lbctl maintenance` sets and MetalLB respects, and remove it soon after the IP has moved."""
     bed.cluster.kubectl("label", "node", bed.victim, f"{_EXCLUDE}=")
-    wait_for(lambda: bed.entry_nodes()["l2-cluster"] - {bed.victim}, "the IP to move")
+    wait_for(lambda: {bed.victim} not in bed.entry_nodes().values(), "the IPs to move")
     time.sleep(MAINTENANCE_S)
     bed.cluster.kubectl("label", "node", bed.victim, f"{_EXCLUDE}-")
     yield
@@ -128,7 +150,7 @@ class Scenario:
 
     title: str
     fault: Callable[[Testbed], AbstractContextManager[None]]
-    targets: tuple[str, ...] = EACH_NODE
+    targets: tuple[str, ...] = (*EACH_NODE, *DIRECT_RETURN)
     lasting: bool = False
     """The fault is still there at `yield`. Otherwise it is over, and the run includes the return of the IPs."""
     watch_s: float = 5
@@ -143,7 +165,12 @@ class Scenario:
 
 def _reboot(seconds: int, products: tuple[str, ...]) -> Scenario:
     return Scenario(
-        f"the switch reboots for {seconds} s", partial(_switch_reboot, seconds), watch_s=20, limit_s=70, products=products
+        f"the switch reboots for {seconds} s",
+        partial(_switch_reboot, seconds),
+        EACH_NODE,
+        watch_s=20,
+        limit_s=70,
+        products=products,
     )
 
 
@@ -151,12 +178,12 @@ _lasting: Final = partial(Scenario, lasting=True, watch_s=8, limit_s=20)
 _recommended: Final = partial(_lasting, watch_s=15, limit_s=70, products=("recommended",))
 
 SCENARIOS: Final = {
-    "power": _lasting("a node loses power", _power_cut, ("l2-local", *EACH_NODE, "ingress", *BGP), limit_s=70),
-    "kube-proxy": _lasting("kube-proxy hangs, then the Pods are replaced", _kube_proxy_hangs),
+    "power": _lasting("a node loses power", _power_cut, ("l2-local", *EACH_NODE, "ingress", *DIRECT_RETURN, *BGP), limit_s=70),
+    "kube-proxy": _lasting("kube-proxy hangs, then the Pods are replaced", _kube_proxy_hangs, EACH_NODE),
     "forwarding": _lasting("a node stops forwarding", _no_forwarding, ("l2-local", *EACH_NODE, *BGP)),
     "carrier": _lasting("a service NIC loses carrier", partial(_service_port, "down"), EACH_SERVICE_NIC),
     "switch-port": _lasting("a service NIC's switch port passes nothing", partial(_service_port, "nomaster"), EACH_SERVICE_NIC),
-    "no-api": _recommended("a node loses power, and no API server is left", _power_cut_without_api_server),
+    "no-api": _recommended("a node loses power, and no API server is left", _power_cut_without_api_server, EACH_NODE),
     "leader": _recommended(
         "three control-plane nodes: the leader of kube-controller-manager loses power",
         _power_cut,
@@ -170,6 +197,11 @@ SCENARIOS: Final = {
     **{f"silence-{s}": Scenario(f"a node is silent for {s} s", partial(_interruption, "nomaster", s)) for s in SILENCES_S},
     "flap": Scenario(f"a node loses carrier for {FLAP_S} s", partial(_interruption, "down", FLAP_S)),
     "slow": Scenario(f"a node has a round trip of 600 ms for {SLOW_S} s", _slow_link, timeout_s=4),
+    "slow-proxy": Scenario(
+        f"an endpoint becomes ready while its kube-proxy is {PROXY_LAG_S} s behind",
+        _slow_proxy,
+        ("l2-local", "ingress", *DIRECT_RETURN),
+    ),
     "reboot-20": _reboot(20, ("default", "recommended", "metallb")),
     "reboot-135": _reboot(135, ("default", "metallb")),
 }

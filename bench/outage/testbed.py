@@ -40,6 +40,15 @@ class Testbed(testbed.Testbed):
                 return True
         return False
 
+    def wait_calm(self, *, unrestarted: bool = False) -> None:
+        """Wait until no back-off is left of an earlier run; with `unrestarted`, not the kubelet's for the victim's speaker either."""
+        self.wait_ready()
+        self.choose_victim()
+        # The kubelet delays every restart of a container but the first. New Pods are quicker than waiting for either back-off.
+        if self.backing_off() or (unrestarted and self.victim in self.restarted_speakers()):
+            self.replace_speakers()
+            wait_for(lambda: not self.backing_off(), "the speakers to use their configured profile", retry=CommandError)
+
     def save_logs(self) -> None:
         """Copy the Pods' logs to the cluster's log directory, where they outlast the Pods and the cluster."""
         for node in self.cluster.nodes:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import socket
 import time
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
@@ -28,9 +29,21 @@ _PORTS: Final = itertools.cycle(range(61_000, 65_000))
 class OpenConnections:
     """Keeps connections to each named IP open and in use within its context. One that breaks is opened again."""
 
-    def __init__(self, netns: str, ips: Mapping[str, str], timeout_s: float) -> None:
-        self._netns, self._ips, self._timeout_s = netns, ips, timeout_s
-        self._broken = Counter[str]()
+    def __init__(
+        self,
+        netns: str,
+        ips: Mapping[str, str],
+        timeout_s: float,
+        count: int = OPEN_CONNECTIONS,
+        every_s: float = REQUEST_EVERY_S,
+    ) -> None:
+        self._netns, self._ips, self._timeout_s, self._count, self._every_s = netns, ips, timeout_s, count, every_s
+        self.broken_ports = defaultdict[str, list[int]](list)
+        """The source port of each connection that broke."""
+        self._ports: dict[tuple[str, int], int] = {}
+        self._longest_s = defaultdict[str, float](float)
+        self._asked_at: dict[tuple[str, int], float] = {}
+        """When each unanswered request on an open connection was sent."""
         self._answered_at: dict[tuple[str, int], float] = {}
         """The time of the last answer on each open connection."""
         self._stopped, self._thread = Event(), ThreadPoolExecutor(1)
@@ -46,11 +59,21 @@ class OpenConnections:
 
     def all_answered(self, since: float) -> bool:
         """Return whether all open connections are established, and were answered after `since`."""
-        return sum(at > since for at in list(self._answered_at.values())) == OPEN_CONNECTIONS * len(self._ips)
+        return sum(at > since for at in list(self._answered_at.values())) == self._count * len(self._ips)
 
     def broken(self, name: str, silent_since: float) -> int:
         """Return how often an open connection broke, counting those that have had no answer after `silent_since`."""
-        return self._broken[name] + sum(one == name and at < silent_since for (one, _), at in self._answered_at.copy().items())
+        silent = sum(one == name and at < silent_since for (one, _), at in self._answered_at.copy().items())
+        return len(self.broken_ports[name]) + silent
+
+    def longest_wait_s(self, name: str) -> float:
+        """Return the longest time from a request on an open connection to its answer, to the break, or to now."""
+        waiting_s = [time.monotonic() - at for (one, _), at in self._asked_at.copy().items() if one == name]
+        return max([self._longest_s[name], *waiting_s])
+
+    def ports(self, name: str) -> list[int]:
+        """Return the source ports of the current connections."""
+        return [port for (one, _), port in self._ports.copy().items() if one == name]
 
     def _run(self) -> None:
         with inside(self._netns), contextlib.suppress(asyncio.CancelledError):
@@ -58,10 +81,10 @@ class OpenConnections:
 
     async def _connect(self) -> None:
         async with asyncio.TaskGroup() as group:
-            for index in range(OPEN_CONNECTIONS):
+            for index in range(self._count):
                 for name in self._ips:
                     group.create_task(self._keep_open(name, index), name="open connection")
-                await asyncio.sleep(REQUEST_EVERY_S / OPEN_CONNECTIONS)
+                await asyncio.sleep(self._every_s / self._count)
             await asyncio.to_thread(self._stopped.wait)
             raise asyncio.CancelledError
 
@@ -69,15 +92,27 @@ class OpenConnections:
         loop = asyncio.get_running_loop()
         while True:
             with new_socket(ports=_PORTS) as connection, contextlib.suppress(OSError):
+                self._ports[name, index] = connection.getsockname()[1]
                 async with asyncio.timeout(self._timeout_s) as limit:
                     await loop.sock_connect(connection, (self._ips[name], 80))
                     while True:
-                        await loop.sock_sendall(connection, _REQUEST)
-                        if not await loop.sock_recv(connection, 4096):  # An ingress controller's error page is an answer too.
+                        if not await self._ask(connection, name, index):  # An ingress controller's error page is an answer too.
                             break
                         self._answered_at[name, index] = time.monotonic()
                         limit.reschedule(loop.time() + SILENCE_S)
-                        await asyncio.sleep(REQUEST_EVERY_S)
+                        await asyncio.sleep(self._every_s)
             if self._answered_at.pop((name, index), None):
-                self._broken[name] += 1
-            await asyncio.sleep(REQUEST_EVERY_S)
+                self.broken_ports[name].append(self._ports[name, index])
+            await asyncio.sleep(self._every_s)
+
+    async def _ask(self, connection: socket.socket, name: str, index: int) -> bytes:
+        loop = asyncio.get_running_loop()
+        if (name, index) in self._answered_at:
+            self._asked_at[name, index] = time.monotonic()
+        try:
+            await loop.sock_sendall(connection, _REQUEST)
+            return await loop.sock_recv(connection, 4096)
+        finally:
+            if asked_at := self._asked_at.get((name, index)):
+                self._longest_s[name] = max(self._longest_s[name], time.monotonic() - asked_at)
+                del self._asked_at[name, index]

@@ -1,7 +1,7 @@
 """Prepares a cluster for measuring outages: a load balancer, and one Service for each path that traffic can take.
 
-The Services share the Pods of lab/cluster/web.yaml, except the one for the ingress controller. The node that fails, the victim,
-is the one that runs the load balancer's controller, or in a stacked cluster the one that leads kube-controller-manager.
+The Services share the Pods of lab/cluster/web.yaml, except those for the ingress controller and for UDP. The node that fails,
+the victim, is the one that runs the load balancer's controller, or in a stacked cluster the one that leads kube-controller-manager.
 """
 
 from __future__ import annotations
@@ -13,19 +13,21 @@ import tempfile
 import time
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
 from lab.clients import kubectl
 from lab.clients.kubectl import custom_resource
 from lab.clients.traffic_runner import Traffic, TrafficClient, clean_for_s
+from lab.clients.udp_flows import UDP_PORT
 from lab.cluster import images
 from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster
 from lab.network.setns import inside
 from lab.network.topology import CLIENT
 from lab.routers.fabric import ROUTER_AS, SPEAKER_AS
 from lab.waiting import wait_for
+from release.product import product
 
 RATE: Final = 20
 """New connections a second to each Service."""
@@ -34,6 +36,10 @@ TIMEOUT_S: Final = 1.0
 BFD_MS: Final = 100
 NETWORKS: Final = {"default": "192.168.20", "nic": "198.51.100", "bgp": "203.0.113"}
 """The /24 of each IPAddressPool."""
+DIRECT: Final = "direct-"
+"""The prefix of a target's twin that has direct server return."""
+UDP: Final = "-udp"
+"""The suffix of a target's twin that leads to the Pods of udp_echo.yaml."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +52,7 @@ class Target:
     app: str = "web"
 
 
-TARGETS: Final = {
+_PLAIN: Final = {
     "l2-local": Target("default", "Local"),
     "l2-cluster": Target("default", "Cluster"),
     "l2-elsewhere": Target("default", "Cluster", node=1),
@@ -57,7 +63,10 @@ TARGETS: Final = {
     "bgp-local": Target("bgp", "Local"),
     "bgp-cluster": Target("bgp", "Cluster"),
     "ingress": Target("default", "Local", app="ingress"),
+    "files": Target("default", "Local", app="files"),
 }
+_PLAIN.update({name + UDP: replace(one, app="udp-echo") for name, one in _PLAIN.items() if name.startswith("l2-")})
+TARGETS: Final = _PLAIN | {DIRECT + name: one for name, one in _PLAIN.items() if (one.pool, one.policy) == ("default", "Local")}
 
 
 def apply_manifests(cluster: Cluster, *components: str, manifests: Path = MANIFESTS, tag: str = "") -> None:
@@ -126,7 +135,12 @@ class Testbed:
         self._pools = {one.pool for one in self._targets.values()}
         if "bgp" in self._pools:
             self._add_router()
-        if "ingress" in targets:
+        apps = {one.app for one in self._targets.values()}
+        if "udp-echo" in apps:
+            cluster.apply(
+                Path(__file__).with_name("udp_echo.yaml").read_text(encoding="utf-8").replace("IMAGE", product().image)
+            )
+        if "ingress" in apps:
             cluster.deploy_ingress()
         self.choose_victim()
 
@@ -230,11 +244,12 @@ def address_pool(name: str) -> dict[str, Any]:
 
 
 def _service(name: str, ip: str) -> dict[str, Any]:
-    metadata = {"name": name, "annotations": {"metallb.io/loadBalancerIPs": ip}}
+    direct = {"lb.metallb-py.io/direct-server-return": "true"} if name.startswith(DIRECT) else {}
+    metadata = {"name": name, "annotations": {"metallb.io/loadBalancerIPs": ip, **direct}}
     spec = {
         "type": "LoadBalancer",
         "externalTrafficPolicy": TARGETS[name].policy,
         "selector": {"app": TARGETS[name].app},
-        "ports": [{"port": 80}],
+        "ports": [{"port": UDP_PORT, "protocol": "UDP"} if name.endswith(UDP) else {"port": 80}],
     }
     return {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec}

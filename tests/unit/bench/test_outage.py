@@ -1,0 +1,34 @@
+"""The outage benchmark's tables, from stored results."""
+
+from __future__ import annotations
+
+import msgspec
+
+from bench.outage import report
+from bench.outage.measurement import Result
+
+RELEASED = msgspec.json.decode(
+    b'{"product":"recommended","scenario":"power","target":"l2-elsewhere","load":1.0,"recovered":true,"moved_s":null,'
+    b'"broken":4,"failed_at":[0.1,0.2]}',
+    type=Result,
+)
+
+
+def test_a_result_of_an_earlier_release_claims_no_wait_and_no_udp_flows() -> None:
+    assert RELEASED.proxy_mode == "iptables"
+    assert "| on other nodes | 0.10 s, 4 broken |" in report.tables([RELEASED])
+
+
+def test_a_cell_has_the_median_over_the_runs_of_the_worst_target() -> None:
+    measured = {"l2-elsewhere": ((1.0, 0), (0.2, 9), (3.0, 0)), "l2-third": ((0.5, 2), (2.0, 1), (0.1, 0))}
+    results = [
+        msgspec.structs.replace(RELEASED, target=target, longest_wait_s=wait_s, udp_moved=moved)
+        for target, runs in measured.items()
+        for wait_s, moved in runs
+    ]
+    assert "4 broken, longest wait 2.0 s (1.0 to 3.0), 2 UDP flows moved (0 to 9) |" in report.tables(results)
+
+
+def test_udp_flows_that_stay_unanswered_are_shown_although_they_did_not_move() -> None:
+    result = msgspec.structs.replace(RELEASED, udp_moved=0, udp_silent=7)
+    assert "0 UDP flows moved, 7 unanswered |" in report.tables([result])
