@@ -1,4 +1,4 @@
-"""What traffic steering costs, off against on in one real cluster, and how fast it acts on many Services. Needs root.
+"""What traffic steering costs, alternately off and on in one real cluster, and how fast it acts on many Services. Needs root.
 
 python -m bench.steering
 """
@@ -11,24 +11,24 @@ import statistics
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import datetime
 from http.client import HTTPConnection
+from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final
-
-import yaml
 
 from bench import processes
 from bench.table import Row
 from lab.clients.kubectl import CommandError
-from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster, running
+from lab.cluster.handle import NAMESPACE, Cluster, running
+from lab.cluster.testbed import apply_manifests
 from lab.faults.model import Loss
 from lab.network.topology import CLIENT
 from lab.waiting import wait_for
 
-IDLE_S: Final = 20.0
-ROUNDS: Final = 9
+IDLE_S: Final = 10.0
+ROUNDS: Final = 5
 ROUND_S: Final = 0.4
 UPLOAD: Final = bytes(1_000_000)
 TOLERANCE: Final = 0.03
@@ -61,12 +61,17 @@ def send(ip: str) -> dict[str, float]:
     }
 
 
-def measure(cluster: Cluster, ip: str) -> dict[str, float]:
-    """Replace the speakers, and measure them once they are idle. Memory and CPU are the mean of the speakers."""
+def replace_speakers(cluster: Cluster, ip: str) -> None:
+    """Start new speakers all at once, and wait until they are idle."""
     cluster.kubectl("delete", "pods", "-n", NAMESPACE, "--selector=component=speaker", "--grace-period=1")
     cluster.wait_installed()
     wait_for(lambda: cluster.curl(ip), f"an answer from {ip}")
     time.sleep(8)  # The announcements of a start are repeated for seconds.
+
+
+def measure(cluster: Cluster, ip: str) -> dict[str, float]:
+    """Measure new speakers. Memory and CPU are the mean of the speakers."""
+    replace_speakers(cluster, ip)
     pids = [pod["speaker"] for node in cluster.nodes for pod in cluster.hosts[node].pids().values() if "speaker" in pod]
 
     def cpu_ms() -> float:
@@ -114,35 +119,52 @@ def time_to_act(cluster: Cluster, count: int) -> Row:
     return Row(f"from suspicion to rules for {count:,} Services", f"{slowest:.2f} s", "1 s", (slowest,))
 
 
-def compare(cluster: Cluster, services: int) -> None:
+def compare(what: str, values: Sequence[float]) -> Row:
+    """Compare each "on" with the mean of the "off" before and after it. Those two against each other are the control.
+
+    `values` alternate, and begin and end with "off".
+    """
+    off, on = values[::2], values[1::2]
+    change = statistics.median(one / statistics.mean(around) - 1 for one, around in zip(on, pairwise(off), strict=True))
+    noise = max(abs(after / before - 1) for before, after in pairwise(off))
+    loss = -change if what.startswith(("throughput", "connections")) else change
+    found = (
+        f"off {statistics.median(off):.1f}, on {statistics.median(on):.1f} ({change:+.1%}); off against off up to {noise:.1%}"
+    )
+    if noise > TOLERANCE and abs(change) <= noise:
+        return Row(what, f"{found}: not resolved", "", ())
+    return Row(what, found, "within 3 %", (loss / TOLERANCE,))
+
+
+def run(cluster: Cluster, runs: int, services: int) -> None:
     """Print the results."""
-    ip = cluster.deploy_web()
-    off = measure(cluster, ip)
-    component = yaml.safe_load((MANIFESTS / "components/traffic-steering/kustomization.yaml").read_bytes())
-    patch = json.dumps(yaml.safe_load(component["patches"][0]["patch"]))
-    cluster.kubectl("patch", "daemonset/speaker", "-n", NAMESPACE, "--type=json", f"--patch={patch}")
-    on = measure(cluster, ip)
-    for what in off:
-        change = on[what] / off[what] - 1
-        loss = -change if what.startswith(("throughput", "connections")) else change
-        print(
-            Row(what, f"off {off[what]:.1f}, on {on[what]:.1f} ({change:+.1%})", "within 3 %", (loss / TOLERANCE,)), flush=True
-        )
-    print(time_to_act(cluster, services))
+    ip, phases = cluster.deploy_web(), []
+    for on in [*[False, True] * runs, False]:
+        apply_manifests(cluster, *["traffic-steering"] * on)
+        phases.append(measure(cluster, ip))
+    for what in phases[0]:
+        print(compare(what, [phase[what] for phase in phases]), flush=True)
+    if services:
+        apply_manifests(cluster, "traffic-steering")
+        replace_speakers(cluster, ip)
+        print(time_to_act(cluster, services))
 
 
 def main() -> None:
     """Run the command line."""
     parser = argparse.ArgumentParser(prog="python -m bench.steering", description=__doc__)
-    parser.add_argument("--services", type=int, default=1000, help="default: %(default)s")
+    parser.add_argument("--services", type=int, default=1000, help="0 skips that part; default: %(default)s")
+    parser.add_argument("--runs", type=int, default=3, help="how often it is turned on; default: %(default)s")
     parser.add_argument("--send", metavar="IP", help=argparse.SUPPRESS)
     options = parser.parse_args()
+    if options.runs < 1:
+        parser.error("--runs must be at least 1")
     if options.send:
         print(json.dumps(send(options.send)))
         return
     with tempfile.TemporaryDirectory() as state, running(Path(state)) as cluster:
         cluster.install()
-        compare(cluster, options.services)
+        run(cluster, options.runs, options.services)
 
 
 if __name__ == "__main__":
