@@ -67,6 +67,7 @@ def test_without_layer_2_both_containers_run_as_the_pods_user_and_can_read_their
     assert pod["securityContext"].items() >= {"runAsNonRoot": True, "runAsUser": 999, "fsGroup": 65534}.items()
     contexts = [one["securityContext"] for one in pod["containers"]]
     assert [(one.get("runAsUser"), one["capabilities"]) for one in contexts] == [(None, {"drop": ["ALL"]})] * 2
+    assert contexts[1]["runAsGroup"] != 0
 
 
 @pytest.mark.parametrize(

@@ -148,11 +148,12 @@ spec:
         resources:
           requests: {cpu: 10m, memory: 40Mi}
         securityContext:
-          {{- if $values.layer2 }}{{/* Otherwise it has the speaker's user: it serves only that and root. */}}
           runAsNonRoot: true
+          {{- /* It serves only root and its own user, and ExaBGP refuses to run in group 0. */}}
+          {{- if or $values.layer2 (eq (toString $values.securityContext.runAsUser) "0") }}
           runAsUser: 65534
-          runAsGroup: 65534
           {{- end }}
+          runAsGroup: 65534
           allowPrivilegeEscalation: false
           readOnlyRootFilesystem: true
           capabilities: {drop: [ALL]}
