@@ -71,6 +71,11 @@ ANNOTATIONS: Final[Mapping[str, tuple[Annotation, ...]]] = MappingProxyType(
                 "65000:7,no-export",
                 "BGP communities to add, if the advertisement allows them.",
             ),
+            Annotation(
+                f"{OWN_PREFIX}direct-server-return",
+                "true",
+                "Layer 2: all nodes with a ready endpoint serve the IP. Needs externalTrafficPolicy: Local and traffic steering.",
+            ),
             Annotation(HAND_OVER_TO, "shop/new", "Service to transfer the IP to. It must name this one in take-over-from."),
             Annotation(TAKE_OVER_FROM, "shop/old", "Service to transfer the IP from."),
             Annotation(

@@ -78,6 +78,7 @@ EVENT_REASONS: Final = (
     EventReason("FastFailoverFailed", "Node", "Fast failover could not mark a Pod of the dead node, and retries."),
     EventReason("EndpointsAvoided", "Node", "Traffic steering sends new connections to other nodes' endpoints."),
     EventReason("ConnectionsForwarded", "Node", "An IP has moved, and its open connections still pass through this node."),
+    EventReason("DirectServerReturnUnavailable", "Service", "One node serves it despite the annotation. Includes the cause."),
     EventReason("TrafficSteeringUnavailable", "Node", "Traffic steering does not work on this node. Includes the cause."),
     EventReason(
         "ExternalIPConflict",

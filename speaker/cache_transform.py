@@ -55,6 +55,7 @@ def service(view: Service) -> Service:
             external_traffic_policy=intern(spec.external_traffic_policy),
             internal_traffic_policy=intern(spec.internal_traffic_policy),
             session_affinity=intern(spec.session_affinity),
+            health_check_node_port=spec.health_check_node_port,
             load_balancer_source_ranges=spec.load_balancer_source_ranges,
         ),
         status=ServiceStatus(

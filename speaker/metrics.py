@@ -78,6 +78,18 @@ class SteeringMetrics:
         self.available = Gauge(
             "metallb_speaker_steering_available_bool", "1 if traffic steering is on and works on this node.", registry=registry
         )
+        self.failing = Gauge(
+            "metallb_speaker_steering_failing_bool",
+            "1 if traffic steering is on and a part does not work on this node: keeping `connections`, or avoiding `endpoints`.",
+            ["part"],
+            registry=registry,
+        )
+        self.shares = Gauge(
+            "metallb_speaker_direct_server_return_share_ratio",
+            "Share of an IP's new connections that a node serves. Exported by the announcing node.",
+            ["service", "ip", "serving_node"],
+            registry=registry,
+        )
         self.connections = Gauge(
             "metallb_speaker_steering_forwarded_connections",
             "Open connections that this node forwards to previous owners of its IPs.",

@@ -41,7 +41,8 @@ from kube.store import Store
 from speaker.decide import affected, interfaces, penalties
 from speaker.decide.backlog import Changes
 from speaker.decide.health import IGNORED, Health
-from speaker.decide.world import NO_LABELS, Cluster, Link, Node, Service, TrafficPolicy, World
+from speaker.decide.shares import DIRECT_RETURN
+from speaker.decide.world import NO_LABELS, NO_WEIGHTS, Cluster, Link, Node, Service, TrafficPolicy, World
 from speaker.stores import (
     COMMUNITIES,
     COMMUNITIES_MAX,
@@ -322,6 +323,8 @@ def service_of(
     local = view.spec.external_traffic_policy == TrafficPolicy.LOCAL
     ready_nodes = Counter(NodeName(one.node_name) for one in usable if one.node_name)
     pool = next((annotations[name] for name in POOL_ANNOTATIONS if annotations.get(name)), None)
+    direct_return = text if (text := annotations.get(DIRECT_RETURN, "")) != "false" else ""
+    ready = (one.node_name for one in usable if one.node_name and one.is_ready and not one.conditions.terminating)
     return Service(
         key=ServiceKey(view.key),
         addresses=addresses,
@@ -337,6 +340,10 @@ def service_of(
         communities=split_list(annotations.get(COMMUNITIES, ""), COMMUNITIES_MAX),
         transfer=read_state(annotations),
         probe_port=probe_port(view),
+        health_port=view.spec.health_check_node_port if local else 0,
+        direct_return=direct_return,
+        weights=MappingProxyType(Counter(map(NodeName, ready))) if direct_return else NO_WEIGHTS,
+        affinity=bool(direct_return) and view.spec.session_affinity == "ClientIP",
     )
 
 

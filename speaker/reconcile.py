@@ -21,22 +21,21 @@ from speaker import status_view
 from speaker.bgp.announcer import Announcer
 from speaker.decide import election
 from speaker.decide.backlog import Backlog
-from speaker.decide.outage_grace import OutageGrace
 from speaker.decide.plan import Decision, Plan, decide
 from speaker.decide.reason import Reason
 from speaker.decide.world import Speakers, World
+from speaker.direct_return import DirectReturn
+from speaker.filters import DecisionFilter, OutageFilter
 from speaker.health import status as health_status
 from speaker.health.monitor import HealthMonitor
 from speaker.layer2.defense import ConflictReport
 from speaker.layer2.host.links import LinkWatch
 from speaker.layer2.ownership import Ownership, SpeakerSource
-from speaker.layer2.probe.conflict_detection import ConflictDetector
 from speaker.layer2.responder.request_sampler import RequestSampler
 from speaker.metrics import Metrics
 from speaker.observe import Observer
 from speaker.status import StatusReporter
 from speaker.steering.runner import Steering
-from speaker.timer import Timer
 from telemetry.log_protocol import Logger
 
 
@@ -61,7 +60,8 @@ class Reconciler:
         log: Logger,
         problems: Callable[[Sequence[Problem]], None] = lambda _: None,
         bgp: Announcer | None = None,
-        conflict_detector: ConflictDetector | None = None,
+        filters: Sequence[DecisionFilter] = (),
+        direct_return: DirectReturn | None = None,
         health: HealthMonitor | None = None,
         steering: Steering | None = None,
     ) -> None:
@@ -74,7 +74,8 @@ class Reconciler:
         self._bgp = bgp
         self._health = health
         self._steering = steering
-        self._conflict_detector = conflict_detector
+        self._filters = [OutageFilter(dirty), *filters]
+        self._direct_return = direct_return
         self._reporter = reporter
         self._on_problems = problems
         self._metrics = metrics
@@ -83,8 +84,6 @@ class Reconciler:
         self._backlog = Backlog()
         self._leaving = False
         self._applied = False
-        self._grace = OutageGrace()
-        self._grace_timer = Timer(dirty.set)
         self._logged_waiting: tuple[str, ...] = ()
         self.caches_synced = asyncio.Event()
         """Set once all caches that decisions need have synced."""
@@ -141,12 +140,7 @@ class Reconciler:
             health=speakers.health,
         )
         world = self._observer.world
-        if expired := self._grace.update(asyncio.get_running_loop().time(), isolated=bool(speakers.isolation)):
-            changes = replace(changes, services=changes.services | expired)
-        self._grace_timer.set(self._grace.wake_at())
-        if self._conflict_detector is not None:
-            probed = self._conflict_detector.sync(world)
-            changes = replace(changes, services=changes.services | probed)
+        changes = replace(changes, services=changes.services.union(*(one.sync(world) for one in self._filters)))
         if self._observer.compiled is not compiled:
             with self._observer.failures.isolate("the configuration", "reporting its problems"):
                 self._report_problems(compiled, self._observer.compiled)
@@ -170,6 +164,7 @@ class Reconciler:
         changed: list[tuple[ServiceKey, Decision | None, Decision | None]] = []
         touched: set[IPAddress] = set()
         successors: dict[IPAddress, NodeName] = {}
+        patient: set[IPAddress] = set()
         sticky: list[Decision] = []
         for key in keys:
             before, service = self.plan.decisions.get(key), world.services.get(key)
@@ -178,12 +173,7 @@ class Reconciler:
                     self._bgp.decide(key, service, world)
             after = before
             with failures.isolate(f"Service {key}", "electing its node"):
-                decided = self._grace.filter_decision(before, None if service is None else decide(service, world))
-                after = (
-                    decided
-                    if self._conflict_detector is None
-                    else self._conflict_detector.filter_decision(key, before, decided)
-                )
+                after = self._decide(key, before)
             if after is not None and after.sticky:
                 sticky.append(after)
             if after == before:
@@ -194,13 +184,13 @@ class Reconciler:
                 touched.update(address for address in before.addresses if self._ownership.is_handing_over(address))
                 if after is not None and after.winner is not None and after.winner != world.me:
                     successors |= {address: after.winner for address in before.addresses if address in after.addresses}
+                    patient.update(after.addresses if service and service.health_port and world.me in after.ranking else ())
         self._ownership.observe_speakers(speakers)
         if speakers.died:
             self._record_takeovers(changed, speakers.died)
-        if self._steering is not None:
-            with failures.isolate("traffic steering", "preparing for a move"):
-                self._steering.decided(changed, first_plan=not self._applied)
-        self._ownership.apply(sorted(touched, key=status_view.by_family), successors, sticky)
+        with failures.isolate("traffic steering", "preparing for a move"):
+            self._steer(changed)
+        self._ownership.apply(sorted(touched, key=status_view.by_family), successors, sticky, patient)
         if self._health is not None and changed:
             self._health.follow((key, after) for key, _, after in changed)
         if self._bgp is not None:
@@ -213,6 +203,20 @@ class Reconciler:
             self._applied = True
             self._reporter.plan_complete()
             self._ownership.reannounce_after_partition(speakers.healed_partitions)
+
+    def _decide(self, key: ServiceKey, before: Decision | None) -> Decision | None:
+        service = self.world.services.get(key)
+        decision = None if service is None else decide(service, self.world)
+        for one in self._filters:
+            decision = one.filter_decision(key, before, decision)
+        return decision
+
+    def _steer(self, changed: Sequence[tuple[ServiceKey, Decision | None, Decision | None]]) -> None:
+        if self._direct_return is not None:
+            self._direct_return.sync(self.world)
+        if self._steering is not None:
+            shares = {} if self._direct_return is None else self._direct_return.shares
+            self._steering.decided(changed, shares, complete=not self._backlog and not self.world.join_wait)
 
     def _record_takeovers(
         self, changed: Sequence[tuple[ServiceKey, Decision | None, Decision | None]], died: Mapping[NodeName, float]

@@ -39,9 +39,10 @@ async def run(settings: Settings, credentials: Credentials, namespace: str) -> N
         async with asyncio.TaskGroup() as group:
             tasks = speaker.start(group)
             await stop.wait()
-            await speaker.leave()
+            replaced = await speaker.leave()
             for task in tasks:
                 task.cancel()
+        await speaker.steering.stop(replaced=replaced)
     finally:
         await client.close()
 
@@ -70,7 +71,8 @@ class Speaker:
             problems=self.api.report_problems,
             bgp=self.bgp.announcer,
             health=self.membership.health,
-            conflict_detector=self.layer2.conflict_detector,
+            filters=(self.layer2.conflict_detector, self.layer2.proxy_gate),
+            direct_return=self.layer2.direct_return,
             steering=self.steering.steering,
         )
         self.telemetry = TelemetrySubsystem(context, self.layer2, self.bgp, self.reconciler, self.report)
@@ -95,14 +97,15 @@ class Speaker:
         restarts = restart_counter(self.context.registry)
         return [supervise(group, name, task, restarts=restarts) for name, task in tasks.items()]
 
-    async def leave(self) -> None:
-        """Shut down gracefully: end the BGP sessions and hand over the layer 2 IPs, and only then close the sockets."""
+    async def leave(self) -> bool:
+        """End the BGP sessions and hand over the layer 2 IPs, and only then close the sockets. Return whether a peer stands in."""
         self.context.log.info("speaker_stopping")
         async with asyncio.TaskGroup() as group:
             group.create_task(self.bgp.leave(), name="leave the routers")
-            group.create_task(self.membership.leave(self.reconciler.hand_over_all), name="leave the others")
+            leaving = group.create_task(self.membership.leave(self.reconciler.hand_over_all), name="leave the others")
         self.layer2.close()
         await self.membership.stop()
+        return leaving.result()
 
     def report(self) -> Mapping[str, Any]:
         """Return the body of /status."""
@@ -114,6 +117,7 @@ class Speaker:
             "pending_requests": self.api.pending_requests(),
             "gossip": self.membership.report(),
             "steering": self.steering.report(),
+            "direct_server_return": self.layer2.direct_return.status(),
             "probes": self.membership.health.probe_status(),
             "fast_failover": self.membership.fast_failover_report(),
             "bfd": self.bgp.bfd.report(),

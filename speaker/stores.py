@@ -21,6 +21,7 @@ from kube.objects import ObjectKey
 from kube.store import Store, generation_fingerprint
 from speaker.bgp.node_facts import SecretView
 from speaker.cache_transform import DRAINING_TAINTS, READY, SHUTTING_DOWN
+from speaker.decide.shares import DIRECT_RETURN
 from speaker.decide.world import Node
 
 COMMUNITIES = f"{OWN_PREFIX}bgp-communities"
@@ -41,10 +42,12 @@ def service_fingerprint(view: objects.Service) -> object:
         spec.type,
         spec.load_balancer_class,
         spec.external_traffic_policy,
+        spec.health_check_node_port,
+        spec.session_affinity,
         probe_port(view),
         view.status.load_balancer.ingress,
         view.metadata.labels,
-        tuple(annotations.get(name) for name in (*SHARE_ANNOTATIONS, *POOL_ANNOTATIONS, COMMUNITIES, HANDOVER)),
+        tuple(annotations.get(name) for name in (*SHARE_ANNOTATIONS, *POOL_ANNOTATIONS, COMMUNITIES, HANDOVER, DIRECT_RETURN)),
     )
 
 

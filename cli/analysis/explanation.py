@@ -448,6 +448,8 @@ def _chain(
     health = sorted(node_health.service_notes(key, facts).items(), key=lambda one: one[0] not in announcing_nodes.layer2)
     steps += (Step("health", f"{node}: {text}", "/status") for node, text in health)
     announcing = set(announcing_nodes.layer2).union(*announcing_nodes.routers.values())
+    shares = steering.share_notes(key, address.addresses, announcing_nodes.layer2, facts)
+    steps += (Step("direct server return", text, "/status") for text in shares)
     steps += (Step("steering", text, "/status") for text in steering.service_notes(key, address.addresses, announcing, facts))
     last = facts.about(key).events[-1:]
     steps += (Step("last Event", f"{event.reason}: {event.note}", event.at) for event in last)

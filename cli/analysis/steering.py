@@ -10,6 +10,7 @@ from cli.facts.model import Facts, Status
 from config.text import join_limited
 
 NODES_SHOWN = 5
+SHARES_SHOWN = 20
 
 
 def _reports(facts: Facts) -> Mapping[str, Status]:
@@ -46,6 +47,18 @@ def service_notes(key: str, ips: Collection[str], announcers: Collection[str], f
             for previous, count in one["forwarded"].get(ip, {}).items():
                 if count:
                     yield f"{node} forwards {count} open connections for {ip} to {previous}"
+
+
+def share_notes(key: str, ips: Collection[str], announcers: Collection[str], facts: Facts) -> Iterator[str]:
+    """Yield each node's share of a Service with direct server return, or why one node serves it."""
+    for node in sorted(announcers):
+        report = facts.speakers.get(node, {}).get("direct_server_return", {})
+        if why := report.get("obstacles", {}).get(key):
+            yield f"{node} serves all connections: {why}"
+        for ip in ips:
+            if shares := report.get("shares", {}).get(ip):
+                yield f"{ip} is served by {join_limited([f'{name} ({share:.0%})' for name, share in shares.items()], SHARES_SHOWN)}"
+                yield from (f"{name} takes no share of {ip}: {why}" for name, why in report["left_out"][ip].items())
 
 
 def forwarded_to(node: str, facts: Facts) -> int | None:

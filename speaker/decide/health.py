@@ -43,6 +43,14 @@ class Rules(IntEnum):
     BALANCE_ACROSS_POOLS = 1
 
 
+class Steers(IntEnum):
+    """Whether a speaker's traffic steering can pass packets on. It takes a share of an IP once its first rules are loaded."""
+
+    NO = 0
+    LOADING = 1
+    READY = 2
+
+
 class Penalty(IntEnum):
     """How unlikely a node is to serve an IP. The lowest wins."""
 
@@ -118,6 +126,7 @@ class NodeHealth(msgspec.Struct, frozen=True):
     stand_in: NodeName | None = None
     peers_down: tuple[int, ...] = ()
     rules: int = Rules.FIRST
+    steers: Steers = Steers.NO
 
     def faults_for(self, address: IPAddress, advertisements: Collection[str] = ()) -> list[Fault]:
         """Return the faults that affect an IP. One working L2Advertisement of those given is enough."""

@@ -93,6 +93,16 @@ def decide(service: Service, world: World) -> Decision:
     return Decision(service.key, service.addresses, announce, reason, detail, ranking, sticky, preferred)
 
 
+def as_good_as(node: NodeName, service: Service, world: World) -> frozenset[NodeName]:
+    """Return the candidates for a Service that health does not rank behind this node."""
+    found = election.match_advertisements(service, world.cluster)
+    if isinstance(found, Ineligible):
+        return frozenset()
+    handicaps = _handicaps(service, world)
+    agreed = _agreed_with_sharers(service, election.candidates(found, service, world.cluster), world)
+    return frozenset(one for one in agreed if handicaps.get(one, 0) <= handicaps.get(node, 0))
+
+
 def _move_to_front(node: NodeName | None, ranking: tuple[NodeName, ...]) -> tuple[NodeName, ...]:
     """Return the ranking with `node` moved to the front."""
     return tuple(sorted(ranking, key=lambda one: one != node))

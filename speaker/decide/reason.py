@@ -46,6 +46,10 @@ class Reason(StrEnum):
     NODE_UNHEALTHY = "NODE_UNHEALTHY", "the node fails a health check, and a healthier one is available"
 
     WAITING_FOR_MEMBERS = "WAITING_FOR_MEMBERS", "this speaker has not joined the memberlist cluster yet"
+    WAITING_FOR_KUBE_PROXY = (
+        "WAITING_FOR_KUBE_PROXY",
+        "kube-proxy on this node does not serve the Service yet, and another node does",
+    )
     ISOLATED = "ISOLATED", "this speaker has lost most other speakers and may be in a network partition"
     NO_USABLE_INTERFACE = "NO_USABLE_INTERFACE", "this node has no usable network interface"
 

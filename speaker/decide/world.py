@@ -22,6 +22,7 @@ from config.transfer import TransferState
 from speaker.decide.health import IGNORED, Health
 
 NO_LABELS: Final[Mapping[str, str]] = MappingProxyType({})
+NO_WEIGHTS: Final[Mapping[NodeName, int]] = MappingProxyType({})
 
 
 class TrafficPolicy(StrEnum):
@@ -55,6 +56,13 @@ class Service(msgspec.Struct, frozen=True, gc=False):
     transfer: TransferState | None = None
     probe_port: int = 0
     """The TCP port for data path probes; 0 if the Service cannot be probed."""
+    health_port: int = 0
+    """Where kube-proxy says whether it serves a Local Service on this node."""
+    direct_return: str = ""
+    """The annotation for direct server return, unless it is "false". Only then are the next two fields set."""
+    weights: Mapping[NodeName, int] = msgspec.field(default_factory=lambda: NO_WEIGHTS)
+    """The ready endpoints on each node."""
+    affinity: bool = False
 
 
 class Node(msgspec.Struct, frozen=True, gc=False):
@@ -93,6 +101,8 @@ class Link(msgspec.Struct, frozen=True):
     """The next hops of its default routes."""
     parent: int = 0
     """Index of the interface below a macvlan or ipvlan."""
+    bridge: int = 0
+    """Index of the bridge that it is a port of."""
     vlan: int = 0
     incarnation: int = 0
     """Changes when an interface is re-created under the same index."""

@@ -17,8 +17,7 @@ import msgspec
 
 from config.model import NodeName
 from memberlist.effects import Endpoint
-from speaker.failover.host_watch import CHECKERS, FRESH_S, LINGER_S, TURN_S, HostWatch, Send, Watch
-from speaker.failover.host_watch import HostState as HostState  # noqa: PLC0414
+from speaker.failover.host_watch import CHECKERS, FRESH_S, LINGER_S, TURN_S, HostState, HostWatch, Send, Watch
 
 DEAD_NODES_MAX: Final = 3
 """More silent hosts at once point to a network fault, which is left to Kubernetes."""

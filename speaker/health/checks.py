@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import socket
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from config.model import InterfaceAddress, NodeName
 from kube.objects import ObjectKey
 from speaker.decide.health import Check, Fault, parse_network
 from speaker.decide.world import Link
-from speaker.health import kube_proxy, local, report, status, targets
+from speaker.health import local, report, status, targets
 from speaker.health.damping import Damper
 from speaker.health.exchange import HealthExchange
 from speaker.health.kube_proxy import ProxyCheck, Result
@@ -20,6 +19,7 @@ from speaker.health.messages import Message, ProbeFailed, ProbePassed, ProbeRequ
 from speaker.health.probe_sockets import ProbeSockets
 from speaker.health.prober import PERIOD_S, ROUND_S, Prober
 from speaker.health.probes import Notify
+from speaker.health.proxy_client import get_healthz
 from speaker.health.report import KubeProxyState
 from speaker.health.verdicts import Verdicts
 from speaker.layer2.host.links import LinkWatch
@@ -28,27 +28,13 @@ from speaker.stores import is_not_ready
 from speaker.timer import Timer, wait_until
 from telemetry.log import get_logger
 
-HEALTHZ: Final = ("127.0.0.1", 10256)
-HEALTHZ_TIMEOUT_S: Final = 2.0
 QUIET_INTERVALS: Final = 5
 """How many requests to skip while endpoints do not change and kube-proxy works on all nodes."""
 RETRY_S: Final = 10.0
 
 
-async def get_healthz() -> Result:
-    """Query the local kube-proxy. An HTTP client would cost more CPU than all other checks together."""
-    loop, connected = asyncio.get_running_loop(), False
-    try:
-        with socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as connection:
-            connection.connect_ex(HEALTHZ)  # Sending waits for the connection, or fails with its error.
-            async with asyncio.timeout(HEALTHZ_TIMEOUT_S):
-                await loop.sock_sendall(connection, b"GET /healthz HTTP/1.0\r\n\r\n")
-                connected = True
-                return kube_proxy.parse(await loop.sock_recv(connection, 4096))
-    except TimeoutError:
-        return Result.TIMEOUT if connected else Result.FILTERED
-    except OSError:
-        return Result.REFUSED
+ProxyListener: TypeAlias = Callable[[Result, bool], Awaitable[None]]
+"""Gets the result of each check of kube-proxy before it is published, and whether the node may still be booting."""
 
 
 class HealthChecker:
@@ -57,6 +43,7 @@ class HealthChecker:
     def __init__(self, exchange: HealthExchange, observer: Observer, links: LinkWatch, dirty: asyncio.Event) -> None:
         self.proxy_known = asyncio.Event()
         self.carrier_known = asyncio.Event()
+        self.proxy_listeners: list[ProxyListener] = []
         self._exchange = exchange
         self._observer = observer
         self._links = links
@@ -95,6 +82,11 @@ class HealthChecker:
         if self._verdicts.forget_obsolete(world, self._scopes):
             self._publish()
 
+    @property
+    def has_proxy(self) -> bool:
+        """Whether a Service proxy has answered on this node."""
+        return self._proxy.seen
+
     def probe_status(self) -> Mapping[str, Any]:
         """Return the state of this speaker's probes for /status."""
         return status.write_probes(self._prober.observed(), ever_answered=bool(self._probed))
@@ -106,6 +98,8 @@ class HealthChecker:
             result = await get_healthz()
             elsewhere = any(one.proxy is KubeProxyState.SYNCED for one in self._exchange.others())
             self._proxy.polled(result, self._loop.time(), endpoints=self._observer.endpoint_changes, works_elsewhere=elsewhere)
+            for listener in self.proxy_listeners:
+                await listener(result, self._proxy.state is KubeProxyState.STARTING)
             self._exchange.update(proxy=self._proxy.state)
             if self._proxy.failing != was_failing:
                 self._publish()

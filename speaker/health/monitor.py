@@ -14,12 +14,12 @@ from kube.objects import ObjectKey
 from kube.store import Store
 from speaker import node_events
 from speaker.bgp.eligibility import peers_of_node
-from speaker.decide.health import Check, Fault, peer_id
+from speaker.decide.health import Check, Fault, Steers, peer_id
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.world import World
 from speaker.failover.hosts import Hosts
 from speaker.gossip.membership import Membership
-from speaker.health.checks import HealthChecker
+from speaker.health.checks import HealthChecker, ProxyListener
 from speaker.health.exchange import HealthExchange
 from speaker.health.from_api import ApiMembership
 from speaker.health.report import PEERS_DOWN_MAX
@@ -87,6 +87,21 @@ class HealthMonitor:
             self._exchange.update(bgp=usable, peers_down=tuple(down[:PEERS_DOWN_MAX]))
         own = world.cluster.health.get(world.me)
         self._report(() if own is None else own.faults)
+
+    def follow_proxy(self, listener: ProxyListener) -> bool:
+        """Pass the checks of kube-proxy to a listener; return False if none are made."""
+        if self._checks is not None:
+            self._checks.proxy_listeners.append(listener)
+        return self._checks is not None
+
+    def has_proxy(self) -> bool:
+        """Return whether a Service proxy is known to run on this node."""
+        return self._checks is not None and self._checks.has_proxy
+
+    def publish_steers(self, steers: Steers) -> None:
+        """Tell the other speakers what traffic steering can do here."""
+        if self._exchange is not None:
+            self._exchange.update(steers=steers)
 
     def probe_status(self) -> Mapping[str, Any]:
         """Return the state of this speaker's data path probes for /status."""

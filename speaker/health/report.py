@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from config.model import InterfaceAddress, NodeName
-from speaker.decide.health import IGNORED, Check, Fault, Health, NodeHealth, Rules
+from speaker.decide.health import IGNORED, Check, Fault, Health, NodeHealth, Rules, Steers
 
 SIZE_MAX: Final = 480
 """memberlist allows 512 bytes, including its own marker."""
@@ -42,6 +42,7 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag="health1"):
     stands_in_for: tuple[NodeName, Report] | None = None
     peers_down: tuple[int, ...] = ()
     rules: int = Rules.FIRST
+    steers: Steers = Steers.NO
 
     def __post_init__(self) -> None:
         for one in self.addresses:
@@ -94,6 +95,7 @@ def cluster_health(members: Collection[NodeName], reports: Mapping[NodeName, Rep
             report.bgp,
             peers_down=report.peers_down,
             rules=report.rules,
+            steers=report.steers,
         )
 
     health = {node: health_of(report) for node, report in live.items()}
@@ -102,7 +104,8 @@ def cluster_health(members: Collection[NodeName], reports: Mapping[NodeName, Rep
             continue
         node, last = report.stands_in_for
         if node in live:  # The new speaker has not been sent the results of probes yet.
-            health[node] = replace(health[node], faults=tuple(sorted({*health[node].faults, *last.faults})))
+            steers = max(health[node].steers, last.steers) if health[node].steers else Steers.NO  # Its rules have stayed.
+            health[node] = replace(health[node], faults=tuple(sorted({*health[node].faults, *last.faults})), steers=steers)
         else:
             health[node] = replace(health_of(last), bgp=False, stand_in=stand_in)
     return health

@@ -9,6 +9,7 @@ not decide ownership and ignores IPs without a successor.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from collections.abc import Set as AbstractSet
 from enum import StrEnum
 from typing import assert_never
 
@@ -25,9 +26,10 @@ EARLY_ANNOUNCEMENT_S = 1.0
 
 
 class Begin(msgspec.Struct, frozen=True):
-    """Event: start handing these IPs over to their successors."""
+    """Event: start handing these IPs over to their successors. Those of the `patient` IPs may wait for their kube-proxy."""
 
     to: Mapping[IPAddress, NodeName]
+    patient: AbstractSet[IPAddress] = frozenset()
 
 
 class Cancel(msgspec.Struct, frozen=True):
@@ -65,6 +67,7 @@ class Release(msgspec.Struct, frozen=True):
 class _Pending(msgspec.Struct, frozen=True):
     to: NodeName
     at: float
+    patient: bool
 
 
 class Handover:
@@ -94,7 +97,7 @@ class Handover:
                 for address, to in event.to.items():
                     known = self._pending.get(address)
                     if known is None or known.to != to:
-                        self._pending[address] = _Pending(to, now)
+                        self._pending[address] = _Pending(to, now, address in event.patient)
                     at, by = self._announcements.get(address, (float("-inf"), None))
                     if now - at <= EARLY_ANNOUNCEMENT_S and by in {to, None}:
                         released.append(self._release(address, Cause.SUCCESSOR_HEARD, now))
@@ -126,6 +129,8 @@ class Handover:
         return min((self._deadline(one) for one in self._pending.values()), default=None)
 
     def _deadline(self, one: _Pending) -> float:
+        if one.patient:
+            return one.at + MAX_WAIT_S
         progress_at = self._progress.get(one.to, one.at)
         return min(max(one.at, progress_at) + WAIT_S, one.at + MAX_WAIT_S)
 

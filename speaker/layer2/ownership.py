@@ -8,7 +8,8 @@ write to the API server: the reconcile loop collects its conflict reports.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from typing import Protocol
 
 from config.model import InterfaceName, IPAddress, NodeName
@@ -49,7 +50,13 @@ class OwnershipCounters(engine.Counters, Protocol):
 
 
 class MoveListener(Protocol):
-    """Learns of moves that no election on this node shows; see steering/runner.py."""
+    """Prepares for moves, also for those that no election on this node shows; see steering/runner.py."""
+
+    def attach(self, handing_over: Container[IPAddress], on_release: Callable[[], None]) -> None:
+        """Take the IPs that are being handed over, which change in place, and the function that sends held frames."""
+
+    def is_held(self, address: IPAddress) -> bool:
+        """Return whether frames about an IP must wait for on_release."""
 
     def announcing(self, addresses: Collection[IPAddress]) -> None:
         """Prepare for another announcement of owned IPs."""
@@ -85,10 +92,11 @@ class Ownership:
         self._dirty = dirty
         self._loop = asyncio.get_running_loop()
         self._engine = Engine(counters, log, open_socket, on_claim=self.on_claim, on_change=dirty.set, repeat_s=repeat_s)
+        self._handover = Handover()
         self._moves = moves
         if moves is not None:
-            self._engine.before_announcing = moves.announcing
-        self._handover = Handover()
+            self._engine.before_announcing, self._engine.is_held = moves.announcing, moves.is_held
+            moves.attach(self._handover, self._engine.send_held)
         self._handed_over = asyncio.Event()
         self._defense = Defense(sticky_table.me)
         self._healed_partitions = 0
@@ -135,10 +143,16 @@ class Ownership:
         """Return whether an IP is being handed over."""
         return address in self._handover
 
-    def apply(self, touched: Iterable[IPAddress], successors: Mapping[IPAddress, NodeName], sticky: Sequence[Decision]) -> None:
+    def apply(
+        self,
+        touched: Iterable[IPAddress],
+        successors: Mapping[IPAddress, NodeName],
+        sticky: Sequence[Decision],
+        patient: AbstractSet[IPAddress] = frozenset(),
+    ) -> None:
         """Apply the plan to these IPs; `successors` names the new owners of those that move to other nodes.
 
-        `sticky` are the decisions with a sticky election, changed or not.
+        `sticky` are the decisions with a sticky election, changed or not. For `patient`, see handover.py.
         """
         owned = self._engine.owned()
         changes: dict[IPAddress, frozenset[InterfaceName]] = {}
@@ -150,11 +164,11 @@ class Ownership:
             elif interfaces != owned.get(address, frozenset()) or address in self._handover:
                 changes[address] = interfaces
         if changes or handovers:
-            self._change(changes, handovers)
+            self._change(changes, Begin(handovers, patient))
         if sticky:
             self._update_sticky(sticky)
 
-    def _change(self, changes: Mapping[IPAddress, frozenset[InterfaceName]], handovers: Mapping[IPAddress, NodeName]) -> None:
+    def _change(self, changes: Mapping[IPAddress, frozenset[InterfaceName]], handovers: Begin) -> None:
         """Take over and withdraw IPs; those with a successor are handed over instead."""
         now = self._loop.time()
         reclaimed = [address for address, interfaces in changes.items() if interfaces and address in self._handover]
@@ -163,21 +177,21 @@ class Ownership:
             self._engine.own(changes)
         if reclaimed:
             self._engine.announce(reclaimed)
-        lost = handovers.keys() | {address for address, interfaces in changes.items() if not interfaces}
+        lost = handovers.to.keys() | {address for address, interfaces in changes.items() if not interfaces}
         self._defend(self._defense.handle(Lost(frozenset(lost)), now))
-        if handovers:
+        if handovers.to:
             self._start_handover(handovers)
 
-    def _start_handover(self, handovers: Mapping[IPAddress, NodeName]) -> None:
-        self._engine.stop_announcing(handovers)
-        self._release(self._handover.handle(Begin(handovers), self._loop.time()))
+    def _start_handover(self, handovers: Begin) -> None:
+        self._engine.stop_announcing(handovers.to)
+        self._release(self._handover.handle(handovers, self._loop.time()))
         self._timer.no_later_than(self._handover.wake_at())
 
     async def hand_over(self, successors: Mapping[IPAddress, NodeName]) -> None:
         """Hand these IPs over; return when each is announced or has timed out. Replies for other IPs continue until close()."""
         self._handed_over.clear()
         self._start_handover(
-            {address: successor for address, successor in successors.items() if address in self._engine.owned()}
+            Begin({address: successor for address, successor in successors.items() if address in self._engine.owned()})
         )
         if self._handover:
             await self._handed_over.wait()

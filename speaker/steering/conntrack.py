@@ -3,28 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import re
-from collections import Counter
 from collections.abc import AsyncIterator, Collection
 from contextlib import suppress
-from ipaddress import ip_address
-from pathlib import Path
 from subprocess import DEVNULL, PIPE
-from typing import Final
 
 from config.model import IPAddress
-from speaker.steering.ruleset import Frontend
+from speaker.steering import flows
+from speaker.steering.endpoints import Frontend
+from speaker.steering.flows import Flow
 from speaker.steering.table import ENVIRONMENT
-
-_OPEN_TCP: Final = re.compile(rb"(?:SYN_RECV|ESTABLISHED|FIN_WAIT|CLOSE_WAIT) src=\S+ dst=(\S+)")
-_UDP: Final = re.compile(rb"dst=(\S+) sport=\d+ dport=(\d+) .*?src=(\S+)")
-
-
-def is_loose() -> bool:
-    """Return whether conntrack picks up TCP connections whose handshake it has not seen."""
-    with suppress(OSError):
-        return Path("/proc/sys/net/netfilter/nf_conntrack_tcp_loose").read_text(encoding="ascii").strip() != "0"
-    return True
 
 
 async def check() -> None:
@@ -33,21 +20,20 @@ async def check() -> None:
         pass
 
 
-async def open_connections() -> Counter[IPAddress]:
-    """Return the number of open TCP connections by original destination. Raises OSError if conntrack fails."""
-    found: Counter[bytes] = Counter()
-    async for lines in _run("--dump", "--proto=tcp"):
-        found.update(_OPEN_TCP.findall(lines))
-    return Counter({ip_address(text.decode()): count for text, count in found.items()})
+async def flows_to(addresses: Collection[IPAddress]) -> list[Flow]:
+    """Return the TCP and UDP flows whose original destination is one of these IPs. Raises OSError if conntrack fails."""
+    by_text = {str(one).encode(): one for one in addresses}
+    return [flow async for lines in _run("--dump") for flow in flows.parse(lines, by_text)]
 
 
-async def delete_udp_flows(flows: Collection[tuple[Frontend, IPAddress]]) -> None:
+async def delete_udp_flows(doomed: Collection[tuple[Frontend, IPAddress]]) -> None:
     """Delete the flows from these frontends to these endpoints. Raises OSError if conntrack fails."""
-    found: set[tuple[bytes, bytes, bytes]] = set()
-    async for lines in _run("--dump", "--proto=udp"):
-        found.update(_UDP.findall(lines))
-    for frontend, endpoint in flows:
-        if (str(frontend.address).encode(), b"%d" % frontend.port, str(endpoint).encode()) in found:
+    found = {
+        (Frontend(one.address, one.protocol, one.port), one.endpoint)
+        for one in await flows_to({to.address for to, _ in doomed})
+    }
+    for frontend, endpoint in doomed:
+        if (frontend, str(endpoint)) in found:
             flow = (f"--orig-dst={frontend.address}", f"--dport={frontend.port}", f"--reply-src={endpoint}")
             with suppress(ChildProcessError):  # The flows have ended meanwhile.
                 async for _ in _run("--delete", "--proto=udp", *flow):

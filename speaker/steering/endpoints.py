@@ -7,23 +7,35 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from functools import lru_cache
 from ipaddress import ip_address
-from typing import Final
+from typing import Final, TypeAlias
 
 import msgspec
 
 from config.model import IPAddress, ServiceKey
 from kube.objects import EndpointSlice, ObjectKey, Service, ServicePort
-from speaker.steering.ruleset import Backend, Frontend
 
 OTHER_PROXY_LABEL: Final = "service.kubernetes.io/service-proxy-name"
 
 _parse: Final = lru_cache(maxsize=1 << 14)(ip_address)
 
 
+class Frontend(msgspec.Struct, frozen=True):
+    """A port of an external IP. `protocol` is tcp or udp."""
+
+    address: IPAddress
+    protocol: str
+    port: int
+
+
+Backend: TypeAlias = tuple[IPAddress, int]
+
+
 class Detours(msgspec.Struct):
     """What to do about the Services that have an endpoint on an avoided node."""
 
     backends: dict[Frontend, tuple[Backend, ...]] = {}
+    own_only: set[Frontend] = set()
+    """Those with externalTrafficPolicy: Local. kube-proxy uses other nodes' endpoints only for the node's own connections."""
     udp_flows: dict[tuple[Frontend, IPAddress], str] = {}
     """The avoided UDP endpoints, each with its node."""
     steered: set[ServiceKey] = set()
@@ -49,16 +61,17 @@ def detours(
     found = Detours()
     for key, addresses in ips.items():
         service, parts = services.get(ObjectKey(key)), by_service[key]
-        if service is None or service.spec.external_traffic_policy == "Local":  # kube-proxy uses no other node's endpoints.
+        if service is None or not any(endpoint.node_name in avoided for one in parts for endpoint in one.endpoints or ()):
             continue
-        if not any(endpoint.node_name in avoided for one in parts for endpoint in one.endpoints or ()):
-            continue
-        if objection := _objection(service):
-            found.skipped[key] = objection
-        elif any([_add(found, avoided, address, port, parts) for address in addresses for port in service.spec.ports or ()]):  # noqa: C419 - adds all
+        objection = _objection(service)
+        ports = () if objection else service.spec.ports or ()
+        added = {new for address in addresses for port in ports if (new := _add(found, avoided, address, port, parts))}
+        if service.spec.external_traffic_policy == "Local":
+            found.own_only |= added
+        elif added:
             found.steered.add(key)
         else:
-            found.skipped[key] = "no ready TCP or UDP endpoint would remain"
+            found.skipped[key] = objection or "no ready TCP or UDP endpoint would remain"
     return found
 
 
@@ -70,8 +83,10 @@ def _objection(service: Service) -> str:
     return "another proxy handles it" if OTHER_PROXY_LABEL in (service.metadata.labels or {}) else ""
 
 
-def _add(found: Detours, avoided: AbstractSet[str], ip: IPAddress, port: ServicePort, parts: Sequence[EndpointSlice]) -> bool:
-    """Add the detour for one port of one IP; return whether there is one."""
+def _add(
+    found: Detours, avoided: AbstractSet[str], ip: IPAddress, port: ServicePort, parts: Sequence[EndpointSlice]
+) -> Frontend | None:
+    """Add the detour for one port of one IP; return its frontend if there is one."""
     live: dict[Backend, None] = {}
     dead: dict[IPAddress, str] = {}
     for part in parts:
@@ -88,9 +103,9 @@ def _add(found: Detours, avoided: AbstractSet[str], ip: IPAddress, port: Service
             elif endpoint.is_ready:
                 live[address, target] = None
     if not live or port.protocol not in {"TCP", "UDP"}:
-        return False
+        return None
     frontend = Frontend(ip, port.protocol.lower(), port.port)
     found.backends[frontend] = tuple(live)
     if port.protocol == "UDP":
         found.udp_flows |= {(frontend, address): node for address, node in dead.items()}
-    return True
+    return frontend

@@ -1,94 +1,97 @@
-"""Remembers the nodes that may still have connections to an IP because they owned it. A pure state machine.
+"""Which nodes may have connections to an IP. Pure.
 
-Every speaker records every move, since it may be the next owner. It passes packets on only for IPs that it has owned itself.
+The flows of an IP fall into buckets, and a set of buckets is a bit mask. Each bucket has a ring of nodes: first its holder, which
+gets its new connections, then the previous holders, which are draining. Normally the node that announces the IP holds all
+buckets. With direct server return each node holds a share.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping
-from typing import Final
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from typing import Final, TypeAlias
 
 import msgspec
 
-from config.model import IPAddress, NodeName
+from config.model import NodeName
+from speaker.decide.buckets import ALL, Assignment
 
-GRACE_S: Final = 5.0
-"""How long packets still go to a node that is silent or reports no connections."""
-LIMIT_S: Final = 3600.0
-OWNERS_MAX: Final = 4
+RING_MAX: Final = 5
+
+Ring: TypeAlias = tuple[NodeName, ...]
 
 
-class Owner(msgspec.Struct):
-    """Another node that has owned an IP. `connections` is None until it has reported them."""
+class Draining(msgspec.Struct):
+    """A previous holder. `connections` is None until they are counted. `confirmed` is false while it is only a guess.
 
-    node: NodeName
+    `heard_at` is when it last said that it has some. `fault` is why it cannot serve them, since `fault_at`. For this node,
+    `empty_at` is since when it has none.
+    """
+
     since: float
+    heard_at: float
+    confirmed: bool = False
     connections: int | None = None
-    drained: bool = False
+    fault: str = ""
+    fault_at: float = 0.0
+    empty_at: float | None = None
 
 
-class Moves:
-    """Times are seconds on a monotonic clock."""
+class Holders:
+    """The rings of one IP as node `me` sees them. Of a ring that it is not in, it knows only the holder."""
 
-    def __init__(self, me: NodeName) -> None:
+    def __init__(self, me: NodeName, assignment: Assignment) -> None:
         self._me = me
-        self._owners: dict[IPAddress, list[Owner]] = {}
-        self._owned: set[IPAddress] = set()
+        self.rings: Mapping[Ring, int] = {(node,): buckets for node, buckets in assignment.items()}
+        self.draining: dict[NodeName, Draining] = {}
+        self.joining: set[NodeName] = set()
+        """The holders that are new to a ring, and have not said yet that they have loaded their rules."""
+        self.by_client = False
+        """Whether the bucket of a TCP connection follows from the client's IP instead of its port."""
 
-    def passing(self) -> Mapping[IPAddress, list[Owner]]:
-        """Return the IPs for which this node passes packets on, each with the nodes in the order in which they are tried."""
-        return {address: self._owners[address] for address in self._owned}
+    def buckets_of(self, node: NodeName) -> int:
+        """Return the buckets that a node holds or drains."""
+        return sum(buckets for ring, buckets in self.rings.items() if node in ring)
+
+    def drained_by(self, node: NodeName, holder: NodeName | None = None) -> int:
+        """Return the buckets that a node drains; only those of one holder, if that is given."""
+        return sum(buckets for ring, buckets in self.rings.items() if node in ring[1:] and holder in {None, ring[0]})
 
     def nodes(self) -> set[NodeName]:
-        """Return all recorded owners."""
-        return {one.node for owners in self._owners.values() for one in owners}
+        """Return the nodes of all rings."""
+        return {node for ring in self.rings for node in ring}
 
-    def __bool__(self) -> bool:
-        return bool(self._owners)
+    def assign(self, assignment: Assignment, now: float) -> None:
+        """Give buckets to their new holders."""
+        for node, buckets in assignment.items():
+            if node != self._me and buckets & ~self.buckets_of(node):
+                self.joining.add(node)
+            losers = {ring[0] for ring, held in self.rings.items() if held & buckets} - {node}
+            self._change(buckets, lambda ring: (node, *(one for one in ring if one != node)), now)  # noqa: B023 - called at once
+            self.draining |= {one: Draining(now, now, confirmed=True) for one in losers & self.draining.keys()}
 
-    def moved(self, address: IPAddress, old: NodeName, new: NodeName | None, now: float) -> None:
-        """Record a move. The new owner counts too, because clients may switch back and forth between the two."""
-        self.held_by(address, old, now)
-        if new is not None:
-            self.maybe_held_by(address, [new], now)
-        if self._me in {old, new}:
-            self.owned(address)
+    def add(self, node: NodeName, buckets: int, now: float) -> None:
+        """Record that a node may have connections in these buckets."""
+        self._change(buckets, lambda ring: ring if node in ring else (*ring, node), now)
 
-    def held_by(self, address: IPAddress, node: NodeName, now: float) -> None:
-        """Record that a node was the last one to own an IP."""
-        if node != self._me:
-            others = [one for one in self._owners.get(address, ()) if one.node != node]
-            self._owners[address] = [Owner(node, now), *others][:OWNERS_MAX]
+    def remove(self, node: NodeName, now: float, buckets: int = ALL) -> None:
+        """Record that a node has no connections left in those of these buckets that it does not hold."""
+        self._change(buckets, lambda ring: (ring[0], *(one for one in ring[1:] if one != node)), now)
 
-    def maybe_held_by(self, address: IPAddress, nodes: Iterable[NodeName], now: float) -> None:
-        """Record a guess. It comes last, because a node that never owned the IP resets what it gets."""
-        owners = {one.node: one for one in self._owners.get(address, ())}
-        owners |= {node: Owner(node, now) for node in nodes if node != self._me}
-        if owners:
-            self._owners[address] = list(owners.values())[:OWNERS_MAX]
+    def rehash(self, *, by_client: bool, now: float) -> None:
+        """Change how buckets are computed. A connection may then be in any bucket."""
+        if by_client != self.by_client:
+            self.by_client = by_client
+            for node in sorted(self.nodes(), key=lambda one: (one != self._me, one)):
+                self.add(node, ALL, now)
 
-    def owned(self, address: IPAddress) -> bool:
-        """Record that this node owns an IP, or just has; return whether there is a node to pass its packets to."""
-        if address in self._owners:
-            self._owned.add(address)
-        return address in self._owned
-
-    def reported(self, node: NodeName, connections: Mapping[IPAddress, int], now: float) -> None:
-        """Record a node's open connections to the IPs that it does not own. Just after a move, it may yet get more."""
-        for address, owners in self.passing().items():
-            for one in owners:
-                if one.node == node:
-                    one.connections = connections.get(address, 0)
-                    one.drained = not one.connections and now - one.since >= GRACE_S
-
-    def expire(self, now: float, in_use: Container[IPAddress], silent_since: Mapping[NodeName, float]) -> None:
-        """Forget the owners that have no connections left, that stay silent, or that have reached the limit."""
-
-        def lasts(one: Owner) -> bool:
-            if one.node in silent_since and now - max(one.since, silent_since[one.node]) >= GRACE_S:
-                return False
-            return not one.drained and now - one.since < LIMIT_S
-
-        remaining = ((address, list(filter(lasts, owners))) for address, owners in self._owners.items() if address in in_use)
-        self._owners = {address: owners for address, owners in remaining if owners}
-        self._owned &= self._owners.keys()
+    def _change(self, buckets: int, change: Callable[[Ring], Ring], now: float) -> None:
+        rings: dict[Ring, int] = defaultdict(int)
+        for ring, held in self.rings.items():
+            changed = change(ring)[:RING_MAX]
+            rings[changed if self._me in changed else changed[:1]] |= held & buckets
+            rings[ring] |= held & ~buckets
+        self.rings = {ring: held for ring, held in rings.items() if held}
+        self.joining &= {ring[0] for ring in self.rings}
+        nodes = sorted({node for ring in self.rings for node in ring[1:]})
+        self.draining = {node: self.draining.get(node) or Draining(now, now) for node in nodes}

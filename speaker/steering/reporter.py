@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any, Final
 
 from config.model import IPAddress, NodeName
@@ -10,7 +10,6 @@ from kube.events import EventRecorder
 from speaker import node_events
 from speaker.metrics import SteeringMetrics
 from speaker.steering.endpoints import Detours
-from speaker.steering.moves import Owner
 from telemetry.log import get_logger
 
 SERVICES_SHOWN: Final = 3
@@ -24,19 +23,27 @@ class Reporter:
         self._recorder = recorder
         self._metrics = metrics
         self._log = get_logger("steering")
-        self._problem = ""
+        self._problem, self._warned = "it is starting", ""
         self._avoided: Mapping[NodeName, str] = {}
         self._detours = Detours()
-        self._passing: Mapping[IPAddress, Sequence[Owner]] = {}
+        self._passing: Mapping[IPAddress, Mapping[NodeName, int | None]] = {}
         self._holders: set[NodeName] = set()
 
-    def problem(self, text: str) -> None:
-        """Report why traffic steering does not work; empty if it does."""
+    def problems(self, keeping: str, avoiding: str, *, quietly: bool = False) -> None:
+        """Report why connections are not kept, and why endpoints are not avoided; empty if they are."""
+        parts = (
+            f"{what}: {why}"
+            for what, why in (("cannot keep connections", keeping), ("cannot avoid endpoints", avoiding))
+            if why
+        )
+        self._problem = text = keeping if keeping == avoiding else "; ".join(parts)
         self._metrics.available.set(not text)
-        if text and text != self._problem:
+        for part, why in (("connections", keeping), ("endpoints", avoiding)):
+            self._metrics.failing.labels(part).set(bool(why))
+        if text and text != self._warned and not quietly:
             self._log.warning("traffic_steering_unavailable", reason=text)
             node_events.warn(self._recorder, self._me, "TrafficSteeringUnavailable", text)
-        self._problem = text
+        self._warned = "" if quietly else text
 
     def avoiding(self, avoided: Mapping[NodeName, str], detours: Detours, *, with_event: bool) -> None:
         """Report the avoided nodes, each with the reason."""
@@ -57,18 +64,18 @@ class Reporter:
         self._metrics.services.labels("steered").set(len(detours.steered))
         self._metrics.services.labels("skipped").set(len(detours.skipped))
 
-    def passing(self, passing: Mapping[IPAddress, Sequence[Owner]]) -> None:
+    def passing(self, passing: Mapping[IPAddress, Mapping[NodeName, int | None]]) -> None:
         """Report the previous owners of the IPs that this node announces."""
-        holders = {one.node for owners in passing.values() for one in owners if one.connections}
+        holders = {node for owners in passing.values() for node, count in owners.items() if count}
         for node in sorted(holders - self._holders):
-            count = _connections(passing.values(), node)
+            count = sum(owners.get(node) or 0 for owners in passing.values())
             self._log.info("connections_forwarded", to=node, connections=count)
             note = f"{self._me} forwards {count} open connections to this node, which announced their IPs before"
             node_events.inform(self._recorder, node, "ConnectionsForwarded", note)
         for node in sorted(self._holders - holders):
             self._log.info("connections_no_longer_forwarded", to=node)
         self._passing, self._holders = passing, holders
-        self._metrics.connections.set(sum(_connections(passing.values(), node) for node in holders))
+        self._metrics.connections.set(sum(count or 0 for owners in passing.values() for count in owners.values()))
 
     def status(self) -> Mapping[str, Any]:
         """Return the state for /status."""
@@ -77,9 +84,5 @@ class Reporter:
             "avoided": self._avoided,
             "steered": sorted(self._detours.steered),
             "skipped": self._detours.skipped,
-            "forwarded": {str(ip): {one.node: one.connections for one in owners} for ip, owners in self._passing.items()},
+            "forwarded": {str(ip): owners for ip, owners in self._passing.items()},
         }
-
-
-def _connections(passing: Collection[Sequence[Owner]], node: NodeName) -> int:
-    return sum(one.connections or 0 for owners in passing for one in owners if one.node == node)

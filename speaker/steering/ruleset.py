@@ -1,136 +1,72 @@
-"""Renders the nftables table of one IP family. Pure; table.py loads the result."""
+"""The content of an nftables table, and the script that puts it in place of what the table has. Pure.
+
+Sets are declared with `typeof`, and maps have names: nft 1.0.6, which kube-proxy uses, crashes on what later versions write otherwise.
+"""
 
 from __future__ import annotations
 
-from collections import defaultdict
+import re
 from collections.abc import Collection, Iterable, Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
-from config.model import InterfaceName, IPAddress
-
 NAME: Final = "metallb-py"
-FAMILY: Final = {4: "ip", 6: "ip6"}
-LEASE_S: Final = 10
-"""The rules stop matching this long after the speaker's last update."""
-MASQUERADE_MARK: Final = "0x4000"
-"""kube-proxy accepts and masquerades packets with this mark."""
-FIRST_TTL: Final = 200
-"""The TTL counts how often a packet was passed on. No client's packet arrives with a value just below this one."""
-PASSES_MAX: Final = 3
-
-_HOOKS: Final = {
-    "clients": "type filter hook prerouting priority -170",
-    "previous-owners": "type filter hook prerouting priority -160",  # After conntrack, before firewalls drop invalid packets.
-    "live-endpoints": "type nat hook prerouting priority -105",  # Before kube-proxy: the first DNAT wins.
-    "source-nat": "type nat hook postrouting priority 110",  # After kube-proxy, in case it uses another mark.
-}
-
-UNHOOKED: Final = ("pass-on", "choose")
-
-Chains: TypeAlias = Mapping[str, tuple[str, ...]]
-"""The rules of each chain."""
+EXPIRED: Final = "meta mark & 0 != @lease accept"
+"""The first rule of a base chain. The lease has the single element 0."""
 
 
-class Hop(msgspec.Struct, frozen=True):
-    """A previous owner as a neighbor on one of this node's interfaces."""
+class Kind(msgspec.Struct, frozen=True):
+    """A table. Its rules stop matching `lease_s` after the last datagram to `port` on 127.0.0.1, which passes `hook`."""
 
-    interface: InterfaceName
-    address: IPAddress
-    macs: frozenset[bytes]
-
-
-class Frontend(msgspec.Struct, frozen=True):
-    """A port of an external IP. `protocol` is tcp or udp."""
-
-    address: IPAddress
-    protocol: str
+    family: str
     port: int
+    lease_s: int
+    hook: str
+
+    def __str__(self) -> str:
+        return f"{self.family} {NAME}"
 
 
-Backend: TypeAlias = tuple[IPAddress, int]
+class Ruleset(msgspec.Struct, frozen=True):
+    """The rules of each chain and the hook of each base chain; the declaration of each set or map, and elements for them.
 
-
-def previous_owners(version: int, hops: Mapping[IPAddress, tuple[Hop, ...]], *, loose: bool) -> Chains:
-    """Return rules that pass TCP packets of unknown connections to the first hop that did not send them.
-
-    With `loose` conntrack (the default) such a packet is new, unless it is a FIN or RST. Other invalid packets then belong to
-    known connections, which the next node would reset.
+    Loading replaces the elements of a map, and adds to those of a set.
     """
-    ip, ttl = FAMILY[version], "ip ttl" if version == 4 else "ip6 hoplimit"
-    groups: dict[tuple[Hop, ...], list[IPAddress]] = defaultdict(list)
-    for address, chain in hops.items():
-        if address.version == version and chain:
-            groups[chain].append(address)
-    if not groups:
-        return {}
-    last_ttl, rules = FIRST_TTL - PASSES_MAX, []
-    for chain, addresses in groups.items():
-        ours = f"{ip} daddr {_set(addresses)}"
-        rules.append(f"{ours} {ttl} != {last_ttl}-{FIRST_TTL} {ttl} set {FIRST_TTL}")
-        for hop in chain:
-            other_sender = f"ether saddr != {_set(mac.hex(':') for mac in sorted(hop.macs))}" if hop.macs else ""
-            send = f'dup to {hop.address} device "{hop.interface}" drop'
-            rules.append(f'iifname "{hop.interface}" {ours} {other_sender} {ttl} > {last_ttl} {send}')
-    invalid = "tcp flags & (fin | rst) != 0" if loose else "tcp flags & syn == 0"
-    unknown = ("ct state new tcp flags & syn == 0 goto pass-on", f"ct state invalid {invalid} goto pass-on")
-    return {"pass-on": tuple(rules), "previous-owners": unknown}
+
+    chains: Mapping[str, Collection[str]] = {}
+    hooks: Mapping[str, str] = {}
+    sets: Mapping[str, str] = {}
+    maps: Mapping[str, str] = {}
+    elements: Mapping[str, Collection[object]] = {}
 
 
-def live_endpoints(version: int, backends: Mapping[Frontend, tuple[Backend, ...]]) -> Chains:
-    """Return rules that send new connections to one of these backends.
+def script(kind: Kind, listing: str, ruleset: Ruleset, *, partial: bool = False) -> str:
+    """Return a transaction, given the table's `listing` with handles. It deletes what the ruleset lacks, unless that is `partial`.
 
-    The rule for n takes one in n connections to the nth backend of every frontend that has one, so all get an equal share.
+    It ends with a command that lists a part of the table. nft 1.0.6 then reads no other table, so it survives those of later versions.
     """
-    ip, ours = FAMILY[version], [one for one in backends if one.address.version == version]
-    if not ours:
-        return {}
-    keys = [f"{one.address} . {one.protocol} . {one.port}" for one in ours]
-    slots: dict[int, list[str]] = defaultdict(list)
-    for key, frontend in zip(keys, ours, strict=True):
-        for number, (address, port) in enumerate(backends[frontend], 1):
-            slots[number].append(f"{key} : {address} . {port}")
-    match, protocols = f"{ip} daddr . meta l4proto . th dport", "meta l4proto { tcp, udp }"
-    choose = (f"{protocols} numgen random mod {n} 0 dnat to {match} map {_set(slots[n])}" for n in sorted(slots, reverse=True))
-    marked = f"meta mark & {MASQUERADE_MARK} != 0"
-    return {
-        "choose": tuple(choose),
-        "live-endpoints": (f"{match} {_set(keys)} meta mark set meta mark | {MASQUERADE_MARK} goto choose",),
-        "source-nat": (f"{marked} ct original {ip} daddr {_set({one.address for one in ours})} masquerade fully-random",),
-    }
+    if not ruleset.chains:
+        return "".join(f"delete table {kind.family} handle {one}\nlist table {kind}\n" for one in _TABLE.findall(listing))
+    renew = f"ip daddr 127.0.0.1 udp dport {kind.port} udp length > 8 update @lease {{ meta mark & 0 }} drop"
+    chains, hooks = {**ruleset.chains, "lease": [renew]}, {**ruleset.hooks, "lease": kind.hook}
+    sets = {**ruleset.sets, "lease": f"typeof meta mark; flags dynamic, timeout; timeout {kind.lease_s}s; size 64"}
+    wanted: dict[str, Mapping[str, object]] = {"chain": chains, "set": sets, "map": ruleset.maps}
+    present = [(what, name) for what, name in _OBJECT.findall(listing) if name in wanted[what] or not partial]
+    lines = [f"add table {kind}"]
+    lines += [f"add {what} {kind} {name} {{ {text}; }}" for what in ("set", "map") for name, text in wanted[what].items()]
+    lines += [f"flush {what} {kind} {name}" for what, name in sorted(present) if what == "chain" or name in ruleset.maps]
+    lines += [f"delete {what} {kind} {name}" for what, name in sorted(present) if name not in wanted[what]]
+    lines += [f"add chain {kind} {name}" + (f" {{ {hooks[name]}; }}" if name in hooks else "") for name in chains]
+    lines += [f"add element {kind} {name} {literal(some)}" for name, some in {**ruleset.elements, "lease": [0]}.items() if some]
+    lines += [f"add rule {kind} {name} {rule}" for name, rules in chains.items() for rule in rules]
+    return "\n".join((*lines, f"list set {kind} lease", ""))
 
 
-def clients(version: int, interfaces: Collection[InterfaceName], addresses: Iterable[IPAddress]) -> Chains:
-    """Return a rule that counts the packets which arrive for these IPs."""
-    ours = [one for one in addresses if one.version == version]
-    if not ours or not interfaces:
-        return {}
-    names = _set(f'"{name}"' for name in interfaces)
-    return {"clients": (f"iifname {names} {FAMILY[version]} daddr {_set(ours)} counter name clients",)}
-
-
-def transaction(version: int, before: Chains, after: Chains) -> str:
-    """Return a script that changes the chains that differ and renews the lease. An empty `before` creates the table."""
-    table = f"{FAMILY[version]} {NAME}"
-    lines = []
-    if not before:
-        lines += [
-            f"add table {table} {{ flags owner; }}",
-            f"add set {table} lease {{ type inet_proto; timeout {LEASE_S}s; }}",
-        ]
-    lines += [f"flush set {table} lease", f"add element {table} lease {{ tcp, udp }}"]
-    lines += [f"flush chain {table} {name}" for name in before if before[name] != after.get(name)]
-    lines += [f"delete chain {table} {name}" for name in before if name not in after]
-    if ("clients" in before) != ("clients" in after):
-        lines.append(f"{'add' if 'clients' in after else 'delete'} counter {table} clients")
-    for name, rules in after.items():
-        if name not in before:
-            lines.append(f"add chain {table} {name}" + (f" {{ {_HOOKS[name]}; }}" if name in _HOOKS else ""))
-        if rules != before.get(name):
-            lines += [f"add rule {table} {name} {rule}" for rule in ("meta l4proto != @lease accept", *rules)]
-    return "\n".join(lines) + "\n"
-
-
-def _set(elements: Iterable[object]) -> str:
+def literal(elements: Iterable[object]) -> str:
+    """Return an anonymous set."""
     return "{\n" + ",\n".join(sorted(map(str, elements))) + " }"
+
+
+_TABLE: Final = re.compile(r"^table .* # handle (\d+)", re.MULTILINE)
+_OBJECT: Final = re.compile(r"^\t(chain|set|map) (\S+) \{", re.MULTILINE)

@@ -1,4 +1,4 @@
-"""Finds out whether traffic steering can work on this node."""
+"""Finds out whether each part of traffic steering can work on this node, without changing anything."""
 
 from __future__ import annotations
 
@@ -7,44 +7,51 @@ from ipaddress import ip_address
 from typing import Final
 
 from config.model import InterfaceName
-from speaker.health.checks import get_healthz
-from speaker.health.kube_proxy import Result
-from speaker.steering import conntrack, ruleset
-from speaker.steering.ruleset import Frontend, Hop
-from speaker.steering.table import Table
+from speaker.health import proxy_client
+from speaker.steering import avoid_rules, conntrack, forward_rules
+from speaker.steering.endpoints import Frontend
+from speaker.steering.routes import Device, Policy, Route
+from speaker.steering.ruleset import Ruleset
+from speaker.steering.table import NftError, Table
 
 CALICO_EBPF_LINK: Final = "bpfin.cali"
-NO_KUBE_PROXY: Final = "kube-proxy does not answer on 127.0.0.1:10256; an eBPF proxy bypasses nftables"
-_DOCUMENTATION_IP: Final = {4: ip_address("192.0.2.255"), 6: ip_address("2001:db8::")}
+NO_KUBE_PROXY: Final = "kube-proxy does not answer on port 10256 of localhost; an eBPF proxy bypasses nftables"
+_IP: Final = ip_address("192.0.2.255")
 
 
 async def proxy_obstacle() -> str:
     """Return why Service traffic may not pass through netfilter, or an empty string."""
     if any(name == CALICO_EBPF_LINK for _, name in socket.if_nameindex()):
         return "Calico's eBPF data plane bypasses nftables"
-    return NO_KUBE_PROXY if await get_healthz() is Result.REFUSED else ""
+    return "" if await proxy_client.is_kube_proxy() else NO_KUBE_PROXY
 
 
-async def kernel_obstacle(version: int) -> str:
-    """Load every kind of rule for a moment, in chains that no packet passes; return why that fails, or an empty string."""
-    ip, errors = _DOCUMENTATION_IP[version], list[str]()
-    rules = {
-        **ruleset.previous_owners(version, {ip: (Hop(InterfaceName("lo"), ip, frozenset([bytes(6)])),)}, loose=True),
-        **ruleset.live_endpoints(version, {Frontend(ip, "tcp", 1): ((ip, 1),)}),
-    }
-    table = Table(version, errors.append)
+async def forwarding_obstacle(table: Table) -> str:
+    """Return why packets cannot be passed to other nodes, or an empty string."""
+    loopback = Device(InterfaceName("lo"), bytes(6), ((1, InterfaceName("lo")),))
+    policy = Policy(((loopback, (Route(1, _IP, _IP, 2),)),), shared=True, udp=True, nodes=frozenset({_IP}))
+    return await _obstacle(table, forward_rules.render({_IP: policy}), "the netdev family, nft_fwd_netdev and nft_hash")
+
+
+async def avoidance_obstacle(table: Table) -> str:
+    """Return why endpoints cannot be avoided, or an empty string."""
+    rules = avoid_rules.render({Frontend(_IP, "tcp", 1): ((_IP, 1),)})
+    return await _obstacle(table, rules, "the inet family, nft_ct, nft_masq, nft_nat and nft_numgen")
+
+
+async def _obstacle(table: Table, rules: Ruleset, needs: str) -> str:
     try:
-        table.load({name if name in ruleset.UNHOOKED else f"try-{name}": chain for name, chain in rules.items()})
-        await table.loaded()
-    finally:
-        table.close()
-        table.reap()
-    if not errors:
-        try:
-            await conntrack.check()
-        except OSError as error:
-            return f"cannot run conntrack: {error}"
-        return ""
-    if "not permitted" in errors[0]:
-        return "the speaker lacks the capability NET_ADMIN, or another speaker on this node has the table"
-    return f"{errors[0]}; it needs the nft program and Linux 5.12 with nf_tables, nft_ct, nft_dup_ipv{version}, nft_masq, nft_nat and nft_numgen"
+        await table.check(rules)
+    except NftError as error:
+        return (
+            "the speaker lacks the capability NET_ADMIN"
+            if "not permitted" in str(error)
+            else f"{error}; it needs nf_tables with {needs}"
+        )
+    except OSError as error:
+        return str(error)
+    try:
+        await conntrack.check()
+    except OSError as error:
+        return f"cannot run conntrack: {error}"
+    return ""

@@ -1,146 +1,118 @@
-"""Keeps the nftables table of one IP family in the kernel, through an `nft` child process that owns it.
+"""Keeps one nftables table in the kernel, with the `nft` program.
 
-The kernel deletes the table when that process ends, and the process ends with the speaker. It runs only while there are rules.
+Its lease is renewed by a datagram, because every commit makes iptables-save and `nft list` start over, and so can starve kube-proxy.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 import re
-import select
-import subprocess
-import time
-from collections.abc import Callable
+import socket
 from contextlib import suppress
+from subprocess import PIPE
 from typing import Final
 
 from speaker.steering import ruleset
-from speaker.steering.ruleset import Chains
+from speaker.steering.ruleset import Kind, Ruleset
 
 ENVIRONMENT: Final = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C"}
-BLOCK_MAX_S: Final = 0.5
 TIMEOUT_S: Final = 60.0
-_END: Final = (b"describe ip ttl\n", b"8 bits\n")
-"""A command that cannot fail and the end of its output, which tells that the commands before it are done."""
+
+
+class NftError(OSError):
+    """nft failed; the message is its own."""
 
 
 class Table:
-    """`on_error` gets nft's message if it fails; the table is then gone until the next load()."""
+    """Methods raise OSError with a message for the user. `loaded` says whether this process has put rules there."""
 
-    def __init__(self, version: int, on_error: Callable[[str], None]) -> None:
-        self.client_packets = 0
-        """The counter of ruleset.clients() at the last load()."""
-        self._version = version
-        self._on_error = on_error
-        self._loop = asyncio.get_running_loop()
-        self._nft: subprocess.Popen[bytes] | None = None
-        self._killed: subprocess.Popen[bytes] | None = None
-        self._script = self._output_fd = -1
-        self._output = b""
-        self._sent: Chains = {}
-        self._wanted: Chains = {}
-        self._sent_at = 0.0
-        self._idle = asyncio.Event()
-        self._idle.set()
+    def __init__(self, kind: Kind) -> None:
+        self.loaded = False
+        self._kind = kind
+        self._socket: socket.socket | None = None
 
-    def load(self, chains: Chains) -> None:
-        """Start to replace the rules and to renew their lease."""
-        self._wanted = chains
-        if not chains:
-            self.close()
-        elif self._idle.is_set():
-            self._send()
+    async def check(self, rules: Ruleset) -> None:
+        """Let the kernel verify rules without committing them, and send a datagram as for the lease."""
+        await self._run("--check", "--file=-", script=ruleset.script(self._kind, await self.listing(), rules))
+        if self._socket is None:
+            self._socket = self._bind()
+        self._send(b"")
 
-    async def loaded(self) -> None:
-        """Wait until the rules are in effect or have failed."""
-        try:
-            await asyncio.wait_for(self._idle.wait(), TIMEOUT_S)
-        except TimeoutError:
-            self._fail(f"nft did not finish within {TIMEOUT_S:g} s")
+    async def load(self, rules: Ruleset, *, partial: bool = False) -> None:
+        """Replace the table's content; no rules remove the table. If `partial`, other chains and sets stay."""
+        if script := ruleset.script(self._kind, await self.listing(), rules, partial=partial):
+            await self._run("--file=-", script=script)
+        self.loaded = bool(rules.chains)
+        if not self.renew() and not self.renew():  # The first may find a datagram from before.
+            raise OSError(f"the table {self._kind} does not get the datagrams that renew it")
 
-    def block_until_loaded(self) -> None:
-        """Like loaded(), for a caller that cannot await. It gives up on an nft that is slow."""
-        deadline = self._sent_at + BLOCK_MAX_S
-        while not self._idle.is_set():
-            poll = select.poll()
-            poll.register(self._output_fd, select.POLLIN)
-            if not poll.poll(1000 * max(0.0, deadline - time.monotonic())):
-                return
-            self._read()
+    def renew(self) -> bool:
+        """Renew the lease. Return False if the table did not take the datagram, as after a firewall's `flush ruleset`."""
+        return not self.loaded or not self._send(b"lease")
+
+    async def listing(self) -> str:
+        """Return the table without the elements of its named sets; nothing if it does not exist."""
+        with suppress(NftError):
+            return await self._run("--handle", f"list table {self._kind}")
+        return ""
+
+    async def elements(self, name: str) -> set[int]:
+        """Return the numbers in a set; none if it does not exist."""
+        with suppress(NftError):
+            listed = await self._run(f"list set {self._kind} {name}", terse=False)
+            return {int(one, 0) for one in re.findall(r"[{,]\s+(0x\w+|\d+) (?:timeout|expires)", listed)}
+        return set()
 
     def close(self) -> None:
-        """Remove the table."""
-        if self._nft is not None:
-            self._loop.remove_reader(self._output_fd)
-            os.close(self._script)
-            self._nft.kill()
-            self._nft, self._killed = None, self._nft
-            self._loop.call_later(1, self.reap)  # The kernel takes a moment to release the table.
-        self._sent, self._output, self.client_packets = {}, b"", 0
-        self._idle.set()
+        """Stop renewing the lease."""
+        if self._socket is not None:
+            self._socket.close()
+        self._socket, self.loaded = None, False
 
-    def reap(self) -> None:
-        """Block until a table that was closed is gone."""
-        if self._killed is not None:
-            self._killed.communicate()
-            self._killed = None
-
-    def _start(self) -> subprocess.Popen[bytes]:
-        self.reap()
-        script = os.memfd_create("ruleset")  # nft reads its standard input byte by byte.
+    def _bind(self) -> socket.socket:
+        made = socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         try:
-            nft = subprocess.Popen(
-                ["nft", "--interactive"],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.STDOUT,
-                pass_fds=[script],
-                env=ENVIRONMENT,
-                bufsize=0,
-            )
-        except OSError:
-            os.close(script)
-            raise
-        assert nft.stdout is not None
-        self._script, self._output_fd = script, nft.stdout.fileno()
-        os.set_blocking(self._output_fd, False)
-        self._loop.add_reader(self._output_fd, self._read)
-        return nft
-
-    def _send(self) -> None:
-        commands = f"list counter {ruleset.FAMILY[self._version]} {ruleset.NAME} clients\n" if "clients" in self._wanted else ""
-        try:
-            self._nft = self._nft or self._start()
-            assert self._nft.stdin is not None
-            os.ftruncate(self._script, 0)
-            os.pwrite(self._script, ruleset.transaction(self._version, self._sent, self._wanted).encode(), 0)
-            self._nft.stdin.write(f'include "/proc/self/fd/{self._script}"\n{commands}'.encode() + _END[0])
+            made.bind(("127.0.0.1", self._kind.port))
         except OSError as error:
-            self._fail(f"cannot run nft: {error.strerror}")
-            return
-        self._sent, self._sent_at = self._wanted, time.monotonic()
-        self._idle.clear()
+            made.close()
+            raise OSError(
+                f"cannot use UDP port {self._kind.port} of 127.0.0.1, as with another speaker on this node: {error.strerror}"
+            ) from error
+        return made
 
-    def _read(self) -> None:
-        with suppress(BlockingIOError):  # block_until_loaded() was first.
-            data = os.read(self._output_fd, 1 << 16)
-            self._output += data
-            if error := re.search(rb"Error: (.*)\n", self._output):
-                self._fail(f"nft: {error[1].decode(errors='replace')}")
-            elif not data:
-                self._fail(f"nft exited: {self._output.decode(errors='replace').strip()}")
-            elif self._output.endswith(_END[1]):
-                self._finish()
+    def _send(self, lease: bytes) -> bool:
+        """Send a datagram to our own socket; return whether it, or an earlier one, has arrived there. An empty one renews nothing."""
+        if self._socket is None:
+            return False
+        try:
+            self._socket.sendto(lease, ("127.0.0.1", self._kind.port))
+        except OSError as error:
+            raise OSError(
+                f"a firewall drops UDP to 127.0.0.1:{self._kind.port}, which renews the rules: {error.strerror}"
+            ) from error
+        arrived = False
+        with suppress(BlockingIOError):
+            for _ in range(8):
+                arrived |= bool(self._socket.recv(8))
+        return arrived
 
-    def _finish(self) -> None:
-        counted = re.search(rb"packets (\d+)", self._output)
-        self.client_packets, self._output = int(counted[1]) if counted else 0, b""
-        if self._wanted != self._sent:
-            self._send()
-        else:
-            self._idle.set()
-
-    def _fail(self, message: str) -> None:
-        self.close()
-        self._on_error(message)
+    async def _run(self, *arguments: str, script: str = "", terse: bool = True) -> str:
+        options = ("--terse",) if terse else ()
+        try:
+            nft = await asyncio.create_subprocess_exec(
+                "nft", *options, *arguments, stdin=PIPE, stdout=PIPE, stderr=PIPE, env=ENVIRONMENT
+            )
+        except OSError as error:
+            raise OSError(f"cannot run nft: {error.strerror}") from error
+        try:
+            output, errors = await asyncio.wait_for(nft.communicate(script.encode()), TIMEOUT_S)
+        except TimeoutError:
+            raise OSError(f"nft did not finish within {TIMEOUT_S:g} s") from None
+        finally:
+            if nft.returncode is None:
+                nft.kill()
+        if nft.returncode:
+            text = errors.decode(errors="replace").strip()
+            found = re.search(r"Error: (.*)", text)
+            raise NftError(f"nft: {found[1] if found else text[:200] or f'exit status {nft.returncode}'}")
+        return output.decode(errors="replace")

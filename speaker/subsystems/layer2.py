@@ -6,19 +6,22 @@ from functools import partial
 
 from config.model import Config
 from speaker import node_events
+from speaker.direct_return import DirectReturn
+from speaker.health.proxy_gate import ProxyGate
 from speaker.layer2.host import bound_ips, networks, strict_arp
 from speaker.layer2.ownership import MoveListener, Ownership
 from speaker.layer2.probe.conflict_detection import ConflictDetector
 from speaker.layer2.responder.ping import PingResponder
 from speaker.layer2.responder.request_sampler import RequestSampler
 from speaker.probe_api import ProbeApi
+from speaker.stores import internal_ips
 from speaker.subsystems.api import ApiSubsystem
 from speaker.subsystems.context import Context, Tasks
 from speaker.subsystems.membership import MembershipSubsystem
 
 
 class Layer2Subsystem:
-    """The reconcile loop drives `ownership` and `conflict_detector`; the telemetry server calls `probe_api`."""
+    """The reconcile loop drives `ownership`, the filters and `direct_return`; the telemetry server calls `probe_api`."""
 
     def __init__(
         self, context: Context, api: ApiSubsystem, membership: MembershipSubsystem, steering: MoveListener | None
@@ -47,6 +50,11 @@ class Layer2Subsystem:
             can_annotate=lambda: api.state.is_published,
             conditions=api.stores.conditions,
         )
+        own_ips = partial(internal_ips, api.stores.nodes, context.me)
+        self.proxy_gate = ProxyGate(api.observer.world, own_ips, membership.health.has_proxy, context.dirty)
+        self.direct_return = DirectReturn(
+            context.plan, self.proxy_gate.is_ready, api.l2_status.warn, context.metrics.steering.shares
+        )
         self.probe_api = ProbeApi(
             api.stores.services, links, self.ownership, lambda: api.observer.world, lambda: source.speakers, log
         )
@@ -64,6 +72,7 @@ class Layer2Subsystem:
         context, api = self._context, self._api
         return {
             "networks": partial(networks.run, context.links, api.state, context.settings.excluded),
+            "kube-proxy-gate": self.proxy_gate.run,
             "overheard": self.request_sampler.run,
             "pings": PingResponder(self.ownership.owned, self._config, context.log).run,
             "bound-ips": partial(bound_ips.run, context.log, api.l2_status.warn, context.me, self.find_bound_ips),

@@ -143,17 +143,18 @@ class MembershipSubsystem:
         )
         return {"fast-failover": failover.run}
 
-    async def leave(self, hand_over: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Leave the memberlist cluster. Unless a peer stands in for this speaker, run `hand_over` at the same time."""
+    async def leave(self, hand_over: Callable[[], Coroutine[Any, Any, None]]) -> bool:
+        """Leave the memberlist cluster. Return whether a peer stands in for this speaker; if not, run `hand_over` meanwhile."""
         if self.memberlist is None:
-            return
+            return False
         if await self.health.keep_ips_in_place():
             await self.memberlist.leave(timeout_s=LEAVE_TIMEOUT_S)
-            return
+            return True
         with suppress(TimeoutError):
             async with asyncio.timeout(LEAVE_TIMEOUT_S), asyncio.TaskGroup() as group:
                 group.create_task(hand_over(), name="hand over")
                 group.create_task(self.memberlist.leave(timeout_s=LEAVE_TIMEOUT_S), name="leave the gossip")
+        return False
 
     async def stop(self) -> None:
         """Close the memberlist sockets."""

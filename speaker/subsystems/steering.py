@@ -18,18 +18,30 @@ class SteeringSubsystem:
     def __init__(self, context: Context, api: ApiSubsystem, membership: MembershipSubsystem) -> None:
         self.steering: Steering | None = None
         self._reporter: Reporter | None = None
-        if context.settings.traffic_steering:
-            self._reporter = Reporter(context.me, api.recorder, context.metrics.steering)
-            if membership.memberlist is None:
-                self._reporter.problem("it needs memberlist")
-            else:
-                self.steering = Steering(api.observer, context.plan, membership.memberlist, self._reporter)
+        self._tasks: Tasks = {}
+        if not context.settings.traffic_steering:
+            return
+        self._reporter = Reporter(context.me, api.recorder, context.metrics.steering)
+        if membership.memberlist is None or membership.hosts is None:
+            self._reporter.problems("it needs memberlist", "it needs memberlist")
+            return
+        health = membership.health
+        self.steering = Steering(
+            api.observer, context.plan, membership.memberlist, membership.hosts, self._reporter, health.publish_steers
+        )
+        kernel = self.steering.kernel
+        self._tasks = {"steering": kernel.forward, "steering-census": kernel.count, "steering-endpoints": kernel.avoid}
+        if not health.follow_proxy(kernel.proxy_polled):
+            self._tasks["kube-proxy-check"] = kernel.poll_proxy
 
     def tasks(self) -> Tasks:
         """Return the tasks."""
-        if (steering := self.steering) is None:
-            return {}
-        return {"steering": steering.run, "steering-hosts": steering.hosts.run, "steering-census": steering.census.run}
+        return self._tasks
+
+    async def stop(self, *, replaced: bool) -> None:
+        """Stop acting; call it after the tasks are cancelled."""
+        if self.steering is not None:
+            await self.steering.stop(replaced=replaced)
 
     def report(self) -> Mapping[str, Any] | None:
         """Return the state for /status; None if it is turned off."""

@@ -35,7 +35,7 @@ class SharedCluster:
 
     def installed(self, components: tuple[str, ...] = ()) -> Cluster:
         cluster = self._healed()
-        if "fast-failover" in components:
+        if {"fast-failover", "recommended"} & {*components}:
             self.require_admission_policies()
         if self._installed:
             cluster.kubectl("delete", "services,deployments", "--field-selector=metadata.name!=web,metadata.name!=kubernetes")

@@ -1,4 +1,4 @@
-"""The traffic-steering component on real Kubernetes, without fast failover. METALLB_LONG_TESTS=1 adds the slower faults."""
+"""Traffic steering on real Kubernetes: the recommended install, and steering alone. METALLB_LONG_TESTS=1 adds the slower faults."""
 
 from __future__ import annotations
 
@@ -6,128 +6,226 @@ import json
 import os
 import signal
 import time
+from collections import Counter
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
-from typing import Any
+from contextlib import ExitStack
 
 import pytest
-import yaml
 
 from config.model import EXCLUDE_LABEL
-from lab.clients.kubectl import CommandError
-from lab.clients.traffic_runner import clean_for_s
-from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster
+from lab.clients.kubectl import CommandError, custom_resource
+from lab.cluster.handle import NAMESPACE, Cluster
 from lab.faults import model as faults
 from lab.waiting import wait_for
-from speaker.steering.moves import GRACE_S
-from tests.cluster.services import unbroken_connections
+from speaker.steering.forwarder import GRACE_S
+from tests.cluster.services import unbroken_connections, wait_healthy
 from tests.cluster.speakers import logs, replace_speakers
+from tests.cluster.steering import (
+    add_ipv6_pool,
+    assert_no_errors,
+    connections,
+    event,
+    expose,
+    handles,
+    lease_s,
+    owner,
+    pause,
+    rules,
+    wait_for_profile,
+    wait_until_all_succeed,
+    wait_until_idle,
+)
 from tests.marks import long
 
-COMPONENT = yaml.safe_load((MANIFESTS / "components/traffic-steering/kustomization.yaml").read_text())
-PATCH = yaml.safe_load(COMPONENT["patches"][0]["patch"])
+recommended = pytest.mark.components("recommended")
+alone = pytest.mark.components("traffic-steering")
 DROP_FORWARDING = "add table inet fault; add chain inet fault f { type filter hook forward priority -10; policy drop; }"
+CURL = ("curl", "--silent", "--noproxy", "*", "--max-time", "1")
 
 
-def assert_no_errors(cluster: Cluster) -> None:
-    assert not [line for line in logs(cluster).splitlines() if '"level":"error"' in line and "steering" in line]
-
-
-@contextmanager
-def patched(cluster: Cluster, patch: list[Any]) -> Iterator[Cluster]:
-    cluster.kubectl("patch", "daemonset/speaker", "-n", NAMESPACE, "--type=json", f"--patch={json.dumps(patch)}")
-    replace_speakers(cluster)
-    yield cluster
-    cluster.heal()
+@pytest.fixture(autouse=True)
+def no_errors(cluster: Cluster) -> Iterator[None]:
+    yield
     assert_no_errors(cluster)
-    cluster.kubectl("rollout", "undo", "daemonset/speaker", "-n", NAMESPACE)
-    replace_speakers(cluster)
-    assert not any(rules(cluster, node) for node in cluster.nodes)
 
 
-@pytest.fixture
-def steering(cluster: Cluster) -> Iterator[Cluster]:
-    with patched(cluster, PATCH):
-        yield cluster
-
-
-def rules(cluster: Cluster, node: str) -> str:
-    return "".join(cluster.run(node, "nft", "list", "table", family, "metallb-py", check=False) for family in ("ip", "ip6"))
-
-
-def events(cluster: Cluster, reason: str) -> str:
-    return cluster.kubectl("get", "events", "--all-namespaces", f"--field-selector=reason={reason}")
-
-
-def expose(cluster: Cluster, name: str, **spec: object) -> str:
-    spec = {"type": "LoadBalancer", "selector": {"app": "web"}, "ports": [{"port": 80}], **spec}
-    cluster.apply({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec})
-    return cluster.external_ip(name)
-
-
-def expose_ipv6(cluster: Cluster, **spec: object) -> str:
-    metadata = {"name": "six", "namespace": NAMESPACE}
-    head = {"apiVersion": "metallb.io/v1beta1", "metadata": metadata}
-    cluster.apply(
-        head | {"kind": "IPAddressPool", "spec": {"addresses": ["2001:db8:20::1000/120"]}},
-        head | {"kind": "L2Advertisement", "spec": {"ipAddressPools": ["six"]}},
-    )
-    return expose(cluster, "six", ipFamilies=["IPv6"], **spec)
-
-
-def owner(cluster: Cluster, ip: str, *, other_than: str = "") -> str:
-    return wait_for(
-        lambda: cluster.curl(ip) and (node := cluster.announcer(ip)) != other_than and node,
-        f"an owner of {ip}",
-        retry=CommandError,
-    )
-
-
-def wait_until_all_succeed(cluster: Cluster, ip: str) -> None:
-    with cluster.traffic(ip, rate=40) as attempts:
-        since = time.monotonic()
-        wait_for(lambda: clean_for_s({ip: attempts}, since) >= 1, f"all connections to {ip} to succeed")
-
-
-def wait_until_idle(cluster: Cluster) -> None:
-    wait_for(lambda: not any(rules(cluster, node) for node in cluster.nodes), "the tables to go", retry=CommandError)
-
-
-def test_moves_keep_connections_and_a_silent_nodes_endpoints_are_avoided_without_opening_source_ranges(
-    steering: Cluster,
-) -> None:
-    cluster = steering
-    ip, closed = cluster.external_ip("web"), expose(cluster, "closed", loadBalancerSourceRanges=["192.0.2.0/24"])
+@recommended
+def test_a_planned_move_its_return_and_a_pause_break_nothing_and_forwarding_needs_no_commits(cluster: Cluster) -> None:
+    ip = cluster.external_ip("web")
     first = owner(cluster, ip)
-    with unbroken_connections(cluster, ip):
+    with connections(cluster, ip) as held:
+        held.open(20)
         assert "20 open connections" in cluster.lbctl("maintenance", "start", first).stdout
         interim = owner(cluster, ip, other_than=first)
-        with unbroken_connections(cluster, ip):
-            cluster.lbctl("maintenance", "stop", first)
-            assert owner(cluster, ip, other_than=interim) == first
-    assert "forwards 20 open connections" in wait_for(
-        lambda: events(cluster, "ConnectionsForwarded"), "the Event", retry=CommandError
-    )
+        before = handles(cluster, interim)
+        held.open(20)
+        event(cluster, "ConnectionsForwarded", "forwards 20 open connections")
+        assert "LB076" not in cluster.lbctl("doctor").stdout
+        assert (held.broken(), handles(cluster, interim)) == (Counter(), before)
 
-    cluster.inject(faults.Loss(100, interim))
-    wait_until_all_succeed(cluster, ip)
-    assert "dnat" in rules(cluster, first)
-    assert cluster.curl(closed) is None
-    assert "default/closed: it has loadBalancerSourceRanges" in wait_for(
-        lambda: events(cluster, "EndpointsAvoided"), "the Event", retry=CommandError
-    )
-    cluster.kill_container(first, "speaker")
-    wait_for(lambda: "dnat" not in rules(cluster, first), "the killed speaker's rules to go", retry=CommandError)
+        cluster.run(interim, "nft", "delete table netdev metallb-py")  # As a firewall's reload may.
+        wait_for(lambda: "fwd" in rules(cluster, interim), "the rules to return")
+        cluster.lbctl("maintenance", "stop", first)
+        assert owner(cluster, ip, other_than=interim) == first
+        assert not held.broken()
+
+    wait_until_idle(cluster)
+    wait_for_profile(cluster, "subsecond")
+    with unbroken_connections(cluster, ip):
+        pause(cluster, first, 1.5)
+        wait_until_all_succeed(cluster, ip)
+
+
+@recommended
+def test_a_power_cut_resets_only_the_dead_nodes_connections_and_its_return_before_kube_proxy_none(cluster: Cluster) -> None:
+    ip, local = cluster.external_ip("web"), expose(cluster, "local", externalTrafficPolicy="Local")
+    closed = expose(cluster, "closed", loadBalancerSourceRanges=["192.0.2.0/24"])
+    victim = owner(cluster, ip)
+    owner(cluster, local)
+    with connections(cluster, ip) as held:
+        served = held.open(10)
+        cluster.inject(faults.Kill(victim))
+        interim = owner(cluster, ip, other_than=victim)
+        assert held.broken() == served
+        wait_for(lambda: "dnat" in rules(cluster, interim), "the dead node's endpoints to be avoided")
+        for one in (ip, local) * 10:  # The node's own connections.
+            cluster.run(interim, *CURL, f"http://{one}/")
+        assert cluster.curl(closed) is None
+        event(cluster, "EndpointsAvoided", "default/closed: it has loadBalancerSourceRanges")
+
+        held.open(10)
+        cluster.heal()
+        proxy = cluster.service(victim, "kube-proxy")
+        wait_for(proxy.pid, "the node to boot")
+        proxy.stop()
+        wait_for(lambda: cluster.execute(victim, *CURL, "http://127.0.0.1:17472/healthz").returncode == 0, "the speaker")
+        proxy.start()
+        wait_for(lambda: not held.broken() and cluster.announcer(ip) == victim, "the IP to return")
+        assert not held.broken()
+        assert len(held.nodes) == 10
+    assert "traffic_steering_unavailable" not in logs(cluster)
+    cluster.wait_nodes()
+    cluster.wait_installed()
 
 
 @long
-@pytest.mark.parametrize(("version", "policy"), [(4, "Local"), (6, "Cluster")])
-def test_two_moves_in_a_row_and_their_return_keep_connections_under_strict_rp_filter(
-    steering: Cluster, version: int, policy: str
+@recommended
+def test_without_the_capability_detection_stays_patient_and_doctor_says_why(cluster: Cluster) -> None:
+    ip, path = cluster.external_ip("web"), "/spec/template/spec/containers/0/securityContext/capabilities/add"
+    added = cluster.get("daemonset/speaker", "-n", NAMESPACE)["spec"]["template"]["spec"]["containers"][0]["securityContext"]
+    patch = [{"op": "remove", "path": f"{path}/{added['capabilities']['add'].index('NET_ADMIN')}"}]
+    cluster.kubectl("patch", "daemonset/speaker", "-n", NAMESPACE, "--type=json", f"--patch={json.dumps(patch)}")
+    replace_speakers(cluster)
+    wait_healthy(cluster)
+    assert "NET_ADMIN" in cluster.lbctl("doctor").stdout
+    event(cluster, "TrafficSteeringUnavailable", "NET_ADMIN")
+    wait_for_profile(cluster, "patient")
+    with unbroken_connections(cluster, ip):
+        pause(cluster, owner(cluster, ip), 1.5)
+        wait_until_all_succeed(cluster, ip)
+    assert "pods_marked_not_ready" not in logs(cluster)
+    cluster.kubectl("rollout", "undo", "daemonset/speaker", "-n", NAMESPACE)
+    replace_speakers(cluster)
+
+
+@long
+@recommended
+def test_a_rollout_makes_no_rules_while_nothing_drains_and_keeps_those_of_a_move(cluster: Cluster) -> None:
+    def rollout(observe) -> None:
+        cluster.kubectl("rollout", "restart", "daemonset/speaker", "-n", NAMESPACE)
+        wait_for(lambda: observe() and cluster.rolled_out(NAMESPACE), "the rollout", retry=CommandError)
+
+    def no_rules() -> bool:
+        assert not any(rules(cluster, node) for node in cluster.nodes)
+        return True
+
+    ip = cluster.external_ip("web")
+    first = owner(cluster, ip)
+    wait_until_idle(cluster)
+    rollout(no_rules)
+    with unbroken_connections(cluster, ip):
+        cluster.lbctl("maintenance", "start", first)
+        interim = owner(cluster, ip, other_than=first)
+        rollout(lambda: True)
+        assert "20 open connections" in cluster.lbctl("maintenance", "start", first).stdout
+        cluster.lbctl("maintenance", "stop", first)
+        owner(cluster, ip, other_than=interim)
+
+
+@long
+@recommended
+def test_a_stray_packet_for_a_pool_outside_the_nodes_subnet_ends_with_its_ttl(cluster: Cluster) -> None:
+    ip = "203.0.113.10"
+    with ExitStack() as stack:
+        for host, what in (
+            ("r1", "address {} 203.0.113.1/28 dev eth0"),
+            ("client", "route {} 203.0.113.0/28 via 192.168.20.4"),
+        ):
+            cluster.run(host, "ip", *what.format("add").split())
+            stack.callback(cluster.run, host, "ip", *what.format("delete").split())
+        cluster.apply(
+            custom_resource("IPAddressPool", "public", addresses=[f"{ip}/32"], autoAssign=False),
+            custom_resource("L2Advertisement", "public", ipAddressPools=["public"]),
+        )
+        expose(cluster, "public", {"metallb.io/address-pool": "public"})
+        wait_for(lambda: cluster.curl(ip), "an answer")
+        first = cluster.owner_by_mac(cluster.run("r1", "ip", "neighbour", "show", ip).split()[4])
+        held = stack.enter_context(connections(cluster, ip))
+        held.open(3)
+        cluster.lbctl("maintenance", "start", first)
+        stack.callback(cluster.lbctl, "maintenance", "stop", first)
+        assert not held.broken()
+
+        stray = f"ip daddr {ip} udp dport 81"
+        chain = f"type filter hook forward priority 0; {stray} counter; {stray} ip ttl 1 counter"
+        cluster.run("r1", "nft", f"table ip test {{ chain c {{ {chain}; }}; }}")
+        stack.callback(cluster.run, "r1", "nft", "delete table ip test")
+        cluster.run("client", "bash", "-c", f"echo > /dev/udp/{ip}/81")
+
+        def passes() -> int:
+            return int(cluster.run("r1", "nft", "list table ip test").split("packets ")[1].split()[0])
+
+        wait_for(passes, "the packet to pass the router")
+        wait_until_all_succeed(cluster, ip)
+        assert passes() <= 32
+
+
+@long
+@recommended
+def test_draining_and_rebooting_each_node_breaks_only_the_connections_of_evicted_pods_and_those_left_on_it(
+    cluster: Cluster,
 ) -> None:
-    cluster = steering
-    spec = {"externalTrafficPolicy": policy}
-    ip = expose(cluster, "local", **spec) if version == 4 else expose_ipv6(cluster, **spec)
+    ip = expose(cluster, "local", externalTrafficPolicy="Local")
+    owner(cluster, ip)
+    with connections(cluster, ip) as held:
+        for node in cluster.nodes:
+            held.open(10)
+            cluster.lbctl("maintenance", "start", node)
+            assert not held.broken()
+            cluster.kubectl("drain", node, "--ignore-daemonsets", "--delete-emptydir-data")
+            assert set(held.broken()) <= {node}
+            wait_for(lambda: "\n0 open" in cluster.lbctl("maintenance", "start", node).stdout, "the node to drain")  # noqa: B023
+            held.open(10)
+            cluster.inject(faults.Kill(node))
+            cluster.heal()
+            cluster.wait_nodes()
+            cluster.kubectl("uncordon", node)
+            cluster.wait_installed()
+            cluster.lbctl("maintenance", "stop", node)
+            cluster.wait_installed("default")
+            wait_until_all_succeed(cluster, ip)
+            assert not held.broken()
+    cluster.kubectl("rollout", "restart", "deployment/web")
+
+
+@long
+@alone
+@pytest.mark.parametrize(("family", "policy"), [("IPv4", "Local"), ("IPv6", "Cluster")])
+def test_two_moves_in_a_row_and_their_return_keep_connections_under_strict_rp_filter(
+    cluster: Cluster, family: str, policy: str
+) -> None:
+    add_ipv6_pool(cluster)
+    ip = expose(cluster, "moving", externalTrafficPolicy=policy, ipFamilies=[family])
     with ExitStack() as stack:
         for node in cluster.nodes:
             cluster.run(node, "sysctl", "net.ipv4.conf.all.rp_filter=1")
@@ -147,9 +245,9 @@ def test_two_moves_in_a_row_and_their_return_keep_connections_under_strict_rp_fi
 
 
 @long
+@alone
 @pytest.mark.parametrize("kind", ["silence", "carrier", "speaker"])
-def test_a_false_alarm_keeps_the_connections_through_both_owners(steering: Cluster, kind: str) -> None:
-    cluster = steering
+def test_a_false_alarm_keeps_the_connections_through_both_owners(cluster: Cluster, kind: str) -> None:
     ip = expose(cluster, "local", externalTrafficPolicy="Local")  # No connection depends on the other node's Pod.
     first = owner(cluster, ip)
     wait_until_idle(cluster)
@@ -161,71 +259,66 @@ def test_a_false_alarm_keeps_the_connections_through_both_owners(steering: Clust
             cluster.inject(faults.Loss(100, first) if kind == "silence" else faults.LinkDown(first))
         wait_for(lambda: cluster.announcer(ip) not in {first, None}, "another node to announce", retry=CommandError)
         interim = cluster.announcer(ip) or ""
-        with unbroken_connections(cluster, ip):
+        with connections(cluster, ip) as held:
+            held.open(5)
             cluster.heal()
             cluster.service(first, "kubelet").resume()
             assert owner(cluster, ip, other_than=interim) == first
             wait_until_all_succeed(cluster, ip)
+            assert not held.broken()
     wait_until_idle(cluster)
 
 
 @long
+@alone
 @pytest.mark.parametrize("kind", ["switch reboot", "slow link"])
-def test_forwarding_outlasts_a_fault_in_which_the_previous_owner_only_seems_dead(steering: Cluster, kind: str) -> None:
-    cluster = steering
+def test_forwarding_outlasts_a_fault_in_which_the_previous_owner_only_seems_dead(cluster: Cluster, kind: str) -> None:
     ip = expose(cluster, "local", externalTrafficPolicy="Local")
     first = owner(cluster, ip)
     with unbroken_connections(cluster, ip):
         cluster.kubectl("label", "node", first, f"{EXCLUDE_LABEL}=")
         owner(cluster, ip, other_than=first)
         cluster.inject(faults.Loss(100) if kind == "switch reboot" else faults.Delay(300, first))
-        time.sleep(3 * GRACE_S)  # The length of the fault.
+        time.sleep(8 * GRACE_S)  # The length of the fault.
         cluster.heal()
         wait_until_all_succeed(cluster, ip)
     cluster.kubectl("label", "node", first, f"{EXCLUDE_LABEL}-")
 
 
 @long
-def test_after_a_power_cut_without_an_api_server_clients_get_a_reset_and_new_connections_succeed(steering: Cluster) -> None:
-    cluster = steering
-    ips = cluster.external_ip("web"), expose_ipv6(cluster)
+@alone
+def test_after_a_power_cut_without_an_api_server_clients_get_a_reset_and_new_connections_succeed(cluster: Cluster) -> None:
+    add_ipv6_pool(cluster)
+    ips = cluster.external_ip("web"), expose(cluster, "six", ipFamilies=["IPv6"])
     victim = owner(cluster, ips[0])
     owner(cluster, ips[1])
-    with pytest.raises(AssertionError, match="broke"), unbroken_connections(cluster, ips[0]):  # noqa: PT012
+    with connections(cluster, ips[0]) as held:
+        served = held.open(5)
         cluster.inject(faults.ApiStop())
         cluster.inject(faults.Kill(victim))
         for ip in ips:
             wait_until_all_succeed(cluster, ip)
-        wait_for(
-            lambda: "dup to" not in rules(cluster, owner(cluster, ips[0])),
-            "forwarding to the dead node to end",
-            retry=CommandError,
-        )
+        assert held.broken() == served
     cluster.heal()
     cluster.wait_nodes()
     cluster.wait_installed()
 
 
 @long
-def test_a_node_that_does_not_forward_is_avoided_until_the_speaker_hangs(steering: Cluster) -> None:
-    cluster = steering
+@alone
+def test_a_node_that_does_not_forward_is_avoided_until_the_speaker_hangs(cluster: Cluster) -> None:
     ip = cluster.external_ip("web")
     first = owner(cluster, ip)
     wait_until_all_succeed(cluster, ip)
-    cluster.run(first, "nft", DROP_FORWARDING)
-    second = owner(cluster, ip, other_than=first)
+    with connections(cluster, ip) as held:
+        served = held.open(5)
+        cluster.run(first, "nft", DROP_FORWARDING)
+        second = owner(cluster, ip, other_than=first)
+        assert held.broken() == served
     wait_until_all_succeed(cluster, ip)
     assert f"avoids the endpoints on {first}" in cluster.lbctl("explain", "svc/web").stdout
     (speaker,) = (pod["speaker"] for pod in cluster.hosts[second].pids().values() if "speaker" in pod)
     os.kill(speaker, signal.SIGSTOP)
-    wait_for(lambda: "expires" not in rules(cluster, second), "the lease to expire", retry=CommandError)
+    wait_for(lambda: not lease_s(cluster, second, "inet"), "the lease to expire", retry=CommandError)
     os.kill(speaker, signal.SIGCONT)
     cluster.run(first, "nft", "delete table inet fault")
-
-
-@long
-def test_without_the_capability_it_is_off_and_doctor_says_why(cluster: Cluster) -> None:
-    with patched(cluster, PATCH[:1]):
-        owner(cluster, cluster.external_ip("web"))
-        assert "NET_ADMIN" in cluster.lbctl("doctor").stdout
-        assert "NET_ADMIN" in wait_for(lambda: events(cluster, "TrafficSteeringUnavailable"), "the Event", retry=CommandError)

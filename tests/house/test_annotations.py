@@ -16,6 +16,7 @@ NO_ANNOTATIONS = {
     "v1",
     "holders/v1",
     "host-vote/v1",
+    "host-findings/v1",
     "connections/v1",
     "connections-query/v1",
 }

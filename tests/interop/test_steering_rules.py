@@ -1,196 +1,342 @@
-"""Traffic steering's rules in the kernel: a client and three nodes on a bridge. tests/cluster has them beside kube-proxy."""
+"""Traffic steering's rules in the kernel. tests/cluster has them beside kube-proxy."""
 
 from __future__ import annotations
 
 import asyncio
 import json
-import os
 import socket
 import struct
-from collections.abc import AsyncIterator, Iterator
-from contextlib import ExitStack, contextmanager, suppress
-from ipaddress import ip_address
+import subprocess
+import sys
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from pathlib import Path
 
 import pytest
-from pyroute2 import netns
+from msgspec.structs import replace
 
-from config.model import InterfaceName, IPAddress
 from lab.waiting import until
-from memberlist.effects import Cause, Joined, Left, Member
-from memberlist.messages import State
-from speaker.steering import conntrack, ruleset, support
-from speaker.steering.hosts import Hosts
-from speaker.steering.ruleset import Chains, Frontend, Hop
+from speaker.decide.buckets import ALL
+from speaker.health import proxy_client
+from speaker.steering import avoid_rules, conntrack, forward_rules, support, table
+from speaker.steering.endpoints import Frontend
+from speaker.steering.ruleset import Ruleset
 from speaker.steering.table import Table
+from tests import debian_releases
 from tests.interop.cable import ip, namespaces
+from tests.interop.steered import NODES, Network, ask, ask_udp, count, counted, inside, mac, name, nft, run
+from tests.marks import long
 
 pytestmark = pytest.mark.needs("root")
 
-HOSTS = {"a": 1, "b": 2, "c": 3, "client": 4}
-FAMILY = {4: socket.AF_INET, 6: socket.AF_INET6}
+THIRDS = {node: sum(1 << bucket for bucket in range(256) if bucket % 3 == n) for n, node in enumerate(NODES)}
+PORTS = {"a": 40_704, "b": 40_705, "c": 40_706}
+"""A client port in each third. The client's IP is in c's."""
+UDP = socket.SOCK_DGRAM
+both_families = pytest.mark.parametrize("net", [4, 6], indirect=True)
 
 
-class Network:
-    """The client's packets for `vip` arrive at node a."""
+@pytest.fixture
+async def net(request: pytest.FixtureRequest) -> AsyncIterator[Network]:
+    net = Network(getattr(request, "param", 4))
+    with net.stack:
+        net.build()
+        yield net
 
-    def __init__(self, version: int) -> None:
-        self.version = version
-        self.vip = self.address(99)
-        self.errors: list[str] = []
-        self.tables = {node: Table(version, self.errors.append) for node in "abc"}
-        self.sockets = ExitStack()
 
-    def address(self, number: int) -> IPAddress:
-        return ip_address(f"192.0.2.{number}" if self.version == 4 else f"2001:db8::{number}")
+@pytest.fixture
+def bare():
+    with namespaces(name("a")), inside("a"):
+        ip("link", "set", "lo", "up")
+        yield
 
-    def hop(self, node: str) -> Hop:
-        return Hop(InterfaceName("eth0"), self.address(HOSTS[node]), frozenset([bytes([2, 0, 0, 0, 0, HOSTS[node]])]))
 
-    async def load(self, node: str, chains: Chains) -> None:
-        with inside(node):
-            self.tables[node].load(chains)
-        await self.tables[node].loaded()
-        assert not self.errors
+def generation(node: str) -> int:
+    """The kernel's number of the ruleset, which every commit increases."""
+    with inside(node), socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 12) as netlink:
+        netlink.send(struct.pack("IHHII4x", 20, 0xA10, 1, 0, 0))
+        return int.from_bytes(netlink.recv(4096)[24:28])
 
-    def udp(self, host: str, port: int = 0) -> socket.socket:
-        with inside(host):
-            made = self.sockets.enter_context(socket.socket(FAMILY[self.version], socket.SOCK_DGRAM | socket.SOCK_NONBLOCK))
-        made.bind(("", port))
+
+@both_families
+async def test_connections_and_udp_flows_stay_with_their_node_through_two_moves_and_a_return(net: Network) -> None:
+    opened = []
+    for ring in ("a", "ba", "cba", "acb"):
+        await net.steer(ring)
+        net.announce(ring[0])
+        opened.append((ring[0], await net.connect(), await net.connect(kind=UDP)))
+        for node, tcp, udp in opened:
+            assert (await ask(tcp), await ask_udp(udp), await ask_udp(udp, 3000)) == (node, node, node)
+    net.announce("b")  # A client whose neighbor cache is out of date.
+    assert [await ask(tcp) for _, tcp, _ in opened] == ["a", "b", "c", "a"]
+
+
+@both_families
+async def test_a_large_reply_passes_a_smaller_mtu_on_old_and_new_connections(net: Network) -> None:
+    run("router", f"ip route add {net.address(2, remote=True)} dev eth1 mtu lock 1300")
+    old = await net.connect()
+    await net.steer("ba")
+    net.announce("b")
+    assert (await ask(old, 5000), await ask(await net.connect(), 5000)) == ("a", "b")
+
+
+@both_families
+@pytest.mark.parametrize("views", [("abc", "abc", "abc"), ("abc", "bca", "cab"), ("ba", "cb", "ac")])
+async def test_a_packet_that_no_node_knows_ends_after_a_few_passes_with_a_lower_ttl(
+    net: Network, views: tuple[str, ...]
+) -> None:
+    ttl = "ip ttl" if net.version == 4 else "ip6 hoplimit"
+    for node, ring in zip(NODES, views, strict=True):
+        await net.steer(ring, node)
+        count(node, "stayed", f"tcp dport 81 {ttl} 10-20")
+    net.open("client", socket.SOCK_RAW, socket.IPPROTO_TCP).sendto(
+        struct.pack("!HHIIBBHI", 40000, 81, 1, 1, 5 << 4, 0x11, 1000, 0), (str(net.vip), 0)
+    )
+    await until(lambda: sum(counted(node, "stayed") for node in NODES) == 1, "a node to keep the packet")
+
+
+async def test_the_owner_resets_a_connection_that_the_previous_one_would_drop(net: Network) -> None:
+    net.announce("c")
+    lost = await net.connect()
+    nft("a", "add rule inet proxy c tcp dport 80 drop")  # As kube-proxy does on a node without a local endpoint.
+    await net.steer("ba")
+    net.announce("b")
+    assert await ask(lost) == "reset"
+
+
+async def test_a_firewall_that_denies_by_default_and_strict_rp_filter_keep_no_packet_from_its_node(net: Network) -> None:
+    allowed = "ct state established accept; iif lo accept; oif lo accept; tcp flags syn tcp dport 80 accept"
+    chains = (
+        f"chain {hook} {{ type filter hook {hook} priority 0; policy drop; {allowed}; }};"
+        for hook in ("input", "forward", "output")
+    )
+    firewall = f"table inet firewall {{ {' '.join(chains)} }}"
+    for node in NODES:
+        run(node, f"sysctl -q net.ipv4.conf.all.rp_filter=1; nft '{firewall}'")
+    old = await net.connect()
+    await net.steer("ba")
+    net.announce("b")
+    assert await ask(old) == "a"
+
+
+async def test_a_syn_flood_costs_no_connection(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(forward_rules, "FLOWS_MAX", 16)
+    old = await net.connect()
+    await net.steer("ba", "b")  # Node a would reset what it does not know.
+    net.announce("b")
+    new, raw = await net.connect(), net.open("client", socket.SOCK_RAW, socket.IPPROTO_TCP)
+    assert await ask(new) == "b"
+    for port in range(1000, 1100):
+        raw.sendto(struct.pack("!HHIIBBHI", port, 80, 1, 0, 5 << 4, 0x02, 1000, 0), (str(net.vip), 0))
+    with inside("b"):
+        assert len(await net.tables["b"].elements("opening")) in {15, 16}  # A deleted element takes room for a moment.
+    assert (await ask(old), await ask(new)) == ("a", "b")
+    await net.steer("ba", "a")
+    assert await ask(await net.connect()) == "b"
+
+
+async def test_packets_are_taken_at_the_port_of_a_bridge_and_flooded_frames_are_not(net: Network) -> None:
+    own = f"{net.address(2)}/24"
+    run("b", f"ip link add br0 address {mac('b')} up type bridge; ip link set eth0 master br0; ip address flush eth0")
+    run("b", f"ip address add {own} dev br0; ip route add default via {net.address(4)}")
+    net.devices["b"] = replace(net.devices["b"], name="br0")
+    old = await net.connect()
+    await net.steer("ba")
+    count("a", "passed", "tcp dport 80 ip ttl < 20")
+    run("sw", "ip link set br0 type bridge ageing_time 0")
+    assert (await ask(old), counted("a", "passed")) == ("a", 0)
+    net.announce("b")
+    assert await ask(old) == "a"
+
+
+@both_families
+async def test_shares_serve_one_ip_with_fragments_and_a_smaller_mtu_and_keep_connections_when_they_change(net: Network) -> None:
+    before = await net.connect(PORTS["b"] + 256)
+    await net.steer({"a": THIRDS["a"], "ba": THIRDS["b"], "ca": THIRDS["c"]}, shared=True)
+    assert await ask(before) == "a"
+    before.close()
+
+    await net.steer(THIRDS, shared=True)
+    run("router", f"ip route add {net.address(2, remote=True)} dev eth1 mtu lock 1300")
+    opened, udp = {node: await net.connect(port) for node, port in PORTS.items()}, await net.connect(kind=UDP)
+    assert [await ask(one, 5000) for one in opened.values()] == list(NODES)
+    assert (await ask_udp(udp), await ask_udp(udp, 3000)) == ("c", "c")
+
+    for node in NODES:  # Node c loses its share, and the speakers learn of it one by one.
+        await net.steer({"a": THIRDS["a"], "b": THIRDS["b"], "bc": THIRDS["c"]}, node, shared=True)
+        assert [await ask(one) for one in opened.values()] == list(NODES)
+    net.announce("b")
+    assert (await ask(opened["c"]), await ask_udp(udp, 3000), await ask(await net.connect(PORTS["c"] + 256))) == ("c", "c", "b")
+
+
+async def test_tcp_fragments_follow_the_first_and_affinity_keeps_a_client_on_one_node(net: Network) -> None:
+    await net.steer(THIRDS, shared=True)
+    run("client", "sysctl -q net.ipv4.ip_no_pmtu_disc=1")
+    run("router", f"ip route add {net.vip} dev eth0 mtu lock 600")
+    count("b", "fragments", "ip frag-off & 0x1fff != 0")
+    assert await ask(await net.connect(PORTS["b"]), padding=1400) == "b"
+    assert counted("b", "fragments") >= 2
+    await net.steer(THIRDS, shared=True, by_client=True)
+    assert {await ask(await net.connect(port + 256)) for port in PORTS.values()} == {"c"}
+
+
+async def test_the_lease_is_renewed_without_a_commit_and_ends_the_rules(net: Network) -> None:
+    net.tables["a"] = Table(replace(forward_rules.KIND, lease_s=1))
+    net.stack.callback(net.tables["a"].close)
+    await net.steer({"b": ALL}, "a", shared=True)
+    before, loop = generation("a"), asyncio.get_running_loop()
+    flow, end = await net.connect(kind=UDP), loop.time() + 1.5
+    await until(lambda: net.tables["a"].renew() and loop.time() > end, "the first lease to be over")
+    assert net.tables["a"].renew()
+    assert (await ask_udp(flow), generation("a")) == ("b", before)
+    await until(lambda: "expires" not in nft("a", f"list set {forward_rules.KIND} lease"), "the lease to end")
+    assert await ask_udp(flow) == "a"
+    nft("a", "flush ruleset")
+    await until(lambda: not net.tables["a"].renew(), "the speaker to notice")
+
+
+@both_families
+async def test_new_flows_of_clients_and_the_node_reach_live_endpoints_and_old_ones_after_their_deletion(net: Network) -> None:
+    family, frontend = "ip" if net.version == 4 else "ip6", Frontend(net.address(98), "udp", 53)
+    run("router", f"ip neighbour add {frontend.address} lladdr {mac('a')} dev eth0")
+    to_dead = f"{family} daddr {frontend.address} dnat to {net.address(2)}"
+    hooks = (f"chain {hook} {{ type nat hook {hook} priority -100; {to_dead}; }};" for hook in ("prerouting", "output"))
+    nft("a", f"table {family} services {{ {' '.join(hooks)} }}")
+
+    def listener(node: str, port: int) -> socket.socket:
+        (made := net.open(node, UDP)).bind(("", port))
         return made
 
-    def arrives(self, sender: socket.socket, receiver: socket.socket) -> str:
-        """Send a datagram to the IP; return the source address of one that has arrived."""
-        sender.sendto(b"x", (str(self.vip), 53))
+    def arrives(sender: socket.socket, receiver: socket.socket) -> str:
+        sender.sendto(b"x", (str(frontend.address), 53))
         with suppress(BlockingIOError):
             return str(receiver.recvfrom(1)[1][0])
         return ""
 
+    old, dead, avoiding = net.open("client", UDP), listener("b", 53), Table(avoid_rules.KIND)
+    await until(lambda: bool(arrives(old, dead)), "the flow to reach its first endpoint")
+    backends = {"b": 5353, "c": 53}
+    await net.load("a", avoiding, avoid_rules.render({frontend: ((net.address(2), 5353), (net.address(3), 53))}))
+    for live in (listener(*one) for one in backends.items()):
+        await until(lambda: arrives(net.open("client", UDP), live) == str(net.address(1)), "a masqueraded flow")  # noqa: B023
 
-def name(host: str) -> str:
-    return f"lbst{os.getpid()}{host}"
-
-
-@contextmanager
-def inside(host: str) -> Iterator[None]:
-    netns.pushns(name(host))
-    try:
-        yield
-    finally:
-        netns.popns()
-
-
-def nft(host: str, *words: str) -> str:
-    return ip("netns", "exec", name(host), "nft", *words)
-
-
-@pytest.fixture(params=[4, 6])
-async def net(request: pytest.FixtureRequest) -> AsyncIterator[Network]:
-    net = Network(request.param)
-    with namespaces(*map(name, (*HOSTS, "sw"))), net.sockets:
-        ip("-n", name("sw"), "link", "add", "br0", "up", "type", "bridge")
-        for host, number in HOSTS.items():
-            peer = f"peer name eth0 address 02:00:00:00:00:0{number} netns {name(host)}"
-            ip("-n", name("sw"), *f"link add name to-{host} master br0 up type veth {peer}".split())
-            settings = ("ipv4.ip_forward=1", "ipv6.conf.all.forwarding=1", "ipv6.conf.eth0.accept_dad=0")
-            ip("netns", "exec", name(host), "sysctl", *(f"net.{one}" for one in settings))
-            ip("-n", name(host), "address", "add", f"{net.address(number)}/{24 if net.version == 4 else 64}", "dev", "eth0")
-            ip("-n", name(host), "link", "set", "eth0", "up")
-        ip("-n", name("client"), "neighbour", "add", str(net.vip), "lladdr", "02:00:00:00:00:01", "dev", "eth0")
-        yield net
-        for table in net.tables.values():
-            table.close()
-            table.reap()
-
-
-@pytest.mark.parametrize(("previous", "arrivals"), [({"a": "b", "b": "a"}, 2), ({"a": "b", "b": "c", "c": "a"}, 4)])
-async def test_a_packet_that_no_node_knows_does_not_loop(net: Network, previous: dict[str, str], arrivals: int) -> None:
-    for node, other in previous.items():
-        await net.load(node, ruleset.previous_owners(net.version, {net.vip: (net.hop(other),)}, loose=True))
-        for chain, priority in (("arrived", -300), ("stayed", 0)):
-            hook = f"type filter hook prerouting priority {priority}; tcp dport 80 counter name {chain}"
-            nft(node, f"table inet test {{ counter {chain} {{}}; chain {chain} {{ {hook}; }}; }}")
-
-    def counted(counter: str) -> int:
-        listed = (json.loads(nft(node, "--json", f"list counter inet test {counter}")) for node in previous)
-        return sum(one["nftables"][1]["counter"]["packets"] for one in listed)
-
-    with inside("client"), socket.socket(FAMILY[net.version], socket.SOCK_RAW, socket.IPPROTO_TCP) as raw:
-        raw.sendto(struct.pack("!HHIIBBHI", 40000, 80, 1, 1, 5 << 4, 0x11, 1000, 0), (str(net.vip), 0))  # FIN, ACK
-    await until(lambda: counted("stayed") == 1, "a node to keep the packet")
-    assert counted("arrived") == arrivals
-
-
-def kube_proxy(net: Network, endpoint: IPAddress) -> None:
-    family = ruleset.FAMILY[net.version]
-    rule = f"{family} daddr {net.vip} dnat to {endpoint}"
-    nft("a", f"table {family} proxy {{ chain services {{ type nat hook prerouting priority -100; {rule}; }}; }}")
-
-
-async def test_udp_flows_reach_all_live_endpoints_masqueraded_and_old_flows_after_their_deletion(net: Network) -> None:
-    dead, live = net.udp("b", 53), [net.udp("b", 5353), net.udp("c", 53), net.udp("c", 5353)]
-    frontend, old = Frontend(net.vip, "udp", 53), net.udp("client")
-    kube_proxy(net, net.address(2))
-    await until(lambda: bool(net.arrives(old, dead)), "the flow to reach its first endpoint")
-
-    backends = ((net.address(2), 5353), (net.address(3), 53), (net.address(3), 5353))
-    await net.load("a", ruleset.live_endpoints(net.version, {frontend: backends}))
-    for one in live:
-        await until(lambda: net.arrives(net.udp("client"), one) == str(net.address(1)), "a new flow to arrive")  # noqa: B023
-
-    await net.load("a", ruleset.live_endpoints(net.version, {frontend: ((net.address(3), 54),)}))
+    own, last = listener("c", 54), listener("c", 55)
+    await net.load("a", avoiding, avoid_rules.render({frontend: ((net.address(3), 54),)}, {frontend}))
+    await until(lambda: bool(arrives(net.open("a", UDP), own)), "the node's own flow")
+    await net.load("a", avoiding, avoid_rules.render({frontend: ((net.address(3), 55),)}))
     with inside("a"):
         await conntrack.delete_udp_flows([(frontend, net.address(2))])
-    last = net.udp("c", 54)
-    await until(lambda: bool(net.arrives(old, last)), "the old flow to move")
+    await until(lambda: bool(arrives(old, last)), "the old flow to move")
 
 
-async def test_rules_stop_matching_without_renewal_and_go_with_their_process(
-    net: Network, monkeypatch: pytest.MonkeyPatch
+async def obstacles() -> tuple[str, str]:
+    forwarding, avoiding = Table(forward_rules.KIND), Table(avoid_rules.KIND)
+    try:
+        return await support.forwarding_obstacle(forwarding), await support.avoidance_obstacle(avoiding)
+    finally:
+        forwarding.close()
+        avoiding.close()
+
+
+@pytest.mark.usefixtures("bare")
+@pytest.mark.parametrize(("missing", "working"), [("dup", [True, True]), ("fwd", [False, True]), ("masquerade", [True, False])])
+async def test_a_missing_expression_turns_off_only_the_part_that_needs_it(
+    missing: str, working: list[bool], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(ruleset, "LEASE_S", 1)
-    kube_proxy(net, net.address(2))
-    usual = net.udp("b", 53)
-    await net.load("a", ruleset.live_endpoints(net.version, {Frontend(net.vip, "udp", 53): ((net.address(3), 53),)}))
-    await until(lambda: bool(net.arrives(net.udp("client"), usual)), "the rules to stop matching")
-    assert ruleset.NAME in nft("a", "list tables")
-    await net.load("a", {})
-    await until(lambda: ruleset.NAME not in nft("a", "list tables"), "the table to go")
+    reject = 'echo "Error: Could not process rule: No such file or directory" >&2; exit 1'
+    (tmp_path / "nft").write_text(
+        f'#!/bin/sh\ns=$(cat)\ncase $s in *" {missing} "*) {reject};; esac\necho "$s" | /usr/sbin/nft "$@"\n'
+    )
+    (tmp_path / "nft").chmod(0o755)
+    monkeypatch.setitem(table.ENVIRONMENT, "PATH", f"{tmp_path}:{table.ENVIRONMENT['PATH']}")
+    before = generation("a")
+    assert [not one for one in await obstacles()] == working
+    assert generation("a") == before
 
 
-async def test_only_packets_since_the_rule_was_added_count_as_clients(net: Network) -> None:
-    others = ruleset.previous_owners(net.version, {net.vip: (net.hop("b"),)}, loose=True)
-    counting = {**others, **ruleset.clients(net.version, [InterfaceName("eth0")], [net.vip])}
-    await net.load("a", counting)
-    net.udp("client").sendto(b"x", (str(net.vip), 53))
-    await until(lambda: "packets 1 " in nft("a", "list counters"), "the packet to arrive")
-    await net.load("a", counting)
-    assert net.tables["a"].client_packets == 1
-    await net.load("a", others)
-    await net.load("a", counting)
-    assert net.tables["a"].client_packets == 0
+@pytest.mark.usefixtures("bare")
+async def test_the_check_names_a_firewall_on_loopback_a_second_speaker_and_a_missing_program(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    with socket.socket(type=UDP) as other:
+        other.bind(("127.0.0.1", forward_rules.KIND.port))
+        assert "another speaker" in (await obstacles())[0]
+    nft("a", "table inet firewall { chain out { type filter hook output priority 0; policy drop; }; }")
+    assert all("a firewall drops" in one for one in await obstacles())
+    monkeypatch.setitem(table.ENVIRONMENT, "PATH", "/nonexistent")
+    assert all("cannot run nft" in one for one in await obstacles())
 
 
-async def test_a_node_that_was_cut_off_forgets_the_others_silence_when_the_first_one_is_back(net: Network) -> None:
-    hosts = Hosts(lambda: None)
-    b, c = (Member(node, net.address(HOSTS[node]), 7946, b"", State.DEAD, 1) for node in "bc")
-    ip("-n", name("sw"), "link", "set", "to-a", "nomaster")
-    with inside("a"):
-        async with asyncio.TaskGroup() as group:
-            probing = group.create_task(hosts.run())
-            for member in (b, c):
-                hosts.on_event(Left(member, Cause.FAILED, "a"))
-            await until(lambda: len(hosts.silent_since) == 2, "the hosts to be silent")
-            hosts.on_event(Joined(b))
-            assert not hosts.silent_since
-            probing.cancel()
+@pytest.mark.usefixtures("bare")
+@pytest.mark.parametrize(
+    ("host", "fields", "mode", "works"),
+    [("::1", {"nodeEligible": True}, None, True), ("127.0.0.1", {}, None, False), ("127.0.0.1", {}, b"iptables", True)],
+    ids=["k3s on IPv6", "Cilium", "kube-proxy 1.27"],
+)
+async def test_only_kube_proxy_itself_counts_as_kube_proxy(host: str, fields: dict, mode: bytes | None, *, works: bool) -> None:
+    async def serve(port: int, body: bytes) -> asyncio.Server:
+        async def reply(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"HTTP/1.0 200 OK\r\n\r\n" + body)
+            writer.close()
 
+        return await asyncio.start_server(reply, host, port)
 
-async def test_the_support_check_passes_and_leaves_nothing_or_names_what_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
-    with namespaces(name("a")), inside("a"):
-        assert await support.kernel_obstacle(4) == await support.kernel_obstacle(6) == ""
-        assert not nft("a", "list ruleset")
-        assert await support.proxy_obstacle() == support.NO_KUBE_PROXY
+    assert await support.proxy_obstacle() == support.NO_KUBE_PROXY
+    health = json.dumps({"lastUpdated": "2026-01-01T00:00:00Z", **fields}).encode()
+    async with await serve(proxy_client.HEALTHZ_PORT, health), await serve(proxy_client.METRICS_PORT if mode else 0, mode):
+        assert (await support.proxy_obstacle() == "") == works
         ip("link", "add", support.CALICO_EBPF_LINK, "type", "veth")
         assert "Calico" in await support.proxy_obstacle()
-        monkeypatch.setattr("speaker.steering.table.ENVIRONMENT", {"PATH": "/nonexistent"})
-        assert "cannot run nft" in await support.kernel_obstacle(4)
+
+
+def add_set_as_nft_1_1_does(node: str) -> None:
+    """It attaches a note about the key, on which nft 1.0.6 crashes."""
+    program = """
+import socket, struct
+def message(kind, flags, family, subsystem, *attributes):
+    body = struct.pack("!BBH", family, 0, subsystem)
+    body += b"".join(struct.pack("HH", 4 + len(data), n) + data + bytes(-len(data) % 4) for n, data in attributes)
+    return struct.pack("IHHII", 16 + len(body), kind, flags, 0, 0) + body
+netlink, table = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 12), (1, b"other\\0")
+key = [(n, value.to_bytes(4)) for n, value in ((4, 7), (5, 4), (10, 1))]
+note = 13, bytes.fromhex("00040200000003080004040000000100")
+sets = (message(0xA00, 0x401, family, 0, table) + message(0xA09, 0x401, family, 0, table, (2, b"s\\0"), *key, note) for family in (1, 2, 5))
+netlink.send(message(16, 1, 0, 10) + b"".join(sets) + message(17, 1, 0, 10))
+"""
+    ip("netns", "exec", name(node), sys.executable, "-c", program)
+
+
+async def fill_both_tables(net: Network) -> Table:
+    old, avoiding = await net.connect(), Table(avoid_rules.KIND)
+    await net.steer({"ab": THIRDS["a"], "ba": THIRDS["b"], "c": THIRDS["c"]}, shared=True)
+    for n in (1, 3, 2):
+        await net.load("a", avoiding, avoid_rules.render({Frontend(net.address(98), "tcp", 80): ((net.address(2), 80),) * n}))
+    await ask_udp(await net.connect(kind=UDP), 3000)
+    old.close()
+    return avoiding
+
+
+async def test_rules_are_loaded_and_removed_beside_the_sets_of_a_later_nft(net: Network) -> None:
+    add_set_as_nft_1_1_does("a")
+    avoiding = await fill_both_tables(net)
+    with inside("a"):
+        for one in (avoiding, net.tables["a"]):
+            assert await one.elements("lease") == {0}
+            assert await one.listing()
+            await one.load(Ruleset())
+            assert not await one.listing()
+
+
+@long
+@both_families
+@pytest.mark.offered("Debian on amd64")
+@pytest.mark.parametrize("writer", ["bookworm", "trixie"])
+async def test_old_and_new_nft_read_what_the_other_wrote(net: Network, writer: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    programs = {suite: debian_releases.nft(suite) for suite in ("bullseye", "bookworm", "trixie")}
+    monkeypatch.setitem(table.ENVIRONMENT, "PATH", f"{programs[writer].parent}:{table.ENVIRONMENT['PATH']}")
+    await fill_both_tables(net)
+    with inside("a"):
+        assert await net.tables["a"].elements("lease") == {0}
+        for program in programs.values():
+            assert "fwd ip" in subprocess.check_output([program, "list ruleset"], text=True)  # noqa: ASYNC221 - nothing else runs

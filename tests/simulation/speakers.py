@@ -33,6 +33,7 @@ from speaker import settings
 from speaker.bgp import routes
 from speaker.decide.election import elect
 from speaker.decide.world import Link
+from speaker.direct_return import DirectReturn
 from speaker.failover.host_probe import LATE_ROUNDS, ROUND_S, ROUNDS
 from speaker.failover.host_watch import HostState
 from speaker.health.kube_proxy import Result
@@ -43,6 +44,7 @@ from speaker.reconcile import Reconciler
 from speaker.subsystems.api import ApiSubsystem
 from speaker.subsystems.context import Context
 from speaker.subsystems.membership import MembershipSubsystem
+from speaker.subsystems.steering import SteeringSubsystem
 from tests.simulation import network
 from tests.simulation.network import Network, Power
 from tests.unit.speaker.objects import advertisement, endpoints, node, pool, service, view
@@ -54,6 +56,7 @@ SUBNETS = {"eth0": "192.0.2", "eth1": "198.51.100"}
 """memberlist uses eth0. Every node has one IP on each."""
 TASKS = ("gossip", "kube-proxy-check", "restart-holds", "hosts")
 _HOST: ContextVar[Host] = ContextVar("host")
+this_host = _HOST.get
 
 
 @dataclass(eq=False)
@@ -156,9 +159,17 @@ class Speaker:
         self.context = context = Context(settings.read([*flags, *site.flags], {}), site.client, NAMESPACE)
         self.api = api = ApiSubsystem(context)
         self.membership = membership = MembershipSubsystem(context, api)
-        wires = partial(Wire, site)
+        self.steering = SteeringSubsystem(context, api, membership)
+        wires, steering = partial(Wire, site), self.steering.steering
         self.ownership = Ownership(
-            context.plan, membership.source, membership.sticky_table, context.metrics, context.log, context.dirty, wires
+            context.plan,
+            membership.source,
+            membership.sticky_table,
+            context.metrics,
+            context.log,
+            context.dirty,
+            wires,
+            moves=steering,
         )
         self.reconciler = Reconciler(
             context.plan,
@@ -172,6 +183,8 @@ class Speaker:
             dirty=context.dirty,
             log=context.log,
             health=membership.health,
+            direct_return=DirectReturn(context.plan, lambda _: True, api.l2_status.warn, context.metrics.steering.shares),
+            steering=steering,
         )
         membership.memberlist._partition._read = partial(site.read_node, host)
         stores = api.stores
@@ -182,7 +195,10 @@ class Speaker:
         self.set_links(host)
         self.set_pods(site)
         tasks = membership.tasks(self.reconciler.caches_synced)
-        self.tasks = [asyncio.create_task(one()) for one in (self.reconciler.run, *(tasks[name] for name in TASKS))]
+        self.tasks = [
+            asyncio.create_task(one())
+            for one in (self.reconciler.run, *(tasks[name] for name in TASKS), *self.steering.tasks().values())
+        ]
 
     def set_links(self, host: Host) -> None:
         watch = self.context.links
@@ -206,6 +222,7 @@ class Speaker:
         for result in await asyncio.gather(*self.tasks, return_exceptions=True):
             if isinstance(result, Exception):
                 raise result
+        await self.steering.stop(replaced=True)
         assert self.context.failures.total == 0, self.context.failures.report()
 
 

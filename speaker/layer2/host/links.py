@@ -62,6 +62,7 @@ def read_link(message: Mapping[Any, Any]) -> Link:
         broadcast=bool(flags & IFF_BROADCAST),
         noarp=bool(flags & IFF_NOARP),
         master=bool(message.get("master")),
+        bridge=(message.get("master") or 0) if message.get(("linkinfo", "slave_kind")) == "bridge" else 0,
         parent=(message.get("link") or 0) if stacked else 0,
         vlan=(message.get(("linkinfo", "data", "vlan_id")) or 0) if kind == "vlan" else 0,
     )

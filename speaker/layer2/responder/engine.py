@@ -113,6 +113,9 @@ class Engine:
     ) -> None:
         self.before_announcing: Callable[[Collection[IPAddress]], None] = lambda _: None
         """Called before IPs that are already owned are announced again."""
+        self.is_held: Callable[[IPAddress], bool] = lambda _: False
+        """Frames about an IP for which this is true wait for send_held()."""
+        self._held: dict[tuple[InterfaceName, bytes], tuple[SendFrame, bool]] = {}
         self._open_socket = open_socket
         self._loop = asyncio.get_running_loop()
         self._counters = counters
@@ -239,13 +242,24 @@ class Engine:
 
     def stop_announcing(self, addresses: Iterable[IPAddress]) -> None:
         """Keep replying for these IPs, but stop announcing them."""
-        self._perform(self._responder.handle(StopAnnouncing(frozenset(addresses)), self._loop.time()), ())
+        stopped = frozenset(addresses)
+        self._held = {key: one for key, one in self._held.items() if one[0].address not in stopped}
+        self._perform(self._responder.handle(StopAnnouncing(stopped), self._loop.time()), ())
 
     def announce(self, addresses: Iterable[IPAddress], *, once: bool = False) -> None:
         """Announce these addresses again if they are owned, in all rounds or just once."""
         again = frozenset(addresses)
         self.before_announcing(again)
         self._perform(self._responder.handle(Announce(again, once), self._loop.time()), ())
+
+    def send_held(self) -> None:
+        """Send the frames that no longer have to wait, unless their IP was given up meanwhile."""
+        held, self._held = self._held.values(), {}
+        for one, unicast in held:
+            if one.interface in self.owned().get(one.address, ()) and _protocol_of(one.address) in self._open.get(
+                one.interface, ()
+            ):
+                self._apply_effects([one], unicast=unicast)
 
     def close(self) -> None:
         """Close every socket and stop announcing."""
@@ -351,6 +365,8 @@ class Engine:
         first: list[SendFrame] = []
         for effect in effects:
             match effect:
+                case SendFrame() if self.is_held(effect.address):
+                    self._held.setdefault((effect.interface, effect.frame), (effect, unicast))
                 case SendFrame():
                     if not self._on_standby(effect, unicast=unicast) and self._send(effect):
                         first.append(effect)

@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from kube.resources import SECRETS
-from release import debian
 from release.files import cached_dir
 from release.smoke_test import smoke_test
 from release.wheels import host_architecture
+from tests import debian_releases
 from tests.api_servers import access_to
 from tests.builders import NAMESPACE
 from tests.integration.permissions import tokens
@@ -104,12 +104,8 @@ def test_the_sbom_names_the_distribution_and_source_packages(archive: Path) -> N
 
 @long
 @pytest.mark.offered("Debian on amd64")
-def test_python_from_debian_13_starts_and_a_missing_library_fails_the_build(tmp_path: Path) -> None:
-    listing = ["apt-get", "indextargets", "--no-release-info", "--format", "$(RELEASE) $(REPO_URI)"]
-    mirrors = dict(line.split() for line in subprocess.check_output(listing, text=True).splitlines())
-    mirror = mirrors[platform.freedesktop_os_release()["VERSION_CODENAME"]]
-    (tmp_path / "13.list").write_text(f"deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] {mirror} trixie main\n")
-    system = debian.system(debian.packages("amd64", ROOT / "build" / "debian-13", sources=tmp_path))
+def test_python_from_debian_13_starts_and_a_missing_library_fails_the_build() -> None:
+    system = debian_releases.system("trixie")
     commands = [("/usr/bin/python3.13", "-c", "import bz2, ctypes, lzma, sqlite3, ssl, zlib"), ("/bin/setpriv", "--version")]
     assert smoke_test([system], "amd64", commands) == "its programs start"
     with pytest.raises(SystemExit, match="libzstd"):

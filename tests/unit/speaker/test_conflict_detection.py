@@ -38,7 +38,7 @@ class Harness:
             schedule=manner,
             open_socket=self.wires,
         )
-        stage.reconciler._conflict_detector = self.first
+        stage.reconciler._filters.append(self.first)
         stage.sync()
         document = pool("default", "192.0.2.0/24", generation=2).document
         document["metadata"]["annotations"] = {ASK_FIRST: "true"}

@@ -146,3 +146,9 @@ def test_every_address_that_is_given_up_is_released_once_or_settled_within_the_b
             for address in event.addresses:
                 begun.pop(address, None)
         check(handover.handle(event, now), now)
+
+
+def test_a_successor_that_may_wait_for_its_kube_proxy_gets_the_longest_wait() -> None:
+    handover = Handover()
+    handover.handle(Begin({VIP: B}, patient={VIP}), 1.0)
+    assert handover.wake_at() == 1.0 + MAX_WAIT_S

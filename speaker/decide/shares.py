@@ -1,0 +1,88 @@
+"""Direct server return: which nodes serve the connections that the announcing node receives, and in what proportion.
+
+Like the election, it uses only what all speakers know, so all get the same result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+
+from config.model import IPAddress, NodeName
+from config.networks import Network
+from config.rules import OWN_PREFIX
+from config.text import sanitize
+from speaker.decide import buckets
+from speaker.decide.buckets import Assignment
+from speaker.decide.health import NodeHealth, Steers
+from speaker.decide.plan import as_good_as
+from speaker.decide.world import Service, TrafficPolicy, World
+
+DIRECT_RETURN: Final = f"{OWN_PREFIX}direct-server-return"
+
+
+class Shares(msgspec.Struct, frozen=True):
+    """The nodes that serve an IP, each with its ready endpoints, and why the other nodes with such endpoints do not.
+
+    With `by_client`, all connections of a client go to one node.
+    """
+
+    weights: Mapping[NodeName, int]
+    left_out: Mapping[NodeName, str] = {}
+    by_client: bool = False
+
+    @property
+    def assignment(self) -> Assignment:
+        """The buckets of each node."""
+        return buckets.assign(self.weights)
+
+
+def obstacle(service: Service, announcer: NodeName, world: World) -> str:
+    """Return why a Service with the annotation is served by the announcing node alone; empty if it is shared."""
+    if service.direct_return != "true":
+        return f'the annotation {DIRECT_RETURN} is "{sanitize(service.direct_return)}"; set it to "true" or "false"'
+    if service.policy is not TrafficPolicy.LOCAL:
+        return "spec.externalTrafficPolicy is Cluster; set it to Local"
+    for other in _sharers(service, world):
+        if other.direct_return != "true" or other.policy is not TrafficPolicy.LOCAL:
+            return f"{other.key} shares the IP; give it the annotation and externalTrafficPolicy: Local too"
+    if announcer not in world.cluster.health:
+        return "it needs memberlist and node health on all speakers, and none of MetalLB's"
+    if world.cluster.health[announcer].steers is Steers.NO:
+        return f"traffic steering is off or does not work on {announcer}; turn it on, and see lbctl doctor"
+    return ""
+
+
+def shares(service: Service, address: IPAddress, announcer: NodeName, world: World, waiting: NodeName | None = None) -> Shares:
+    """Return the shares of an IP without an obstacle. The kube-proxy of node `waiting` is not ready for the Service."""
+    health, fit = world.cluster.health, as_good_as(announcer, service, world)
+    segment = _segment(address, announcer, world)
+
+    def objection(node: NodeName) -> str:
+        own = health.get(node, NodeHealth())
+        if node not in fit:
+            return "it is down, unhealthy, excluded or not selected"
+        if own.steers is not Steers.READY:
+            return "its speaker is starting" if own.steers is Steers.LOADING else "its speaker does not steer"
+        if node != announcer and (segment is None or own.address_in(segment) is None):
+            return f"it is not on the network of {announcer}"
+        return "its kube-proxy is not ready for the Service" if node == waiting else ""
+
+    left_out = {node: why for node in sorted(service.weights) if (why := objection(node))}
+    weights = {node: count for node, count in sorted(service.weights.items()) if node not in left_out} or {announcer: 1}
+    by_client = any(one.affinity for one in (service, *_sharers(service, world)))
+    return Shares(weights, {node: why for node, why in left_out.items() if node not in weights}, by_client)
+
+
+def _sharers(service: Service, world: World) -> list[Service]:
+    return [world.services[key] for key in world.sharers.get(service.addresses[0], ()) if key != service.key]
+
+
+def _segment(address: IPAddress, announcer: NodeName, world: World) -> Network | None:
+    """Return the subnet on which the announcing node gets an IP's packets: the IP's own, or else that of the Node's address."""
+    networks = [one.network for one in world.cluster.health[announcer].addresses if one.version == address.version]
+    node = world.cluster.nodes.get(announcer)
+    found = (network for ip in (address, *(node.addresses if node else ())) for network in networks if ip in network)
+    return next(found, networks[0] if networks else None)

@@ -1,0 +1,87 @@
+"""Keeps the shares of the Services with direct server return up to date, and reports them. Traffic steering applies them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any
+
+from prometheus_client import Gauge
+
+from config.model import IPAddress, ServiceKey
+from speaker.decide import shares
+from speaker.decide.buckets import BUCKETS
+from speaker.decide.plan import NAMED_MAX, Plan
+from speaker.decide.shares import Shares
+from speaker.decide.world import Service, World
+
+
+class DirectReturn:
+    """`is_ready` says whether the local kube-proxy serves a Service. `warn` writes an Event; `gauge` has a Service, IP and node."""
+
+    def __init__(
+        self, plan: Plan, is_ready: Callable[[Service], bool], warn: Callable[[ServiceKey, str, str], None], gauge: Gauge
+    ) -> None:
+        self.shares: Mapping[IPAddress, Shares] = {}
+        """Replaced when it changes."""
+        self._plan = plan
+        self._is_ready = is_ready
+        self.warn = warn
+        self._gauge = gauge
+        self._services: Mapping[ServiceKey, Service] = {}
+        self._annotated: list[Service] = []
+        self._obstacles: dict[ServiceKey, str] = {}
+        self._warned: dict[ServiceKey, str] = {}
+        self._exported: dict[tuple[str, str, str], float] = {}
+
+    def sync(self, world: World) -> None:
+        """Follow the world and the plan."""
+        if world.services is not self._services:
+            self._services = world.services
+            self._annotated = [one for one in world.services.values() if one.direct_return]
+        found: dict[IPAddress, Shares] = {}
+        obstacles, announced = dict[ServiceKey, str](), set[ServiceKey]()
+        for service in () if world.join_wait else self._annotated:
+            decision = self._plan.decisions.get(service.key)
+            if decision is None or decision.winner is None or decision.addresses != service.addresses:
+                continue
+            if decision.announce is not None:
+                announced.add(service.key)
+            if why := shares.obstacle(service, decision.winner, world):
+                obstacles[service.key] = why
+                continue
+            waiting = world.me if world.me in service.weights and not self._is_ready(service) else None
+            found |= {ip: shares.shares(service, ip, decision.winner, world, waiting) for ip in service.addresses}
+        if found != self.shares:
+            self.shares = found
+        self._obstacles = obstacles
+        self._report(announced)
+
+    def _report(self, announced: set[ServiceKey]) -> None:
+        """Only the announcing node writes Events and exports the shares."""
+        before, self._warned = self._warned, {key: why for key, why in self._obstacles.items() if key in announced}
+        for key, why in self._warned.items() - before.items():
+            self.warn(key, "DirectServerReturnUnavailable", f"One node serves all connections: {why}")
+        exported = {
+            (str(key), str(ip), str(node)): buckets.bit_count() / BUCKETS
+            for key in announced - self._obstacles.keys()
+            for ip in self._services[key].addresses
+            for node, buckets in self.shares[ip].assignment.items()
+        }
+        for labels in self._exported.keys() - exported.keys():
+            with suppress(KeyError):
+                self._gauge.remove(*labels)
+        for labels, share in exported.items() - self._exported.items():
+            self._gauge.labels(*labels).set(share)
+        self._exported = exported
+
+    def status(self) -> Mapping[str, Any]:
+        """Return the shares of each IP, and why annotated Services have none, for /status."""
+        return {
+            "obstacles": self._obstacles,
+            "shares": {
+                str(ip): {node: buckets.bit_count() / BUCKETS for node, buckets in one.assignment.items()}
+                for ip, one in self.shares.items()
+            },
+            "left_out": {str(ip): dict(list(one.left_out.items())[:NAMED_MAX]) for ip, one in self.shares.items()},
+        }

@@ -1,0 +1,51 @@
+"""Renders the table that sends new connections to the endpoints that remain. Pure."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping
+from collections.abc import Set as AbstractSet
+from typing import Final
+
+from speaker.steering.endpoints import Backend, Frontend
+from speaker.steering.ruleset import EXPIRED, Kind, Ruleset, literal
+
+KIND: Final = Kind("inet", port=17474, lease_s=10, hook="type filter hook prerouting priority -310")
+MASQUERADE_MARK: Final = "0x4000"
+"""kube-proxy accepts and masquerades packets with this mark."""
+
+_HOOKS: Final = {
+    "arriving": "type nat hook prerouting priority -105",  # Before kube-proxy: the first DNAT wins.
+    "own": "type nat hook output priority -105",
+    "source-nat": "type nat hook postrouting priority 110",  # After kube-proxy, in case it uses another mark.
+}
+
+
+def render(backends: Mapping[Frontend, tuple[Backend, ...]], own_only: AbstractSet[Frontend] = frozenset()) -> Ruleset:
+    """Return rules that send new connections to one of these backends; for `own_only`, just the node's own connections.
+
+    The rule for n takes one in n connections to the nth backend of every frontend that has one, so all get an equal share.
+    """
+    if not backends:
+        return Ruleset()
+    chains, maps, elements = {name: [EXPIRED] for name in _HOOKS}, dict[str, str](), defaultdict[str, list[str]](list)
+    for version, ip in ((4, "ip"), (6, "ip6")):
+        keys = {one: f"{one.address} . {one.protocol} . {one.port}" for one in backends if one.address.version == version}
+        if not keys:
+            continue
+        match, choose = f"{ip} daddr . meta l4proto . th dport", f"choose-{ip}"
+        for frontend, key in keys.items():
+            for n, (address, port) in enumerate(backends[frontend], 1):
+                elements[f"{ip}-{n}"].append(f"{key} : {address} . {port}")
+        slots = range(max(len(backends[one]) for one in keys), 0, -1)
+        maps |= {f"{ip}-{n}": f"typeof {match} : {ip} daddr . th dport" for n in slots}
+        chains[choose] = [
+            f"meta l4proto {{ tcp, udp }} numgen random mod {n} 0 dnat {ip} to {match} map @{ip}-{n}" for n in slots
+        ]
+        for chain, some in (("own", keys.values()), ("arriving", [keys[one] for one in keys.keys() - own_only])):
+            chains[chain] += (
+                [f"{match} {literal(some)} meta mark set meta mark | {MASQUERADE_MARK} goto {choose}"] if some else []
+            )
+        ours = f"ct original {ip} daddr {literal({one.address for one in keys})}"
+        chains["source-nat"].append(f"meta mark & {MASQUERADE_MARK} != 0 {ours} masquerade fully-random")
+    return Ruleset(chains, _HOOKS, maps=maps, elements=elements)

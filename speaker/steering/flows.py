@@ -1,0 +1,75 @@
+"""Flows to external IPs, and the two numbers by which the rules tell them apart: the bucket and the fingerprint. Pure."""
+
+from __future__ import annotations
+
+import re
+import struct
+from collections.abc import Iterator, Mapping
+from ipaddress import ip_address
+from typing import Final
+
+import msgspec
+
+from config.model import IPAddress
+
+MODULUS: Final = 0xFFFFFFFF
+"""Of nft's `jhash` expression."""
+PROTOCOLS: Final = {"tcp": 6, "udp": 17}
+"""The number also seeds the fingerprints."""
+
+_ENTRY: Final = re.compile(
+    rb"^(tcp|udp) +\d+ \d+ (?:(\w+) )?src=(\S+) dst=(\S+) sport=(\d+) dport=(\d+) .*?src=(\S+)", re.MULTILINE
+)
+_ENDED: Final = frozenset({b"TIME_WAIT", b"CLOSE"})
+_MIX: Final = (4, 6, 8, 16, 19, 4)
+_FINAL: Final = (14, 11, 25, 16, 4, 14, 24)
+
+
+class Flow(msgspec.Struct, frozen=True, gc=False):
+    """A conntrack entry. `state` is empty for UDP. `endpoint` is where kube-proxy has sent it."""
+
+    protocol: str
+    state: str
+    client: IPAddress
+    client_port: int
+    address: IPAddress
+    port: int
+    endpoint: str = ""
+
+    def bucket(self, *, by_client: bool) -> int:
+        """Return the last byte of the client's port, or of its IP for UDP, whose fragments have no ports, and for affinity."""
+        return self.client.packed[-1] if by_client or self.protocol == "udp" else self.client_port & 0xFF
+
+    @property
+    def fingerprint(self) -> int:
+        """What `jhash` computes from the addresses and ports."""
+        key = self.client.packed + self.address.packed + struct.pack("!HxxHxx", self.client_port, self.port)
+        return _jhash(key, PROTOCOLS[self.protocol]) * MODULUS >> 32
+
+
+def parse(lines: bytes, addresses: Mapping[bytes, IPAddress]) -> Iterator[Flow]:
+    """Yield the flows in the output of `conntrack --dump` that go to these IPs, which are given by their text."""
+    for protocol, state, client, address, client_port, port, endpoint in _ENTRY.findall(lines):
+        if address in addresses and state not in _ENDED:
+            source = ip_address(client.decode())
+            yield Flow(
+                protocol.decode(), state.decode(), source, int(client_port), addresses[address], int(port), endpoint.decode()
+            )
+
+
+def _jhash(key: bytes, initial: int) -> int:
+    """Bob Jenkins' lookup3, as in the kernel, for keys of whole words."""
+    words = struct.unpack(f"={len(key) // 4}I", key)
+    a = b = c = 0xDEADBEEF + len(key) + initial
+    for start in range(0, len(words), 3):
+        first, second, third, *_ = (*words[start : start + 3], 0, 0)
+        a, b, c = (a + first) & MODULUS, (b + second) & MODULUS, (c + third) & MODULUS
+        for bits in _MIX if start + 3 < len(words) else ():
+            a, b, c = b, (c + b) & MODULUS, ((a - c) & MODULUS) ^ _rotated(c, bits)
+    for bits in _FINAL:
+        a, b, c = b, ((c ^ b) - _rotated(b, bits)) & MODULUS, a
+    return b
+
+
+def _rotated(word: int, bits: int) -> int:
+    return (word << bits | word >> (32 - bits)) & MODULUS

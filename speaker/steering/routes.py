@@ -1,0 +1,116 @@
+"""Turns the rings of an IP into routes: on which interface its packets go to which neighbor. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Set as AbstractSet
+
+import msgspec
+from msgspec.structs import replace
+
+from config.model import InterfaceName, IPAddress, NodeName, ServiceKey
+from speaker.decide.interfaces import unusable_reason
+from speaker.decide.plan import decide
+from speaker.decide.world import Link, World
+from speaker.steering.moves import Ring
+
+
+class Route(msgspec.Struct, frozen=True):
+    """Where the packets of some buckets go if this node does not have their connection.
+
+    `holder` is None if they stay here. If this node is in the ring, `size` counts its nodes, and `next` is the one that follows.
+    """
+
+    buckets: int
+    holder: IPAddress | None
+    next: IPAddress | None
+    size: int = 0
+
+
+class Device(msgspec.Struct, frozen=True):
+    """An interface. Its packets are taken at `ports`, by index and name: br_netfilter translates them before a bridge gets them."""
+
+    name: InterfaceName
+    mac: bytes
+    ports: tuple[tuple[int, InterfaceName], ...]
+    incarnation: int = 0
+
+
+class Policy(msgspec.Struct, frozen=True):
+    """What to do with the packets for one IP.
+
+    `shared` says that nodes hold shares of it, and `nodes` are then their addresses. `udp` says that the nodes which drain will
+    return the datagrams of flows that they do not know.
+    """
+
+    routes: tuple[tuple[Device, tuple[Route, ...]], ...]
+    shared: bool = False
+    by_client: bool = False
+    udp: bool = False
+    nodes: frozenset[IPAddress] = frozenset()
+
+    @property
+    def tracks(self) -> bool:
+        """Whether the rules must know this node's connections."""
+        return any(one.size for _, routes in self.routes for one in routes)
+
+
+def links_for(address: IPAddress, links: Iterable[Link]) -> tuple[Link, ...]:
+    """Return the interfaces on which packets for an IP are expected: those in its subnet, or else all with an address."""
+    usable = [one for one in links if one.subnets and unusable_reason(one) is None and _is_plain(one.name)]
+    return tuple([one for one in usable if any(address in subnet for subnet in one.subnets)] or usable)
+
+
+def device(link: Link, links: Iterable[Link]) -> Device:
+    """Return an interface as the rules need it."""
+    ports = [one for one in links if one.bridge == link.index and _is_plain(one.name)] or [link]
+    return Device(
+        link.name, link.mac, tuple((one.index, one.name) for one in ports), max(one.incarnation for one in (link, *ports))
+    )
+
+
+def _is_plain(name: InterfaceName) -> bool:
+    return bool(re.fullmatch(r"[\w.@-]+", name))
+
+
+def neighbor(link: Link, addresses: Sequence[IPAddress], version: int) -> IPAddress | None:
+    """Return the one of a node's addresses that is on a link. A router would send the packet back here."""
+    return next((one for subnet in link.subnets for one in addresses if one.version == version and one in subnet), None)
+
+
+def routes(
+    me: NodeName,
+    rings: Mapping[Ring, int],
+    on_link: Callable[[NodeName], IPAddress | None],
+    joining: AbstractSet[NodeName] = frozenset(),
+    *,
+    shared: bool = False,
+) -> tuple[Route, ...]:
+    """Return the routes on one link, leaving out the nodes that are not on it.
+
+    A holder that is `joining` may have no rules yet, so a packet that goes round passes it by. It does get those of its share.
+    """
+    found: dict[tuple[IPAddress | None, IPAddress | None, int], int] = defaultdict(int)
+    for ring, buckets in sorted(rings.items()):
+        proven = ring[1:] if ring[0] in joining else ring
+        holder = on_link(ring[0]) if ring[0] != me and (shared or ring[0] in proven) else None
+        others = [node for node in proven if node != me and on_link(node)] if me in ring else []
+        following = min(others, key=lambda node: (node < me, node), default=None)  # By name, on which all views agree.
+        if holder or following or (me in ring[1:] and on_link(ring[0])):
+            found[holder, None if following is None else on_link(following), len(others) + 1 if me in ring else 0] |= buckets
+    return tuple(Route(buckets, *hops) for hops, buckets in found.items())
+
+
+def stand_ins(world: World, services: Iterable[ServiceKey], lost: AbstractSet[NodeName]) -> Mapping[ServiceKey, list[NodeName]]:
+    """Return the node that announces each Service while this one is away: first if the lost nodes were there, then without them."""
+    present = (world.cluster.members or frozenset()) - {world.me}
+    views = [
+        replace(world, cluster=replace(world.cluster, members=one)) for one in dict.fromkeys((present.union(lost), present))
+    ]
+    return {
+        key: [node for view in views if (node := decide(world.services[key], view).winner) is not None]
+        for key in services
+        if key in world.services
+    }

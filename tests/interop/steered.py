@@ -1,0 +1,176 @@
+"""Three nodes, a router and a client behind it, with traffic steering's real rules. Each node serves the external IP itself."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import socket
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from ipaddress import ip_address
+
+from pyroute2 import netns
+
+from config.model import IPAddress
+from speaker.decide.buckets import ALL
+from speaker.steering import conntrack, forward_rules, routes
+from speaker.steering.routes import Device, Policy
+from speaker.steering.ruleset import Ruleset
+from speaker.steering.table import Table
+from tests.interop.cable import ip, namespaces
+
+HOSTS = {"a": 1, "b": 2, "c": 3, "router": 4}
+NODES = "abc"
+FAMILY = {4: socket.AF_INET, 6: socket.AF_INET6}
+
+
+def name(host: str) -> str:
+    return f"lbst{os.getpid()}{host}"
+
+
+@contextmanager
+def inside(host: str) -> Iterator[None]:
+    netns.pushns(name(host))
+    try:
+        yield
+    finally:
+        netns.popns()
+
+
+def run(host: str, command: str) -> str:
+    return ip("netns", "exec", name(host), "sh", "-ec", command)
+
+
+def nft(host: str, *words: str) -> str:
+    return ip("netns", "exec", name(host), "nft", *words)
+
+
+def counted(host: str, counter: str) -> int:
+    return json.loads(nft(host, "--json", f"list counter inet test {counter}"))["nftables"][1]["counter"]["packets"]
+
+
+def count(host: str, counter: str, match: str, hook: str = "prerouting") -> None:
+    rule = f"type filter hook {hook} priority -500; {match} counter name {counter}"
+    nft(host, f"table inet test {{ counter {counter} {{}}; chain {counter} {{ {rule}; }}; }}")
+
+
+def mac(host: str) -> str:
+    return f"02:00:00:00:00:0{HOSTS[host]}"
+
+
+class Network:
+    """A server answers a number with that many times its node's name; for UDP, with the name and the datagram's length."""
+
+    def __init__(self, version: int) -> None:
+        self.version = version
+        self.vip = self.address(99)
+        self.tables = {node: Table(forward_rules.KIND) for node in NODES}
+        self.devices = {node: Device("eth0", bytes.fromhex(mac(node).replace(":", "")), ((2, "eth0"),)) for node in NODES}
+        self.stack = ExitStack()
+
+    def address(self, number: int, *, remote: bool = False) -> IPAddress:
+        prefixes = ("192.0.2.", "198.51.100.") if self.version == 4 else ("2001:db8::", "2001:db8:1::")
+        return ip_address(f"{prefixes[remote]}{number}")
+
+    def build(self) -> None:
+        self.stack.enter_context(namespaces(*map(name, (*HOSTS, "sw", "client"))))
+        length = 24 if self.version == 4 else 64
+        sysctl = "sysctl -q net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1 net.ipv6.conf.default.accept_dad=0"
+        for host in (*HOSTS, "client"):
+            run(host, f"{sysctl} net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2; ip link set lo up")
+        ports = (
+            f"ip link add to-{one} master br0 up type veth peer name eth0 address {mac(one)} netns {name(one)}" for one in HOSTS
+        )
+        run("sw", f"ip link add br0 up type bridge; {'; '.join(ports)}")
+        for host, number in HOSTS.items():
+            run(host, f"ip address add {self.address(number)}/{length} dev eth0; ip link set eth0 up")
+        near, far = self.address(1, remote=True), self.address(2, remote=True)
+        run(
+            "router",
+            f"ip link add eth1 up type veth peer name eth0 netns {name('client')}; ip address add {near}/{length} dev eth1",
+        )
+        run("client", f"ip address add {far}/{length} dev eth0; ip link set eth0 up; ip route add default via {near}")
+        for node in NODES:
+            run(node, f"ip address add {self.vip} dev lo; ip route add default via {self.address(4)}")
+            nft(node, "table inet proxy { chain c { type filter hook prerouting priority 0; ct state new counter; }; }")
+            self._serve(node)
+            self.stack.callback(self.tables[node].close)
+        self.announce("a")
+
+    def announce(self, node: str) -> None:
+        run("router", f"ip neighbour replace {self.vip} lladdr {mac(node)} dev eth0")
+
+    async def steer(self, rings: Mapping[str, int] | str, nodes: str = NODES, **options: bool) -> None:
+        """Load the rules for these rings, written as strings of node names, as a speaker does."""
+        rings = {tuple(ring): buckets for ring, buckets in ({rings: ALL} if isinstance(rings, str) else rings).items()}
+        for node in nodes:
+            found = routes.routes(node, rings, lambda one: self.address(HOSTS[one]), shared=options.get("shared", False))
+            policies = {self.vip: Policy(((self.devices[node], found),), **{"udp": True, **options})} if found else {}
+            with inside(node):
+                await self.tables[node].check(forward_rules.render(policies))
+                seeds = await conntrack.flows_to([self.vip]) if found and policies[self.vip].tracks else []
+                await self.tables[node].load(forward_rules.render(policies, [(one, one.fingerprint) for one in seeds]))
+
+    async def load(self, node: str, table: Table, rules: Ruleset) -> None:
+        self.stack.callback(table.close)
+        with inside(node):
+            await table.check(rules)
+            await table.load(rules)
+
+    def open(self, host: str, kind: int = socket.SOCK_STREAM, protocol: int = 0) -> socket.socket:
+        with inside(host):
+            return self.stack.enter_context(socket.socket(FAMILY[self.version], kind | socket.SOCK_NONBLOCK, protocol))
+
+    async def connect(self, port: int = 0, kind: int = socket.SOCK_STREAM) -> socket.socket:
+        made = self.open("client", kind)
+        made.bind(("", port))
+        await asyncio.get_running_loop().sock_connect(made, (str(self.vip), 80))
+        return made
+
+    def _serve(self, node: str) -> None:
+        loop, tcp, udp = asyncio.get_running_loop(), self.open(node), self.open(node, socket.SOCK_DGRAM)
+
+        def on_readable(sock: socket.socket, action: Callable[[], object]) -> None:
+            loop.add_reader(sock, action)
+            self.stack.callback(loop.remove_reader, sock.fileno())
+
+        def accept() -> None:
+            peer = self.stack.enter_context(tcp.accept()[0])
+            on_readable(peer, lambda: reply(peer))
+
+        def reply(peer: socket.socket) -> None:
+            with suppress(ConnectionError):
+                if asked := peer.recv(9999):
+                    peer.send(node.encode() * int(asked) if asked.endswith(b"\n") else b"")
+                    return
+            loop.remove_reader(peer)
+
+        def echo() -> None:
+            data, sender = udp.recvfrom(9999)
+            udp.sendto(f"{node}{len(data)}".encode(), sender)
+
+        for sock in (tcp, udp):
+            sock.bind((str(self.vip), 80))
+        tcp.listen()
+        on_readable(tcp, accept)
+        on_readable(udp, echo)
+
+
+async def ask(connection: socket.socket, size: int = 1, padding: int = 0) -> str:
+    """Return the node that serves a TCP connection, or "reset"."""
+    loop, reply = asyncio.get_running_loop(), b""
+    try:
+        await loop.sock_sendall(connection, b" " * padding + b"%d\n" % size)
+        while len(reply) < size:
+            reply += await asyncio.wait_for(loop.sock_recv(connection, 9999), 60)
+    except ConnectionError:
+        return "reset"
+    return reply[:1].decode()
+
+
+async def ask_udp(flow: socket.socket, size: int = 1) -> str:
+    flow.send(bytes(size))
+    reply = (await asyncio.wait_for(asyncio.get_running_loop().sock_recv(flow, 99), 60)).decode()
+    assert int(reply[1:]) == size
+    return reply[0]

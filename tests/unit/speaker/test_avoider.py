@@ -1,0 +1,98 @@
+"""The decisions of traffic steering that avoid endpoints."""
+
+from __future__ import annotations
+
+from ipaddress import ip_address
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from kube.objects import SERVICE_NAME_LABEL
+from speaker import cache_transform
+from speaker.decide.health import Check, Fault, NodeHealth
+from speaker.steering import endpoints
+from speaker.steering.avoider import NOT_FORWARDING, SILENT, UDP_AFTER_S, Avoider
+from speaker.steering.endpoints import Detours, Frontend
+from speaker.steering.presence import Presence
+from tests.builders_speaker import VIP, a_service, a_world
+
+KEY = "shop/web"
+
+
+def cached(nodes: str, labels: dict[str, str] | None = None, **spec: Any) -> tuple[dict, dict]:
+    """Return a Service and its EndpointSlice. The Pod on node N is 198.18.0.N, and not ready if N is followed by "!"."""
+    ports = [{"name": "web", "port": 80}, {"name": "dns", "protocol": "UDP", "port": 53}]
+    service = {"metadata": {"name": "web", "namespace": "shop", "labels": labels}, "spec": {"ports": ports, **spec}}
+    part = {
+        "metadata": {"name": "web-1", "namespace": "shop", "labels": {SERVICE_NAME_LABEL: "web"}},
+        "addressType": "IPv4",
+        "ports": [{"name": "dns", "protocol": "UDP", "port": 5353}, {"name": "web", "protocol": "TCP", "port": 8080}],
+        "endpoints": [
+            {"nodeName": one[0], "addresses": [f"198.18.0.{one[0]}"], "conditions": {"ready": "!" not in one}}
+            for one in nodes.split()
+        ],
+    }
+    slices = {KEY: cache_transform.ENDPOINT_SLICES_WITH_ADDRESSES.from_mapping(part)}
+    return {KEY: cache_transform.SERVICES.from_mapping(service)}, slices
+
+
+def detours(nodes: str, **settings: Any) -> Detours:
+    """Node 1 is avoided."""
+    services, slices = cached(nodes, **settings)
+    return endpoints.detours({"1"}, {KEY: (VIP, ip_address("2001:db8::1"))}, services, slices.values())
+
+
+@pytest.mark.parametrize("nodes", ["1 2 3!", "1! 2"])
+def test_each_port_goes_to_the_ready_endpoints_of_its_family_on_other_nodes(nodes: str) -> None:
+    found, live, dns = detours(nodes), ip_address("198.18.0.2"), Frontend(VIP, "udp", 53)
+    assert found.backends == {Frontend(VIP, "tcp", 80): ((live, 8080),), dns: ((live, 5353),)}
+    assert found.udp_flows == {(dns, ip_address("198.18.0.1")): "1"}
+    assert found.steered == {KEY}
+
+
+def test_an_unaffected_service_is_not_touched() -> None:
+    assert detours("2 3") == Detours()
+
+
+def test_of_a_local_service_only_the_nodes_own_connections_are_steered() -> None:
+    found = detours("1 2", externalTrafficPolicy="Local")
+    assert (found.own_only, found.steered) == (found.backends.keys(), set())
+    assert found.backends
+
+
+@pytest.mark.parametrize(
+    ("nodes", "settings", "reason"),
+    [
+        ("1 2!", {}, "would remain"),
+        ("1 2", {"loadBalancerSourceRanges": ["192.0.2.0/24"]}, "loadBalancerSourceRanges"),
+        ("1 2", {"sessionAffinity": "ClientIP"}, "sessionAffinity"),
+        ("1 2", {"labels": {endpoints.OTHER_PROXY_LABEL: "x"}}, "another proxy"),
+    ],
+)
+def test_a_service_is_left_alone_rather_than_weakened(nodes: str, settings: dict[str, Any], reason: str) -> None:
+    found = detours(nodes, **settings)
+    assert not found.backends
+    assert reason in found.skipped[KEY]
+
+
+def steps(times: list[float], hosts: Presence, health: dict[str, NodeHealth] | None = None) -> tuple[Avoider, list[bool]]:
+    """Node 5 decides. Return whether UDP flows are deleted at each time."""
+    world, avoider = a_world("1 2 3 4 5", replace(a_service(), key=KEY), me="5"), Avoider()
+    world = replace(world, cluster=replace(world.cluster, health=health or {}))
+    services, slices = cached("1 2 3 4")
+    return avoider, [bool(avoider.step(world, lambda: services, lambda: slices, hosts, now)) for now in times]
+
+
+def test_udp_flows_to_a_silent_node_are_deleted_once_and_not_in_a_pause_or_while_this_node_is_cut_off() -> None:
+    hosts, times = Presence(members={"2", "3", "4"}, missing={"1"}, silent={"1"}), [0, 2.5, UDP_AFTER_S[SILENT], 9]
+    avoider, deleted = steps(times, hosts)
+    assert (avoider.avoided, avoider.in_use, deleted) == ({"1": SILENT}, {"1"}, [False, False, True, False])
+    assert not any(steps(times, replace(hosts, cut_off=True))[1])
+
+
+def test_a_node_that_does_not_forward_is_avoided_but_not_most_nodes() -> None:
+    broken, everyone = NodeHealth((Fault(Check.NOT_FORWARDING),)), Presence(members={"1", "2", "3", "4"})
+    assert steps([0], everyone, {"1": broken})[0].avoided == {"1": NOT_FORWARDING}
+    assert not steps([0], everyone, dict.fromkeys("123", broken))[0].avoided
+    assert not steps([0], everyone, dict.fromkeys("15", broken))[0].avoided

@@ -1,0 +1,241 @@
+"""The decisions of traffic steering that pass packets on. tests/simulation/test_steering.py has whole speakers."""
+
+from __future__ import annotations
+
+from ipaddress import ip_address, ip_interface, ip_network
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from speaker.decide.buckets import ALL
+from speaker.decide.health import Check, Fault, NodeHealth, Steers
+from speaker.decide.plan import Plan, decide
+from speaker.decide.shares import Shares
+from speaker.decide.world import Link, TrafficPolicy
+from speaker.steering import avoid_rules, census, flows, forward_rules, routes, ruleset
+from speaker.steering.census import Answer, Query
+from speaker.steering.endpoints import Frontend
+from speaker.steering.flows import Flow
+from speaker.steering.forward_rules import IDLE_S
+from speaker.steering.forwarder import CENSUS_S, GRACE_S, HOLD_S, Forwarder
+from speaker.steering.moves import Holders
+from speaker.steering.presence import Presence
+from speaker.steering.routes import Route
+from tests.builders_speaker import ETH0, ETH1, MAC, VIP, a_service, a_world
+
+SERVICE = a_service(ready_on="a b c")
+FIRST, SECOND, THIRD = decide(SERVICE, a_world("a b c", SERVICE)).ranking
+IPS = {node: ip_address(f"192.0.2.{n}") for n, node in enumerate((FIRST, SECOND, THIRD), 1)}
+LINK = Link(1, ETH0, MAC, subnets=(ip_network("192.0.2.0/24"),))
+FLOW = Flow("tcp", "ESTABLISHED", ip_address("203.0.113.1"), 40_001, VIP, 80)
+
+
+class Node:
+    """One speaker's forwarder, whose rules load at once."""
+
+    def __init__(self, me: str, *, inherited=(), service=SERVICE) -> None:
+        self.me, self.service, self.now, self.plan = me, service, 0.0, Plan()
+        self.health = {node: NodeHealth(addresses=(ip_interface(f"{ip}/24"),), steers=Steers.READY) for node, ip in IPS.items()}
+        self.hosts = Presence(members=IPS.keys() - {me})
+        self.forwarder = Forwarder(a_world(me=me), self.plan)
+        self.forwarder.enabled, self.forwarder.inherited = True, inherited
+
+    def elect(self, *candidates: str, shares=None) -> None:
+        world = a_world("a b c", self.service, me=self.me, members=" ".join(candidates), links=(LINK,))
+        world = replace(world, cluster=replace(world.cluster, health=dict(self.health)))
+        before, after = self.plan.decisions.get(self.service.key), decide(self.service, world)
+        self.plan.adopt(after)
+        self.forwarder.decided(world, [(after.service, before, after)], shares or {}, self.hosts, self.now, complete=True)
+
+    def step(self, seconds: float = 0) -> list[Route]:
+        self.now += seconds
+        for _ in range(2):
+            self.forwarder.step(self.hosts, self.now)
+            self.forwarder.loaded = self.forwarder.policies or {}
+        return [route for policy in self.forwarder.loaded.values() for _, some in policy.routes for route in some]
+
+    def hears(self, message: Query | Answer) -> list:
+        self.forwarder.outbox.clear()
+        self.forwarder.received(census.decode(msgspec.json.encode(message)), self.hosts, self.now)
+        return self.forwarder.outbox
+
+
+def after_a_move(me: str = SECOND, **options) -> Node:
+    node = Node(me, **options)
+    node.elect(*IPS)
+    node.step(HOLD_S)
+    node.step(2 * IDLE_S)
+    node.elect(SECOND, THIRD)
+    if me == SECOND:
+        node.hears(Answer(FIRST, {}, {str(VIP): f"{ALL:x}"}))
+    return node
+
+
+def test_an_ip_is_held_until_its_rules_are_loaded_but_not_for_ever() -> None:
+    node = after_a_move()
+    node.forwarder.step(node.hosts, node.now)
+    assert node.forwarder.held == {VIP: node.now + HOLD_S}
+    assert (node.step(), node.forwarder.held) == ([Route(ALL, None, IPS[FIRST], 2)], {})
+    stuck = after_a_move()
+    stuck.forwarder.step(stuck.hosts, stuck.now + HOLD_S)
+    assert not stuck.forwarder.held
+
+
+def test_a_node_that_never_had_the_ip_makes_no_rules_and_sleeps() -> None:
+    node = after_a_move(THIRD)
+    assert (node.step(), node.forwarder.wake_at(), node.forwarder.outbox) == ([], None, [])
+
+
+@pytest.mark.parametrize(("answer", "passes"), [("0", False), (f"{ALL:x}", True), (None, True)])
+def test_a_starting_speaker_makes_rules_unless_the_runner_up_denies_having_had_the_ip(
+    answer: str | None, *, passes: bool
+) -> None:
+    node = Node(FIRST)
+    node.elect(*IPS)
+    assert (node.step(), node.forwarder.outbox, set(node.forwarder.held)) == (
+        [],
+        [(SECOND, Query(FIRST, (str(VIP),), joining=True))],
+        {VIP},
+    )
+    if answer is not None:
+        node.hears(Answer(SECOND, {}, {str(VIP): answer}))
+    assert bool(node.step(HOLD_S / 2)) == passes
+    assert not node.forwarder.held
+
+
+def test_a_speaker_takes_over_the_rules_of_its_predecessor() -> None:
+    node = Node(SECOND, inherited={VIP, IPS[FIRST]})
+    node.elect(SECOND, THIRD)
+    node.step()
+    assert (FIRST, Query(SECOND, (str(VIP),), joining=True)) in node.forwarder.outbox
+    node.hears(Answer(THIRD, {}, {str(VIP): "0"}))
+    node.forwarder.step(node.hosts, 0.1)
+    assert node.forwarder.policies is None
+    node.hears(Answer(FIRST, {str(VIP): 3}, {str(VIP): f"{ALL:x}"}))
+    assert (node.step(), node.forwarder.forwarded()) == ([Route(ALL, None, IPS[FIRST], 2)], {VIP: {FIRST: 3}})
+
+
+@pytest.mark.parametrize(
+    ("hosts", "fault", "lasts_s"),
+    [
+        (Presence(members={THIRD}), None, GRACE_S),
+        (Presence(members={THIRD}, answering={FIRST}), None, IDLE_S),
+        (Presence(alone=True, cut_off=True), None, IDLE_S),
+        (None, Fault(Check.NOT_FORWARDING), GRACE_S),
+        (None, Fault(Check.NO_CARRIER, "192.0.2.0/24"), GRACE_S),
+        (None, Fault(Check.NO_CARRIER, "198.51.100.0/24"), IDLE_S),
+        (None, Fault(Check.NO_CARRIER, recovering=True), IDLE_S),
+    ],
+)
+def test_packets_go_to_a_previous_owner_until_it_is_lost_or_broken_for_this_ip(hosts, fault, lasts_s: float) -> None:
+    node = after_a_move()
+    node.hosts, node.health[FIRST] = hosts or node.hosts, replace(node.health[FIRST], faults=(fault,) if fault else ())
+    node.elect(SECOND, THIRD)
+    node.step()
+    assert node.step(lasts_s - 0.1)
+    assert node.forwarder.wake_at() <= node.now + CENSUS_S
+    assert not node.step(0.2)
+
+
+def test_a_speaker_of_release_0_4_drains_when_its_count_is_zero_but_not_on_an_early_one() -> None:
+    node = after_a_move()
+    for seconds, count, passes in ((0, 0, True), (10, 2, True), (1, 0, False)):
+        node.step(seconds)
+        node.hears(Answer(FIRST, {str(VIP): count} if count else {}))
+        assert bool(node.step()) == passes
+
+
+def test_a_previous_owner_reports_its_connections_and_leaves_when_it_has_none_and_no_longer_answers_arp() -> None:
+    node = after_a_move(FIRST)
+    assert node.step() == [Route(ALL, None, None, 1)], "the new owner may have no rules yet"
+    node.hears(Query(SECOND, (str(VIP),)))
+    assert node.step() == [Route(ALL, IPS[SECOND], IPS[SECOND], 2)]
+    node.forwarder.counted(node.forwarder.to_count(), [FLOW], node.now, node.now)
+    answer = (SECOND, Answer(FIRST, {str(VIP): 1}, {str(VIP): f"{ALL:x}"}))
+    assert node.hears(Query(SECOND)) == [answer]
+    node.forwarder.outbox.clear()
+    node.step(CENSUS_S)
+    assert node.forwarder.outbox == [answer]
+    for handing_over, buckets, passes in (({VIP}, ALL, True), ((), 0, True), ((), 0, False)):  # It says so before its rules go.
+        node.forwarder.handing_over = handing_over
+        node.forwarder.counted([VIP], [], node.now, node.now)
+        assert bool(node.step(CENSUS_S)) == passes
+        assert node.hears(Query(SECOND, (str(VIP),)))[0][1].masks() == {VIP: buckets}
+
+
+@pytest.mark.parametrize(
+    ("steers", "ready_on", "udp"), [(Steers.READY, "a b c", True), (Steers.NO, "a b c", False), (Steers.READY, SECOND, False)]
+)
+def test_udp_goes_only_to_a_node_that_returns_new_flows_and_has_an_endpoint(
+    steers: Steers, ready_on: str, *, udp: bool
+) -> None:
+    node = after_a_move()
+    node.service = a_service(policy=TrafficPolicy.LOCAL, ready_on=ready_on)
+    node.health[FIRST] = replace(node.health[FIRST], steers=steers)
+    node.elect(SECOND, THIRD)
+    node.step()
+    assert node.forwarder.loaded[VIP].udp == udp
+
+
+def test_shares_come_and_go_through_draining_and_a_deleted_service_leaves_nothing() -> None:
+    node = after_a_move()
+    node.hears(Answer(FIRST, {}, {str(VIP): "0"}))
+    shares = Shares({SECOND: 1, THIRD: 1})
+    node.elect(SECOND, THIRD, shares={VIP: shares})
+    assert node.step() == [Route(shares.assignment[THIRD], IPS[THIRD], None, 1)]
+    node.elect(SECOND, THIRD)
+    assert node.step() == [Route(shares.assignment[THIRD], None, IPS[THIRD], 2)]
+    gone = [(SERVICE.key, node.plan.decisions[SERVICE.key], None)]
+    node.forwarder.decided(a_world(me=SECOND), gone, {}, node.hosts, node.now, complete=True)
+    assert not node.step()
+
+
+def test_a_change_of_affinity_puts_every_node_into_every_ring() -> None:
+    holders = Holders("a", {"a": 1, "b": ALL - 1})
+    holders.rehash(by_client=True, now=0)
+    assert holders.rings == {("a", "b"): 1, ("b", "a"): ALL - 1}
+
+
+def test_a_successor_without_an_address_on_the_network_is_a_gap() -> None:
+    node = Node(FIRST)
+    node.elect(*IPS)
+    assert not node.forwarder.gap()
+    node.health[SECOND] = node.health[THIRD] = NodeHealth(addresses=(ip_interface("198.51.100.2/24"),))
+    node.elect(*IPS)
+    assert f"{SECOND} would take {VIP} over" in node.forwarder.gap()
+
+
+def test_packets_are_expected_on_the_ips_subnet_and_taken_at_a_bridges_ports() -> None:
+    other, port = Link(2, ETH1, MAC, subnets=(ip_network("198.51.100.0/24"),)), Link(3, "eno1", MAC, master=True, bridge=1)
+    assert routes.links_for(VIP, (LINK, other, port)) == (LINK,)
+    assert routes.links_for(ip_address("203.0.113.9"), (LINK, other, port)) == (LINK, other)
+    assert routes.device(LINK, (LINK, other, port)).ports == ((3, "eno1"),)
+
+
+@pytest.mark.parametrize(
+    "payload",
+    [b"", b"{}", msgspec.json.encode(Query("a", ("web",))), msgspec.json.encode(Answer("a", {}, {str(VIP): "all"}))],
+)
+def test_malformed_messages_are_ignored(payload: bytes) -> None:
+    assert census.decode(payload) is None
+
+
+def test_only_open_flows_to_the_ips_are_read_from_conntrack() -> None:
+    line = "{} 6 99 {}src=203.0.113.1 dst={} sport=40001 dport=80 src=198.18.0.2 dst=203.0.113.1 sport=80 dport=40001\n"
+    lines = [("tcp", "ESTABLISHED ", VIP), ("tcp", "TIME_WAIT ", VIP), ("udp", "", VIP), ("udp", "", "192.0.2.11")]
+    found = list(flows.parse("".join(line.format(*one) for one in lines).encode(), {str(VIP).encode(): VIP}))
+    assert found == [replace(FLOW, endpoint="198.18.0.2"), replace(FLOW, protocol="udp", state="", endpoint="198.18.0.2")]
+    assert [one.bucket(by_client=False) for one in found] == [40_001 % 256, 1]
+
+
+def test_every_set_and_map_has_a_name_and_typeof_for_the_sake_of_older_nft() -> None:
+    node = after_a_move()
+    node.step()
+    device = routes.device(LINK, ())
+    passing = forward_rules.render(node.forwarder.loaded, [(FLOW, FLOW.fingerprint)], {(device, VIP)})
+    avoiding = avoid_rules.render({Frontend(VIP, "tcp", 80): ((VIP, 80),)})
+    text = ruleset.script(forward_rules.KIND, "", passing) + ruleset.script(avoid_rules.KIND, "", avoiding)
+    assert all("{ typeof " in line for line in text.splitlines() if line.startswith(("add set", "add map")))
+    assert "map {" not in text
+    assert f"{FLOW.fingerprint} timeout {IDLE_S}s" in text

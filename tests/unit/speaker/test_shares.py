@@ -1,0 +1,81 @@
+"""Direct server return: who takes a share of an IP, and how large."""
+
+from __future__ import annotations
+
+from ipaddress import ip_interface
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from speaker.decide import buckets, shares
+from speaker.decide.buckets import ALL, BUCKETS
+from speaker.decide.health import Check, Fault, NodeHealth, Steers
+from speaker.decide.world import Service, TrafficPolicy, World
+from tests.builders_speaker import VIP, a_service, a_world
+
+SERVICE = replace(
+    a_service(policy=TrafficPolicy.LOCAL, ready_on="a b c"), direct_return="true", weights={"a": 1, "b": 2, "c": 1}
+)
+HEALTHY = NodeHealth(addresses=(ip_interface("192.0.2.1/24"),), steers=Steers.READY)
+
+
+def world(*services: Service, **health: NodeHealth) -> World:
+    made = a_world("a b c", *(services or (SERVICE,)))
+    return replace(made, cluster=replace(made.cluster, all_ours=True, health=dict.fromkeys("abc", HEALTHY) | health))
+
+
+@given(st.dictionaries(st.text("abcdef", min_size=1, max_size=3), st.integers(1, 5), min_size=2, max_size=8))
+def test_every_bucket_has_one_node_and_a_node_that_goes_changes_only_its_own(weights: dict[str, int]) -> None:
+    before, (_, *rest) = buckets.assign(weights), weights
+    after = buckets.assign({node: weights[node] for node in reversed(rest)})
+    assert sum(before.values()) == sum(after.values()) == ALL
+    assert all(before.get(node, 0) & ~after.get(node, 0) == 0 for node in rest)
+
+
+def test_shares_follow_the_weights_and_are_the_same_in_every_release() -> None:
+    found = {node: mask.bit_count() for node, mask in buckets.assign({"n1": 1, "n2": 2, "n3": 1}).items()}
+    assert found == {"n1": 58, "n2": 137, "n3": 61}
+    assert abs(found["n2"] / BUCKETS - 0.5) < 0.07
+
+
+@pytest.mark.parametrize(
+    ("health", "why"),
+    [
+        (replace(HEALTHY, faults=(Fault(Check.NOT_FORWARDING),)), "unhealthy"),
+        (replace(HEALTHY, steers=Steers.NO), "does not steer"),
+        (replace(HEALTHY, steers=Steers.LOADING), "starting"),
+    ],
+)
+def test_a_node_that_cannot_serve_takes_no_share(health: NodeHealth, why: str) -> None:
+    found = shares.shares(SERVICE, VIP, "a", world(c=health))
+    assert found.weights == {"a": 1, "b": 2}
+    assert why in found.left_out["c"]
+
+
+def test_nor_does_one_in_another_segment_or_whose_kube_proxy_is_behind_and_the_announcer_serves_if_none_does() -> None:
+    routed = NodeHealth(addresses=(ip_interface("198.51.100.1/24"),), steers=Steers.READY)
+    found = shares.shares(SERVICE, VIP, "a", world(a=routed, b=routed, c=replace(routed, addresses=())), "b")
+    assert found.weights == {"a": 1}
+    assert ("kube-proxy" in found.left_out["b"], "not on the network" in found.left_out["c"]) == (True, True)
+    assert shares.shares(replace(SERVICE, weights={}), VIP, "b", world()).weights == {"b": 1}
+
+
+@pytest.mark.parametrize(
+    ("services", "health", "why"),
+    [
+        ((SERVICE,), {}, ""),
+        ((replace(SERVICE, direct_return="yes"),), {}, 'set it to "true" or "false"'),
+        ((replace(SERVICE, policy=TrafficPolicy.CLUSTER),), {}, "set it to Local"),
+        ((SERVICE, a_service("other", policy=TrafficPolicy.LOCAL)), {}, "default/other shares the IP"),
+        ((SERVICE,), {"a": replace(HEALTHY, steers=Steers.NO)}, "traffic steering is off"),
+    ],
+)
+def test_the_obstacle_names_the_remedy(services: tuple[Service, ...], health: dict[str, NodeHealth], why: str) -> None:
+    found = shares.obstacle(services[0], "a", world(*services, **health))
+    assert why in found if why else not found
+
+
+def test_beside_metallb_one_node_serves() -> None:
+    assert "MetalLB" in shares.obstacle(SERVICE, "a", a_world("a b c", SERVICE))
