@@ -56,6 +56,11 @@ def slice_fingerprint(view: objects.EndpointSlice) -> object:
     return (service_of_slice(view), [(one.node_name, one.conditions) for one in view.endpoints or ()])
 
 
+def steered_slice_fingerprint(view: objects.EndpointSlice) -> object:
+    """Return the same with traffic steering, which also reads addresses and ports."""
+    return (service_of_slice(view), view.ports, view.endpoints)
+
+
 def node_fingerprint(view: objects.Node) -> object:
     """Return the part of a Node that a speaker's decisions read; heartbeats do not count."""
     return (view.metadata.labels, view.network_unavailable, view.status.addresses, is_draining(view))

@@ -38,16 +38,14 @@ class Avoider:
         world: World,
         services: Callable[[], Mapping[ObjectKey, Service]],
         slices: Callable[[], Mapping[ObjectKey, EndpointSlice]],
+        changes: int,
         hosts: Presence,
         now: float,
     ) -> set[tuple[Frontend, IPAddress]]:
-        """Update the detours; return the endpoints whose UDP flows are to be deleted now."""
+        """Update the detours; return the endpoints whose UDP flows are to be deleted now. `changes` counts those of our endpoints."""
         found = dict.fromkeys(not_forwarding(world), NOT_FORWARDING) | dict.fromkeys(hosts.silent, SILENT)
-        inputs = (
-            (found, set(hosts.missing), set(hosts.members), world.services, services(), slices())
-            if found or hosts.missing
-            else ()
-        )
+        trouble = found or hosts.missing
+        inputs = (found, set(hosts.missing), len(hosts.members), world.services, services(), changes) if trouble else ()
         if inputs != self._inputs:
             self._inputs = inputs
             self.in_use = endpoints.nodes_in_use(slices().values()) & {*found, *hosts.missing} if inputs else set()

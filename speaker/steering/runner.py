@@ -137,7 +137,8 @@ class Steering:
         if kernel.proxy_problem or kernel.avoidance_problem:
             self._avoider = avoider = Avoider()
         else:
-            kernel.doomed_flows |= avoider.step(world, stores.services.snapshot, stores.slices.snapshot, hosts, now)
+            changes = self._observer.endpoint_changes
+            kernel.doomed_flows |= avoider.step(world, stores.services.snapshot, stores.slices.snapshot, changes, hosts, now)
         watched = (
             {*forwarder.holders, *(one.address for one in avoider.detours.backends)}
             if hosts.alone and forwarder.enabled

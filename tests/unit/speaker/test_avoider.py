@@ -81,7 +81,7 @@ def steps(times: list[float], hosts: Presence, health: dict[str, NodeHealth] | N
     world, avoider = a_world("1 2 3 4 5", replace(a_service(), key=KEY), me="5"), Avoider()
     world = replace(world, cluster=replace(world.cluster, health=health or {}))
     services, slices = cached("1 2 3 4")
-    return avoider, [bool(avoider.step(world, lambda: services, lambda: slices, hosts, now)) for now in times]
+    return avoider, [bool(avoider.step(world, lambda: services, lambda: slices, 0, hosts, now)) for now in times]
 
 
 def test_udp_flows_to_a_silent_node_are_deleted_once_and_not_in_a_pause_or_while_this_node_is_cut_off() -> None:
