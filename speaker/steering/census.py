@@ -1,7 +1,9 @@
-"""The memberlist messages by which speakers learn which nodes still have connections to an IP. Pure."""
+"""How speakers learn which nodes still have connections to an IP: two memberlist messages, and who sends them when. Pure."""
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
+from collections.abc import Callable, Container, Iterable, Mapping
 from ipaddress import ip_address
 from typing import Final
 
@@ -9,6 +11,11 @@ import msgspec
 
 from config.model import IPAddress, NodeName
 from speaker.decide.buckets import ALL
+from speaker.steering.flows import Flow
+from speaker.steering.moves import Holders
+
+CENSUS_S: Final = 2.0
+"""How often nodes that drain count and report. They drain at least this long."""
 
 
 class Query(msgspec.Struct, frozen=True, tag_field="kind", tag="lb.metallb-py.io/connections-query/v1"):
@@ -50,3 +57,106 @@ def decode(payload: bytes) -> Query | Answer | None:
     except (msgspec.DecodeError, ValueError):
         return None
     return message
+
+
+class Census:
+    """One speaker's side of the exchange. `holders` is the forwarder's; the messages to send collect in `outbox`."""
+
+    def __init__(self, me: NodeName, holders: Mapping[IPAddress, Holders]) -> None:
+        self.outbox: list[tuple[NodeName, Query | Answer]] = []
+        self.asking: dict[NodeName, tuple[float, set[IPAddress]]] = {}
+        """The nodes whose answer the rules wait for: until when, and about which IPs."""
+        self.due_at = 0.0
+        self._me = me
+        self._holders = holders
+        self._asked: dict[NodeName, set[IPAddress]] = defaultdict(set)
+        self._unsent: dict[NodeName, set[IPAddress]] = defaultdict(set)
+        self._counts: dict[IPAddress, Counter[int]] = {}
+
+    def ask(self, node: NodeName, addresses: Iterable[IPAddress], until: float) -> None:
+        """Ask a node, unless that has just been done, and wait for its answer."""
+        if new := set(addresses) - self._asked[node]:
+            for known in (self._asked[node], self._unsent[node], self.asking.setdefault(node, (until, set()))[1]):
+                known.update(new)
+
+    def answered(self, answer: Answer) -> bool:
+        """Record an answer; return whether it was waited for."""
+        if answer.node not in self.asking:
+            return False
+        _, waiting = self.asking[answer.node]
+        waiting.difference_update(list(waiting) if answer.buckets is None else answer.masks())
+        return True
+
+    def flush(self, now: float) -> None:
+        """Send the new questions, and stop waiting for those that are answered or overdue."""
+        self._query(self._unsent, joining=True)
+        self._unsent.clear()
+        self.asking = {node: (until, waiting) for node, (until, waiting) in self.asking.items() if waiting and until > now}
+        if not self.asking:
+            self._asked.clear()
+        self._counts = {ip: counts for ip, counts in self._counts.items() if ip in self._holders}
+
+    def take(self, loaded: Callable[[IPAddress], bool], now: float) -> None:
+        """If it is time, ask the nodes that drain, and tell the others in this node's rings what drains here."""
+        if now < self.due_at or not any(one.draining for one in self._holders.values()):
+            return
+        self.due_at = now + CENSUS_S
+        asked, told = defaultdict[NodeName, set[IPAddress]](set), set[NodeName]()
+        for address, holders in self._holders.items():
+            for node in holders.draining.keys() - {self._me} if loaded(address) else ():
+                asked[node].add(address)
+            if self._has_news(address):
+                told.update(node for ring in holders.rings if self._me in ring[1:] for node in ring)
+        self._query(asked, joining=False)
+        for node in sorted(told - {self._me}):
+            self.answer(node, {})
+
+    def answer(self, to: NodeName, asked: Mapping[IPAddress, bool]) -> None:
+        """Report on what drains here, and on the IPs that were asked about, each with whether this node announces it."""
+        masks, counts = {ip: ALL if announced else 0 for ip, announced in asked.items()}, {}
+        others: set[NodeName] = set()
+        for address, holders in self._holders.items():
+            if address in masks or self._has_news(address):
+                own = holders.draining.get(self._me)
+                empty = 0 if own is None or own.empty_at is None else holders.drained_by(self._me)
+                masks[address] = holders.buckets_of(self._me) & ~empty
+                others.update(node for ring in holders.rings if self._me in ring for node in ring)
+                if address in self._counts:
+                    counts[str(address)] = self._connections(address, to if len(holders.rings) > 1 else None)
+        buckets = {str(ip): f"{mask:x}" for ip, mask in masks.items()}
+        self.outbox.append((to, Answer(self._me, counts, buckets, tuple(sorted(others - {self._me, to})))))
+
+    def counted(
+        self, addresses: Iterable[IPAddress], flows: Iterable[Flow], more: Container[IPAddress], began: float, now: float
+    ) -> None:
+        """Record the flows to these IPs that were in use on this node at `began`. Some IPs may get `more` yet.
+
+        A node without any says so a while before it leaves the rings, as packets for the other nodes still pass through it.
+        """
+        draining = {ip: one for ip in addresses if (one := self._holders.get(ip)) and self._me in one.draining}
+        self._counts = {ip: Counter() for ip in draining}
+        for flow in flows:
+            if flow.address in draining:
+                self._counts[flow.address][flow.bucket(by_client=draining[flow.address].by_client)] += 1
+        for address, holders in draining.items():
+            own = holders.draining[self._me]
+            own.heard_at = now
+            if self._connections(address) or began - own.since < CENSUS_S or address in more:
+                own.empty_at = None
+            elif own.empty_at is None:
+                own.empty_at = self.due_at = now
+            elif now - own.empty_at >= CENSUS_S:
+                holders.remove(self._me, now)
+
+    def _query(self, about: Mapping[NodeName, Iterable[IPAddress]], *, joining: bool) -> None:
+        self.outbox += [(node, Query(self._me, tuple(sorted(map(str, about[node]))), joining)) for node in sorted(about)]
+
+    def _has_news(self, address: IPAddress) -> bool:
+        """Return whether this node has connections that drain, or has just lost the last."""
+        own = self._holders[address].draining.get(self._me)
+        return own is not None and bool(own.empty_at is not None or self._connections(address))
+
+    def _connections(self, address: IPAddress, holder: NodeName | None = None) -> int:
+        """Return how many connections drain here; only those in the buckets of one holder, if that is given."""
+        mask = self._holders[address].drained_by(self._me, holder)
+        return sum(count for bucket, count in self._counts.get(address, {}).items() if mask >> bucket & 1)

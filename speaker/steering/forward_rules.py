@@ -29,6 +29,8 @@ TO_HOLDER: Final = 20
 """The TTL with which a packet leaves for the holder. If speakers disagree about that, it is passed on once more."""
 ROUND_THE_RING: Final = 16
 """The TTL with which it leaves the holder."""
+FROM_RELEASE_0_4: Final = "197-200"
+"""The TTLs of packets from such a speaker. It raises them, so a packet that went back to it could loop."""
 
 IDLE_S: Final = 600
 """A connection that is silent for this long is no longer passed on."""
@@ -190,6 +192,7 @@ class _Table:
         self._sets["fragments"] = _SET.format(size=1 << 16, timeout=2)
         for device, routes in policy.routes:
             rules = [f"{family.ip} saddr {literal(policy.nodes)} accept"] if policy.nodes else []  # Data path probes.
+            rules.append(f"{family.ttl} {FROM_RELEASE_0_4} accept")
             rules.append(f"{family.later_fragment} {self._later_fragments(family, device, routes)}")
             rules += self._by_protocol(family, device, routes, policy, quoted=False)
             rules.append(

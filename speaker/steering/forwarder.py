@@ -6,31 +6,30 @@ A move that this speaker has seen needs no confirmation. When it starts or was c
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
-from collections.abc import Collection, Container, Iterable, Iterator, Mapping
-from functools import cache, lru_cache, partial
+from collections import defaultdict
+from collections.abc import Collection, Container, Iterable, Mapping
 from ipaddress import ip_address
 from typing import Final
 
 from config.model import IPAddress, NodeName, ServiceKey
 from speaker.decide import buckets
 from speaker.decide.buckets import ALL, Assignment
-from speaker.decide.health import Check, Health, NodeHealth, Steers
+from speaker.decide.health import Check, NodeHealth
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.shares import Shares
-from speaker.decide.world import Cluster, Link, TrafficPolicy, World
+from speaker.decide.world import TrafficPolicy, World
 from speaker.steering import routes
-from speaker.steering.census import Answer, Query
+from speaker.steering.census import CENSUS_S, Answer, Census, Query
 from speaker.steering.flows import Flow
 from speaker.steering.forward_rules import IDLE_S
 from speaker.steering.moves import Draining, Holders
+from speaker.steering.neighbors import Neighbors
 from speaker.steering.presence import Presence
 from speaker.steering.routes import Policy
 
 GRACE_S: Final = 1.8
 """How long packets still go to a node that is lost. With detection that outlasts a pause of 2 s, and ends before TCP
-retransmits at 3 s, for the next attempt is at 6.2 s. A node also drains at least this long."""
-CENSUS_S: Final = 2.0
+retransmits at 3 s, for the next attempt is at 6.2 s."""
 HOLD_S: Final = 1.0
 """The longest that an announcement waits for its rules. A third of it may go to waiting for answers."""
 
@@ -38,9 +37,9 @@ _BLOCKING: Final = frozenset({Check.NOT_FORWARDING, Check.UNREACHABLE, Check.NO_
 
 
 class Forwarder:
-    """Call step() after every input and at wake_at(), and send the `outbox`. Load `policies`, unless that is None, and call has_loaded().
+    """Call step() after every input and at wake_at(), and send the outbox of the `census`.
 
-    Unless `enabled`, it only follows who announces what.
+    Load `policies`, unless that is None, and call has_loaded(). Unless `enabled`, it only follows who announces what.
     """
 
     def __init__(self, world: World, plan: Plan) -> None:
@@ -55,20 +54,14 @@ class Forwarder:
         """The IPs that may not be announced yet, each with its deadline."""
         self.handing_over: Container[IPAddress] = ()
         """The IPs for which this node still answers until their new owner announces them. It may get connections yet."""
-        self.outbox: list[tuple[NodeName, Query | Answer]] = []
+        self.census = Census(world.me, self.holders)
         self._me, self._world, self._plan = world.me, world, plan
         self._hosts = Presence()
         self._winners: dict[IPAddress, NodeName] = {}
         self._services: dict[IPAddress, ServiceKey] = {}
         self._shares: Mapping[IPAddress, Shares] = {}
         self._weights: dict[NodeName, int] = {}
-        self._health: Health = {}
-        self._last_health: dict[NodeName, NodeHealth] = {}
-        self._asking: dict[NodeName, float] = {}
-        self._asked: dict[NodeName, set[IPAddress]] = defaultdict(set)
-        self._unsent: dict[NodeName, set[IPAddress]] = defaultdict(set)
-        self._counts: dict[IPAddress, Counter[int]] = {}
-        self._census_at = 0.0
+        self._neighbors = Neighbors(world)
         self._planned = self._alone = False
 
     # Inputs
@@ -85,10 +78,7 @@ class Forwarder:
     ) -> None:
         """Follow a batch of decisions. `complete` says that no Service waits for its decision."""
         self._world, self._hosts = world, hosts
-        if world.cluster.health is not self._health:
-            self._health = world.cluster.health
-            self._last_health = {node: one for node, one in self._last_health.items() if node in world.cluster.nodes}
-            self._last_health |= self._health
+        self._neighbors.update(world)
         taken: list[IPAddress] = []
         unseen: list[IPAddress] = []
         for key, before, after in changed:
@@ -131,13 +121,11 @@ class Forwarder:
             asked = {ip_address(one) for one in message.addresses}
             for address in () if message.joining else asked & self.holders.keys():
                 self.holders[address].joining.discard(message.node)
-            self._answer(message.node, asked)
+            self.census.answer(message.node, {ip: self._winners.get(ip) == self._me for ip in asked})
             return
         node, masks = message.node, message.masks()
-        if node in self._asking and (message.buckets is None or self._asked[node] <= masks.keys()):
-            del self._asking[node]
-            news = {ip for ip, mask in masks.items() if mask}
-            self._ask({other: news for other in message.others if news - self._asked[other]}, now)
+        if self.census.answered(message):
+            self._ask(dict.fromkeys(message.others, tuple(ip for ip, mask in masks.items() if mask)), now)
         if message.buckets is None:  # Release 0.4 does not count the connections of an IP that it still announces.
             for address, holders in self.holders.items():
                 if node in holders.draining:
@@ -153,7 +141,7 @@ class Forwarder:
 
     def has_loaded(self, policies: Mapping[IPAddress, Policy], now: float) -> None:
         """Record that these policies are in effect."""
-        self.loaded, self.inherited, self._census_at = policies, (), now
+        self.loaded, self.inherited, self.census.due_at = policies, (), now
 
     def to_count(self) -> set[IPAddress]:
         """Return the IPs that drain here."""
@@ -161,20 +149,7 @@ class Forwarder:
 
     def counted(self, addresses: Collection[IPAddress], flows: Iterable[Flow], began: float, now: float) -> None:
         """Record the flows to these IPs that were in use on this node at `began`."""
-        draining = {ip: one for ip in addresses if (one := self.holders.get(ip)) and self._me in one.draining}
-        self._counts = {ip: Counter() for ip in draining}
-        for flow in flows:
-            if flow.address in draining:
-                self._counts[flow.address][flow.bucket(by_client=draining[flow.address].by_client)] += 1
-        for address, holders in draining.items():
-            own = holders.draining[self._me]
-            own.heard_at = now
-            if self._connections(address) or began - own.since < GRACE_S or address in self.handing_over:
-                own.empty_at = None
-            elif own.empty_at is None:
-                own.empty_at = self._census_at = now
-            elif now - own.empty_at >= CENSUS_S:  # Until the others know, packets for the nodes behind it pass through here.
-                holders.remove(self._me, now)
+        self.census.counted(addresses, flows, self.handing_over, began, now)
 
     # Outputs
 
@@ -182,32 +157,30 @@ class Forwarder:
         """Do what is due, and update `policies` and `held`."""
         self._hosts, was_alone, self._alone = hosts, self._alone, hosts.alone
         if not self.enabled:
-            self.holders = {}
+            self.holders.clear()
         if hosts.alone and not was_alone:  # On its return this node may answer ARP before it knows who stood in.
             self._guess([*self._plan.layer2(), *self._shares], now)
-        self._asking = {node: until for node, until in self._asking.items() if until > now}
-        if not self._asking:
-            self._asked.clear()
         for address, holders in self.holders.items():
             for node, one in list(holders.draining.items()):
                 if not self._lasts(node, one, address, now):
                     holders.remove(node, now)
-        self.holders = {ip: one for ip, one in self.holders.items() if one.draining or ip in self._shares}
-        self._counts = {ip: counts for ip, counts in self._counts.items() if ip in self.holders}
-        self._query(self._unsent, joining=True)
-        self._unsent.clear()
-        waiting = self._asking or (self.inherited and not self._planned)
-        self.policies = None if waiting else dict(self._policies())
-        if now >= self._census_at and any(one.draining for one in self.holders.values()):
-            self._census_at = now + CENSUS_S
-            self._take_census()
+        for address in [ip for ip, one in self.holders.items() if not one.draining and ip not in self._shares]:
+            del self.holders[address]
+        self.census.flush(now)
+        waiting = self.census.asking or (self.inherited and not self._planned)
+        self.policies = None if waiting else {ip: found for ip, one in self.holders.items() if (found := self._policy(ip, one))}
+        self.census.take(self._is_loaded, now)
         self.held = {ip: until for ip, until in self.held.items() if until > now and not self._is_loaded(ip)}
 
     def wake_at(self) -> float | None:
         """Return when step() is due next."""
         draining = [one for holders in self.holders.values() for one in holders.draining.values()]
-        times = [*self.held.values(), *self._asking.values(), *(one.fault_at + GRACE_S for one in draining if one.fault)]
-        return min([*times, self._census_at] if draining else times, default=None)
+        times = [
+            *self.held.values(),
+            *(until for until, _ in self.census.asking.values()),
+            *(one.fault_at + GRACE_S for one in draining if one.fault),
+        ]
+        return min([*times, self.census.due_at] if draining else times, default=None)
 
     def forwarded(self) -> dict[IPAddress, Mapping[NodeName, int | None]]:
         """Return how many connections each node has in the buckets that this one holds; None while they are not counted."""
@@ -219,12 +192,7 @@ class Forwarder:
 
     def gap(self) -> str:
         """Return why the connections to one of this node's IPs would not survive its move; empty if they would."""
-        for one in self._plan.decisions.values():
-            for address in one.announce.addresses if one.announce is not None and len(one.ranking) > 1 else ():
-                links = routes.links_for(address, self._world.links)
-                if not any(self._neighbor(link, address.version, one.ranking[1]) for link in links):
-                    return f"{one.ranking[1]} would take {address} over, but has no IPv{address.version} address on its network"
-        return ""
+        return self._neighbors.gap(self._plan.decisions.values())
 
     # Rings
 
@@ -245,7 +213,7 @@ class Forwarder:
         holders.assign(assignment, now)
         self._ask({ring[0]: [address] for ring, buckets in before.items() if buckets & joined}, now)
         if holders.rings != before:
-            self._census_at = now
+            self.census.due_at = now
 
     def _share(self, shares: Mapping[IPAddress, Shares], now: float) -> None:
         before, self._shares = self._shares, shares
@@ -270,10 +238,8 @@ class Forwarder:
         """Add the nodes that would have had this node's buckets in its absence, and ask them."""
         ours = {ip: holders for ip in addresses if self.enabled and (holders := self._holders(ip))}
         keys = {self._services[ip] for ip in ours.keys() - self._shares.keys() if ip in self._services}
-        stand_ins, asked = (
-            routes.stand_ins(self._world, keys, self._hosts.missing),
-            defaultdict[NodeName, list[IPAddress]](list),
-        )
+        stand_ins = routes.stand_ins(self._world, keys, self._hosts.missing)
+        asked: dict[NodeName, list[IPAddress]] = defaultdict(list)
         for address, holders in ours.items():
             if address in self._shares:
                 others = {node: self._weights.get(node, 1) for node in holders.nodes() - {self._me}}
@@ -291,7 +257,11 @@ class Forwarder:
         known = {ip: holders for ip in self.inherited if self.enabled and (holders := self._holders(ip))}
         for holders in known.values():
             holders.add(self._me, ALL, now)
-        nodes = [node for node in self._hosts.members if known and any(ip in self.inherited for ip in self._addresses(node))]
+        nodes = [
+            node
+            for node in self._hosts.members
+            if known and any(ip in self.inherited for ip in self._neighbors.addresses(node))
+        ]
         self._ask(dict.fromkeys(nodes, known), now)
 
     def _hold(self, addresses: Iterable[IPAddress], now: float) -> None:
@@ -312,85 +282,22 @@ class Forwarder:
         """Return why a node cannot serve its connections to an IP; empty if it may."""
         if node not in self._hosts.members and node not in self._hosts.answering:
             return "lost"
-        faults = self._health[node].faults_for(address) if node in self._health else ()
+        faults = self._world.cluster.health.get(node, NodeHealth()).faults_for(address)
         return "broken" if any(one.check in _BLOCKING and not one.recovering for one in faults) else ""
 
-    # The census
-
     def _ask(self, about: Mapping[NodeName, Collection[IPAddress]], now: float) -> None:
-        for node in about.keys() & self._hosts.members if not self._hosts.alone else ():
-            self._asking.setdefault(node, now + HOLD_S / 3)
-            self._asked[node].update(about[node])
-            self._unsent[node].update(about[node])
+        for node in () if self._hosts.alone else about.keys() & self._hosts.members:
+            self.census.ask(node, about[node], now + HOLD_S / 3)
 
-    def _take_census(self) -> None:
-        asked, told = defaultdict[NodeName, set[IPAddress]](set), set[NodeName]()
-        for address, holders in self.holders.items():
-            for node in holders.draining.keys() - {self._me} if self._is_loaded(address) else ():
-                asked[node].add(address)
-            if self._has_news(address):
-                told.update(node for ring in holders.rings if self._me in ring[1:] for node in ring)
-        self._query(asked, joining=False)
-        for node in sorted(told - {self._me}):
-            self._answer(node, ())
-
-    def _query(self, about: Mapping[NodeName, Iterable[IPAddress]], *, joining: bool) -> None:
-        self.outbox += [(node, Query(self._me, tuple(sorted(map(str, about[node]))), joining)) for node in sorted(about)]
-
-    def _answer(self, to: NodeName, asked: Iterable[IPAddress]) -> None:
-        masks, counts = {ip: ALL if self._winners.get(ip) == self._me else 0 for ip in asked}, {}
-        others: set[NodeName] = set()
-        for address, holders in self.holders.items():
-            if address in masks or self._has_news(address):
-                own = holders.draining.get(self._me)
-                empty = 0 if own is None or own.empty_at is None else holders.drained_by(self._me)
-                masks[address] = holders.buckets_of(self._me) & ~empty
-                others.update(node for ring in holders.rings if self._me in ring for node in ring)
-                if address in self._counts:
-                    counts[str(address)] = self._connections(address, to if len(holders.rings) > 1 else None)
-        buckets = {str(ip): f"{mask:x}" for ip, mask in masks.items()}
-        self.outbox.append((to, Answer(self._me, counts, buckets, tuple(sorted(others - {self._me, to})))))
-
-    def _has_news(self, address: IPAddress) -> bool:
-        """Return whether this node has connections that drain, or has just lost the last."""
-        own = self.holders[address].draining.get(self._me)
-        return own is not None and bool(own.empty_at is not None or self._connections(address))
-
-    def _connections(self, address: IPAddress, holder: NodeName | None = None) -> int:
-        """Return how many connections drain here; only those in the buckets of one holder, if that is given."""
-        mask = self.holders[address].drained_by(self._me, holder)
-        return sum(count for bucket, count in self._counts.get(address, {}).items() if mask >> bucket & 1)
-
-    # Policies
-
-    def _policies(self) -> Iterator[tuple[IPAddress, Policy]]:
-        neighbor, device = cache(self._neighbor), cache(partial(routes.device, links=self._world.links))
-        for address, holders in self.holders.items():
-            shared, on_links = address in self._shares or len(holders.rings) > 1, []
-            for link in routes.links_for(address, self._world.links):
-                on_link = partial(neighbor, link, address.version)
-                if found := routes.routes(self._me, holders.rings, on_link, holders.joining, shared=shared):
-                    on_links.append((device(link), found))
-            if on_links:
-                udp = all(self._returns_udp(node, one, address) for node, one in holders.draining.items() if node != self._me)
-                nodes = _node_addresses(self._world.cluster, address.version) if shared else frozenset()
-                yield address, Policy(tuple(on_links), shared, holders.by_client, udp, nodes)
-
-    def _returns_udp(self, node: NodeName, one: Draining, address: IPAddress) -> bool:
+    def _policy(self, address: IPAddress, holders: Holders) -> Policy | None:
         """UDP has no SYN, so new flows go round the ring too. A node without rules would keep them, and may have no endpoint."""
         service = self._world.services.get(self._services.get(address, ServiceKey("")))
-        serves = service is not None and (service.policy is TrafficPolicy.CLUSTER or node in service.ready_nodes)
-        steers = self._last_health.get(node, NodeHealth()).steers is not Steers.NO
-        return one.confirmed and serves and steers and (node in self._hosts.members or bool(one.fault))
 
-    def _neighbor(self, link: Link, version: int, node: NodeName) -> IPAddress | None:
-        return routes.neighbor(link, self._addresses(node), version)
+        def returns_udp(node: NodeName, one: Draining) -> bool:
+            serves = service is not None and (service.policy is TrafficPolicy.CLUSTER or node in service.ready_nodes)
+            return (
+                one.confirmed and serves and self._neighbors.steers(node) and (node in self._hosts.members or bool(one.fault))
+            )
 
-    def _addresses(self, node: NodeName) -> list[IPAddress]:
-        known, health = self._world.cluster.nodes.get(node), self._last_health.get(node, NodeHealth())
-        return [*(known.addresses if known else ()), *(one.ip for one in health.addresses)]
-
-
-@lru_cache(maxsize=2)
-def _node_addresses(cluster: Cluster, version: int) -> frozenset[IPAddress]:
-    return frozenset(one.ip for health in cluster.health.values() for one in health.addresses if one.version == version)
+        udp = all(returns_udp(node, one) for node, one in holders.draining.items() if node != self._me)
+        return self._neighbors.policy(address, holders, shared=address in self._shares or len(holders.rings) > 1, udp=udp)

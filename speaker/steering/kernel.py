@@ -14,9 +14,10 @@ from config.model import IPAddress
 from speaker.health import proxy_client
 from speaker.health.kube_proxy import DOWN_S, Result
 from speaker.steering import avoid_rules, conntrack, forward_rules, support
+from speaker.steering.census import CENSUS_S
 from speaker.steering.endpoints import Detours, Frontend
 from speaker.steering.flows import Flow
-from speaker.steering.forwarder import CENSUS_S, Forwarder
+from speaker.steering.forwarder import Forwarder
 from speaker.steering.routes import Device, Policy
 from speaker.steering.ruleset import Ruleset
 from speaker.steering.table import Table

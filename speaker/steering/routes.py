@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 
 import msgspec
@@ -73,11 +73,6 @@ def device(link: Link, links: Iterable[Link]) -> Device:
 
 def _is_plain(name: InterfaceName) -> bool:
     return bool(re.fullmatch(r"[\w.@-]+", name))
-
-
-def neighbor(link: Link, addresses: Sequence[IPAddress], version: int) -> IPAddress | None:
-    """Return the one of a node's addresses that is on a link. A router would send the packet back here."""
-    return next((one for subnet in link.subnets for one in addresses if one.version == version and one in subnet), None)
 
 
 def routes(

@@ -58,7 +58,11 @@ def script(kind: Kind, listing: str, ruleset: Ruleset, *, partial: bool = False)
     lines += [f"flush {what} {kind} {name}" for what, name in sorted(present) if what == "chain" or name in ruleset.maps]
     lines += [f"delete {what} {kind} {name}" for what, name in sorted(present) if name not in wanted[what]]
     lines += [f"add chain {kind} {name}" + (f" {{ {hooks[name]}; }}" if name in hooks else "") for name in chains]
-    lines += [f"add element {kind} {name} {literal(some)}" for name, some in {**ruleset.elements, "lease": [0]}.items() if some]
+    lines += [
+        f"add element {kind} {name} {{ {', '.join(map(str, some))} }}"
+        for name, some in {**ruleset.elements, "lease": [0]}.items()
+        if some
+    ]
     lines += [f"add rule {kind} {name} {rule}" for name, rules in chains.items() for rule in rules]
     return "\n".join((*lines, f"list set {kind} lease", ""))
 

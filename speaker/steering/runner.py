@@ -152,7 +152,7 @@ class Steering:
         self._report()
 
     def _send(self) -> None:
-        outbox, self._forwarder.outbox = self._forwarder.outbox, []
+        outbox, self._forwarder.census.outbox = self._forwarder.census.outbox, []
         for node, message in outbox:
             if member := self._hosts.members.get(node):
                 payload = msgspec.json.encode(message)

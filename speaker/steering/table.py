@@ -17,6 +17,7 @@ from speaker.steering.ruleset import Kind, Ruleset
 
 ENVIRONMENT: Final = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C"}
 TIMEOUT_S: Final = 60.0
+ELEMENTS_AT_ONCE: Final = 5000
 
 
 class NftError(OSError):
@@ -58,10 +59,14 @@ class Table:
 
     async def elements(self, name: str) -> set[int]:
         """Return the numbers in a set; none if it does not exist."""
+        found: set[int] = set()
         with suppress(NftError):
             listed = await self._run(f"list set {self._kind} {name}", terse=False)
-            return {int(one, 0) for one in re.findall(r"[{,]\s+(0x\w+|\d+) (?:timeout|expires)", listed)}
-        return set()
+            for count, one in enumerate(re.finditer(r"[{,]\s+(0x\w+|\d+) (?:timeout|expires)", listed)):
+                found.add(int(one[1], 0))
+                if count % ELEMENTS_AT_ONCE == 0:
+                    await asyncio.sleep(0)
+        return found
 
     def close(self) -> None:
         """Stop renewing the lease."""

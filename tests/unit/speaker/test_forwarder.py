@@ -14,11 +14,11 @@ from speaker.decide.plan import Plan, decide
 from speaker.decide.shares import Shares
 from speaker.decide.world import Link, TrafficPolicy
 from speaker.steering import avoid_rules, census, flows, forward_rules, routes, ruleset
-from speaker.steering.census import Answer, Query
+from speaker.steering.census import CENSUS_S, Answer, Query
 from speaker.steering.endpoints import Frontend
 from speaker.steering.flows import Flow
 from speaker.steering.forward_rules import IDLE_S
-from speaker.steering.forwarder import CENSUS_S, GRACE_S, HOLD_S, Forwarder
+from speaker.steering.forwarder import GRACE_S, HOLD_S, Forwarder
 from speaker.steering.moves import Holders
 from speaker.steering.presence import Presence
 from speaker.steering.routes import Route
@@ -56,9 +56,9 @@ class Node:
         return [route for policy in self.forwarder.loaded.values() for _, some in policy.routes for route in some]
 
     def hears(self, message: Query | Answer) -> list:
-        self.forwarder.outbox.clear()
+        self.forwarder.census.outbox.clear()
         self.forwarder.received(census.decode(msgspec.json.encode(message)), self.hosts, self.now)
-        return self.forwarder.outbox
+        return self.forwarder.census.outbox
 
 
 def after_a_move(me: str = SECOND, **options) -> Node:
@@ -84,7 +84,7 @@ def test_an_ip_is_held_until_its_rules_are_loaded_but_not_for_ever() -> None:
 
 def test_a_node_that_never_had_the_ip_makes_no_rules_and_sleeps() -> None:
     node = after_a_move(THIRD)
-    assert (node.step(), node.forwarder.wake_at(), node.forwarder.outbox) == ([], None, [])
+    assert (node.step(), node.forwarder.wake_at(), node.forwarder.census.outbox) == ([], None, [])
 
 
 @pytest.mark.parametrize(("answer", "passes"), [("0", False), (f"{ALL:x}", True), (None, True)])
@@ -93,7 +93,7 @@ def test_a_starting_speaker_makes_rules_unless_the_runner_up_denies_having_had_t
 ) -> None:
     node = Node(FIRST)
     node.elect(*IPS)
-    assert (node.step(), node.forwarder.outbox, set(node.forwarder.held)) == (
+    assert (node.step(), node.forwarder.census.outbox, set(node.forwarder.held)) == (
         [],
         [(SECOND, Query(FIRST, (str(VIP),), joining=True))],
         {VIP},
@@ -108,7 +108,7 @@ def test_a_speaker_takes_over_the_rules_of_its_predecessor() -> None:
     node = Node(SECOND, inherited={VIP, IPS[FIRST]})
     node.elect(SECOND, THIRD)
     node.step()
-    assert (FIRST, Query(SECOND, (str(VIP),), joining=True)) in node.forwarder.outbox
+    assert (FIRST, Query(SECOND, (str(VIP),), joining=True)) in node.forwarder.census.outbox
     node.hears(Answer(THIRD, {}, {str(VIP): "0"}))
     node.forwarder.step(node.hosts, 0.1)
     assert node.forwarder.policies is None
@@ -154,9 +154,9 @@ def test_a_previous_owner_reports_its_connections_and_leaves_when_it_has_none_an
     node.forwarder.counted(node.forwarder.to_count(), [FLOW], node.now, node.now)
     answer = (SECOND, Answer(FIRST, {str(VIP): 1}, {str(VIP): f"{ALL:x}"}))
     assert node.hears(Query(SECOND)) == [answer]
-    node.forwarder.outbox.clear()
+    node.forwarder.census.outbox.clear()
     node.step(CENSUS_S)
-    assert node.forwarder.outbox == [answer]
+    assert node.forwarder.census.outbox == [answer]
     for handing_over, buckets, passes in (({VIP}, ALL, True), ((), 0, True), ((), 0, False)):  # It says so before its rules go.
         node.forwarder.handing_over = handing_over
         node.forwarder.counted([VIP], [], node.now, node.now)
