@@ -18,21 +18,26 @@ from lab.network.topology import CLIENT
 from lab.paths import REPO_ROOT
 from lab.waiting import wait_for
 from release.product import product
+from tests.cluster.services import unbroken_connections
 from tests.cluster.speakers import marked
+from tests.cluster.steering import owner
 from tests.e2e.wire import questions
+from tests.house.manifests import RECOMMENDED
 
 pytestmark = pytest.mark.timeout(1800)
 TARGETS = ("l2-local", "l2-cluster", "l2-elsewhere", "l2-third")
 """Every node announces at least one of them."""
 TIMEOUT_S = 5
+RECOMMENDED_VALUES = ("--set=fastFailover.enabled=true,fastFailover.scope=All,trafficSteering.enabled=true",)
+"""As the previous release has them."""
 
 
 def tag(image: str) -> str:
     return image.partition(":")[2]
 
 
-def install(cluster: Cluster, source: Path, image: str, *, fast_failover: bool) -> None:
-    components = ["fast-failover"] if fast_failover else []
+def install(cluster: Cluster, source: Path, image: str, *, recommended: bool) -> None:
+    components = RECOMMENDED if recommended else []
     apply_manifests(cluster, *components, manifests=source / "manifests", tag=tag(image))
     cluster.wait_installed()
 
@@ -58,13 +63,15 @@ def permissions(cluster: Cluster) -> dict[str, Any]:
     return found
 
 
-@pytest.fixture(params=[False, True], ids=["default", "fast_failover"])
-def fast_failover(request: pytest.FixtureRequest, empty_cluster: Cluster, shared_cluster) -> Iterator[bool]:
+@pytest.fixture(params=[False, True], ids=["default", "recommended"])
+def recommended(request: pytest.FixtureRequest, empty_cluster: Cluster, shared_cluster) -> Iterator[bool]:
     if request.param:
         shared_cluster.require_admission_policies()
     yield request.param
     if request.param:
-        files = (f"--filename={MANIFESTS}/components/fast-failover/{name}.yaml" for name in ("role", "policy"))
+        files = (
+            f"--filename={MANIFESTS}/components/fast-failover{name}.yaml" for name in ("/role", "/policy", "-all-services/role")
+        )
         empty_cluster.kubectl("delete", "--ignore-not-found", *files)
 
 
@@ -75,16 +82,16 @@ def test_upgrade_and_rollback_keep_every_ip_the_connections_and_the_permissions(
     record_testsuite_property: Callable[[str, object], None],
     *,
     tool: str,
-    fast_failover: bool,
+    recommended: bool,
 ) -> None:
     cluster, previous = empty_cluster, previous_release
 
     def roll_out(step: str, source: Path, image: str) -> None:
         chart = (source / "charts" / "metallb-py", f"--set=image.tag={tag(image)}")
         if tool == "manifests":
-            install(cluster, source, image, fast_failover=fast_failover)
+            install(cluster, source, image, recommended=recommended)
         elif step == "install":
-            helm(cluster, "install", *chart, "--create-namespace", f"--set=fastFailover.enabled={fast_failover}")
+            helm(cluster, "install", *chart, "--create-namespace", *(RECOMMENDED_VALUES if recommended else ()))
         elif step == "upgrade":
             helm(cluster, "upgrade", *chart, "--reuse-values")  # The values that the new chart adds are then absent.
         else:
@@ -120,7 +127,7 @@ def test_upgrade_and_rollback_keep_every_ip_the_connections_and_the_permissions(
         attempts = [one for name in TARGETS for one in traffic[name] if one.start > began]
         failed = [(round(one.start - began, 2), one.detail) for one in attempts if not one.good]
         result = f"{len(failed)} of {len(attempts)} failed, {broken} broken"
-        record_testsuite_property(f"{step}, {tool}, {'fast failover' if fast_failover else 'default'}", result)
+        record_testsuite_property(f"{step}, {tool}, {'recommended' if recommended else 'default'}", result)
 
         assert {one["image"] for pod in pods(cluster) for one in pod["spec"]["containers"]} == {image}
         assert {name: cluster.external_ip(name) for name in ips} == ips
@@ -133,10 +140,10 @@ def test_upgrade_and_rollback_keep_every_ip_the_connections_and_the_permissions(
 
 
 def test_old_and_new_speakers_agree_on_members_and_owners_and_take_over_from_each_other(
-    previous_release: Release, empty_cluster: Cluster, *, fast_failover: bool
+    previous_release: Release, empty_cluster: Cluster, *, recommended: bool
 ) -> None:
     cluster = empty_cluster
-    install(cluster, previous_release.source, previous_release.image, fast_failover=fast_failover)
+    install(cluster, previous_release.source, previous_release.image, recommended=recommended)
     cluster.deploy_web()
     bed, speakers = Testbed(cluster, TARGETS), ("daemonset/speaker", "-n", NAMESPACE)
     cluster.kubectl("patch", *speakers, '--patch={"spec": {"updateStrategy": {"type": "OnDelete"}}}')
@@ -157,11 +164,20 @@ def test_old_and_new_speakers_agree_on_members_and_owners_and_take_over_from_eac
     wait_for(all_agree, "every speaker to see the others alive")
     upgraded = [pod["spec"]["nodeName"] for pod in pods(cluster) if pod["spec"]["containers"][0]["image"] == product().image]
     assert upgraded == [new]
+    for leaving in (new, old) if recommended else ():  # Each passes packets to the other.
+        ip = next(one for one in bed.ips.values() if owner(cluster, one) == leaving)
+        with unbroken_connections(cluster, ip):
+            cluster.lbctl("maintenance", "start", leaving)
+            interim = owner(cluster, ip, other_than=leaving)
+            wait_for(lambda: "20 open" in cluster.lbctl("maintenance", "start", leaving).stdout, "the count")  # noqa: B023
+            with unbroken_connections(cluster, ip):
+                cluster.lbctl("maintenance", "stop", leaving)
+                owner(cluster, ip, other_than=interim)
     for lost in (new, old):
         wait_for(lambda: each_ip_has_one_owner({*cluster.nodes}), "one owner for each IP")
         cluster.inject(faults.LinkDown(lost))
         wait_for(lambda: each_ip_has_one_owner({*cluster.nodes} - {lost}), f"the IPs to leave {lost}")  # noqa: B023
-        if fast_failover:  # It takes the votes of both other speakers.
+        if recommended:  # It takes the votes of both other speakers.
             wait_for(lambda: ("web", lost) in marked(cluster), f"the mark on the Pod of {lost}")  # noqa: B023
         cluster.heal()
         wait_for(all_agree, "every speaker to see the others alive")
