@@ -471,8 +471,16 @@ _ALL: Final = (
     Code(
         "LB076",
         "Traffic steering unavailable",
-        "It is turned on, but cannot work on a node. Everything else works.",
+        "It is turned on, but cannot work on a node. Where connections cannot be kept, failure detection stays patient on "
+        "all nodes.",
         "Provide what the message names, or turn traffic steering off.",
+    ),
+    Code(
+        "LB077",
+        "Waiting for kube-proxy",
+        "The elected node does not serve the Service yet, so another node keeps the IP.",
+        "If this lasts, check that node's kube-proxy.",
+        ("WAITING_FOR_KUBE_PROXY",),
     ),
     Code(
         "LB083",
@@ -491,6 +499,12 @@ _ALL: Final = (
         "Fast failover has too few voters",
         "Pods are marked only if more than half of all speakers vote that their node is dead.",
         "Run at least three speakers, all with --fast-failover and memberlist.",
+    ),
+    Code(
+        "LB086",
+        "Fast failover without traffic steering",
+        "A node that pauses for a second loses its connections.",
+        "Set the Helm value recommended.enabled, or add the traffic-steering component.",
     ),
     Code(
         "LB088",

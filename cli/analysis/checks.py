@@ -385,8 +385,9 @@ CHECKS: Final = (
     ),
     Check("configuration", "Gateways have the IPs that they request", _check_gateways),
     Check("processes", "nodes pass their health checks", _check_health, unverified=node_health.not_checked),
-    Check("processes", "traffic steering works on every node", steering.check, advisory=True),
+    Check("processes", "traffic steering works on every node", steering.check, advisory=True, unverified=steering.not_checked),
     Check("configuration", "BGP peers use BFD", _check_bfd, title="BGP peers use BFD or a short hold time", advisory=True),
     Check("configuration", "Local Services have host routes", _check_aggregation, advisory=True),
     Check("processes", "fast failover can act", fast_failover.check, advisory=True),
+    Check("processes", "traffic steering is turned on with fast failover", fast_failover.check_steering, advisory=True),
 )

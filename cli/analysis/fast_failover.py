@@ -7,6 +7,7 @@ from contextlib import suppress
 
 import msgspec
 
+from cli.analysis import steering
 from cli.analysis.findings import Finding
 from cli.facts.model import Facts
 from config.text import join_limited
@@ -17,7 +18,7 @@ def check(facts: Facts) -> list[Finding] | str | None:
     """Return what would keep it from acting; a string if it is off; None if that is unknown."""
     pods, reports = facts.daemons_of("speaker"), _reports(facts)
     speakers = {one.node for one in pods if one.node} | facts.speakers.keys()
-    enabled = {one.node for one in pods if one.is_on("fast-failover")} | reports.keys()
+    enabled = _enabled(facts)
     if not enabled:
         return "fast failover is off" if speakers else None
     # A speaker without memberlist reports None. One that was not queried, or is an older release, is taken to vote if it is ready.
@@ -26,6 +27,20 @@ def check(facts: Facts) -> list[Finding] | str | None:
     found = [*_obstacles(reports), *_too_few(speakers, voters)]
     known = all(node in reports and None not in (reports[node].permitted, reports[node].unanswered) for node in voters)
     return found if found or known else None
+
+
+def check_steering(facts: Facts) -> list[Finding] | str | None:
+    """Return a finding if it is on without traffic steering; a string if it is off; None if that is unknown."""
+    if not _enabled(facts):
+        return (
+            "fast failover is off, so it needs no traffic steering" if facts.daemons_of("speaker") or facts.speakers else None
+        )
+    nodes = steering.turned_off(facts)
+    return [Finding("LB086", f"fast failover is on, but traffic steering is off on {join_limited(nodes, 3)}")] if nodes else []
+
+
+def _enabled(facts: Facts) -> set[str]:
+    return {one.node for one in facts.daemons_of("speaker") if one.is_on("fast-failover")} | _reports(facts).keys()
 
 
 def _reports(facts: Facts) -> Mapping[str, SelfCheck]:

@@ -17,20 +17,38 @@ def _reports(facts: Facts) -> Mapping[str, Status]:
     return {node: one["steering"] for node, one in sorted(facts.speakers.items()) if one.get("steering")}
 
 
-def check(facts: Facts) -> list[Finding] | str | None:
-    """Return a finding for each reason why it does not work on some nodes; or why there is nothing to check."""
-    if not facts.speakers:
-        return None
-    if not _reports(facts):
-        return "traffic steering is not turned on"
+def _turned_on(facts: Facts) -> set[str]:
+    return {one.node for one in facts.daemons_of("speaker") if one.node and one.is_on("traffic-steering")} | {*_reports(facts)}
+
+
+def turned_off(facts: Facts) -> list[str]:
+    """Return the nodes whose speaker runs without it."""
+    return sorted({*(one.node for one in facts.daemons_of("speaker") if one.node), *facts.speakers} - _turned_on(facts))
+
+
+def _findings(facts: Facts) -> list[Finding]:
     nodes: dict[str, list[str]] = defaultdict(list)
     for node, one in _reports(facts).items():
         nodes[one["problem"]].append(node)
+    nodes["the speaker runs without --traffic-steering, unlike the others"] = turned_off(facts)
     return [
         Finding("LB076", f"Traffic steering does not work on {join_limited(names, NODES_SHOWN)}: {problem}.")
         for problem, names in nodes.items()
-        if problem
+        if problem and names
     ]
+
+
+def check(facts: Facts) -> list[Finding] | str | None:
+    """Return a finding for each reason why it does not work on some nodes; or why there is nothing to check."""
+    if not _turned_on(facts):
+        return "traffic steering is not turned on" if facts.speakers else None
+    return _findings(facts)
+
+
+def not_checked(facts: Facts) -> list[str]:
+    """Return the speakers without whose report it cannot be said to work; none if it is known not to."""
+    silent = sorted(_turned_on(facts) - _reports(facts).keys())
+    return [f"no report from {join_limited(silent, NODES_SHOWN)}"] if silent and not _findings(facts) else []
 
 
 def service_notes(key: str, ips: Collection[str], announcers: Collection[str], facts: Facts) -> Iterator[str]:

@@ -4,16 +4,23 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from cli.analysis import steering
+from cli.analysis.checks import run_checks
+from cli.commands import doctor
 from cli.facts.model import Facts
+from tests.unit.cli.clusters import a_cluster, a_pod
+from tests.unit.cli.faults import cluster_with
 
 IP = "192.0.2.10"
+IDLE = {"problem": "", "avoided": {}, "steered": [], "skipped": {}, "forwarded": {}}
+WORKS, FAILS, SILENT, OFF = "works", "fails", "silent", "off"
 
 
 def facts(**reports: dict[str, Any] | None) -> Facts:
-    idle = {"problem": "", "avoided": {}, "steered": [], "skipped": {}, "forwarded": {}}
     statuses = [
-        {"component": "speaker", "node": node, "steering": None if one is None else idle | one} for node, one in reports.items()
+        {"component": "speaker", "node": node, "steering": None if one is None else IDLE | one} for node, one in reports.items()
     ]
     return Facts(lb_namespace="metallb-system").with_statuses(statuses, ())
 
@@ -24,6 +31,64 @@ def test_doctor_names_the_nodes_on_which_it_does_not_work() -> None:
     (finding,) = steering.check(facts(n1={"problem": "no NET_ADMIN"}, n2={}, n3={"problem": "no NET_ADMIN"}))
     assert finding.code == "LB076"
     assert "n1, n3: no NET_ADMIN" in finding.text
+
+
+@pytest.mark.parametrize(
+    ("speakers", "status", "said"),
+    [
+        ([WORKS, WORKS], "OK", ""),
+        ([OFF, OFF], "SKIP", ""),
+        ([WORKS, SILENT], "UNKNOWN", "no report from n2"),
+        ([SILENT, SILENT], "UNKNOWN", "no report from n1, n2"),
+        ([WORKS, OFF], "WARN", "on n2: the speaker runs without --traffic-steering"),
+        ([FAILS, SILENT], "WARN", "on n1: no NET_ADMIN"),
+    ],
+)
+def test_doctor_says_that_it_works_only_on_evidence(speakers: list[str], status: str, said: str) -> None:
+    nodes = {f"n{number}": one for number, one in enumerate(speakers, start=1)}
+    pods = [a_pod("speaker", node, arguments=(f"--traffic-steering={one != OFF}",)) for node, one in nodes.items()]
+    reports = {WORKS: {}, FAILS: {"problem": "no NET_ADMIN"}, OFF: None}
+    statuses = facts(**{node: reports[one] for node, one in nodes.items() if one != SILENT}).statuses
+    (result,) = (
+        one for one in run_checks(a_cluster(*pods, statuses=statuses)) if one.claim.startswith("traffic steering works")
+    )
+    assert result.status == status
+    assert [said in text for text in (*result.left_out, *(one.text for one in result.warnings))] == [True] * bool(said)
+
+
+@pytest.mark.parametrize(
+    ("flags", "warned"),
+    [("--fast-failover", True), ("--fast-failover --traffic-steering", False), ("--traffic-steering", False), ("", False)],
+)
+def test_doctor_warns_about_fast_failover_alone(flags: str, capsys: pytest.CaptureFixture[str], *, warned: bool) -> None:
+    pods = [a_pod("speaker", node, arguments=tuple(flags.split())) for node in ("n1", "n2", "n3")]
+    assert doctor.render(cluster_with(a_pod("controller", "n1"), *pods), "text", before=False) == 0
+    said = capsys.readouterr().out
+    assert ("LB086" in said, "recommended.enabled" in said) == (warned, warned)
+
+
+def share_notes(report: dict[str, Any], announcer: str = "n1") -> list[str]:
+    found = Facts().with_statuses([{"component": "speaker", "node": "n1", **report}], ())
+    return list(steering.share_notes("a/b", [IP], [announcer], found))
+
+
+def test_the_shares_are_those_that_the_announcing_node_reports() -> None:
+    shares = {IP: {"n1": 0.25, "n2": 0.75}, "192.0.2.11": {"n3": 1.0}}
+    report = {"obstacles": {"a/other": "why"}, "shares": shares, "left_out": {IP: {"n3": "its speaker is starting"}}}
+    assert share_notes({"direct_server_return": report}) == [
+        f"{IP} is served by n1 (25%), n2 (75%)",
+        f"n3 takes no share of {IP}: its speaker is starting",
+    ]
+    assert share_notes({"direct_server_return": report}, announcer="n2") == []
+
+
+def test_without_shares_the_obstacle_is_named() -> None:
+    report = {"obstacles": {"a/b": "it is Cluster"}, "shares": {}, "left_out": {}}
+    assert share_notes({"direct_server_return": report}) == ["n1 serves all connections: it is Cluster"]
+
+
+def test_an_older_speaker_reports_no_shares() -> None:
+    assert share_notes({}) == []
 
 
 def test_explain_shows_what_the_announcing_node_does() -> None:
