@@ -29,6 +29,9 @@ tests:
   - {series: 'metallb_speaker_node_unhealthy{node="n2", reason="NodeDraining"}', values: 1x30}
   - {series: 'metallb_speaker_fast_failover_pods_marked_total{pod="speaker-a"}', values: 3x30}
   - {series: 'metallb_speaker_fast_failover_errors_total{pod="speaker-a"}', values: 0x15 1x15}
+  # A node has been booting for eight minutes.
+  - {series: 'metallb_speaker_steering_failing_bool{pod="speaker-a", part="connections"}', values: 0x11 1x8 0x10}
+  - {series: 'metallb_speaker_steering_failing_bool{pod="speaker-a", part="endpoints"}', values: 0x30}
   alert_rule_test:
   - {eval_time: 20m, alertname: MetalLBStaleConfig}
   - {eval_time: 20m, alertname: MetalLBConfigNotLoaded}
@@ -48,6 +51,7 @@ tests:
   - {eval_time: 20m, alertname: MetalLBNodeAvoided}
   - {eval_time: 20m, alertname: MetalLBPodsMarkedNotReady}
   - {eval_time: 20m, alertname: MetalLBFastFailoverFailing}
+  - {eval_time: 20m, alertname: MetalLBTrafficSteeringUnavailable}
 
 - name: all that can be wrong is wrong
   interval: 1m
@@ -77,6 +81,8 @@ tests:
   - {series: 'metallb_speaker_node_unhealthy{node="n2", reason="NodeDraining"}', values: 1x120}
   - {series: 'metallb_speaker_fast_failover_pods_marked_total{pod="speaker-a"}', values: 0x85 3x35}
   - {series: 'metallb_speaker_fast_failover_errors_total{pod="speaker-a"}', values: 0+1x120}
+  - {series: 'metallb_speaker_steering_failing_bool{pod="speaker-a", part="connections"}', values: 1x120}
+  - {series: 'metallb_speaker_steering_failing_bool{pod="speaker-a", part="endpoints"}', values: 0x120}
   alert_rule_test:
   - eval_time: 90m
     alertname: MetalLBStaleConfig
@@ -158,6 +164,11 @@ tests:
     exp_alerts:
     - exp_labels: {severity: warning, pod: speaker-a}
       exp_annotations: {summary: speaker-a cannot mark the Pods of a dead node not ready}
+  - eval_time: 90m
+    alertname: MetalLBTrafficSteeringUnavailable
+    exp_alerts:
+    - exp_labels: {severity: warning, pod: speaker-a, part: connections}
+      exp_annotations: {summary: speaker-a cannot steer traffic (connections); lbctl doctor says why}
 
 - name: there is no controller at all
   interval: 1m

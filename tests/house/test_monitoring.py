@@ -52,3 +52,10 @@ def test_alerts_and_dashboard_query_metrics_that_exist() -> None:
     named = {name for text in (*queries, *(rule["expr"] for rule in GROUP["rules"])) for name in NAME.findall(text)}
     exposed = set(NAME.findall(metrics_page()))  # Generated from the collectors.
     assert {re.sub("_(bucket|count)$", "", name) for name in named} - exposed == set()
+    assert "metallb_speaker_direct_server_return_share_ratio" in named
+
+
+def test_no_panels_overlap() -> None:
+    places = [panel["gridPos"] for panel in json.loads((FOLDER / "dashboard.json").read_text())["panels"]]
+    cells = [(one["x"] + x, one["y"] + y) for one in places for x in range(one["w"]) for y in range(one["h"])]
+    assert len(cells) == len(set(cells))

@@ -101,3 +101,8 @@ spec:
       expr: increase(metallb_speaker_fast_failover_errors_total[10m]) > 2
       labels: {severity: warning}
       annotations: {summary: "{{ $labels.pod }} cannot mark the Pods of a dead node not ready"}
+    - alert: MetalLBTrafficSteeringUnavailable  # A node that boots waits for its kube-proxy.
+      expr: metallb_speaker_steering_failing_bool == 1
+      for: 10m
+      labels: {severity: warning}
+      annotations: {summary: "{{ $labels.pod }} cannot steer traffic ({{ $labels.part }}); lbctl doctor says why"}
