@@ -35,6 +35,7 @@ _ABOUT_ITS_NODES: Final = frozenset({"LB036", "LB041", "LB044"})
 _ABOUT_ANY_NODE: Final = frozenset({"LB032", "LB033", "LB037"})
 """Findings whose cause lies with the speakers: with those that announce the Service or are elected, or with any."""
 CAUSES_MAX: Final = 3
+_SHARES: Final = "direct server return"
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +69,11 @@ class Explanation:
     announced: bool = False
     warnings: tuple[Finding, ...] = ()
     """Possible problems that may be harmless, such as an IP outside the nodes' subnets."""
+
+    @property
+    def shares(self) -> list[str]:
+        """With direct server return, what each node serves, or why one node serves everything."""
+        return [one.fact for one in self.chain if one.what == _SHARES]
 
 
 @dataclass(frozen=True, slots=True)
@@ -449,7 +455,7 @@ def _chain(
     steps += (Step("health", f"{node}: {text}", "/status") for node, text in health)
     announcing = set(announcing_nodes.layer2).union(*announcing_nodes.routers.values())
     shares = steering.share_notes(key, address.addresses, announcing_nodes.layer2, facts)
-    steps += (Step("direct server return", text, "/status") for text in shares)
+    steps += (Step(_SHARES, text, "/status") for text in shares)
     steps += (Step("steering", text, "/status") for text in steering.service_notes(key, address.addresses, announcing, facts))
     last = facts.about(key).events[-1:]
     steps += (Step("last Event", f"{event.reason}: {event.note}", event.at) for event in last)

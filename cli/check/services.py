@@ -11,23 +11,38 @@ from config import aggregation, known_annotations
 from config.codes import CODES
 from config.model import Config
 from config.problem import Finding, Severity
+from config.text import sanitize
 from controller import observe
 from kube import objects
+from speaker.decide.shares import DIRECT_RETURN
 
 
 def findings(document: Mapping[str, Any]) -> Iterator[Finding]:
-    """Yield unknown annotations, and requests that cannot be parsed."""
+    """Yield unknown annotations, requests that cannot be parsed, and direct server return that would have no effect."""
     try:
         service = msgspec.convert(document, objects.Service)
     except msgspec.ValidationError:
         return  # The API server reports that itself.
     yield from known_annotations.unknown("Service", service.metadata.annotations or {})
+    yield from _direct_return(service)
     seen = observe.service(service)
     for problem in filter(None, (seen.request_problem, seen.retention_problem)):
         message, _, remedy = problem.partition("; ")
         yield Finding(
             "", "request", message, remedy, severity=Severity.ERROR if problem is seen.request_problem else Severity.WARNING
         )
+
+
+def _direct_return(service: objects.Service) -> Iterator[Finding]:
+    value = (service.metadata.annotations or {}).get(DIRECT_RETURN, "false")
+    if value not in {"true", "false"}:
+        message, remedy = f'invalid value "{sanitize(value)}"', 'set it to "true" or "false"'
+    elif value == "true" and service.spec.type == "LoadBalancer" and service.spec.external_traffic_policy != "Local":
+        message, remedy = "it has no effect with externalTrafficPolicy: Cluster", "set spec.externalTrafficPolicy to Local"
+    else:
+        return
+    path = f'metadata.annotations["{DIRECT_RETURN}"]'
+    yield Finding(path, "direct-server-return", message, remedy, severity=Severity.WARNING)
 
 
 def aggregated(document: Mapping[str, Any], config: Config) -> Iterator[Finding]:

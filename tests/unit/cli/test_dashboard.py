@@ -6,6 +6,7 @@ import http.client
 import threading
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import replace
 from html.parser import HTMLParser
 
 import pytest
@@ -48,6 +49,19 @@ def test_everything_is_on_it() -> None:
     assert all(one in found.said for one in ("192.0.2.10", "default/web", "public", "n1", "3/3 ready"))
     _, facts = FAULTS["a BGP session is down"]
     assert "session between n1 and router" in Elements(html(facts)).said
+
+
+@pytest.mark.parametrize(
+    ("report", "said"),
+    [
+        ({"shares": {"192.0.2.10": {"n1": 0.25, "n2": 0.75}}, "left_out": {"192.0.2.10": {}}}, "n1 (25%), n2 (75%)"),
+        ({"obstacles": {"default/web": 'the annotation is "<b>"'}}, 'n1 serves all connections: the annotation is "<b>"'),
+    ],
+)
+def test_direct_server_return_shows_the_shares_or_why_there_are_none(report: dict[str, object], said: str) -> None:
+    facts = cluster_with()
+    facts = replace(facts, statuses=tuple({**one, "direct_server_return": report} for one in facts.statuses))
+    assert said in Elements(html(facts)).said
 
 
 @pytest.mark.parametrize("text", ["<script>alert(1)</script>", '"><img src=x onerror=alert(1)>', "</table></main>", *TEXTS])

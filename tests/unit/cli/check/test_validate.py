@@ -93,6 +93,8 @@ def test_a_fault_is_named_with_its_line_and_remedy(text: str, line: int, said: s
         (SERVICE % "metallb.io/loadBalancerIP: 192.0.2.1", 3, "(did you mean metallb.io/loadBalancerIPs?)"),
         (SERVICE % "lb.metallb-py.io/reserved: 192.0.2.1", 3, "(it belongs on a IPAddressPool)"),
         (SERVICE % "lb.metallb-py.io/keep-address-for: long", 1, "keep-address-for"),
+        (SERVICE % "lb.metallb-py.io/direct-server-return: 'True'", 3, 'invalid value "True"'),
+        (SERVICE % "lb.metallb-py.io/direct-server-return: 'true'", 3, "externalTrafficPolicy: Cluster"),
         (GOOD + "---\napiVersion: metallb.io/v1beta1\nkind: MetalLB\nmetadata: {name: metallb}\n", 12, "operator"),
     ],
 )
@@ -100,6 +102,12 @@ def test_what_may_be_meant_is_a_warning(text: str, line: int, said: str) -> None
     everything = found(text)
     assert {one.problem.severity for one in everything} == {Severity.WARNING}
     assert [one.line for one in everything if said in str(one)] == [line], [str(one) for one in everything]
+
+
+@pytest.mark.parametrize(("value", "policy"), [("true", "Local"), ("false", "Cluster")])
+def test_direct_server_return_that_does_what_it_says_is_not_reported(value: str, policy: str) -> None:
+    text = SERVICE % f"lb.metallb-py.io/direct-server-return: '{value}'"
+    assert not found(text.replace("ports:", f"externalTrafficPolicy: {policy}, ports:"))
 
 
 def test_a_request_of_a_service_that_cannot_be_read_is_an_error() -> None:
