@@ -21,7 +21,7 @@ from controller import installation, status_view
 from controller.apply import Recorder, StatusWriter
 from controller.configuration import Configuration
 from controller.decide.plan import Change, Decision, Planner
-from controller.decide.pool_changes import Doubt, PoolChanges
+from controller.decide.pool_changes import NO_DOUBT, Doubt, PoolChanges
 from controller.decide.world import Service
 from controller.decide.writes import Write
 from controller.decision_events import DecisionReporter
@@ -87,15 +87,17 @@ class Reconciler:
         self._stores.dirty.set()
         while True:
             await self._until_due()
-            if self._pool_changes is not None and self._pool_changes.needs_check(asked_at := time.monotonic()):
+            if self._pool_changes is not None and self._pool_changes.needs_check(asked_at := _elapsed()):
                 intact = await installation.is_intact(self._client, self.configuration.namespace)
-                self._pool_changes.checked(time.monotonic() if intact is None else asked_at, installed=intact)
+                self._pool_changes.checked(_elapsed() if intact is None else asked_at, installed=intact)
             if not self._resync and self._may_be_a_restore():
                 await self.retention_store.refresh()
             if self._speaker_wait.is_due():
                 await self._speaker_wait.wait()
                 self._stores.dirty.set()
                 continue
+            if self._pool_changes is None and not self._stores.unsynced:
+                self._pool_changes = PoolChanges(arriving=installation.is_arriving(self._stores))
             self._stores.dirty.clear()
             self.reconcile()
 
@@ -111,7 +113,7 @@ class Reconciler:
     async def _until_due(self) -> None:
         """Wait for a change, or for the next deadline."""
         pools_at = None if self._pool_changes is None else self._pool_changes.wake_at()
-        deadlines = ((self.planner.wake_at(), self._clock()), (pools_at, time.monotonic())) if self._leads() else ()
+        deadlines = ((self.planner.wake_at(), self._clock()), (pools_at, _elapsed())) if self._leads() else ()
         try:
             async with asyncio.timeout(min((max(0.0, at - now) for at, now in deadlines if at is not None), default=None)):
                 await self._stores.dirty.wait()
@@ -177,12 +179,12 @@ class Reconciler:
         return change, {key: seen.version for key, seen in unconfirmed.items() if seen is not None}
 
     def _doubt(self, changed: Config | None) -> Doubt:
-        """Return which missing pools may yet appear."""
+        """Return which missing pools may yet appear. Only run() can confirm a removal, so without it there is no doubt."""
         if self._pool_changes is None:
-            self._pool_changes = PoolChanges(arriving=installation.is_arriving(self._stores))
-        self._pool_changes.tick(time.monotonic())
+            return NO_DOUBT
+        self._pool_changes.tick(_elapsed())
         if changed is not None:
-            self._pool_changes.observe(changed, time.monotonic())
+            self._pool_changes.observe(changed, _elapsed())
         return self._pool_changes.doubt
 
     def _apply(self, decisions: Iterable[Decision]) -> None:
@@ -303,7 +305,6 @@ class Reconciler:
                 "lb_class": planner.lb_class,
                 "pools": status_view.pools(planner.ledger),
                 "broken_pools": sorted(planner.ledger.broken_pools),
-                "pool_removal_unconfirmed": planner.ledger.doubt.unconfirmed,
             },
             "plan": {
                 "services": status_view.services(planner),
@@ -313,6 +314,7 @@ class Reconciler:
             "failures": self.configuration.failures.report(),
             "problems": [as_json(problem) for problem in self.configuration.problems],
             "pending_writes": {**self._blocked(), **self.writer.pending()},
+            "pending_pool_removal": planner.ledger.doubt.unconfirmed,
             "pending_pool_statuses": self.pool_statuses.pending,
             "pending_remembered": self.retention_store.pending,
             "pending_requests": {
@@ -323,6 +325,11 @@ class Reconciler:
             },
             "failed_writes": dict(self.gauges().failures),
         }
+
+
+def _elapsed() -> float:
+    """Return the event loop's time. Unlike the planner's clock, it does not jump when the node sets its own."""
+    return asyncio.get_running_loop().time()
 
 
 def _same(one: Service, other: Service) -> bool:

@@ -114,7 +114,8 @@ class LinkWatch:
         self._log = log
         self._by_index: Mapping[int, Link] = {}
         self._addresses: Addresses | None = None
-        self._gateways: gateways.Gateways | None = None
+        self._gateways: gateways.Gateways | None = frozenset()
+        """None while they are being read for the first time."""
         self._bare: Mapping[int, Link] | None = None
         """The links without the fields derived from their addresses."""
         self._messages = 0
@@ -137,6 +138,8 @@ class LinkWatch:
 
     async def run(self) -> None:
         """Watch until cancelled."""
+        if not self.synced:
+            self._gateways = None
         async with asyncio.TaskGroup() as group:
             group.create_task(self._retrying(self._watch_links), name="watch links")
             group.create_task(self._retrying(AddressWatch(self._set_addresses).run), name="watch addresses")

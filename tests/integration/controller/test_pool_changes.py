@@ -38,8 +38,9 @@ async def held(cluster: Cluster, *pools: str, unconfirmed: bool = False) -> dict
     """Return the Services' IPs once the controller has acted on exactly these pools."""
 
     async def seen() -> bool:
-        world = (await cluster.status())["world"]
-        return world["ready"] and (set(world["pools"]), world["pool_removal_unconfirmed"]) == (set(pools), unconfirmed)
+        status = await cluster.status()
+        world = status["world"]
+        return world["ready"] and (set(world["pools"]), status["pending_pool_removal"]) == (set(pools), unconfirmed)
 
     await until(seen)
     await cluster.quiet()
