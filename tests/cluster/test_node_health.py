@@ -129,7 +129,6 @@ def test_an_ip_leaves_a_node_that_the_autoscaler_removes(cluster: Cluster) -> No
     wait_for(lambda: resolve(cluster, ip) == owner, "the IP to return", retry=CommandError)
 
 
-@long
 def test_an_ip_leaves_a_node_whose_kube_proxy_hangs_while_pods_are_replaced(cluster: Cluster) -> None:
     owner = owner_of(cluster, ip := cluster.external_ip("web"))
     cluster.service(owner, "kube-proxy").pause()
