@@ -20,6 +20,7 @@ from lab.network.setns import inside
 from memberlist import marker, messages, packet, streams, wire
 from memberlist.config import PORT
 from memberlist.keyring import metallb_keyring
+from speaker.decide.health import Rules, Steers
 from speaker.failover.host_watch import CHECKERS, Findings, HostState
 from speaker.gossip import peers
 from speaker.health import report
@@ -105,7 +106,9 @@ class Crowd:
                 IPv4Interface((address_of(one), LAN.prefixlen)),
                 IPv4Interface((site.NETWORK[9], site.NETWORK.prefixlen)),
             )
-            return report.Report(addresses=tuple(map(report.pack, networks)), proxy=report.KubeProxyState.SYNCED)
+            addresses, proxy = tuple(map(report.pack, networks)), report.KubeProxyState.SYNCED
+            steers = Steers.READY if self._profile == _PROFILES["recommended"] else Steers.NO
+            return report.Report(addresses=addresses, proxy=proxy, rules=max(Rules), steers=steers)
 
         held = None if stands_in_for is None else (name_of(stands_in_for), healthy(stands_in_for))
         health = report.encode(msgspec.structs.replace(healthy(number), stands_in_for=held))
