@@ -16,7 +16,7 @@ from http.client import HTTPConnection
 from statistics import mean, median
 from typing import Final
 
-from bench.outage.testbed import Testbed
+from bench.outage.testbed import UDP_SOURCES, Testbed
 from lab.clients.open_connections import OpenConnections
 from lab.clients.udp_flows import UdpFlows
 from lab.cluster.testbed import DIRECT, TARGETS, UDP
@@ -95,7 +95,7 @@ def packets(bed: Testbed) -> Values:
     """Time send() for a datagram to a paused Pod. All nodes share one kernel, which carries it to the Pod within that call."""
     _settle(bed)
     targets = {target: bed.ips[target] for target in _both(bed, "l2-local" + UDP)}
-    with UdpFlows(bed.cluster.topology.netns(CLIENT), targets) as udp, ExitStack() as stack:
+    with UdpFlows(bed.cluster.topology.netns(CLIENT), targets, UDP_SOURCES) as udp, ExitStack() as stack:
         wait_for(lambda: udp.all_answered(since=0), "the UDP flows")
         for _, pid in _pods(bed, "udp-echo"):
             os.kill(pid, signal.SIGSTOP)

@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from bench.outage.scenarios import SCENARIOS, Scenario
-from bench.outage.testbed import Testbed
+from bench.outage.testbed import UDP_SOURCES, Testbed
 from lab.clients.open_connections import OpenConnections
 from lab.clients.traffic_runner import Traffic, clean_for_s
 from lab.clients.udp_flows import UdpFlows
@@ -58,7 +58,7 @@ def measure(bed: Testbed, product: str, name: str, proxy_mode: str) -> list[Resu
     with (
         bed.traffic(targets, clean_s=STEADY_S, timeout_s=scenario.timeout_s) as traffic,
         OpenConnections(netns, {name: bed.ips[name] for name in targets}, scenario.timeout_s) as held,
-        UdpFlows(netns, {name: bed.ips[name + UDP] for name in targets if name + UDP in bed.ips}) as udp,
+        UdpFlows(netns, {name: bed.ips[name + UDP] for name in targets if name + UDP in bed.ips}, UDP_SOURCES) as udp,
     ):
         wait_for(lambda: held.all_answered(since=0) and udp.all_answered(since=0), "the open connections and UDP flows")
         before, began = bed.entry_nodes(), time.monotonic()
@@ -96,8 +96,8 @@ def _over(bed: Testbed, scenario: Scenario, traffic: Traffic, held: OpenConnecti
         return False
     if scenario.lasting:
         return True
-    if not bed.on_usual_nodes(traffic):
+    if not bed.on_usual_nodes(traffic) or not bed.cluster.rolled_out("default"):
         return False
-    returned = time.monotonic()  # A return may just have reset the open connections.
-    time.sleep(0.5)
-    return held.all_answered(since=returned)
+    returned = time.monotonic()  # A return may just have reset the open connections, or begun to drop new ones.
+    time.sleep(scenario.timeout_s + 0.5)
+    return held.all_answered(since=returned) and clean_for_s(traffic, applied, scenario.timeout_s) >= CLEAN_S

@@ -9,12 +9,15 @@ from contextlib import suppress
 from typing import Final
 
 from lab.clients.kubectl import CommandError, custom_resource
+from lab.clients.udp_flows import FLOWS
 from lab.cluster import testbed
 from lab.cluster.handle import NAMESPACE, Cluster
 from lab.cluster.testbed import NETWORKS, address_pool
 from lab.network.topology import CLIENT, SWITCH
 from lab.waiting import wait_for
 
+UDP_SOURCES: Final = tuple(f"{NETWORKS['default']}.{200 + one}" for one in range(FLOWS))
+"""More addresses of the client, because direct server return sends all UDP flows of an address to one node."""
 _PROFILE_CHANGED: Final = re.compile(r'"gossip_profile_changed".*"profile":"(\w+)","configured":"(\w+)"')
 
 
@@ -23,6 +26,8 @@ class Testbed(testbed.Testbed):
 
     def __init__(self, cluster: Cluster, targets: Collection[str]) -> None:
         super().__init__(cluster, targets)
+        for source in UDP_SOURCES:
+            self.ip(CLIENT, f"address add {source}/24 dev eth0")
         if "nic" in self._pools:
             self._add_service_network()
 

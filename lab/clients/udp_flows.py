@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import socket
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from threading import Event, Thread
 from typing import Final, Self
@@ -36,11 +36,11 @@ class Flow:
 
 
 class UdpFlows:
-    """Sends on FLOWS flows to each named IP within its context."""
+    """Sends on FLOWS flows to each named IP within its context. They take turns with the `sources`."""
 
-    def __init__(self, netns: str, ips: Mapping[str, str], port: int = UDP_PORT) -> None:
+    def __init__(self, netns: str, ips: Mapping[str, str], sources: Sequence[str] = ("",)) -> None:
         with inside(netns):
-            self.flows = {name: [_flow(ip, port) for _ in range(FLOWS)] for name, ip in ips.items()}
+            self.flows = {name: [_flow(sources[n % len(sources)], ip) for n in range(FLOWS)] for name, ip in ips.items()}
         self._all = [flow for flows in self.flows.values() for flow in flows]
         self._stopped, self._thread = Event(), Thread(target=self._run)
 
@@ -72,7 +72,8 @@ class UdpFlows:
                 flow.exchange()
 
 
-def _flow(ip: str, port: int) -> Flow:
+def _flow(source: str, ip: str) -> Flow:
     connection = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-    connection.connect((ip, port))
+    connection.bind((source, 0))
+    connection.connect((ip, UDP_PORT))
     return Flow(connection)
