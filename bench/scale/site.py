@@ -277,7 +277,9 @@ class Speaker:
     async def until_ready(self) -> None:
         """Wait for its readiness, asking rarely."""
         async with asyncio.timeout(300):
-            while not await self.is_ready():  # noqa: ASYNC110
+            while not await self.is_ready():
+                if self._process.poll() is not None:  # As a kubelet would: MetalLB exits if its link has only just come up.
+                    self.start()
                 await asyncio.sleep(0.5)
 
     def cpu_s(self) -> float:
