@@ -5,10 +5,12 @@ The last line is machine-readable: `demo: ok service=<ip> ingress=<ip> failover_
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
 from lab.clients.kubectl import INGRESS_MANIFESTS, TUTORIAL
+from lab.demos import direct_return
 from lab.demos.runner import Demo, Reporter, StepError, curl_until, install, show_services
 from lab.scenarios import node_death
 from lab.scenarios.stage import SYSTEM, Stage
@@ -19,14 +21,21 @@ INGRESS_NAMESPACE: Final = "ingress-nginx"
 INGRESS_SERVICE: Final = "ingress-nginx-controller"
 HOST: Final = "cafe.example.com"
 CAFE_MANIFEST: Final = Path(__file__).with_name("ingress.yaml")
+WITH_STEERING: Final = Path(__file__).parent
 
 
 async def _run(stage: Stage, reporter: Reporter, keep: bool) -> str:  # noqa: FBT001 - Signature of Demo.run.
-    reporter.begin("Install metallb-py, an IPAddressPool, an L2Advertisement and a LoadBalancer Service")
-    await install(stage, reporter, TUTORIAL / "iptool.yaml", TUTORIAL / "test_service.yaml", namespace=SYSTEM)
+    reporter.begin("Install metallb-py with traffic steering, an IPAddressPool, an L2Advertisement and a LoadBalancer Service")
+    await install(
+        stage, reporter, TUTORIAL / "iptool.yaml", TUTORIAL / "test_service.yaml", namespace=SYSTEM, overlay=WITH_STEERING
+    )
     address = await _show_service(stage, reporter)
     ingress = await _show_ingress(stage, reporter)
-    death = await _show_failover(stage, reporter, address)
+    with ExitStack() as stack:
+        held = await direct_return.show_shares(stage, reporter, stack)
+        death = await _show_failover(stage, reporter, address)
+        if held is not None:
+            await direct_return.show_survivors(stage, reporter, held, death.owner_before)
     await _show_recovery(stage, reporter, death, keep=keep)
     return f"service={address} ingress={ingress} failover_s={death.outage_s:.3f}"
 
@@ -90,4 +99,4 @@ async def _show_recovery(stage: Stage, reporter: Reporter, death: node_death.Nod
         reporter.print(f"{namespace + '/' + name:40} {owned:16} announced by {owner}")
 
 
-DEMO: Final = Demo("demo", 6, _run)
+DEMO: Final = Demo("demo", 7, _run)

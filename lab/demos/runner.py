@@ -6,7 +6,7 @@ import asyncio
 import signal
 import sys
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -96,12 +96,16 @@ def _message(error: BaseException) -> str:
     return str(error) or type(error).__name__
 
 
-async def install(stage: Stage, reporter: Reporter, *files: Path, namespace: str = "") -> None:
-    """Apply the manifests and then the given files, printing the commands."""
-    for paths, into in ((MANIFESTS, ""), (files, namespace)):
-        words = " ".join(f"-f {_short(path)}" for path in paths)
-        reporter.print(f"$ kubectl apply{f' -n {into}' if into else ''} {words}")
-        reporter.print("\n".join(stage.user.apply(*paths, namespace=into)))
+async def install(stage: Stage, reporter: Reporter, *files: Path, namespace: str = "", overlay: Path | None = None) -> None:
+    """Apply the manifests, or a Kustomize overlay of them, and then the given files, printing the commands."""
+
+    def each(paths: Iterable[Path]) -> list[str | Path]:
+        return [word for path in paths for word in ("-f", _short(path))]
+
+    product = each(MANIFESTS) if overlay is None else ["-k", _short(overlay)]
+    for words in (product, [*(("-n", namespace) if namespace else ()), *each(files)]):
+        reporter.print(f"$ kubectl apply {' '.join(map(str, words))}")
+        reporter.print(stage.user.run("apply", *words))
         await stage.until_configurable()  # The webhook must be ready to check the pool.
 
 

@@ -231,9 +231,21 @@ def test_a_demo_that_is_interrupted_leaves_nothing(tmp_path: Path) -> None:
     heeds = ("env", "--default-signal=INT")  # Which a shell lets its background jobs ignore, and what they start.
     words = [*heeds, sys.executable, "-m", "lab", "--state", str(demo.paths.root), "demo"]
     with (tmp_path / "out").open("wb") as out, subprocess.Popen(words, stdout=out, stderr=out) as process:
-        wait_for(lambda: b"[2/6" in (tmp_path / "out").read_bytes() or process.poll() is not None, "the second step")
+        wait_for(lambda: b"[2/7" in (tmp_path / "out").read_bytes() or process.poll() is not None, "the second step")
         assert process.poll() is None
         process.send_signal(signal.SIGINT)
         assert process.wait(timeout=PATIENCE_S) == 1
     assert re.search(r"^demo: failed in step \d .*KeyboardInterrupt$", (tmp_path / "out").read_text(), re.MULTILINE)
     assert leftovers(demo.paths) == []
+
+
+@long
+@pytest.mark.needs("conntrack")
+def test_where_traffic_steering_cannot_work_the_demo_says_why_and_goes_on() -> None:
+    demo = a_lab("unsteered")
+    without_conntrack = ("unshare", "--mount", "sh", "-ec", 'mount --bind /bin/false "$(command -v conntrack)"; exec "$@"', "-")
+    words = [*without_conntrack, sys.executable, "-m", "lab", "--state", str(demo.paths.root), "demo"]
+    done = subprocess.run(words, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "Skipped, because traffic steering does not work on n1: cannot run conntrack" in done.stdout
+    assert done.stdout.splitlines()[-1].startswith("demo: ok service=")

@@ -18,7 +18,7 @@ from lab.supervision.cleanup import leftovers
 from tests.e2e.pages import ROOT
 from tests.marks import long
 
-pytestmark = [pytest.mark.needs("root", "nginx", "nft"), pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.needs("root", "nginx", "nft", "conntrack"), pytest.mark.timeout(600)]
 OURS = {"bootstrap", "cli", "config", "controller", "kube", "lab", "memberlist", "speaker", "telemetry"}
 
 
@@ -45,7 +45,10 @@ def a_wheel(tmp_path: Path) -> Path:
 
 
 def run_demo(python: Path, at: Path) -> None:
-    last = run(python, "-m", "lab", "demo", at=at).rstrip().splitlines()[-1]
+    said = run(python, "-m", "lab", "demo", at=at)
+    assert re.search(r"Answers: \d+ from n1, \d+ from n2, \d+ from n3", said), said
+    assert re.search(r"Open connections to 192\.168\.20\.22: [1-9]\d* survived", said), said
+    last = said.rstrip().splitlines()[-1]
     assert re.fullmatch(r"demo: ok service=192\.168\.20\.20 ingress=192\.168\.20\.21 failover_s=\d+\.\d+", last)
     assert leftovers(Paths(at / ".lab")) == []
 

@@ -128,7 +128,7 @@ def packages_of(target: str, clone: Path) -> set[str]:
 @pytest.mark.parametrize(("machine", "etcd"), [("x86_64", set()), ("aarch64", {"etcd-server"})])
 def test_the_demos_install_only_what_they_run(clone: Path, machine: str, etcd: set[str]) -> None:
     put(clone / "bin", "uname", f'if [ "$1" = -m ]; then echo {machine}; else echo Linux; fi')
-    demo = {"python3-venv", "iproute2", "nftables", "nginx-light", "curl", *etcd}
+    demo = {"python3-venv", "iproute2", "nftables", "conntrack", "nginx-light", "curl", *etcd}
     assert packages_of("image", clone) == {"python3-venv"}
     assert packages_of("demo", clone) == demo
     assert packages_of("demo-bgp", clone) == demo | {"frr", "bird2", "wireshark-common"}
