@@ -1,7 +1,8 @@
-"""Decides whose endpoints new connections avoid, and when the UDP flows to them are deleted. A pure state machine."""
+"""Decides whose endpoints new connections avoid, and when the flows to them are deleted. A pure state machine."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 from typing import Final
 
@@ -12,6 +13,7 @@ from speaker.decide.health import Check
 from speaker.decide.world import World
 from speaker.steering import endpoints
 from speaker.steering.endpoints import Detours, Frontend
+from speaker.steering.forwarder import GRACE_S
 from speaker.steering.presence import Presence
 
 SILENT: Final = "does not respond"
@@ -21,7 +23,7 @@ UDP_AFTER_S: Final = {SILENT: 3.0, NOT_FORWARDING: 13.0}
 
 
 class Avoider:
-    """Call step() after every change, and regularly while `in_use` is not empty."""
+    """Call step() after every change, at `wake_at`, and regularly while `in_use` is not empty."""
 
     def __init__(self) -> None:
         self.avoided: Mapping[NodeName, str] = {}
@@ -29,6 +31,7 @@ class Avoider:
         self.detours = Detours()
         self.in_use: set[str | None] = set()
         """The missing or broken nodes that have a ready endpoint."""
+        self.wake_at: float | None = None
         self._inputs: tuple[object, ...] = ()
         self._since: dict[NodeName, float] = {}
         self._deleted: set[tuple[Frontend, IPAddress]] = set()
@@ -42,16 +45,15 @@ class Avoider:
         hosts: Presence,
         now: float,
     ) -> set[tuple[Frontend, IPAddress]]:
-        """Update the detours; return the endpoints whose UDP flows are to be deleted now. `changes` counts those of our endpoints."""
+        """Update the detours; return the endpoints whose flows are to be deleted now. `changes` counts those of our endpoints."""
         found = dict.fromkeys(not_forwarding(world), NOT_FORWARDING) | dict.fromkeys(hosts.silent, SILENT)
         trouble = found or hosts.missing
         inputs = (found, set(hosts.missing), len(hosts.members), world.services, services(), changes) if trouble else ()
         if inputs != self._inputs:
             self._inputs = inputs
             self.in_use = endpoints.nodes_in_use(slices().values()) & {*found, *hosts.missing} if inputs else set()
-            majority = len(found.keys() & self.in_use) > 1 + len(
-                hosts.members - found.keys()
-            )  # Then the fault is probably here.
+            working = 1 + len(hosts.members - found.keys())
+            majority = len(found.keys() & self.in_use) > working  # Then the fault is probably here.
             self.avoided = {} if majority or world.me in found else found
             ours = (
                 one
@@ -61,8 +63,11 @@ class Avoider:
             ips = {one.key: one.addresses for one in ours}
             self.detours = endpoints.detours(self.avoided.keys(), ips, services(), slices().values()) if ips else Detours()
         self._since = {node: now if hosts.cut_off else self._since.get(node, now) for node in self.avoided}
-        lasting = {node for node, at in self._since.items() if now - at >= UDP_AFTER_S[self.avoided[node]]}
-        due = {flow for flow, node in self.detours.udp_flows.items() if node in lasting}
+        ends = {(node, "udp"): at + UDP_AFTER_S[self.avoided[node]] for node, at in self._since.items()}
+        dead = (node for node, why in self.avoided.items() if why == SILENT and node not in hosts.members)
+        ends |= {(node, "tcp"): self._since[node] + GRACE_S for node in dead}  # The client's next packet then gets a reset.
+        self.wake_at = min((at for at in ends.values() if at > now), default=None)
+        due = {flow for flow, node in self.detours.flows.items() if ends.get((node, flow[0].protocol), math.inf) <= now}
         new, self._deleted = due - self._deleted, due
         return new
 

@@ -87,11 +87,15 @@ class Census:
         waiting.difference_update(list(waiting) if answer.buckets is None else answer.masks())
         return True
 
-    def flush(self, now: float) -> None:
-        """Send the new questions, and stop waiting for those that are answered or overdue."""
+    def flush(self, members: Container[NodeName], now: float) -> None:
+        """Send the new questions, and stop waiting for those that are answered or overdue, or whose node has left."""
         self._query(self._unsent, joining=True)
         self._unsent.clear()
-        self.asking = {node: (until, waiting) for node, (until, waiting) in self.asking.items() if waiting and until > now}
+        self.asking = {
+            node: (until, waiting)
+            for node, (until, waiting) in self.asking.items()
+            if waiting and until > now and node in members
+        }
         if not self.asking:
             self._asked.clear()
         self._counts = {ip: counts for ip, counts in self._counts.items() if ip in self._holders}

@@ -26,7 +26,7 @@ async def flows_to(addresses: Collection[IPAddress]) -> list[Flow]:
     return [flow async for lines in _run("--dump") for flow in flows.parse(lines, by_text)]
 
 
-async def delete_udp_flows(doomed: Collection[tuple[Frontend, IPAddress]]) -> None:
+async def delete_flows(doomed: Collection[tuple[Frontend, IPAddress]]) -> None:
     """Delete the flows from these frontends to these endpoints. Raises OSError if conntrack fails."""
     found = {
         (Frontend(one.address, one.protocol, one.port), one.endpoint)
@@ -36,7 +36,7 @@ async def delete_udp_flows(doomed: Collection[tuple[Frontend, IPAddress]]) -> No
         if (frontend, str(endpoint)) in found:
             flow = (f"--orig-dst={frontend.address}", f"--dport={frontend.port}", f"--reply-src={endpoint}")
             with suppress(ChildProcessError):  # The flows have ended meanwhile.
-                async for _ in _run("--delete", "--proto=udp", *flow):
+                async for _ in _run("--delete", f"--proto={frontend.protocol}", *flow):
                     pass
 
 

@@ -36,8 +36,8 @@ class Detours(msgspec.Struct):
     backends: dict[Frontend, tuple[Backend, ...]] = {}
     own_only: set[Frontend] = set()
     """Those with externalTrafficPolicy: Local. kube-proxy uses other nodes' endpoints only for the node's own connections."""
-    udp_flows: dict[tuple[Frontend, IPAddress], str] = {}
-    """The avoided UDP endpoints, each with its node."""
+    flows: dict[tuple[Frontend, IPAddress], str] = {}
+    """The avoided endpoints, each with its node."""
     steered: set[ServiceKey] = set()
     skipped: dict[ServiceKey, str] = {}
     """The Services that are left to kube-proxy, and why."""
@@ -106,6 +106,5 @@ def _add(
         return None
     frontend = Frontend(ip, port.protocol.lower(), port.port)
     found.backends[frontend] = tuple(live)
-    if port.protocol == "UDP":
-        found.udp_flows |= {(frontend, address): node for address, node in dead.items()}
+    found.flows |= {(frontend, address): node for address, node in dead.items()}
     return frontend

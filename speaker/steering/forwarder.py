@@ -30,8 +30,8 @@ from speaker.steering.routes import Policy
 GRACE_S: Final = 1.8
 """How long packets still go to a node that is lost. With detection that outlasts a pause of 2 s, and ends before TCP
 retransmits at 3 s, for the next attempt is at 6.2 s."""
-HOLD_S: Final = 1.0
-"""The longest that an announcement waits for its rules. A third of it may go to waiting for answers."""
+HOLD_S: Final = 5.0
+"""The longest that an announcement waits for its rules. Without them it resets connections, so this is only for an nft that hangs."""
 
 _BLOCKING: Final = frozenset({Check.NOT_FORWARDING, Check.UNREACHABLE, Check.NO_CARRIER})
 
@@ -50,6 +50,8 @@ class Forwarder:
         self.loaded: Mapping[IPAddress, Policy] = {}
         self.inherited: Collection[IPAddress] = ()
         """The addresses in the rules of this node's previous speaker. Those stay in effect until the first plan is complete."""
+        self.fresh: set[IPAddress] = set()
+        """The IPs whose rings this node has just joined. It should have no connections to them, so their rules need not wait for conntrack."""
         self.held: dict[IPAddress, float] = {}
         """The IPs that may not be announced yet, each with its deadline."""
         self.handing_over: Container[IPAddress] = ()
@@ -142,6 +144,7 @@ class Forwarder:
     def has_loaded(self, policies: Mapping[IPAddress, Policy], now: float) -> None:
         """Record that these policies are in effect."""
         self.loaded, self.inherited, self.census.due_at = policies, (), now
+        self.fresh -= {ip for ip, one in policies.items() if one.tracks}
 
     def to_count(self) -> set[IPAddress]:
         """Return the IPs that drain here."""
@@ -166,7 +169,8 @@ class Forwarder:
                     holders.remove(node, now)
         for address in [ip for ip, one in self.holders.items() if not one.draining and ip not in self._shares]:
             del self.holders[address]
-        self.census.flush(now)
+        self.fresh = {ip for ip in self.fresh if ip in self.holders and self.holders[ip].draining}
+        self.census.flush(hosts.members, now)
         waiting = self.census.asking or (self.inherited and not self._planned)
         self.policies = None if waiting else {ip: found for ip, one in self.holders.items() if (found := self._policy(ip, one))}
         self.census.take(self._is_loaded, now)
@@ -210,6 +214,8 @@ class Forwarder:
         """A node that joins a ring knows only its last holder. It asks that one who else is in it, and those also tell it."""
         holders = self.holders[address]
         before, joined = holders.rings, assignment.get(self._me, 0) & ~holders.buckets_of(self._me)
+        if joined and not holders.buckets_of(self._me):
+            self.fresh.add(address)
         holders.assign(assignment, now)
         self._ask({ring[0]: [address] for ring, buckets in before.items() if buckets & joined}, now)
         if holders.rings != before:
@@ -287,7 +293,7 @@ class Forwarder:
 
     def _ask(self, about: Mapping[NodeName, Collection[IPAddress]], now: float) -> None:
         for node in () if self._hosts.alone else about.keys() & self._hosts.members:
-            self.census.ask(node, about[node], now + HOLD_S / 3)
+            self.census.ask(node, about[node], now + CENSUS_S / 2)
 
     def _policy(self, address: IPAddress, holders: Holders) -> Policy | None:
         """UDP has no SYN, so new flows go round the ring too. A node without rules would keep them, and may have no endpoint."""
@@ -295,9 +301,8 @@ class Forwarder:
 
         def returns_udp(node: NodeName, one: Draining) -> bool:
             serves = service is not None and (service.policy is TrafficPolicy.CLUSTER or node in service.ready_nodes)
-            return (
-                one.confirmed and serves and self._neighbors.steers(node) and (node in self._hosts.members or bool(one.fault))
-            )
+            return serves and self._neighbors.steers(node) and (node in self._hosts.members or bool(one.fault))
 
-        udp = all(returns_udp(node, one) for node, one in holders.draining.items() if node != self._me)
+        known = {node: one for node, one in holders.draining.items() if node != self._me and one.confirmed}
+        udp = bool(known or self._me in holders.draining) and all(returns_udp(*one) for one in known.items())
         return self._neighbors.policy(address, holders, shared=address in self._shares or len(holders.rings) > 1, udp=udp)

@@ -144,20 +144,28 @@ class Kernel:
             if wanted is not None and (wanted != forwarder.loaded or watched != self._watched or forwarder.inherited):
                 watched = self._watched
                 await self._load(wanted, watched)
-                forwarder.has_loaded(wanted, self._now())
                 renew_at = self._now() + TICK_S
-                self._changed()
             await wait_until(self._forward_wake, renew_at if table.loaded else None)
 
     async def _load(self, policies: Mapping[IPAddress, Policy], watched: Collection[tuple[Device, IPAddress]]) -> None:
-        """A connection must be known before packets are passed on: first record new ones, then read the others from conntrack."""
-        loaded = self._forwarder.loaded
+        """A connection must be known before packets are passed on: first record new ones, then read the others from conntrack.
+
+        An IP that is new to this node is announced sooner: its rules come first.
+        """
+        forwarder, table = self._forwarder, self._forwarding
         tracked = {ip: one for ip, one in policies.items() if one.tracks}
-        seeds: list[tuple[Flow, int]] = []
-        if new := [ip for ip in tracked if not (ip in loaded and loaded[ip].tracks)]:
-            await self._forwarding.load(forward_rules.recording(tracked), partial=True)
-            seeds = await _fingerprinted(await conntrack.flows_to(new))
-        await self._forwarding.load(forward_rules.render(policies, seeds, watched))
+        new = {ip for ip in tracked if not (ip in forwarder.loaded and forwarder.loaded[ip].tracks)}
+        if rules_first := new <= forwarder.fresh:
+            await table.load(forward_rules.render(policies, (), watched))
+            forwarder.has_loaded(policies, self._now())
+            self._changed()
+        else:
+            await table.load(forward_rules.recording(tracked), partial=True)
+        seeds = await _fingerprinted(await conntrack.flows_to(new)) if new else []
+        if seeds or not rules_first:
+            await table.load(forward_rules.render(policies, seeds, watched))
+            forwarder.has_loaded(policies, self._now())
+            self._changed()
 
     async def count(self) -> None:
         """Count the connections that drain here, until cancelled: those that conntrack has and whose packets still pass."""
@@ -206,7 +214,7 @@ class Kernel:
                 self._changed()
             if doomed := self.doomed_flows:
                 self.doomed_flows = set()
-                await conntrack.delete_udp_flows(doomed)
+                await conntrack.delete_flows(doomed)
             await wait_until(self._avoid_wake, self._now() + TICK_S if table.loaded else None)
 
 

@@ -124,7 +124,7 @@ class Steering:
         self._timer.set(self._now() + TICK_S)  # In case it fails.
         with self._observer.failures.isolate("traffic steering", "updating its rules"):
             self._decide()
-            times = (self._forwarder.wake_at(), self._now() + TICK_S if self._avoider.in_use else None)
+            times = (self._forwarder.wake_at(), self._avoider.wake_at, self._now() + TICK_S if self._avoider.in_use else None)
             self._timer.set(min((at for at in times if at is not None), default=None))
         self._on_release()
 

@@ -29,21 +29,25 @@ class Table:
 
     def __init__(self, kind: Kind) -> None:
         self.loaded = False
+        self._absent = False
         self._kind = kind
         self._socket: socket.socket | None = None
 
     async def check(self, rules: Ruleset) -> None:
         """Let the kernel verify rules without committing them, and send a datagram as for the lease."""
-        await self._run("--check", "--file=-", script=ruleset.script(self._kind, await self.listing(), rules))
+        listing = await self.listing()
+        await self._run("--check", "--file=-", script=ruleset.script(self._kind, listing, rules))
+        self._absent = not listing
         if self._socket is None:
             self._socket = self._bind()
         self._send(b"")
 
     async def load(self, rules: Ruleset, *, partial: bool = False) -> None:
         """Replace the table's content; no rules remove the table. If `partial`, other chains and sets stay."""
-        if script := ruleset.script(self._kind, await self.listing(), rules, partial=partial):
+        listing, self._absent = "" if self._absent else await self.listing(), False
+        if script := ruleset.script(self._kind, listing, rules, partial=partial):
             await self._run("--file=-", script=script)
-        self.loaded = bool(rules.chains)
+        self.loaded, self._absent = bool(rules.chains), not rules.chains
         if not self.renew() and not self.renew():  # The first may find a datagram from before.
             raise OSError(f"the table {self._kind} does not get the datagrams that renew it")
 

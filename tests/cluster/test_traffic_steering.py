@@ -82,11 +82,13 @@ def test_a_power_cut_resets_only_the_dead_nodes_connections_and_its_return_befor
     closed = expose(cluster, "closed", loadBalancerSourceRanges=["192.0.2.0/24"])
     victim = owner(cluster, ip)
     owner(cluster, local)
-    with connections(cluster, ip) as held:
-        served = held.open(10)
+    others = (expose(cluster, f"other-{n}") for n in range(30))
+    elsewhere = next(one for one in others if owner(cluster, one) != victim)
+    with connections(cluster, ip) as held, connections(cluster, elsewhere) as bystanders:
+        served, to_victim = held.open(10), bystanders.open(30)[victim]
         cluster.inject(faults.Kill(victim))
         interim = owner(cluster, ip, other_than=victim)
-        assert held.broken() == served
+        assert (held.broken(), bystanders.broken()) == (served, Counter({victim: to_victim}))
         wait_for(lambda: "dnat" in rules(cluster, interim), "the dead node's endpoints to be avoided")
         for one in (ip, local) * 10:  # The node's own connections.
             cluster.run(interim, *CURL, f"http://{one}/")

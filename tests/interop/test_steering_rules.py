@@ -169,6 +169,12 @@ async def test_shares_serve_one_ip_with_fragments_and_a_smaller_mtu_and_keep_con
     assert (await ask(opened["c"]), await ask_udp(udp, 3000), await ask(await net.connect(PORTS["c"] + 256))) == ("c", "c", "b")
 
 
+async def test_a_node_whose_kube_proxy_is_not_ready_returns_the_new_connections_of_its_share(net: Network) -> None:
+    await net.steer("ba", "a", shared=True)
+    await net.steer("ab", "b", shared=True)  # It still drains older ones.
+    assert await ask(await net.connect()) == "a"
+
+
 async def test_tcp_fragments_follow_the_first_and_affinity_keeps_a_client_on_one_node(net: Network) -> None:
     await net.steer(THIRDS, shared=True)
     run("client", "sysctl -q net.ipv4.ip_no_pmtu_disc=1")
@@ -225,7 +231,7 @@ async def test_new_flows_of_clients_and_the_node_reach_live_endpoints_and_old_on
     await until(lambda: bool(arrives(net.open("a", UDP), own)), "the node's own flow")
     await net.load("a", avoiding, avoid_rules.render({frontend: ((net.address(3), 55),)}))
     with inside("a"):
-        await conntrack.delete_udp_flows([(frontend, net.address(2))])
+        await conntrack.delete_flows([(frontend, net.address(2))])
     await until(lambda: bool(arrives(old, last)), "the old flow to move")
 
 

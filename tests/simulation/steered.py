@@ -146,7 +146,7 @@ class SteeredSite(Site):
             route = policy and next((one for _, routes in policy.routes for one in routes if one.buckets >> bucket & 1), None)
             if not route or (policy.tracks and flow in self.flows[host]):
                 return host
-            if syn and route.size and not (policy.shared and route.holder and ttl >= TO_HOLDER):
+            if syn and route.size and not (policy.shared and route.holder and ttl >= TO_HOLDER - 1):
                 return host
             if route.holder and ttl >= TO_HOLDER - 1:
                 to, ttl = route.holder, min(ttl, TO_HOLDER) - 1

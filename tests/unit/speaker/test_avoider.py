@@ -47,7 +47,7 @@ def detours(nodes: str, **settings: Any) -> Detours:
 def test_each_port_goes_to_the_ready_endpoints_of_its_family_on_other_nodes(nodes: str) -> None:
     found, live, dns = detours(nodes), ip_address("198.18.0.2"), Frontend(VIP, "udp", 53)
     assert found.backends == {Frontend(VIP, "tcp", 80): ((live, 8080),), dns: ((live, 5353),)}
-    assert found.udp_flows == {(dns, ip_address("198.18.0.1")): "1"}
+    assert found.flows == {(one, ip_address("198.18.0.1")): "1" for one in found.backends}
     assert found.steered == {KEY}
 
 
@@ -76,18 +76,21 @@ def test_a_service_is_left_alone_rather_than_weakened(nodes: str, settings: dict
     assert reason in found.skipped[KEY]
 
 
-def steps(times: list[float], hosts: Presence, health: dict[str, NodeHealth] | None = None) -> tuple[Avoider, list[bool]]:
-    """Node 5 decides. Return whether UDP flows are deleted at each time."""
+def steps(times: list[float], hosts: Presence, health: dict[str, NodeHealth] | None = None) -> tuple[Avoider, list[set[str]]]:
+    """Node 5 decides. Return the protocols whose flows are deleted at each time."""
     world, avoider = a_world("1 2 3 4 5", replace(a_service(), key=KEY), me="5"), Avoider()
     world = replace(world, cluster=replace(world.cluster, health=health or {}))
     services, slices = cached("1 2 3 4")
-    return avoider, [bool(avoider.step(world, lambda: services, lambda: slices, 0, hosts, now)) for now in times]
+    return avoider, [
+        {one.protocol for one, _ in avoider.step(world, lambda: services, lambda: slices, 0, hosts, now)} for now in times
+    ]
 
 
-def test_udp_flows_to_a_silent_node_are_deleted_once_and_not_in_a_pause_or_while_this_node_is_cut_off() -> None:
-    hosts, times = Presence(members={"2", "3", "4"}, missing={"1"}, silent={"1"}), [0, 2.5, UDP_AFTER_S[SILENT], 9]
+def test_flows_to_a_dead_node_are_deleted_once_and_not_in_a_pause_or_while_this_node_is_cut_off() -> None:
+    hosts, times = Presence(members={"2", "3", "4"}, missing={"1"}, silent={"1"}), [0, 1.7, 1.9, UDP_AFTER_S[SILENT], 9]
     avoider, deleted = steps(times, hosts)
-    assert (avoider.avoided, avoider.in_use, deleted) == ({"1": SILENT}, {"1"}, [False, False, True, False])
+    assert (avoider.avoided, avoider.in_use, deleted) == ({"1": SILENT}, {"1"}, [set(), set(), {"tcp"}, {"udp"}, set()])
+    assert {"tcp"} not in steps(times, replace(hosts, members={"1", "2", "3", "4"}))[1]
     assert not any(steps(times, replace(hosts, cut_off=True))[1])
 
 

@@ -178,6 +178,14 @@ def test_udp_goes_only_to_a_node_that_returns_new_flows_and_has_an_endpoint(
     assert node.forwarder.loaded[VIP].udp == udp
 
 
+def test_a_guess_that_is_not_answered_does_not_keep_udp_from_the_previous_owner() -> None:
+    node = after_a_move()
+    assert node.forwarder.fresh == {VIP}
+    node.forwarder.announcing([VIP], node.hosts, node.now)
+    node.step(CENSUS_S)
+    assert (node.forwarder.holders[VIP].draining.keys(), node.forwarder.loaded[VIP].udp) == ({FIRST, THIRD}, True)
+
+
 def test_shares_come_and_go_through_draining_and_a_deleted_service_leaves_nothing() -> None:
     node = after_a_move()
     node.hears(Answer(FIRST, {}, {str(VIP): "0"}))
