@@ -288,7 +288,7 @@ async def test_users_read_an_event_about_the_announcing_node(cluster: Cluster) -
         assert ("Normal", "nodeAssigned", 'announcing from node "a" with protocol "layer2"') in texts
         failed = 'announcing "192.0.2.10" from node "a" with protocol "layer2" failed: eth0 is down'
         assert ("Warning", "announceFailed", failed) in texts
-        (event, *_) = events
+        (event,) = (one for one in events if one.document["reason"] == "nodeAssigned")  # The API server writes Events too.
         assert event.document["source"]["component"] == "metallb-speaker"
         assert event.document["involvedObject"]["name"] == "web"
 
