@@ -163,11 +163,15 @@ def pytest_runtest_makereport(item: pytest.Function) -> Generator[None, pytest.T
 
 
 def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
-    """Order the tests so that they share one installation, and the speakers are replaced as rarely as possible."""
+    """Order the tests so that they share one installation, and the speakers are replaced as rarely as possible.
+
+    The recommended install comes late, when the other parts of `make test` have left it the CPU for sub-second detection.
+    """
 
     def place(item: pytest.Function) -> tuple[object, ...]:
         components = _components(item)
-        return "empty_cluster" in item.fixturenames, "cluster_to_uninstall" in item.fixturenames, not components, components
+        last = [name in item.fixturenames for name in ("empty_cluster", "cluster_to_uninstall")]
+        return *last, "recommended" in components, not components, components
 
     items.sort(key=place)
 
