@@ -73,12 +73,11 @@ class SharedCluster:
 
     def _apply(self, components: tuple[str, ...]) -> None:
         apply_manifests(self._cluster, *components)
-        self._delete_components({*self._components} - {*components})
+        self._delete_components(_expanded(self._components) - _expanded(components))
         self._components = components
 
     def _delete_components(self, components: Iterable[str]) -> None:
-        names = (name for one in components for name in (RECOMMENDED if one == "recommended" else (one,)))
-        files = (file for name in names for file in (MANIFESTS / "components" / name).glob("*.yaml"))
+        files = (file for name in _expanded(components) for file in (MANIFESTS / "components" / name).glob("*.yaml"))
         if flags := [f"--filename={file}" for file in files if file.stem != "kustomization"]:
             self._cluster.kubectl("delete", *flags)
 
@@ -174,6 +173,10 @@ def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
         return *last, "recommended" in components, not components, components
 
     items.sort(key=place)
+
+
+def _expanded(components: Iterable[str]) -> set[str]:
+    return {name for one in components for name in (RECOMMENDED if one == "recommended" else (one,))}
 
 
 def _components(item: pytest.Item) -> tuple[str, ...]:
