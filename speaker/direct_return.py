@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
+from msgspec.structs import replace
 from prometheus_client import Gauge
 
 from config.model import IPAddress, ServiceKey
@@ -50,8 +51,10 @@ class DirectReturn:
             if why := shares.obstacle(service, decision.winner, world):
                 obstacles[service.key] = why
                 continue
-            waiting = world.me if world.me in service.weights and not self._is_ready(service) else None
-            found |= {ip: shares.shares(service, ip, decision.winner, world, waiting) for ip in service.addresses}
+            waiting = world.me in service.weights and not self._is_ready(service)
+            found |= {
+                ip: replace(shares.shares(service, ip, decision.winner, world), waiting=waiting) for ip in service.addresses
+            }
         if found != self.shares:
             self.shares = found
         self._obstacles = obstacles

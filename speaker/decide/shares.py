@@ -26,12 +26,13 @@ DIRECT_RETURN: Final = f"{OWN_PREFIX}direct-server-return"
 class Shares(msgspec.Struct, frozen=True):
     """The nodes that serve an IP, each with its ready endpoints, and why the other nodes with such endpoints do not.
 
-    With `by_client`, all connections of a client go to one node.
+    With `by_client`, all connections of a client go to one node. `waiting` is local: this node's kube-proxy is not ready for the Service.
     """
 
     weights: Mapping[NodeName, int]
     left_out: Mapping[NodeName, str] = {}
     by_client: bool = False
+    waiting: bool = False
 
     @property
     def assignment(self) -> Assignment:
@@ -55,8 +56,8 @@ def obstacle(service: Service, announcer: NodeName, world: World) -> str:
     return ""
 
 
-def shares(service: Service, address: IPAddress, announcer: NodeName, world: World, waiting: NodeName | None = None) -> Shares:
-    """Return the shares of an IP without an obstacle. The kube-proxy of node `waiting` is not ready for the Service."""
+def shares(service: Service, address: IPAddress, announcer: NodeName, world: World) -> Shares:
+    """Return the shares of an IP without an obstacle."""
     health, fit = world.cluster.health, as_good_as(announcer, service, world)
     segment = _segment(address, announcer, world)
 
@@ -68,7 +69,7 @@ def shares(service: Service, address: IPAddress, announcer: NodeName, world: Wor
             return "its speaker is starting" if own.steers is Steers.LOADING else "its speaker does not steer"
         if node != announcer and (segment is None or own.address_in(segment) is None):
             return f"it is not on the network of {announcer}"
-        return "its kube-proxy is not ready for the Service" if node == waiting else ""
+        return ""
 
     left_out = {node: why for node in sorted(service.weights) if (why := objection(node))}
     weights = {node: count for node, count in sorted(service.weights.items()) if node not in left_out} or {announcer: 1}

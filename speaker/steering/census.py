@@ -69,14 +69,15 @@ class Census:
         self.due_at = 0.0
         self._me = me
         self._holders = holders
-        self._asked: dict[NodeName, set[IPAddress]] = defaultdict(set)
+        self.asked: dict[NodeName, set[IPAddress]] = defaultdict(set)
+        """What was asked since the rules last had nothing to wait for."""
         self._unsent: dict[NodeName, set[IPAddress]] = defaultdict(set)
         self._counts: dict[IPAddress, Counter[int]] = {}
 
     def ask(self, node: NodeName, addresses: Iterable[IPAddress], until: float) -> None:
-        """Ask a node, unless that has just been done, and wait for its answer."""
-        if new := set(addresses) - self._asked[node]:
-            for known in (self._asked[node], self._unsent[node], self.asking.setdefault(node, (until, set()))[1]):
+        """Ask a node, and wait for its answer."""
+        if new := set(addresses):
+            for known in (self.asked[node], self._unsent[node], self.asking.setdefault(node, (until, set()))[1]):
                 known.update(new)
 
     def answered(self, answer: Answer) -> bool:
@@ -97,7 +98,7 @@ class Census:
             if waiting and until > now and node in members
         }
         if not self.asking:
-            self._asked.clear()
+            self.asked.clear()
         self._counts = {ip: counts for ip, counts in self._counts.items() if ip in self._holders}
 
     def take(self, loaded: Callable[[IPAddress], bool], now: float) -> None:

@@ -127,7 +127,8 @@ class Forwarder:
             return
         node, masks = message.node, message.masks()
         if self.census.answered(message):
-            self._ask(dict.fromkeys(message.others, tuple(ip for ip, mask in masks.items() if mask)), now)
+            held = {ip for ip, mask in masks.items() if mask}
+            self._ask({other: held - self.census.asked[other] for other in message.others}, now)
         if message.buckets is None:  # Release 0.4 does not count the connections of an IP that it still announces.
             for address, holders in self.holders.items():
                 if node in holders.draining:
@@ -229,9 +230,11 @@ class Forwarder:
             self._weights |= one.weights
             if self._planned:
                 self._holders(address)
-            holders = self.holders.setdefault(address, Holders(self._me, one.assignment))
+            # A share that this node cannot serve yet stays with its last holder, the only one that expects it back.
+            others = {node: weight for node, weight in one.weights.items() if node != self._me or not one.waiting}
+            holders = self.holders.setdefault(address, Holders(self._me, buckets.assign(others or one.weights)))
             holders.rehash(by_client=one.by_client, now=now)
-            self._move(address, one.assignment, now)
+            self._move(address, {node: mask for node, mask in one.assignment.items() if node in others}, now)
 
     def _forget(self, before: Decision, after: Decision | None) -> None:
         for address in set(before.addresses).difference(after.addresses if after else ()):
@@ -253,8 +256,9 @@ class Forwarder:
             else:
                 guesses = dict.fromkeys(stand_ins.get(self._services[address], ()), ALL)
             for node, mask in guesses.items():
-                holders.add(node, mask & holders.buckets_of(self._me), now)
-                if node in holders.draining and not holders.draining[node].confirmed:
+                if new := mask & holders.buckets_of(self._me) & ~holders.buckets_of(node):
+                    holders.add(node, new, now)
+                if new or (node in holders.draining and not holders.draining[node].confirmed):
                     asked[node].append(address)
         self._ask(asked, now)
 

@@ -199,6 +199,15 @@ def test_shares_come_and_go_through_draining_and_a_deleted_service_leaves_nothin
     assert not node.step()
 
 
+def test_a_share_goes_back_to_its_last_holder_until_kube_proxy_is_ready() -> None:
+    node, shares = after_a_move(THIRD), Shares(dict.fromkeys(IPS, 1), waiting=True)
+    node.elect(SECOND, THIRD, shares={VIP: shares})
+    own = shares.assignment[THIRD]
+    assert [one.holder for one in node.step() if one.buckets & own] == [IPS[SECOND]]
+    node.elect(SECOND, THIRD, shares={VIP: replace(shares, waiting=False)})
+    assert Route(own, None, IPS[SECOND], 2) in node.step(CENSUS_S)
+
+
 def test_a_change_of_affinity_puts_every_node_into_every_ring() -> None:
     holders = Holders("a", {"a": 1, "b": ALL - 1})
     holders.rehash(by_client=True, now=0)

@@ -54,11 +54,11 @@ def test_a_node_that_cannot_serve_takes_no_share(health: NodeHealth, why: str) -
     assert why in found.left_out["c"]
 
 
-def test_nor_does_one_in_another_segment_or_whose_kube_proxy_is_behind_and_the_announcer_serves_if_none_does() -> None:
+def test_nor_does_one_in_another_segment_and_the_announcer_serves_if_none_does() -> None:
     routed = NodeHealth(addresses=(ip_interface("198.51.100.1/24"),), steers=Steers.READY)
-    found = shares.shares(SERVICE, VIP, "a", world(a=routed, b=routed, c=replace(routed, addresses=())), "b")
-    assert found.weights == {"a": 1}
-    assert ("kube-proxy" in found.left_out["b"], "not on the network" in found.left_out["c"]) == (True, True)
+    found = shares.shares(SERVICE, VIP, "a", world(a=routed, b=routed, c=replace(routed, addresses=())))
+    assert found.weights == {"a": 1, "b": 2}
+    assert "not on the network" in found.left_out["c"]
     assert shares.shares(replace(SERVICE, weights={}), VIP, "b", world()).weights == {"b": 1}
 
 
