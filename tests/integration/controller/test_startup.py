@@ -9,6 +9,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
 import pytest
+import structlog
 from aiohttp import ClientSession, web
 
 from controller.gateways.observe import GATEWAYS
@@ -26,29 +27,25 @@ from tests.unit.controller.cluster import Cluster, a_cluster, chosen, ips
 FLAGS = ("--gateway-addresses", "--lease-retry-period=50ms")
 
 
-async def test_a_controller_in_the_wrong_namespace_releases_nothing(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
-    printed = ""
-
+async def test_a_controller_in_the_wrong_namespace_releases_nothing(tmp_path: Path) -> None:
     def warnings() -> list[str]:
-        nonlocal printed
-        printed += capfd.readouterr().out
-        return [line for line in printed.splitlines() if "no_pools_found" in line]
+        return [one["namespace"] for one in logged if one["event"] == "no_pools_found"]
 
     async with a_cluster(tmp_path) as cluster:
         await cluster.pool()
         async with cluster.controlled():
             await cluster.service()
             before = await cluster.address()
-        capfd.readouterr()
-        async with cluster.controlled("--namespace=default"):
-            await until(warnings, "the warning")
-            await cluster.quiet()
-            assert b"metallb_controller_status_writes_total 0.0" in await cluster.ask("/metrics")
+        structlog.reset_defaults()  # An earlier test may have configured the log.
+        with structlog.testing.capture_logs() as logged:
+            async with cluster.controlled("--namespace=default"):
+                await until(warnings, "the warning")
+                await cluster.quiet()
+                assert b"metallb_controller_status_writes_total 0.0" in await cluster.ask("/metrics")
         after = await cluster.get()
     assert ips(after) == before
     assert [one.status for one in after.status.conditions or () if one.type == ADDRESS_ASSIGNED] == ["True"]
-    (warning,) = warnings()
-    assert "default" in warning
+    assert warnings() == ["default"]
 
 
 @asynccontextmanager

@@ -12,7 +12,7 @@ import pytest
 
 from config.bgp_sessions import BGP_SESSIONS
 from config.ip_conflicts import TAKEN_ADDRESSES
-from config.networks import NETWORKS
+from config.networks import GATEWAYS, NETWORKS
 from kube.configuration_state import STATES
 from kube.errors import NotFound
 from kube.objects import RawObject
@@ -117,7 +117,7 @@ async def test_addresses_that_an_earlier_process_found_taken_are_forgotten(tmp_p
         await cluster.client.create(STATES, {**body, "metadata": metadata}, namespace=NAMESPACE)
         async with a_speaker(cluster):
             document = await state(cluster, "Valid")
-        assert document["metadata"]["annotations"].keys() - {NETWORKS, BGP_SESSIONS} == {"a"}
+        assert document["metadata"]["annotations"].keys() - {NETWORKS, GATEWAYS, BGP_SESSIONS} == {"a"}
 
 
 async def broken_secret_type(cluster: Cluster) -> None:
