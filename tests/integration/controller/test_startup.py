@@ -38,14 +38,14 @@ async def test_a_controller_in_the_wrong_namespace_releases_nothing(tmp_path: Pa
             before = await cluster.address()
         structlog.reset_defaults()  # An earlier test may have configured the log.
         with structlog.testing.capture_logs() as logged:
-            async with cluster.controlled("--namespace=default"):
+            async with cluster.controlled("--namespace=kube-public"):
                 await until(warnings, "the warning")
                 await cluster.quiet()
                 assert b"metallb_controller_status_writes_total 0.0" in await cluster.ask("/metrics")
         after = await cluster.get()
     assert ips(after) == before
     assert [one.status for one in after.status.conditions or () if one.type == ADDRESS_ASSIGNED] == ["True"]
-    assert warnings() == ["default"]
+    assert warnings() == ["kube-public"]
 
 
 @asynccontextmanager
