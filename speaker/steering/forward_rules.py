@@ -228,7 +228,7 @@ class _Table:
             route.size
         ):  # A node in the ring takes the new connections that reach it, of a share only if its holder returns them.
             rules.append(f"{_SYN} {ttl} < {TO_HOLDER - 1} accept" if shared and route.holder else f"{_SYN} accept")
-        if route.holder is not None and (shared or protocol == "tcp"):
+        if route.holder is not None and (shared or search):
             rules.append(f"{ttl} >= {TO_HOLDER - 1} {self._pass(family, device, route.holder, TO_HOLDER)}")
         if route.next is not None and search:  # Every new UDP flow goes round, so just once. TCP allows for views that differ.
             last = ROUND_THE_RING - (RING_MAX if protocol == "tcp" else route.size) + 1

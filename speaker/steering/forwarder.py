@@ -303,10 +303,10 @@ class Forwarder:
         """UDP has no SYN, so new flows go round the ring too. A node without rules would keep them, and may have no endpoint."""
         service = self._world.services.get(self._services.get(address, ServiceKey("")))
 
-        def returns_udp(node: NodeName, one: Draining) -> bool:
+        def returns_udp(node: NodeName) -> bool:
             serves = service is not None and (service.policy is TrafficPolicy.CLUSTER or node in service.ready_nodes)
-            return serves and self._neighbors.steers(node) and (node in self._hosts.members or bool(one.fault))
+            return serves and self._neighbors.steers(node)
 
-        known = {node: one for node, one in holders.draining.items() if node != self._me and one.confirmed}
-        udp = bool(known or self._me in holders.draining) and all(returns_udp(*one) for one in known.items())
+        known = [node for node, one in holders.draining.items() if node != self._me and one.confirmed]
+        udp = bool(known or self._me in holders.draining) and all(map(returns_udp, known))
         return self._neighbors.policy(address, holders, shared=address in self._shares or len(holders.rings) > 1, udp=udp)

@@ -68,7 +68,7 @@ async def test_connections_and_udp_flows_stay_with_their_node_through_two_moves_
         for node, tcp, udp in opened:
             assert (await ask(tcp), await ask_udp(udp), await ask_udp(udp, 3000)) == (node, node, node)
     net.announce("b")  # A client whose neighbor cache is out of date.
-    assert [await ask(tcp) for _, tcp, _ in opened] == ["a", "b", "c", "a"]
+    assert [(await ask(tcp), await ask_udp(udp)) for _, tcp, udp in opened] == [(node, node) for node in "abca"]
 
 
 @both_families

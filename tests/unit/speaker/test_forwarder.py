@@ -134,6 +134,7 @@ def test_packets_go_to_a_previous_owner_until_it_is_lost_or_broken_for_this_ip(h
     node.elect(SECOND, THIRD)
     node.step()
     assert node.step(lasts_s - 0.1)
+    assert node.forwarder.loaded[VIP].udp
     assert node.forwarder.wake_at() <= node.now + CENSUS_S
     assert not node.step(0.2)
 
