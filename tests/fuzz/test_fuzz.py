@@ -4,38 +4,41 @@ import gc
 import re
 import subprocess
 import sys
+import tracemalloc
 from pathlib import Path
 
 import pytest
 
 from memberlist.errors import WireError
-from tests.fuzz.__main__ import main, resident_mib
+from tests.fuzz.__main__ import main
 from tests.fuzz.targets import Corpus, Readers
 from tests.marks import LONG, long
 
 COUNT = 25_000 if LONG else 8_000
-WARM_UP = COUNT // 5
-GROWTH_MAX_MIB = 12.0 * COUNT / 25_000
+TRACED = COUNT // 8
+"""The last inputs. Their allocations are traced, because the resident size also changes when the kernel reclaims pages."""
 
 
 def test_thousands_of_changed_inputs_are_read_or_refused_and_the_memory_stays_flat() -> None:
     corpus, readers = Corpus(seed=1), Readers()
-    done = read = 0
-    before = 0.0
-    for _ in range(COUNT):
+
+    def feed_one() -> int:
         data = corpus.next()
         try:
-            read += readers.feed(data)
+            return readers.feed(data)
         except Exception as escaped:
             raise AssertionError(f"escaped: run python -m tests.fuzz --input {data.hex()}") from escaped
-        done += 1
-        if done == WARM_UP:
-            gc.collect()
-            before = resident_mib()
-    gc.collect()
-    assert done == COUNT
+
+    read = sum(feed_one() for _ in range(COUNT - TRACED))
+    tracemalloc.start()
+    try:
+        read += sum(feed_one() for _ in range(TRACED))
+        gc.collect()
+        kept_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
     assert read > COUNT // 2  # Inputs that every reader refuses at the first byte would show little.
-    assert resident_mib() - before < GROWTH_MAX_MIB
+    assert kept_bytes < 200 * TRACED
 
 
 @long
