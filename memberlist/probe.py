@@ -117,6 +117,12 @@ def pick(rng: Rng, members: Iterable[Record], count: int, wanted: Callable[[Reco
     return rng.sample(candidates, min(count, len(candidates)))
 
 
+def _left_to_checkers(target: Record, now: float) -> bool:
+    """Return whether a failed probe would add nothing: the accusers suffice, and others give the verdict (safeguards.py)."""
+    suspicion = target.suspicion
+    return suspicion is not None and now < suspicion.delegated_until and not suspicion.wants_confirmation
+
+
 class Rotation:
     """Round-robin over a shuffled list, so that every member is probed within two rounds (SWIM §4.3)."""
 
@@ -234,7 +240,7 @@ class Prober:
                 effects += self._ping_again(current, now)
             if current.escalate_at is not None and now >= current.escalate_at:
                 effects += self._escalate(current, now)
-            if now >= current.deadline:
+            if now >= current.deadline and current in self.rounds:
                 effects += self._end(current, now)
         if self._next_at is not None and now >= self._next_at and self.round is None:
             interval_s = self._interval_s(now)
@@ -286,7 +292,8 @@ class Prober:
             successor = self._members.get(self._successor)
             if successor is not None:
                 return successor
-        return self._rotation.next(now)
+        target = self._rotation.next(now)
+        return None if target is None or _left_to_checkers(target, now) else target
 
     def _successors(self, count: int, *, but: Container[State] = GONE) -> tuple[str, ...]:
         return successors(self._config.name, (record.name for record in self._members if record.state not in but), count)
@@ -402,6 +409,9 @@ class Prober:
         current.retry_at = current.escalate_at = None
         target = self._members.get(current.target)
         if target is None:
+            return []
+        if _left_to_checkers(target, now):
+            self._close(current)
             return []
         own = self._members.own
         again = self._ping_again(current, now) if self._several_keys and len(current.pings) == 1 else []

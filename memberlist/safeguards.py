@@ -11,7 +11,7 @@
     a round trip takes longer than a suspicion            likewise
 
 The leaders are the first two unsuspected members by name, and the checkers are they and the first accuser. All other members await
-their verdict, so a silent host gets the same traffic in a cluster of any size.
+their verdict, and stop probing once there are enough accusers, so a silent host gets the same traffic in a cluster of any size.
 
 Config.safeguards enables them. They send only messages that hashicorp/memberlist understands.
 """

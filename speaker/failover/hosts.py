@@ -89,7 +89,7 @@ class Hosts:
                         group.create_task(self._send(effect), name="tell findings")
                         continue
                     group.create_task(self._probe(effect), name="probe host")
-                    if effect.address is None:
+                    if effect.address is None and effect.target.name not in self.answering:
                         group.create_task(self._await_late_reply(effect.target), name="await a late reply")
                 for listener in self.listeners:
                     listener()

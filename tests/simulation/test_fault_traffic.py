@@ -120,7 +120,7 @@ def test_a_stalled_speaker_is_neither_buried_nor_declared_dead(size: int, profil
     ring.packets.clear()
     ring.stall("n3", 3)
     ring.run(5)
-    assert ring.packets["n3"] / 5 < (100 if size <= 100 else 150)
+    assert ring.packets["n3"] / 5 < 100
     ring.run(2)
     assert not ring.wrong_deaths
     assert not any(one.core.members.suspects() for one in ring.nodes.values())
