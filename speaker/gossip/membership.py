@@ -152,7 +152,6 @@ class Membership:
         self._partition = PartitionMonitor(read_own_node, dirty, log)
         self._peers = Peers(me)
         self._local_info = LocalInfo(me, time.time_ns())
-        self._healed_partitions = 0
         self._left = False
         self.listeners: list[Callable[[MemberEvent], None]] = []
         """Called with every memberlist event, once `view` has seen it."""
@@ -170,8 +169,8 @@ class Membership:
         else:
             members, all_ours = self.view.names, bool(self._config.profile) and self.view.all_ours
         isolation, macs, died = self._partition.isolation, self._peers.macs, self.view.died
-        carrier = self._partition.carrier
-        found = Speakers(members, all_ours, self._join_wait, isolation, macs, died, self._healed_partitions, unreached, carrier)
+        carrier, healed = self._partition.carrier, self._peers.healed_partitions
+        found = Speakers(members, all_ours, self._join_wait, isolation, macs, died, healed, unreached, carrier)
         found = replace(found, lost_address=lost_address)
         if found != before:
             self._speakers = found
@@ -411,7 +410,6 @@ class Membership:
             self._wake.set()
         for line in data.splitlines():
             if self._peers.learn(line, self.view):
-                self._healed_partitions += 1
                 self._local_info.repeat()
             elif not self._sticky_table.learn(line):
                 continue
@@ -423,6 +421,8 @@ class Membership:
 
         Every push/pull also carries the whole sticky table, whose changes are broadcast separately.
         """
+        if not self._joiner.released:
+            self._peers.present_at_start = self.view.names
         changed = self._local_info.update(self._macs(), self._peers.missing, announcing=self._joiner.released)
         if changed or self._sticky_table.holders is not self._published_holders:
             self._published_holders = self._sticky_table.holders

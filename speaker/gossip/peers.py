@@ -91,6 +91,10 @@ class Peers:
         self._me = me
         self._infos: dict[NodeName, SpeakerInfo] = {}
         self._lost: dict[NodeName, None] = {}
+        self.present_at_start: Container[NodeName] = ()
+        """The members when this speaker began to announce. A broadcast reaches only some, so their first message may come any time."""
+        self.healed_partitions = 0
+        """How often a member turned out to have been alive behind a partition."""
         self.announcing = False
         """Whether any other speaker has said that it announces."""
         self.macs: Mapping[NodeName, Collection[bytes]] = MappingProxyType({})
@@ -111,12 +115,13 @@ class Peers:
             self._infos[node] = msgspec.structs.replace(self._infos[node], number=0)
 
     def learn(self, data: bytes, members: Container[NodeName]) -> bool:
-        """Store a member's SpeakerInfo; return whether it shows that the member was alive behind a partition."""
+        """Store a member's SpeakerInfo; return whether the member announces, and may lack this speaker's latest."""
         info = decode(data)
         if info is None or info.node not in members:
             return False
         before = self._infos.get(info.node)
-        appears = before is None or info.node in self._lost
+        returns = info.node in self._lost
+        appears = before is None or returns
         if before is not None and info.number < before.number and not appears:
             return False
         self._infos[info.node] = info
@@ -125,6 +130,9 @@ class Peers:
             self.macs = MappingProxyType({**self.macs, info.node: info.macs})
         self._lost.pop(info.node, None)
         lost_us = self._me in info.lost and (before is None or self._me not in before.lost)
+        self.healed_partitions += info.announcing and (
+            returns or lost_us or (appears and info.node not in self.present_at_start)
+        )
         return info.announcing and (appears or lost_us)
 
 

@@ -79,7 +79,20 @@ def test_a_member_that_appears_and_announces_already_was_cut_off() -> None:
 
 
 def test_a_member_that_was_away_when_this_speaker_started_was_cut_off_too() -> None:
-    assert Peers(ME).learn(encode(B, [MAC], announcing=True), nodes("a b"))
+    peers = Peers(ME)
+    assert peers.learn(encode(B, [MAC], announcing=True), nodes("a b"))
+    assert peers.healed_partitions == 1
+
+
+def test_a_late_first_message_of_a_member_that_was_always_there_is_answered_but_shows_no_partition() -> None:
+    peers, everybody = Peers(ME), nodes("a b")
+    peers.present_at_start = everybody
+    message = encode(B, [MAC], announcing=True, lost=[A])
+    assert peers.learn(message, everybody)
+    assert peers.healed_partitions == 0
+    peers.lost(B)
+    assert peers.learn(message, everybody)
+    assert peers.healed_partitions == 1
 
 
 def test_a_member_that_had_lost_this_speaker_was_cut_off_although_it_was_not_missed() -> None:
