@@ -6,6 +6,7 @@ Its lease is renewed by a datagram, because every commit makes iptables-save and
 from __future__ import annotations
 
 import asyncio
+import os
 import re
 import socket
 from contextlib import suppress
@@ -108,13 +109,16 @@ class Table:
     async def _run(self, *arguments: str, script: str = "", terse: bool = True) -> str:
         options = ("--terse",) if terse else ()
         try:
-            nft = await asyncio.create_subprocess_exec(
-                "nft", *options, *arguments, stdin=PIPE, stdout=PIPE, stderr=PIPE, env=ENVIRONMENT
-            )
+            with os.fdopen(os.memfd_create("nft"), "w+") as file:  # With a pipe, nft would wait for a busy event loop.
+                file.write(script)
+                file.seek(0)
+                nft = await asyncio.create_subprocess_exec(
+                    "nft", *options, *arguments, stdin=file, stdout=PIPE, stderr=PIPE, env=ENVIRONMENT
+                )
         except OSError as error:
             raise OSError(f"cannot run nft: {error.strerror}") from error
         try:
-            output, errors = await asyncio.wait_for(nft.communicate(script.encode()), TIMEOUT_S)
+            output, errors = await asyncio.wait_for(nft.communicate(), TIMEOUT_S)
         except TimeoutError:
             raise OSError(f"nft did not finish within {TIMEOUT_S:g} s") from None
         finally:
