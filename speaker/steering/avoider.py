@@ -63,7 +63,6 @@ class Avoider:
             ips = {one.key: one.addresses for one in ours}
             self.detours = endpoints.detours(self.avoided.keys(), ips, services(), slices().values()) if ips else Detours()
         self._since = {node: now if hosts.cut_off else self._since.get(node, now) for node in self.avoided}
-        ends: dict[tuple[str, str], float]
         ends = {(node, "udp"): at + UDP_AFTER_S[self.avoided[node]] for node, at in self._since.items()}
         dead = (node for node, why in self.avoided.items() if why == SILENT and node not in hosts.members)
         ends |= {(node, "tcp"): self._since[node] + GRACE_S for node in dead}  # The client's next packet then gets a reset.

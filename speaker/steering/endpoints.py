@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from config.model import IPAddress, ServiceKey
+from config.model import IPAddress, NodeName, ServiceKey
 from kube.objects import EndpointSlice, ObjectKey, Service, ServicePort
 
 OTHER_PROXY_LABEL: Final = "service.kubernetes.io/service-proxy-name"
@@ -36,7 +36,7 @@ class Detours(msgspec.Struct):
     backends: dict[Frontend, tuple[Backend, ...]] = {}
     own_only: set[Frontend] = set()
     """Those with externalTrafficPolicy: Local. kube-proxy uses other nodes' endpoints only for the node's own connections."""
-    flows: dict[tuple[Frontend, IPAddress], str] = {}
+    flows: dict[tuple[Frontend, IPAddress], NodeName] = {}
     """The avoided endpoints, each with its node."""
     steered: set[ServiceKey] = set()
     skipped: dict[ServiceKey, str] = {}
@@ -88,7 +88,7 @@ def _add(
 ) -> Frontend | None:
     """Add the detour for one port of one IP; return its frontend if there is one."""
     live: dict[Backend, None] = {}
-    dead: dict[IPAddress, str] = {}
+    dead: dict[IPAddress, NodeName] = {}
     for part in parts:
         target = next((one.port for one in part.ports or () if (one.name or "", one.protocol) == (port.name, port.protocol)), 0)
         if not target or part.address_type != f"IPv{ip.version}":
@@ -99,7 +99,7 @@ def _add(
             except (IndexError, ValueError):  # The API server accepts leading zeros.
                 continue
             if endpoint.node_name and endpoint.node_name in avoided:
-                dead[address] = endpoint.node_name
+                dead[address] = NodeName(endpoint.node_name)
             elif endpoint.is_ready:
                 live[address, target] = None
     if not live or port.protocol not in {"TCP", "UDP"}:

@@ -120,11 +120,17 @@ class Forwarder:
         if not self.enabled or message.node not in self._hosts.members:
             return
         if isinstance(message, Query):
-            asked = {ip_address(one) for one in message.addresses}
-            for address in () if message.joining else asked & self.holders.keys():
-                self.holders[address].joining.discard(message.node)
-            self.census.answer(message.node, {ip: self._winners.get(ip) == self._me for ip in asked})
-            return
+            self._on_query(message)
+        else:
+            self._on_answer(message, now)
+
+    def _on_query(self, message: Query) -> None:
+        asked = {ip_address(one) for one in message.addresses}
+        for address in () if message.joining else asked & self.holders.keys():
+            self.holders[address].joining.discard(message.node)
+        self.census.answer(message.node, {ip: self._winners.get(ip) == self._me for ip in asked})
+
+    def _on_answer(self, message: Answer, now: float) -> None:
         node, masks = message.node, message.masks()
         if self.census.answered(message):
             held = {ip for ip, mask in masks.items() if mask}
