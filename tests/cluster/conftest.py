@@ -14,7 +14,7 @@ from lab.cluster import binaries, handle, images
 from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster
 from lab.cluster.testbed import apply_manifests
 from lab.supervision import cleanup
-from tests.cluster.speakers import replace_speakers
+from tests.cluster.speakers import logs, replace_speakers
 from tests.house.manifests import RECOMMENDED
 from tests.programs import skip_if_missing
 
@@ -128,6 +128,13 @@ def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SharedC
 def cluster(shared_cluster: SharedCluster, request: pytest.FixtureRequest) -> Cluster:
     """metallb-py is installed from manifests/, with the test's `components`, and Service `web` of web.yaml answers."""
     return shared_cluster.installed(_components(request.node))
+
+
+@pytest.fixture
+def no_steering_errors(cluster: Cluster) -> Iterator[None]:
+    """After the test, no speaker has logged an error about traffic steering."""
+    yield
+    assert not [line for line in logs(cluster).splitlines() if '"level":"error"' in line and "steering" in line]
 
 
 @pytest.fixture

@@ -35,10 +35,6 @@ def lease_s(cluster: Cluster, node: str, family: str = "netdev") -> int:
     return sum(one["elem"]["expires"] + 1 for one in listed["nftables"][1]["set"].get("elem", ()))
 
 
-def assert_no_errors(cluster: Cluster) -> None:
-    assert not [line for line in logs(cluster).splitlines() if '"level":"error"' in line and "steering" in line]
-
-
 def event(cluster: Cluster, reason: str, text: str) -> None:
     listing = ("get", "events", "--all-namespaces", f"--field-selector=reason={reason}")
     wait_for(lambda: text in cluster.kubectl(*listing), f"the Event {reason}: {text}", retry=CommandError)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import time
 from collections import Counter
-from collections.abc import Iterator
 
 import pytest
 
@@ -19,7 +18,6 @@ from tests.cluster.speakers import logs
 from tests.cluster.steering import (
     Connections,
     add_ipv6_pool,
-    assert_no_errors,
     connections,
     event,
     expose,
@@ -31,16 +29,10 @@ from tests.cluster.steering import (
     wait_until_all_succeed,
     wait_until_idle,
 )
-from tests.marks import long
+from tests.marks import long, recommended
 
-recommended = pytest.mark.components("recommended")
+pytestmark = pytest.mark.usefixtures("no_steering_errors")
 ANNOTATED = {DIRECT_RETURN: "true"}
-
-
-@pytest.fixture(autouse=True)
-def no_errors(cluster: Cluster) -> Iterator[None]:
-    yield
-    assert_no_errors(cluster)
 
 
 def wait_until_served_by(cluster: Cluster, ip: str, nodes: set[str], held: Connections | None = None) -> None:

@@ -7,7 +7,6 @@ import os
 import signal
 import time
 from collections import Counter
-from collections.abc import Iterator
 from contextlib import ExitStack
 
 import pytest
@@ -22,7 +21,6 @@ from tests.cluster.services import unbroken_connections, wait_healthy
 from tests.cluster.speakers import logs, replace_speakers
 from tests.cluster.steering import (
     add_ipv6_pool,
-    assert_no_errors,
     connections,
     event,
     expose,
@@ -35,18 +33,12 @@ from tests.cluster.steering import (
     wait_until_all_succeed,
     wait_until_idle,
 )
-from tests.marks import long
+from tests.marks import long, recommended
 
-recommended = pytest.mark.components("recommended")
+pytestmark = pytest.mark.usefixtures("no_steering_errors")
 alone = pytest.mark.components("traffic-steering")
 DROP_FORWARDING = "add table inet fault; add chain inet fault f { type filter hook forward priority -10; policy drop; }"
 CURL = ("curl", "--silent", "--noproxy", "*", "--max-time", "1")
-
-
-@pytest.fixture(autouse=True)
-def no_errors(cluster: Cluster) -> Iterator[None]:
-    yield
-    assert_no_errors(cluster)
 
 
 @recommended
