@@ -27,6 +27,7 @@ from lab.network.setns import inside
 from lab.network.topology import CLIENT
 from lab.routers.fabric import ROUTER_AS, SPEAKER_AS
 from lab.waiting import wait_for
+from release.files import File
 from release.product import product
 
 RATE: Final = 20
@@ -114,11 +115,16 @@ def metallb_manifests(**overrides: object) -> list[dict[str, Any]]:
     return [binding, *documents]
 
 
+def load_metallb(cluster: Cluster, programs: Path) -> str:
+    """Load an image with MetalLB's `controller` and `speaker` from a directory, also at MetalLB's paths; return its name."""
+    image, links = "localhost/metallb:bench", {name: File(link=f"bin/{name}") for name in ("controller", "speaker")}
+    cluster.load_image(images.from_host(image, [str(programs / name) for name in links], [], links))
+    return image
+
+
 def install_metallb(cluster: Cluster, programs: Path) -> None:
     """Run MetalLB's `controller` and `speaker` from a directory."""
-    image = "localhost/metallb:bench"
-    cluster.load_image(images.from_host(image, [str(programs / name) for name in ("controller", "speaker")], []))
-    cluster.apply(*metallb_manifests(image=image))
+    cluster.apply(*metallb_manifests(image=load_metallb(cluster, programs)))
     cluster.wait_installed()
 
 

@@ -1,6 +1,7 @@
 """Helm upgrades to this chart and back on a real cluster, as a client with a cold ARP cache sees them.
 
-MetalLB's release is a stand-in, unless METALLB_RELEASE names a directory with its `chart` and its image archives (*.tar).
+MetalLB's chart is a stand-in, unless METALLB_RELEASE names a directory with its `chart` and its image archives (*.tar). The
+stand-in runs MetalLB's own programs where tests/programs.py has them, and else ours.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import pytest
 from lab.clients.kubectl import CommandError
 from lab.cluster import images
 from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.testbed import load_metallb
 from lab.network import netns
 from lab.network.topology import CLIENT
 from lab.waiting import wait_for
@@ -24,6 +26,7 @@ from release.chart import CHART
 from release.product import product
 from tests.cluster.metallb_chart import stand_in
 from tests.marks import LONG
+from tests.programs import METALLB, NEWEST_METALLB
 
 pytestmark = pytest.mark.timeout(1800)
 RATE = 50
@@ -98,13 +101,12 @@ def upgrade_and_roll_back(cluster: Cluster, *flags: str) -> None:
 
 def test_a_metallb_release_is_upgraded_and_rolled_back_in_place(empty_cluster: Cluster, tmp_path: Path) -> None:
     chart = stand_in(tmp_path)
+    image = load_metallb(empty_cluster, METALLB.both(NEWEST_METALLB)) if METALLB.offered() else product().image
     if real := os.environ.get("METALLB_RELEASE"):
         chart = Path(real, "chart")
         for archive in Path(real).glob("*.tar"):
             empty_cluster.load_image(archive)
-    helm(
-        empty_cluster, "install", chart, "--create-namespace", f"--set=fullnameOverride=metallb,standInImage={product().image}"
-    )
+    helm(empty_cluster, "install", chart, "--create-namespace", f"--set=fullnameOverride=metallb,standInImage={image}")
     upgrade_and_roll_back(empty_cluster, "--reuse-values")
 
 
