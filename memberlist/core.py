@@ -106,6 +106,7 @@ class Core:
         self._seen_lossy = False
         self._seen_backing_off = False
         self._patience = ""
+        self._asks_others = False
         self._limit = SourceLimit()
         self._room_for_answers: int | None = None  # bytes left for replies to an unknown sender; None if unlimited
         self._rng = rng
@@ -196,8 +197,7 @@ class Core:
             case UpdateMeta(meta=meta):
                 self.members.set_meta(meta)
             case BePatient():
-                self._patience = event.reason
-                self.members.ask_patience(asks=event.ask_others)
+                self._patience, self._asks_others = event.reason, event.ask_others
                 return self._choose_profile(now)
             case LivenessChecked(check=check, outcome=outcome):
                 if self._safeguards is not None:
@@ -266,6 +266,7 @@ class Core:
 
     def _with_consequences(self, effects: list[Effect], now: float) -> list[Effect]:
         """Append the effects that follow from changed membership or packet loss."""
+        self.members.ask_patience(asks=self._asks_others or (self._safeguards is not None and self._safeguards.found_slow_link))
         if self._safeguards is not None and self.members.changes != self._seen_changes:
             self._safeguards.follow(effects, now)
         backing_off = self._safeguards is not None and self._safeguards.backing_off_until is not None

@@ -8,7 +8,7 @@
     another member declares a death                       it counts as an accusation, unless this member's own suspicion agrees
     a member is declared dead                             the leaders tell it until it is reaped, so that it can refute at once
     a dead member is back within FALSE_WITHIN_S           back off: no profile faster than `patient` for BACK_OFF_S
-    a round trip takes longer than a suspicion            likewise
+    a round trip takes longer than a suspicion            likewise, and ask the others for patience: only the checkers notice
 
 The leaders are the first two unsuspected members by name, and the checkers are they and the first accuser. All other members await
 their verdict, and stop probing once there are enough accusers, so a silent host gets the same traffic in a cluster of any size.
@@ -50,6 +50,7 @@ class Safeguards:
         self._members = members
         self.heard_at = -math.inf
         self.backing_off_until: float | None = None
+        self.found_slow_link = False
         self._verdicts_from = -math.inf
         self._died_at: dict[str, float] = {}
         self._checked: set[str] = set()  # the suspects that this member checks and tells
@@ -141,7 +142,7 @@ class Safeguards:
             suspicion.answered_at = now
             suspicion.hold(now + PATIENCE_S, limit_s=RESTART_LIMIT_S)
             if now - asked_at >= self._timeout_s:
-                self.backing_off_until = now + BACK_OFF_S
+                self.backing_off_until, self.found_slow_link = now + BACK_OFF_S, True
 
     def follow(self, effects: Iterable[Effect], now: float) -> None:
         """Record the deaths and returns among the effects of a membership change."""
@@ -164,7 +165,7 @@ class Safeguards:
     def tick(self, now: float) -> list[Effect]:
         """Check the suspects' hosts, and give suspect and dead members another chance to refute."""
         if self.backing_off_until is not None and now >= self.backing_off_until:
-            self.backing_off_until = None
+            self.backing_off_until, self.found_slow_link = None, False
         if self._repeat_at is None or now < self._repeat_at:
             return []
         self._died_at = {name: at for name, at in self._died_at.items() if now - at < self._config.gossip_to_the_dead_s}

@@ -58,6 +58,19 @@ def test_a_slow_link_is_no_death_and_ends_the_fast_profile() -> None:
     assert ring["n2"].core.profile == "patient"
 
 
+def test_a_checker_that_finds_a_slow_link_asks_all_for_patience_until_it_is_over() -> None:
+    ring = a_ring("subsecond", 8)
+    links = [pair for other in ring.nodes.keys() - {"n5"} for pair in (("n5", other), (other, "n5"))]
+    for pair in links:
+        ring.link(*pair, delay_s=0.3)
+    ring.run(3)
+    assert all(node.core.members.asking_patience() for node in ring.nodes.values())
+    for pair in links:
+        ring.link(*pair, delay_s=0.001)
+    ring.run(BACK_OFF_S + 5)
+    assert not any(node.core.members.asking_patience() for node in ring.nodes.values())
+
+
 def test_a_member_that_hears_nobody_is_isolated_from_its_first_verdict() -> None:
     ring = a_ring("patient", 5)
     cut_off(ring, "n1", 20)
