@@ -109,6 +109,9 @@ class BgpSimulator:
         held = frozenset(address for one in services.values() for address in one.addresses)
         namespaces, nodes = labels_of(facts.namespaces), labels_of(facts.nodes)
         members = world.cluster.members
+        labelled = {  # The election has kept only the labels that layer 2 selects.
+            name: msgspec.structs.replace(one, labels=(nodes or {}).get(name, {})) for name, one in world.cluster.nodes.items()
+        }
         places: dict[NodeName, NodeRoutes] = {}
         tables: dict[object, RouteTable] = {}
         clusters: list[Cluster] = []
@@ -127,7 +130,7 @@ class BgpSimulator:
             config = configured.config
             cluster = next((one for one in clusters if one.config == config), None)
             if cluster is None:
-                clusters.append(cluster := msgspec.structs.replace(world.cluster, config=config))
+                clusters.append(cluster := msgspec.structs.replace(world.cluster, config=config, nodes=labelled))
             peerings_here = resolve_peerings(
                 config, _with_assumed_routers(known or _with_assumed_devices(site, config), config)
             )

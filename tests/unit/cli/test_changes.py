@@ -71,6 +71,14 @@ def test_a_node_that_goes_is_missed_by_its_routers() -> None:
     assert [(one.after.routers, one.why) for one in found.effects] == [({"tor": ("n2", "n3")}, "n1 has no running speaker")]
 
 
+def test_a_label_that_only_bgp_selects_counts() -> None:
+    chosen = an_advertisement("bgp", "BGPAdvertisement", nodeSelectors=[{"matchLabels": {"rack": "2"}}])
+    facts = a_cluster(*BY_BGP, a_peer())
+    found = outcome(facts, applied(facts, [chosen, {"kind": "Node", "metadata": {"name": "n2", "labels": {"rack": "2"}}}]))
+    assert found is not None
+    assert [one.after.routers for one in found.effects] == [{"tor": ("n2",)}]
+
+
 def test_an_unhealthy_node_is_predicted_to_keep_the_route_that_only_it_has() -> None:
     health = dict.fromkeys(("n2", "n3"), NodeHealth(bgp=True, peers_down=(peer_id("uplink"),)))
     health["n1"] = NodeHealth((Fault(Check.KUBE_PROXY_FAILING),), bgp=True)
