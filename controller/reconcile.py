@@ -88,7 +88,9 @@ class Reconciler:
         while True:
             await self._until_due()
             if self._pool_changes is not None and self._pool_changes.needs_check(asked_at := _elapsed()):
-                intact = await installation.is_intact(self._client, self.configuration.namespace)
+                intact = not self._stores.pools.kind_removed and await installation.is_intact(
+                    self._client, self.configuration.namespace
+                )
                 self._pool_changes.checked(_elapsed() if intact is None else asked_at, installed=intact)
             if not self._resync and self._may_be_a_restore():
                 await self.retention_store.refresh()

@@ -208,7 +208,15 @@ def _tasks(
     services = Reflector(
         client, observe.REDUCED_SERVICES, stores.services, fingerprint=observe.service_fingerprint, **consistent
     )
-    pools = Reflector(client, IP_ADDRESS_POOLS, stores.pools, fingerprint=observe.pool_fingerprint, namespace=own, **consistent)
+    pools = Reflector(
+        client,
+        IP_ADDRESS_POOLS,
+        stores.pools,
+        fingerprint=observe.pool_fingerprint,
+        namespace=own,
+        follows_crd=True,
+        **consistent,
+    )
     namespaces = Reflector(client, NAMESPACES, stores.namespaces, fingerprint=observe.namespace_fingerprint, **consistent)
     gateways = OptionalWatch(
         client,

@@ -58,7 +58,8 @@ class Reflector(Generic[T]):
 
     With `consistent`, lists reflect all earlier writes; otherwise they come from the watch cache, which is much cheaper but may
     lag. With `batched`, events may be delayed by 50 ms under load, which saves CPU. `long_watches` save requests, and leave it to
-    the client's other reflectors to notice a hung server.
+    the client's other reflectors to notice a hung server. With `follows_crd`, the store is emptied when the kind is no longer
+    served: the API server may end a watch before it has reported the deletions. Otherwise it keeps the last objects.
     """
 
     def __init__(
@@ -78,6 +79,7 @@ class Reflector(Generic[T]):
         consistent: bool = False,
         batched: bool = False,
         long_watches: bool = False,
+        follows_crd: bool = False,
         failures: Failures | None = None,
     ) -> None:
         self.stats = ReflectorStats()
@@ -97,6 +99,7 @@ class Reflector(Generic[T]):
         }
         self._certain = consistent
         self._patient = batched
+        self._follows_crd = follows_crd
         self._watch_range_s = LONG_WATCH_S if long_watches else WATCH_S
         self._lister = Lister(client, resource, self._scope, consistent=consistent)
         self._rng = rng or random
@@ -140,6 +143,10 @@ class Reflector(Generic[T]):
                 self.stats.failures += 1
                 self.stats.last_error = error.message
                 self._check_version_at = 0.0
+            if outcome is Outcome.NO_SUCH_KIND and self._follows_crd and self._store.synced:
+                self._store.kind_removed = True
+                if self._store.replace((), self._safe_fingerprint):
+                    self._dirty.set()
             self._listing_since = None
             if self._list_next and outcome is Outcome.ENDED:
                 step = Step.LIST
@@ -197,7 +204,7 @@ class Reflector(Generic[T]):
         for undecoded in listing.undecoded:
             self._log_undecoded(undecoded)
         self._check_version(listing.resource_version)
-        self._version = listing.resource_version
+        self._version, self._store.kind_removed = listing.resource_version, False
         if self._store.replace(listing.items, self._safe_fingerprint, keep=(each.key for each in listing.undecoded)):
             self._dirty.set()
             if was_stale:

@@ -43,6 +43,8 @@ class Store(Generic[T]):
     """Objects by key. `synced` becomes true with the first complete list and stays so."""
 
     def __init__(self) -> None:
+        self.kind_removed = False
+        """Whether it is empty because the API server has stopped serving the kind."""
         self.synced = False
         self._objects: dict[ObjectKey, T] = {}
         self._changed: set[ObjectKey] = set()

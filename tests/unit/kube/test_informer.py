@@ -14,7 +14,7 @@ from kube.errors import Gone
 from kube.informer import Reflector
 from kube.objects import ObjectKey, Service
 from kube.resources import SERVICES
-from kube.retry import Backoff
+from kube.retry import Backoff, Outcome
 from kube.store import Store
 from lab.waiting import until
 from tests.patience import PATIENCE_S
@@ -36,6 +36,7 @@ class Mirror:
         fingerprint: Callable[[Service], object] = lambda view: view.spec,
         *,
         consistent: bool = True,
+        follows_crd: bool = False,
     ) -> None:
         self.store: Store[Service] = Store()
         self.dirty = asyncio.Event()
@@ -50,6 +51,7 @@ class Mirror:
             rng=random.Random(1),  # noqa: S311 - a seed, so that a failure can be repeated
             backoff=backoff,
             consistent=consistent,
+            follows_crd=follows_crd,
         )
 
     async def has(self, *names: str) -> None:
@@ -58,9 +60,9 @@ class Mirror:
 
 
 @asynccontextmanager
-async def mirroring(url: str, backoff: Backoff = QUICK, *, consistent: bool = True) -> AsyncIterator[Mirror]:
+async def mirroring(url: str, backoff: Backoff = QUICK, **options: bool) -> AsyncIterator[Mirror]:
     async with connected(url) as client, asyncio.TaskGroup() as group:
-        mirror = Mirror(client, backoff, consistent=consistent)
+        mirror = Mirror(client, backoff, **options)
         task = group.create_task(mirror.reflector.run(), name="reflector")
         try:
             yield mirror
@@ -317,6 +319,29 @@ async def test_a_kind_that_does_not_exist_yet_is_waited_for() -> None:
     async with responding(answer) as server, mirroring(server.url) as mirror:
         await mirror.has("a")
         assert server.paths()[:4] == ["GET"] * 4
+
+
+@pytest.mark.parametrize("follows_crd", [False, True])
+async def test_a_kind_that_goes_between_two_watches_empties_the_store_only_on_request(follows_crd: bool) -> None:
+    served = True
+
+    async def answer(request: Request, line: Line) -> None:
+        if not served:
+            await line.answer(404, b"404 page not found\n")
+        elif request.is_watch:
+            await line.begin()
+            await line.end()
+        else:
+            await line.answer(200, listing(1, service("a", 1)))
+
+    async with responding(answer) as server, mirroring(server.url, follows_crd=follows_crd) as mirror:
+        await mirror.has("a")
+        served = False
+        await until(lambda: mirror.reflector.stats.last_outcome is Outcome.NO_SUCH_KIND)
+        assert (len(mirror.store), mirror.store.kind_removed) == ((0, True) if follows_crd else (1, False))
+        served = True
+        await mirror.has("a")
+        assert not mirror.store.kind_removed
 
 
 async def test_who_waits_for_a_lost_server_is_woken_when_it_answers_another() -> None:
