@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+import weakref
 from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
@@ -30,6 +31,8 @@ class RecordingWire:
         self.groupless: OSError | None = None
         self._incoming: list[bytes] = []
         self._near, self._far = socket.socketpair()
+        for one in (self._near, self._far):  # If a test leaves them open, the warning would fail whichever test runs later.
+            weakref.finalize(self, one.close)
 
     def fileno(self) -> int:
         return self._near.fileno()

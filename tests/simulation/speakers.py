@@ -11,6 +11,7 @@ import asyncio
 import gc
 import math
 import random
+from collections import Counter
 from collections.abc import Callable
 from contextvars import Context as Variables
 from contextvars import ContextVar, copy_context
@@ -141,11 +142,13 @@ class Wire(RecordingWire):
     def send(self, frame: bytes) -> None:
         if self._host.reachable(self.name) and self._site.interface_of(ip := ip_address(frame[28:32])) == self.name:
             self._site.claims(ip, self._site.hosts[f"n{frame[27]}"])
+            self._site.in_flight[ip] += 1
             self._site.loop.call_later(
                 0.0003, self._deliver, Claimed(address=ip, mac=frame[22:28], interface=self.name, to_all=True)
             )
 
     def _deliver(self, claimed: Claimed) -> None:
+        self._site.in_flight[claimed.address] -= 1
         for host in self._site.answering(claimed.address):
             if host is not self._host:
                 host.speaker.ownership.on_claim(claimed)
@@ -236,6 +239,8 @@ class Site:
         self.home = {self._an_ip_of(host, net): host for net in SUBNETS.values() for host in self.hosts.values()}
         self.owner: dict[IPv4Address, Host] = {}
         self.moves: list[tuple[float, str, str, str]] = []
+        self.in_flight: Counter[IPv4Address] = Counter()
+        """The announcements that the other speakers have not received yet."""
         self.withdrawals: list[tuple[float, str, str]] = []
         self.log: list[str] = []
         self._watching: list[asyncio.Task[None]] = []
@@ -359,7 +364,7 @@ class Site:
                 if host.speaker is None or host.speaker.reconciler.plan_pending():
                     continue
                 for ip in host.speaker.ownership.owned():
-                    if host is not self.home[ip] and host.reachable(self.interface_of(ip)):
+                    if host is not self.home[ip] and host.reachable(self.interface_of(ip)) and not self.in_flight[ip]:
                         self.claims(ip, host)
                 world = host.speaker.reconciler.world
                 if seen.get(host) is not world and host.reachable():

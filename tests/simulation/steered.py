@@ -127,9 +127,11 @@ class SteeredSite(Site):
 
     def policies(self, host: Host) -> dict:
         """Return what the host's rules say. Those of a speaker stay until the next one has loaded its own."""
-        forwarder = host.speaker and host.speaker.steering.steering._forwarder
-        if forwarder and forwarder.loaded:
-            self._policies[host] = forwarder.loaded
+        if host.speaker:
+            steering = host.speaker.steering.steering
+            forwarder = steering._forwarder
+            if forwarder.loaded or (steering.kernel._forwarding.loaded and not forwarder.inherited):
+                self._policies[host] = forwarder.loaded
         return self._policies.get(host, {}) if host in self.tables else {}
 
     def connect(self, ip: IPv4Address) -> tuple[Flow, Host]:
