@@ -322,7 +322,7 @@ async def test_a_kind_that_does_not_exist_yet_is_waited_for() -> None:
 
 
 @pytest.mark.parametrize("follows_crd", [False, True])
-async def test_a_kind_that_goes_between_two_watches_empties_the_store_only_on_request(follows_crd: bool) -> None:
+async def test_a_kind_that_goes_between_two_watches_empties_the_store_only_on_request(*, follows_crd: bool) -> None:
     served = True
 
     async def answer(request: Request, line: Line) -> None:
