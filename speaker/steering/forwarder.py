@@ -135,11 +135,11 @@ class Forwarder:
         if self.census.answered(message):
             held = {ip for ip, mask in masks.items() if mask}
             self._ask({other: held - self.census.asked[other] for other in message.others}, now)
-        if message.buckets is None:  # Release 0.4 does not count the connections of an IP that it still announces.
+        if message.buckets is None:
             for address, holders in self.holders.items():
                 if node in holders.draining:
-                    done = not message.connections.get(str(address)) and now - holders.draining[node].since >= 2 * CENSUS_S
-                    masks[address] = 0 if done else holders.buckets_of(node)
+                    stays = message.connections.get(str(address)) or _may_still_announce(node, holders, now)
+                    masks[address] = holders.buckets_of(node) if stays else 0
         for address, mask in masks.items():
             if (found := self._holders(address)) is None or self._fault(node, address):
                 continue
@@ -316,3 +316,13 @@ class Forwarder:
         known = [node for node, one in holders.draining.items() if node != self._me and one.confirmed]
         udp = bool(known or self._me in holders.draining) and all(map(returns_udp, known))
         return self._neighbors.policy(address, holders, shared=address in self._shares or len(holders.rings) > 1, udp=udp)
+
+
+def _may_still_announce(node: NodeName, holders: Holders, now: float) -> bool:
+    """Return whether a speaker of release 0.4 may have connections that it has not counted, because it still announces the IP.
+
+    If it is not in the ring, it resets what it gets. So it is no longer guessed once another node is known to have had the IP.
+    """
+    one = holders.draining[node]
+    likely = one.confirmed or not any(other.confirmed for other in holders.draining.values())
+    return likely and now - one.since < 2 * CENSUS_S

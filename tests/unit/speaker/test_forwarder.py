@@ -147,6 +147,15 @@ def test_a_speaker_of_release_0_4_drains_when_its_count_is_zero_but_not_on_an_ea
         assert bool(node.step()) == passes
 
 
+def test_a_speaker_of_release_0_4_that_never_had_the_ip_gets_no_packets_after_a_known_move() -> None:
+    node = after_a_move()
+    passing = node.step()
+    node.forwarder.announcing([VIP], node.hosts, node.now)
+    assert THIRD in node.forwarder.holders[VIP].draining, "it is a guess"
+    node.hears(Answer(THIRD, {}))
+    assert node.step() == passing
+
+
 def test_a_previous_owner_reports_its_connections_and_leaves_when_it_has_none_and_no_longer_answers_arp() -> None:
     node = after_a_move(FIRST)
     assert node.step() == [Route(ALL, None, None, 1)], "the new owner may have no rules yet"
