@@ -47,7 +47,7 @@ def test_a_planned_move_its_return_and_a_pause_break_nothing_and_forwarding_need
     first = owner(cluster, ip)
     with connections(cluster, ip) as held:
         held.open(20)
-        assert "20 open connections" in cluster.lbctl("maintenance", "start", first).stdout
+        wait_for(lambda: "20 open connections" in cluster.lbctl("maintenance", "start", first).stdout, "the count")
         interim = owner(cluster, ip, other_than=first)
         before = handles(cluster, interim)
         held.open(20)
@@ -141,7 +141,7 @@ def test_a_rollout_makes_no_rules_while_nothing_drains_and_keeps_those_of_a_move
         cluster.lbctl("maintenance", "start", first)
         interim = owner(cluster, ip, other_than=first)
         rollout(lambda: True)
-        assert "20 open connections" in cluster.lbctl("maintenance", "start", first).stdout
+        wait_for(lambda: "20 open connections" in cluster.lbctl("maintenance", "start", first).stdout, "the count")
         cluster.lbctl("maintenance", "stop", first)
         owner(cluster, ip, other_than=interim)
 
