@@ -130,9 +130,9 @@ class Peers:
             self.macs = MappingProxyType({**self.macs, info.node: info.macs})
         self._lost.pop(info.node, None)
         lost_us = self._me in info.lost and (before is None or self._me not in before.lost)
-        self.healed_partitions += info.announcing and (
-            returns or lost_us or (appears and info.node not in self.present_at_start)
-        )
+        newcomer = before is None and info.node not in self.present_at_start
+        if info.announcing and (returns or lost_us or newcomer):
+            self.healed_partitions += 1
         return info.announcing and (appears or lost_us)
 
 

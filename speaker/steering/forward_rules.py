@@ -224,9 +224,8 @@ class _Table:
     def _route(self, family: _Family, device: Device, route: Route, policy: Policy, protocol: str) -> str:
         """Return the verdict for a packet whose connection is not known here."""
         rules, ttl, shared, search = [], family.ttl, policy.shared, protocol == "tcp" or policy.udp
-        if (
-            route.size
-        ):  # A node in the ring takes the new connections that reach it, of a share only if its holder returns them.
+        # A node in the ring takes the new connections that reach it, of a share only if its holder returns them.
+        if route.size:
             rules.append(f"{_SYN} {ttl} < {TO_HOLDER - 1} accept" if shared and route.holder else f"{_SYN} accept")
         if route.holder is not None and (shared or search):
             rules.append(f"{ttl} >= {TO_HOLDER - 1} {self._pass(family, device, route.holder, TO_HOLDER)}")

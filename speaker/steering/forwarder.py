@@ -321,7 +321,7 @@ class Forwarder:
 def _may_still_announce(node: NodeName, holders: Holders, now: float) -> bool:
     """Return whether a speaker of release 0.4 may have connections that it has not counted, because it still announces the IP.
 
-    If it is not in the ring, it resets what it gets. So it is no longer guessed once another node is known to have had the IP.
+    One that never had the IP resets the packets that it is passed, so a guess is dropped once another node is known to have had it.
     """
     one = holders.draining[node]
     likely = one.confirmed or not any(other.confirmed for other in holders.draining.values())
