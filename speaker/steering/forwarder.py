@@ -6,7 +6,7 @@ A move that this speaker has seen needs no confirmation. When it starts or was c
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Collection, Container, Iterable, Mapping
 from ipaddress import ip_address
 from typing import Final
@@ -56,6 +56,8 @@ class Forwarder:
         """The IPs that may not be announced yet, each with its deadline."""
         self.handing_over: Container[IPAddress] = ()
         """The IPs for which this node still answers until their new owner announces them. It may get connections yet."""
+        self.early: deque[Query] = deque(maxlen=16)
+        """Queries that have overtaken the news of their sender's join. The first step() after it answers them."""
         self.census = Census(world.me, self.holders)
         self._me, self._world, self._plan = world.me, world, plan
         self._hosts = Presence()
@@ -117,18 +119,19 @@ class Forwarder:
     def received(self, message: Query | Answer, hosts: Presence, now: float) -> None:
         """Handle a message of another speaker."""
         self._hosts = hosts
-        if not self.enabled or message.node not in self._hosts.members:
-            return
         if isinstance(message, Query):
             self._on_query(message)
-        else:
+        elif self.enabled and message.node in hosts.members:
             self._on_answer(message, now)
 
     def _on_query(self, message: Query) -> None:
-        asked = {ip_address(one) for one in message.addresses}
-        for address in () if message.joining else asked & self.holders.keys():
-            self.holders[address].joining.discard(message.node)
-        self.census.answer(message.node, {ip: self._winners.get(ip) == self._me for ip in asked})
+        if message.node not in self._hosts.members:
+            self.early.append(message)
+        elif self.enabled:
+            asked = {ip_address(one) for one in message.addresses}
+            for address in () if message.joining else asked & self.holders.keys():
+                self.holders[address].joining.discard(message.node)
+            self.census.answer(message.node, {ip: self._winners.get(ip) == self._me for ip in asked})
 
     def _on_answer(self, message: Answer, now: float) -> None:
         node, masks = message.node, message.masks()
@@ -168,6 +171,8 @@ class Forwarder:
         self._hosts, was_alone, self._alone = hosts, self._alone, hosts.alone
         if not self.enabled:
             self.holders.clear()
+        for _ in range(len(self.early)):
+            self._on_query(self.early.popleft())
         if hosts.alone and not was_alone:  # On its return this node may answer ARP before it knows who stood in.
             self._guess([*self._plan.layer2(), *self._shares], now)
         for address, holders in self.holders.items():

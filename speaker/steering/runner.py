@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import heapq
-from collections import deque
 from collections.abc import Callable, Collection, Container, Mapping
 from typing import Final
 
@@ -58,7 +57,6 @@ class Steering:
         self._forwarder = Forwarder(observer.world, plan)
         self._avoider = Avoider()
         self.kernel = Kernel(self._forwarder, self._step)
-        self._early: deque[census.Query] = deque(maxlen=16)  # A starting speaker's question can overtake the news of its join.
         self._complete = self._ready = False
         self._gap = ""
         self._gap_inputs: tuple[object, ...] = ()
@@ -100,17 +98,12 @@ class Steering:
         return self._forwarder.held.get(address, 0.0) > self._now()
 
     def _on_event(self, event: MemberEvent) -> None:
-        soon = asyncio.get_running_loop().call_soon  # An exception would stop memberlist.
         if isinstance(event, MessageReceived) and (message := census.decode(event.payload)):
-            soon(self._received, message)
-        elif isinstance(event, Joined):
-            for query in [one for one in self._early if one.node == event.member.name]:
-                self._early.remove(query)
-                soon(self._received, query)
+            asyncio.get_running_loop().call_soon(self._received, message)  # An exception would stop memberlist.
+        elif isinstance(event, Joined) and self._forwarder.early:
+            self._step_soon()
 
     def _received(self, message: census.Query | census.Answer) -> None:
-        if isinstance(message, census.Query) and message.node not in self._hosts.members:
-            self._early.append(message)
         self._forwarder.received(message, self._presence(), self._now())
         self._step_soon()
 

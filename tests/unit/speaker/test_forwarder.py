@@ -104,6 +104,19 @@ def test_a_starting_speaker_makes_rules_unless_the_runner_up_denies_having_had_t
     assert not node.forwarder.held
 
 
+def test_a_query_that_overtakes_the_join_of_its_sender_is_answered_once_after_it() -> None:
+    node = Node(SECOND)
+    node.hosts = Presence(members={THIRD})
+    node.elect(SECOND, THIRD)
+    node.step(HOLD_S)
+    answers = node.hears(Query(FIRST, (str(VIP),), joining=True))
+    node.step()
+    assert answers == []
+    node.hosts = Presence(members={FIRST, THIRD})
+    node.step()
+    assert [(to, one.masks()) for to, one in answers] == [(FIRST, {VIP: ALL})]
+
+
 def test_a_speaker_takes_over_the_rules_of_its_predecessor() -> None:
     node = Node(SECOND, inherited={VIP, IPS[FIRST]})
     node.elect(SECOND, THIRD)
