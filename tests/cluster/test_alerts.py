@@ -96,7 +96,7 @@ def test_no_chart_option_fires_an_alert(empty_cluster: Cluster, tmp_path: Path) 
 
 
 @long
-@pytest.mark.skipif(not (METALLB.offered() or "METALLB_BIN" in os.environ), reason="MetalLB's own programs need Go")
+@pytest.mark.skipif(not (METALLB.offered() or "METALLB_BIN" in os.environ), reason="make test-long builds MetalLB, with Go")
 def test_a_migration_from_metallb_leaves_no_alert(empty_cluster: Cluster, tmp_path: Path) -> None:
     cluster = empty_cluster
     cluster.kubectl("delete", "--raw", "/api/v1/namespaces/default/events")
