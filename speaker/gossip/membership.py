@@ -394,6 +394,11 @@ class Membership:
         if self._agent is not None:
             (self._agent.send_reliably if reliably else self._agent.send)(to, payload)
 
+    def send_info(self, node: NodeName) -> None:
+        """Send this speaker's SpeakerInfo to a member that may have missed its broadcast."""
+        if member := self.view.others.get(node):
+            self.send(effects.Endpoint(member.address, member.port), self._local_info.encoded)
+
     def set_meta(self, meta: bytes) -> None:
         """Publish this member's metadata."""
         self._config = replace(self._config, meta=meta)

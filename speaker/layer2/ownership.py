@@ -68,7 +68,8 @@ class MoveListener(Protocol):
 class Ownership:
     """The IPs of this node. `plan` gives the interfaces of each; `dirty` is set to wake the reconcile loop.
 
-    `repeat_s` is the interval of periodic announcements; 0 disables them.
+    `repeat_s` is the interval of periodic announcements; 0 disables them. `on_silent_successor` is called when a handover has
+    timed out: after a partition the successor may not know that this node has announced its IPs.
     """
 
     def __init__(
@@ -83,6 +84,7 @@ class Ownership:
         *,
         repeat_s: float = 0,
         moves: MoveListener | None = None,
+        on_silent_successor: Callable[[NodeName], None] = lambda _: None,
     ) -> None:
         self._plan = plan
         self._gossip = gossip
@@ -93,6 +95,7 @@ class Ownership:
         self._loop = asyncio.get_running_loop()
         self._engine = Engine(counters, log, open_socket, on_claim=self.on_claim, on_change=dirty.set, repeat_s=repeat_s)
         self._handover = Handover()
+        self._on_silent_successor = on_silent_successor
         self._moves = moves
         if moves is not None:
             self._engine.before_announcing, self._engine.is_held = moves.announcing, moves.is_held
@@ -250,6 +253,8 @@ class Ownership:
                 cause=one.cause.value,
                 waited_s=round(one.waited_s, 4),
             )
+        for node in sorted({one.to for one in released if one.cause is Cause.SUCCESSOR_SILENT}):
+            self._on_silent_successor(node)
         if not self._handover:
             self._handed_over.set()
 

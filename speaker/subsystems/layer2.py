@@ -39,6 +39,7 @@ class Layer2Subsystem:
             context.dirty,
             repeat_s=context.settings.gratuitous_interval_s,
             moves=steering,
+            on_silent_successor=membership.send_info,
         )
         self.conflict_detector = ConflictDetector(
             context.me,

@@ -173,6 +173,7 @@ class Speaker:
             context.dirty,
             wires,
             moves=steering,
+            on_silent_successor=membership.send_info,
         )
         self.reconciler = Reconciler(
             context.plan,

@@ -307,3 +307,30 @@ def test_a_survivor_on_the_network_takes_over_from_two_dead_nodes(monkeypatch):
             assert set(site.owner.values()) == {site.hosts["n3"]}
 
     run(main)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_an_owner_announces_again_after_a_partition_although_its_own_path_heals_last(seed, monkeypatch):
+    """n2 hears of n1's return from n3, and misses n1's broadcasts: a neighbor entry can take a second longer to resolve."""
+
+    def set_path(site: Site, a: Host, b: Host, *, cut: bool) -> None:
+        for one, other in ((a, b), (b, a)):
+            site.network.set_link(one, other, cut=cut)
+
+    async def main():
+        async with a_site(3, seed, monkeypatch) as site:
+            n1, n2, n3 = site.hosts.values()
+            for other in (n2, n3):
+                set_path(site, n1, other, cut=True)
+            await asyncio.sleep(90)
+            site.owner = dict.fromkeys(site.home, n1)
+            assert all(n1 in site.answering(ip) for ip in site.home)
+            set_path(site, n1, n3, cut=False)
+            while n1.speaker.membership.memberlist.view.others.keys() != {"n2", "n3"}:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+            await asyncio.sleep(0.9)
+            set_path(site, n1, n2, cut=False)
+            await asyncio.sleep(1)
+            assert site.owner == site.home
+
+    run(main)
