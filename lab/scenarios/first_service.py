@@ -21,8 +21,8 @@ from lab.waiting import until
 
 LIMIT_S = 60.0
 REQUEST_INTERVAL_S = 0.002
-PAUSE_S = 0.3
-"""The pause between two runs, so that none is delayed by the clean-up of the previous one."""
+PAUSE_S = 2.2
+"""The pause between two runs. They get the same IP, and kube-proxy's rules for it, which change once a second, must be gone."""
 
 
 class FirstService(msgspec.Struct, frozen=True, kw_only=True):
