@@ -54,7 +54,7 @@ test: set-up-tests  ## lint, and all but the long tests and the upgrades; 30 min
 	@echo 'Running in parallel, with output as each part ends: the real cluster; the lab and interop tests; lint, unit and integration tests.'
 	@$(MAKE) --no-print-directory --jobs=3 --keep-going --output-sync=target $(SET_UP_DONE) test-cluster test-lab lint test-units test-parts
 
-test-all: set-up-tests  ## everything, for hours: the real cluster with the oldest Kubernetes and with nftables, then test-long
+test-all: set-up-tests  ## everything, in 90 minutes or more: the real cluster with the oldest Kubernetes and with nftables, then test-long
 	@$(MAKE) --no-print-directory --jobs=1 --keep-going $(SET_UP_DONE) test-oldest test-nftables test-long
 
 test-long: set-up-tests  ## `make test` with the long tests, the upgrades and, where Go is installed, MetalLB's own programs

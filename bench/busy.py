@@ -1,4 +1,4 @@
-"""Measures a speaker's CPU and memory in a busy cluster: `python -m bench.busy` (needs root; takes 15 minutes).
+"""Measures a speaker's CPU and memory in a busy cluster: `python -m bench.busy` (needs root; 25 minutes or more).
 
 It creates 10,000 LoadBalancer Services and changes 5,000 endpoints a minute, like constant rollouts. The Services are labeled
 for another service proxy, because kube-proxy would need a whole core for them. With METALLB_BIN (see bench.versus_metallb),

@@ -1,8 +1,8 @@
 """Measures controller failover: `python -m bench.leadership [--durations 2 15]`.
 
 Two controllers run against kube-apiserver. A Service is created right after the leader is killed, and the time until it
-has an IP is printed, also as a fraction of the Lease duration. On SIGTERM the leader releases the Lease, so the duration does
-not matter.
+has an IP is printed, also as a fraction of the Lease duration. On SIGTERM the leader releases the Lease, so only the standby's
+retry period matters.
 """
 
 from __future__ import annotations
