@@ -394,10 +394,14 @@ class Membership:
         if self._agent is not None:
             (self._agent.send_reliably if reliably else self._agent.send)(to, payload)
 
+    def send_to_node(self, node: NodeName, payload: bytes, *, reliably: bool = False) -> None:
+        """Send a message to a node, if it is a member."""
+        if member := self.view.others.get(node):
+            self.send(effects.Endpoint(member.address, member.port), payload, reliably=reliably)
+
     def send_info(self, node: NodeName) -> None:
         """Send this speaker's SpeakerInfo to a member that may have missed its broadcast."""
-        if member := self.view.others.get(node):
-            self.send(effects.Endpoint(member.address, member.port), self._local_info.encoded)
+        self.send_to_node(node, self._local_info.encoded)
 
     def set_meta(self, meta: bytes) -> None:
         """Publish this member's metadata."""

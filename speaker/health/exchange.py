@@ -10,7 +10,7 @@ import msgspec
 
 from config.model import NodeName
 from memberlist import effects
-from memberlist.effects import Endpoint, MemberEvent
+from memberlist.effects import MemberEvent
 from speaker.decide.health import Rules, agreed_rules
 from speaker.decide.world import Speakers
 from speaker.gossip.membership import Membership
@@ -67,8 +67,7 @@ class HealthExchange:
 
     def send(self, node: NodeName, message: messages.Message, *, reliably: bool = False) -> None:
         """Send a message to a node, if it is a member."""
-        if (member := self.membership.view.others.get(node)) is not None:
-            self.membership.send(Endpoint(member.address, member.port), messages.encode(self.me, message), reliably=reliably)
+        self.membership.send_to_node(node, messages.encode(self.me, message), reliably=reliably)
 
     def _publish(self) -> None:
         meta = report.encode(self._own)

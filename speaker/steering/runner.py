@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from config.model import IPAddress, NodeName, ServiceKey
-from memberlist.effects import Endpoint, Joined, MemberEvent, MessageReceived
+from memberlist.effects import Joined, MemberEvent, MessageReceived
 from speaker.decide.health import Steers
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.shares import Shares
@@ -156,9 +156,8 @@ class Steering:
     def _send(self) -> None:
         outbox, self._forwarder.census.outbox = self._forwarder.census.outbox, []
         for node, message in outbox:
-            if member := self._hosts.members.get(node):
-                payload = msgspec.json.encode(message)
-                self._membership.send(Endpoint(member.address, member.port), payload, reliably=len(payload) > DATAGRAM_MAX)
+            payload = msgspec.json.encode(message)
+            self._membership.send_to_node(node, payload, reliably=len(payload) > DATAGRAM_MAX)
 
     def _report(self) -> None:
         forwarder, kernel, world = self._forwarder, self.kernel, self._observer.world
