@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from config.model import PoolName
-from controller.run import COMPONENT, serve
+from controller.run import serve
 from controller.settings import Settings, settings
 from kube import objects
 from kube.client import KubeClient, PatchKind
@@ -103,10 +103,10 @@ class Cluster:
         return await until(there)
 
     async def events(self, name: str, namespace: str = "default") -> list[tuple[str, str, str]]:
-        """Type, reason and message of the controller's Events about an object, oldest first."""
-        ours = f"involvedObject.name={name},source={COMPONENT}"  # The API server writes Events about Services too.
-        some, _ = await self.client.list(EVENTS, namespace=namespace, field_selector=ours)
-        documents = sorted((one.document for one in some), key=lambda one: int(one["metadata"]["resourceVersion"]))
+        """Type, reason and message of our Events about an object, oldest first. The API server writes Events too."""
+        some, _ = await self.client.list(EVENTS, namespace=namespace, field_selector=f"involvedObject.name={name}")
+        ours = (one.document for one in some if one.document["reportingComponent"].startswith("metallb-"))
+        documents = sorted(ours, key=lambda one: int(one["metadata"]["resourceVersion"]))
         return [(one["type"], one["reason"], one["message"]) for one in documents]
 
     async def event(self, name: str, reason: str, namespace: str = "default") -> str:
