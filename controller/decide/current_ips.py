@@ -151,6 +151,7 @@ def _needs_first_address(service: Service, ledger: Ledger) -> Decision | NeedsAl
 
 def _check_current(service: Service, assumed: Recorded, ledger: Ledger) -> Decision | NeedsAllocation:
     """Check the family of a Service's IPs; it keeps them if they are still valid, and otherwise needs new ones."""
+    assumed = msgspec.structs.replace(assumed, plain=True)  # A hostname or ipMode goes even if the request is refused.
     held, family = assumed.addresses, family_of(service.cluster_ips)
     events: NeedsAllocation = ()
     if family_of(held) is None:

@@ -1041,6 +1041,16 @@ class TestOverwrittenStatus:
         service = self.overwritten(self.second_in_the_pool(), "192.0.2.1", condition=condition)
         assert ips(change(planner(), service)["web"]) == own
 
+    @pytest.mark.parametrize("refused", [{"problem": "unreadable"}, {"cluster_ips": "10.96.0.1 10.96.0.2"}])
+    def test_a_refused_service_without_a_condition_is_restored_in_one_write(self, refused: dict[str, Any]) -> None:
+        service = a_service(holds="10.0.0.1", pool="default", plain=False, **refused)
+        made = planner(service)
+        write = made.pending(service.key)
+        assert write is not None
+        assert (write.after.addresses, write.after.plain) == (addresses("10.0.0.1"), True)
+        change(made, seen(made, "web"))
+        assert made.pending(service.key) is None
+
     def test_a_user_may_write_another_ip_of_a_pool(self) -> None:
         made = self.second_in_the_pool()
         decision = change(made, self.overwritten(made, "10.0.0.3"))["web"]
