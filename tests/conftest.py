@@ -22,8 +22,8 @@ from hypothesis import HealthCheck, settings
 from tests.parity.plugin import PAGES, Parity
 from tests.programs import METALLB, has_history
 
-# The machine is shared: how long an example takes says nothing.
-settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+# Seeded, so that a run can be repeated. The machine is shared: how long an example takes says nothing.
+settings.register_profile("untimed", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("untimed")
 # Among thousands of collected tests, looking for garbage as often as usual takes a tenth of a run.
 gc.set_threshold(50_000, 20, 50)
