@@ -57,7 +57,10 @@ def owner(cluster: Cluster, ip: str, *, other_than: str = "") -> str:
     def found() -> str | None:
         return cluster.curl(ip) and (node := cluster.announcer(ip)) != other_than and node
 
-    return wait_for(found, f"an owner of {ip}", retry=CommandError)
+    node = wait_for(found, f"an owner of {ip}", retry=CommandError)
+    # A request that came before kube-proxy's rules left an entry without NAT, which fails the next connection from that port.
+    cluster.run(node, "conntrack", "--delete", "--proto=tcp", "--state=SYN_SENT", f"--reply-src={ip}", check=False)
+    return node
 
 
 def wait_until_all_succeed(cluster: Cluster, ip: str) -> None:
