@@ -84,7 +84,9 @@ def test_a_killed_speaker_a_rollout_maintenance_and_a_pause_break_nothing(cluste
 
     with connections(cluster, ip) as held:
         held.open(30)
+        containers, before = cluster.hosts[first].containers, set(cluster.hosts[first].containers())
         cluster.kill_container(first, "speaker")
+        wait_for(lambda: in_use() and containers().keys() - before, "a new container")
         wait_for(lambda: in_use() and cluster.rolled_out(NAMESPACE), "the speaker", retry=CommandError)
         cluster.kubectl("rollout", "restart", "daemonset/speaker", "-n", NAMESPACE)
         wait_for(lambda: in_use() and cluster.rolled_out(NAMESPACE), "the rollout", retry=CommandError)
