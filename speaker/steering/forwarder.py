@@ -57,7 +57,7 @@ class Forwarder:
         self.handing_over: Container[IPAddress] = ()
         """The IPs for which this node still answers until their new owner announces them. It may get connections yet."""
         self.early: deque[Query] = deque(maxlen=16)
-        """Queries that have overtaken the news of their sender's join. The first step() after it answers them."""
+        """Queries that step() answers later: their sender's join is not known yet, or this speaker is still starting."""
         self.census = Census(world.me, self.holders)
         self._me, self._world, self._plan = world.me, world, plan
         self._hosts = Presence()
@@ -125,7 +125,8 @@ class Forwarder:
             self._on_answer(message, now)
 
     def _on_query(self, message: Query) -> None:
-        if message.node not in self._hosts.members:
+        """Before its first plan a speaker would deny its node's connections. With inherited rules it would break the rings."""
+        if message.node not in self._hosts.members or not self._planned or self.inherited:
             self.early.append(message)
         elif self.enabled:
             asked = {ip_address(one) for one in message.addresses}
@@ -241,11 +242,11 @@ class Forwarder:
             self._weights |= one.weights
             if self._planned:
                 self._holders(address)
-            # A share that this node cannot serve yet stays with its last holder, the only one that expects it back.
-            others = {node: weight for node, weight in one.weights.items() if node != self._me or not one.waiting}
-            holders = self.holders.setdefault(address, Holders(self._me, buckets.assign(others or one.weights)))
+            holders = self.holders.setdefault(address, Holders(self._me, one.assignment))
             holders.rehash(by_client=one.by_client, now=now)
-            self._move(address, {node: mask for node, mask in one.assignment.items() if node in others}, now)
+            # A share that this node cannot serve yet stays with its last holder, the only one that expects it back.
+            taken = {node: mask for node, mask in one.assignment.items() if node != self._me or not one.waiting}
+            self._move(address, taken, now)
 
     def _forget(self, before: Decision, after: Decision | None) -> None:
         for address in set(before.addresses).difference(after.addresses if after else ()):

@@ -97,6 +97,21 @@ def test_a_crash_and_a_rollout_break_nothing_and_without_shares_make_no_rules_an
     run(scenario)
 
 
+def test_a_crashed_speaker_that_is_asked_before_it_has_joined_everyone_keeps_its_nodes_connections(monkeypatch):
+    async def scenario():
+        async with a_site(0, monkeypatch, shared=True) as (site, clients, _):
+            host, far = site.hosts["n1"], site.hosts["n3"]
+            clients.connect(12)
+            await site.kill(host)
+            await asyncio.sleep(2)
+            site.network.set_link(host, far, delay_s=0.04)
+            site.start(host)
+            await asyncio.sleep(5)
+            assert not clients.reset
+
+    run(scenario)
+
+
 @each_site
 def test_no_sequence_of_planned_moves_breaks_a_connection(seed, shared, monkeypatch):
     async def scenario():

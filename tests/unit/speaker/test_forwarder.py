@@ -117,6 +117,23 @@ def test_a_query_that_overtakes_the_join_of_its_sender_is_answered_once_after_it
     assert [(to, one.masks()) for to, one in answers] == [(FIRST, {VIP: ALL})]
 
 
+@pytest.mark.parametrize("inherited", [(), {VIP}])
+def test_a_starting_speaker_answers_only_when_it_has_a_plan_and_its_own_rules(inherited) -> None:
+    node = Node(FIRST, inherited=inherited)
+    outbox = node.hears(Query(SECOND, (str(VIP),), joining=True))
+
+    def answers() -> list:
+        node.step(CENSUS_S)
+        return [(to, one.masks()) for to, one in outbox if isinstance(one, Answer)]
+
+    assert answers() == []
+    node.elect(*IPS)
+    if inherited:
+        assert answers() == []
+        node.forwarder.has_loaded(node.forwarder.policies, node.now)
+    assert answers() == [(SECOND, {VIP: ALL})]
+
+
 def test_a_speaker_takes_over_the_rules_of_its_predecessor() -> None:
     node = Node(SECOND, inherited={VIP, IPS[FIRST]})
     node.elect(SECOND, THIRD)
@@ -229,6 +246,13 @@ def test_a_share_goes_back_to_its_last_holder_until_kube_proxy_is_ready() -> Non
     assert [one.holder for one in node.step() if one.buckets & own] == [IPS[SECOND]]
     node.elect(SECOND, THIRD, shares={VIP: replace(shares, waiting=False)})
     assert Route(own, None, IPS[SECOND], 2) in node.step(CENSUS_S)
+
+
+def test_a_restarted_speaker_keeps_its_share_while_it_asks_kube_proxy() -> None:
+    node, shares = Node(THIRD, inherited={VIP}), Shares(dict.fromkeys(IPS, 1), waiting=True)
+    node.elect(*IPS, shares={VIP: shares})
+    passed_on = {one.holder: one.buckets for one in node.step() if one.holder}
+    assert passed_on == {IPS[other]: shares.assignment[other] for other in (FIRST, SECOND)}
 
 
 def test_a_change_of_affinity_puts_every_node_into_every_ring() -> None:
