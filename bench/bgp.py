@@ -42,7 +42,7 @@ from lab.scenarios.stage import NAMESPACE, Stage
 from lab.waiting import until
 from speaker.bgp.model import Neighbor, Prefix, Route
 from speaker.bgp.supervisor import Supervisor
-from speaker.children.child import Spawner
+from speaker.processes.child import Spawner
 from telemetry.log import get_logger
 
 ROOT: Final = Path(__file__).parents[1]

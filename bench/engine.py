@@ -24,7 +24,7 @@ from speaker.decide.backlog import SERVICES_PER_BATCH
 from speaker.layer2.host.links import LinkWatch
 from speaker.layer2.responder.engine import Engine
 from speaker.layer2.responder.request_sampler import RequestSampler
-from speaker.metrics import Metrics
+from speaker.reporting.metrics import Metrics
 
 PORT: Final = InterfaceName("port")
 BASE: Final = int(IPv4Address("198.18.0.0"))

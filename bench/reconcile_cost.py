@@ -22,13 +22,13 @@ from config.model import InterfaceName, NodeName
 from kube import objects, resources
 from kube.error_isolation import Failures
 from kube.store import Store
-from speaker import cache_transform, status_view
 from speaker.decide import election
 from speaker.decide.backlog import Backlog, Changes
 from speaker.decide.plan import Plan, decide
 from speaker.decide.world import Link
-from speaker.observe import Observer
-from speaker.stores import (
+from speaker.inputs import cache_transform
+from speaker.inputs.observe import Observer
+from speaker.inputs.stores import (
     Stores,
     config_fingerprint,
     namespace_fingerprint,
@@ -36,6 +36,7 @@ from speaker.stores import (
     service_fingerprint,
     slice_fingerprint,
 )
+from speaker.reporting import status_view
 from telemetry.log import get_logger
 
 POOL: Final = "10.128.0.0/12"

@@ -29,10 +29,10 @@ from controller.decide.ipam.ledger import Ledger
 from kube.error_isolation import Failures
 from kube.event_reasons import EVENT_REASONS
 from release.product import CHART, ROOT
-from speaker import metrics as speaker_metrics
 from speaker import settings as speaker_settings
 from speaker.bgp import session_metrics
-from speaker.paths import watch
+from speaker.bgp_bfd import watch
+from speaker.reporting import metrics as speaker_metrics
 from telemetry.log import get_logger
 from telemetry.staleness_metrics import StaleViews
 from telemetry.tasks import restart_counter

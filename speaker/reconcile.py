@@ -17,24 +17,24 @@ from msgspec.structs import replace
 from config.compile import Compiled
 from config.model import IPAddress, NodeName, ServiceKey
 from config.problem import Problem, Severity
-from speaker import status_view
 from speaker.bgp.announcer import Announcer
 from speaker.decide import election
 from speaker.decide.backlog import Backlog
 from speaker.decide.plan import Decision, Plan, decide
 from speaker.decide.reason import Reason
 from speaker.decide.world import Speakers, World
-from speaker.direct_return import DirectReturn
 from speaker.filters import DecisionFilter, OutageFilter
 from speaker.health import status as health_status
 from speaker.health.monitor import HealthMonitor
+from speaker.inputs.observe import Observer
 from speaker.layer2.defense import ConflictReport
 from speaker.layer2.host.links import LinkWatch
 from speaker.layer2.ownership import Ownership, SpeakerSource
 from speaker.layer2.responder.request_sampler import RequestSampler
-from speaker.metrics import Metrics
-from speaker.observe import Observer
-from speaker.status import StatusReporter
+from speaker.reporting import status_view
+from speaker.reporting.metrics import Metrics
+from speaker.reporting.status import StatusReporter
+from speaker.steering.direct_return import DirectReturn
 from speaker.steering.runner import Steering
 from telemetry.log_protocol import Logger
 

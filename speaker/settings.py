@@ -19,7 +19,7 @@ from bootstrap.flags import Flag, FlagError, Parsed, parse
 from config.model import IPAddress, NodeName
 from memberlist.extensions import PROFILE_NAMES
 from speaker.decide import interfaces
-from speaker.failover_scope import Scope
+from speaker.decide.failover_scope import Scope
 from telemetry.tls import TlsError, TlsOptions, parse_tls_options
 
 EXCLUDED_INTERFACES: Final = Path("/etc/metallb/excludel2.yaml")

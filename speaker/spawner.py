@@ -1,7 +1,7 @@
 """Spawns the speaker's child processes, ExaBGP and BFD. It has no capabilities, so neither do they.
 
 `python -m speaker.spawner FOLDER SOCKET` runs as a sidecar container. Without a sidecar, the speaker starts it without SOCKET,
-and it serves the connection on its stdin. The client is speaker/children/child.py. Only a few standard library modules are
+and it serves the connection on its stdin. The client is speaker/processes/child.py. Only a few standard library modules are
 imported, so that it stays small and starts quickly. To users it is the starter: `--bgp-starter`.
 
 Each connection (SOCK_SEQPACKET) belongs to one child. A request is a word with file descriptors (SCM_RIGHTS); see REQUESTS. The

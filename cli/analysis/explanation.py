@@ -24,7 +24,7 @@ from controller.decide.reason import Reason
 from controller.observe import ADDRESS_ASSIGNED, ANNOUNCED
 from kube import objects
 from speaker.decide.plan import Decision
-from speaker.stores import POOL_ANNOTATIONS
+from speaker.inputs.stores import POOL_ANNOTATIONS
 
 _WARNINGS_UP_TO_0_3: Final = {
     "spec.externalIPs": "EXTERNAL_IP_CONFLICT",

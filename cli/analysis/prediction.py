@@ -40,8 +40,8 @@ from kube.objects import RawObject
 from speaker.decide import plan
 from speaker.decide.plan import Decision
 from speaker.decide.world import World
-from speaker.observe import Observer
-from speaker.stores import (
+from speaker.inputs.observe import Observer
+from speaker.inputs.stores import (
     Stores,
     config_fingerprint,
     namespace_fingerprint,

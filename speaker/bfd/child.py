@@ -27,7 +27,7 @@ from speaker.bfd.messages import (
     Status,
     StatusRequest,
 )
-from speaker.children.child import LostError, Spawner, restart_with_backoff, streams, until_lost
+from speaker.processes.child import LostError, Spawner, restart_with_backoff, streams, until_lost
 from telemetry.log_protocol import Logger
 
 READY_TIMEOUT_S: Final = 15.0

@@ -15,7 +15,7 @@ from kube import objects
 from kube.objects import ObjectKey
 from kube.store import Store
 from speaker.bgp.neighbors import NodeFacts
-from speaker.children.capabilities import unprivileged_bind_to_device
+from speaker.processes.capabilities import unprivileged_bind_to_device
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,7 +28,7 @@ from speaker.bgp.model import Neighbor, NeighborKey, Prefix
 from speaker.bgp.notifications import NO_EXABGP
 from speaker.bgp.sessions import GRACEFUL_SHUTDOWN_S, Command, Effect, Rejected, SessionDown, Sessions, SessionUp
 from speaker.bgp.state import Routes
-from speaker.children.child import Child, LostError, Spawner, restart_with_backoff, streams, until_lost
+from speaker.processes.child import Child, LostError, Spawner, restart_with_backoff, streams, until_lost
 from speaker.timer import Timer
 from telemetry.log_protocol import Logger
 

@@ -1,6 +1,6 @@
 """The inputs of a speaker's decisions, as parsed, frozen values.
 
-speaker/observe.py builds them, plan.decide() reads them, and `/status` shows them. State that all speakers share (Cluster) is
+speaker/inputs/observe.py builds them, plan.decide() reads them, and `/status` shows them. State that all speakers share (Cluster) is
 separate from local state (the rest of World): an election that used local state could have two winners.
 """
 

@@ -20,10 +20,10 @@ from kube.decode import decode_object
 from kube.errors import KubeError, NotFound
 from kube.objects import EndpointSlice, ObjectKey, Pod, timestamp
 from kube.transport import Request
+from speaker.decide.failover_scope import Scope
 from speaker.failover.quorum import Mark
 from speaker.failover.routed import routed_services
 from speaker.failover.selection import Candidate, Selection, pod_objection
-from speaker.failover_scope import Scope
 
 CONDITION_REASON: Final = "NodeUnreachable"
 """The reason of the Ready condition. The admission policy requires it."""

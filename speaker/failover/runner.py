@@ -20,17 +20,17 @@ from kube.events import EventRecorder
 from kube.objects import Pod
 from kube.store import Store
 from memberlist.effects import Joined, MemberEvent, MessageReceived, Refuted
-from speaker import node_events
+from speaker.decide.failover_scope import Scope
 from speaker.failover.host_watch import Send
 from speaker.failover.hosts import Hosts
 from speaker.failover.marker import Marker, Outcome, check_permission
 from speaker.failover.quorum import Effect, Mark, Quorum
 from speaker.failover.selection import Selection
 from speaker.failover.status import SelfCheck
-from speaker.failover_scope import Scope
 from speaker.gossip.membership import Membership
-from speaker.metrics import FailoverMetrics
-from speaker.observe import Observer
+from speaker.inputs.observe import Observer
+from speaker.reporting import node_events
+from speaker.reporting.metrics import FailoverMetrics
 from speaker.timer import wait_until
 from telemetry.log import get_logger
 

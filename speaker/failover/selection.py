@@ -19,9 +19,9 @@ from config.text import sanitize
 from kube.objects import Endpoint, EndpointSlice, ObjectKey, Pod, Service
 from speaker.bgp.eligibility import replacements
 from speaker.decide import election
+from speaker.decide.failover_scope import Scope
 from speaker.decide.health import Penalty
 from speaker.decide.world import TrafficPolicy, World
-from speaker.failover_scope import Scope
 
 ANNOTATION: Final = f"{OWN_PREFIX}fast-failover"
 

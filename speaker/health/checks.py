@@ -22,9 +22,9 @@ from speaker.health.probes import Notify
 from speaker.health.proxy_client import get_healthz
 from speaker.health.report import KubeProxyState
 from speaker.health.verdicts import Verdicts
+from speaker.inputs.observe import Observer
+from speaker.inputs.stores import is_not_ready
 from speaker.layer2.host.links import LinkWatch
-from speaker.observe import Observer
-from speaker.stores import is_not_ready
 from speaker.timer import Timer, wait_until
 from telemetry.log import get_logger
 

@@ -13,7 +13,7 @@ from kube.objects import ObjectKey
 from kube.store import Store
 from speaker.decide.health import Check, Fault, NodeHealth
 from speaker.decide.world import Speakers
-from speaker.stores import is_draining, is_not_ready
+from speaker.inputs.stores import is_draining, is_not_ready
 from speaker.timer import wait_until
 
 REPLACEMENT_S: Final = 10.0

@@ -12,7 +12,6 @@ from kube import objects
 from kube.events import EventRecorder
 from kube.objects import ObjectKey
 from kube.store import Store
-from speaker import node_events
 from speaker.bgp.eligibility import peers_of_node
 from speaker.decide.health import Check, Fault, Steers, peer_id
 from speaker.decide.plan import Decision, Plan
@@ -24,10 +23,11 @@ from speaker.health.exchange import HealthExchange
 from speaker.health.from_api import ApiMembership
 from speaker.health.report import PEERS_DOWN_MAX
 from speaker.health.restart import StandIns, becomes_true
+from speaker.inputs.observe import Observer
 from speaker.layer2.host.links import LinkWatch
 from speaker.layer2.ownership import SpeakerSource
-from speaker.metrics import Metrics
-from speaker.observe import Observer
+from speaker.reporting import node_events
+from speaker.reporting.metrics import Metrics
 from telemetry.log import get_logger
 
 DELETION_S: Final = 0.5

@@ -7,8 +7,8 @@ from typing import Any, Final
 
 from config.model import IPAddress, NodeName
 from kube.events import EventRecorder
-from speaker import node_events
-from speaker.metrics import SteeringMetrics
+from speaker.reporting import node_events
+from speaker.reporting.metrics import SteeringMetrics
 from speaker.steering.endpoints import Detours
 from telemetry.log import get_logger
 

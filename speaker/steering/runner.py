@@ -19,7 +19,7 @@ from speaker.decide.plan import Decision, Plan
 from speaker.decide.shares import Shares
 from speaker.failover.hosts import Hosts
 from speaker.gossip.membership import Membership
-from speaker.observe import Observer
+from speaker.inputs.observe import Observer
 from speaker.steering import census, routes
 from speaker.steering.avoider import Avoider
 from speaker.steering.forwarder import Forwarder

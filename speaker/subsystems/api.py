@@ -15,11 +15,10 @@ from kube.events import EventRecorder
 from kube.informer import Reflector
 from kube.resources import Resource
 from kube.store import Fingerprint, Store
-from speaker import cache_transform
 from speaker.bgp import node_facts
-from speaker.observe import Observer
-from speaker.status import BGP_STATUS, L2_STATUS, StatusKind, StatusReporter, status_fingerprint
-from speaker.stores import (
+from speaker.inputs import cache_transform
+from speaker.inputs.observe import Observer
+from speaker.inputs.stores import (
     Stores,
     config_fingerprint,
     namespace_fingerprint,
@@ -28,6 +27,7 @@ from speaker.stores import (
     slice_fingerprint,
     steered_slice_fingerprint,
 )
+from speaker.reporting.status import BGP_STATUS, L2_STATUS, StatusKind, StatusReporter, status_fingerprint
 from speaker.subsystems.context import Context, Tasks
 
 HEARTBEAT_KINDS: Final = frozenset({"Service", "EndpointSlice"})

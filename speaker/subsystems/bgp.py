@@ -7,12 +7,12 @@ from functools import partial
 from speaker.bgp import node_facts
 from speaker.bgp.announcer import Announcer
 from speaker.bgp.neighbors import NodeFacts
-from speaker.bgp.report import BgpReport, warn_about_bgpextras
 from speaker.bgp.router_watch import RouterWatch
 from speaker.bgp.session_watch import SessionWatch
 from speaker.bgp.supervisor import Supervisor
-from speaker.children.child import Spawner
-from speaker.paths.watch import PathWatch
+from speaker.bgp_bfd.watch import PathWatch
+from speaker.processes.child import Spawner
+from speaker.reporting.bgp import BgpReport, warn_about_bgpextras
 from speaker.subsystems.api import ApiSubsystem
 from speaker.subsystems.context import Context, Tasks
 

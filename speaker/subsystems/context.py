@@ -10,7 +10,7 @@ from kube.client import KubeClient
 from kube.error_isolation import Failures
 from speaker.decide.plan import Plan
 from speaker.layer2.host.links import LinkWatch
-from speaker.metrics import Metrics, new_registry
+from speaker.reporting.metrics import Metrics, new_registry
 from speaker.settings import Settings
 from telemetry.log import get_logger
 

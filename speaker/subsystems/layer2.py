@@ -5,16 +5,16 @@ from __future__ import annotations
 from functools import partial
 
 from config.model import Config
-from speaker import node_events
-from speaker.direct_return import DirectReturn
 from speaker.health.proxy_gate import ProxyGate
+from speaker.inputs.stores import internal_ips
 from speaker.layer2.host import bound_ips, networks, strict_arp
 from speaker.layer2.ownership import MoveListener, Ownership
 from speaker.layer2.probe.conflict_detection import ConflictDetector
 from speaker.layer2.responder.ping import PingResponder
 from speaker.layer2.responder.request_sampler import RequestSampler
-from speaker.probe_api import ProbeApi
-from speaker.stores import internal_ips
+from speaker.reporting import node_events
+from speaker.reporting.probe_api import ProbeApi
+from speaker.steering.direct_return import DirectReturn
 from speaker.subsystems.api import ApiSubsystem
 from speaker.subsystems.context import Context, Tasks
 from speaker.subsystems.membership import MembershipSubsystem

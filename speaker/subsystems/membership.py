@@ -14,7 +14,6 @@ from config.model import NodeName
 from kube import resources
 from kube.informer import Reflector
 from kube.store import Store
-from speaker import node_events
 from speaker.decide.world import World
 from speaker.failover.hosts import Hosts
 from speaker.failover.runner import FastFailover
@@ -24,8 +23,9 @@ from speaker.gossip.membership import Membership, NoMembership
 from speaker.gossip.own_address import own_address
 from speaker.gossip.sticky import StickyTable
 from speaker.health.monitor import HealthMonitor
+from speaker.inputs.stores import internal_ips, other_speakers, pod_fingerprint
 from speaker.layer2.ownership import SpeakerSource
-from speaker.stores import internal_ips, other_speakers, pod_fingerprint
+from speaker.reporting import node_events
 from speaker.subsystems.api import ApiSubsystem
 from speaker.subsystems.context import Context, Tasks
 

@@ -9,12 +9,12 @@ from typing import Any
 
 from kube.access_review import AccessReviewer
 from speaker.bgp.session_metrics import SessionMetrics
-from speaker.paths.watch import PathMetrics
-from speaker.readiness import Readiness
+from speaker.bgp_bfd.watch import PathMetrics
 from speaker.reconcile import Reconciler
 from speaker.subsystems.bgp import BgpSubsystem
 from speaker.subsystems.context import Context, Tasks
 from speaker.subsystems.layer2 import Layer2Subsystem
+from speaker.subsystems.readiness import Readiness
 from telemetry.server import Listeners, TelemetryServer
 from telemetry.staleness_metrics import StaleViews
 

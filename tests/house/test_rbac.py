@@ -147,13 +147,13 @@ SPEAKER: dict[str, list[Permission]] = {
         *some("list", "ingresses", "networking.k8s.io", everywhere=True),
         *some("list", "httproutes", GATEWAY_API, everywhere=True),
     ],
-    "speaker/bgp/report.py get CONFIG_MAPS": some("get", "configmaps", name="bgpextras"),
-    "speaker/status.py create self.kind.resource": some("create", "servicel2statuses servicebgpstatuses", OURS),
-    "speaker/status.py list self.kind.resource": some("list", "servicel2statuses servicebgpstatuses", OURS),
-    "speaker/status.py patch self.kind.resource/status": some(
+    "speaker/reporting/bgp.py get CONFIG_MAPS": some("get", "configmaps", name="bgpextras"),
+    "speaker/reporting/status.py create self.kind.resource": some("create", "servicel2statuses servicebgpstatuses", OURS),
+    "speaker/reporting/status.py list self.kind.resource": some("list", "servicel2statuses servicebgpstatuses", OURS),
+    "speaker/reporting/status.py patch self.kind.resource/status": some(
         "patch", "servicel2statuses/status servicebgpstatuses/status", OURS
     ),
-    "speaker/status.py delete self.kind.resource": some("delete", "servicel2statuses servicebgpstatuses", OURS),
+    "speaker/reporting/status.py delete self.kind.resource": some("delete", "servicel2statuses servicebgpstatuses", OURS),
 }
 
 

@@ -14,7 +14,7 @@ from config.model import PeerName
 from lab.routers import model as router
 from speaker.bgp.model import Family, Neighbor
 from speaker.bgp.neighbors import Bfd, Peering
-from speaker.paths.watch import PathWatch
+from speaker.bgp_bfd.watch import PathWatch
 from tests.interop.bgp import Running
 from tests.interop.neighbors import FOUR, SIX, TO_BIRD, TO_FRR, table
 from tests.interop.peers import US, run

@@ -17,7 +17,7 @@ from pyroute2 import netns
 from lab.waiting import TIMEOUT_S, WaitTimeoutError, until
 from speaker.bgp.model import Neighbor, NeighborKey, Prefix, Route
 from speaker.bgp.supervisor import Supervisor
-from speaker.children.child import NOBODY, Spawner
+from speaker.processes.child import NOBODY, Spawner
 from speaker.spawner import CONFIGURATION
 from tests.interop.peers import US
 from tests.wires import Lines, at_work

@@ -21,8 +21,8 @@ from speaker.bgp.neighbors import NodeFacts, Peering
 from speaker.bgp.router_watch import RouterWatch
 from speaker.bgp.routes import BgpDecision
 from speaker.bgp.state import State
+from speaker.bgp_bfd.watch import PathWatch
 from speaker.decide.world import Cluster, Node, Service, World
-from speaker.paths.watch import PathWatch
 from tests.interop.bgp import Running, running
 from tests.interop.peers import US, run
 

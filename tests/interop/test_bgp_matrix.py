@@ -20,8 +20,8 @@ from lab.waiting import wait_for
 from speaker.bgp.health import likely_cause
 from speaker.bgp.probe import probe
 from speaker.bgp.session_metrics import SessionMetrics
+from speaker.bgp_bfd.watch import PathMetrics
 from speaker.decide.world import TrafficPolicy
-from speaker.paths.watch import PathMetrics
 from tests.builders_speaker import a_service
 from tests.interop.chaos import AGREEMENT_S
 from tests.interop.matrix import ADVERTISED, OUR_AS, ROUTER_AS, UNKNOWN, Matrix, ends, fabric, name_of, peers

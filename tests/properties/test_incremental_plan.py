@@ -14,8 +14,8 @@ from kube.resources import L2_ADVERTISEMENTS
 from speaker.decide.backlog import Backlog
 from speaker.decide.health import Check, Fault, NodeHealth
 from speaker.decide.plan import NAMED_MAX, decide
-from speaker.observe import Observer
-from speaker.stores import Stores
+from speaker.inputs.observe import Observer
+from speaker.inputs.stores import Stores
 from tests.builders_speaker import a_link
 from tests.marks import LONG
 from tests.unit.speaker.objects import advertisement, endpoints, pool, service, view

@@ -34,7 +34,6 @@ from speaker import settings
 from speaker.bgp import routes
 from speaker.decide.election import elect
 from speaker.decide.world import Link
-from speaker.direct_return import DirectReturn
 from speaker.failover.host_probe import LATE_ROUNDS, ROUND_S, ROUNDS
 from speaker.failover.host_watch import HostState
 from speaker.health.kube_proxy import Result
@@ -42,6 +41,7 @@ from speaker.layer2.ownership import Ownership
 from speaker.layer2.responder.request_sampler import RequestSampler
 from speaker.layer2.responder.state_machine import Claimed
 from speaker.reconcile import Reconciler
+from speaker.steering.direct_return import DirectReturn
 from speaker.subsystems.api import ApiSubsystem
 from speaker.subsystems.context import Context
 from speaker.subsystems.membership import MembershipSubsystem

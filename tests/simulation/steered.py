@@ -18,11 +18,11 @@ from msgspec.structs import replace
 
 from config.model import EXCLUDE_LABEL
 from speaker.decide.shares import DIRECT_RETURN
+from speaker.inputs.stores import node_fingerprint
 from speaker.steering import ruleset
 from speaker.steering.flows import Flow
 from speaker.steering.forward_rules import ROUND_THE_RING, TO_HOLDER
 from speaker.steering.moves import RING_MAX
-from speaker.stores import node_fingerprint
 from tests.simulation.network import Power
 from tests.simulation.speakers import Host, Site, this_host
 from tests.unit.speaker.objects import node

@@ -16,9 +16,9 @@ from typing import Final
 
 from config import ip_conflicts
 from config.model import InterfaceName, IPAddress, NodeName, ServiceKey
-from speaker.conditions import Conditions, never_announced
 from speaker.decide.plan import Decision
 from speaker.decide.world import Speakers, World
+from speaker.inputs.conditions import Conditions, never_announced
 from speaker.layer2.host.links import LinkWatch
 from speaker.layer2.packets.sockets import PacketSocket, Protocol
 from speaker.layer2.probe.arp_probe import CONFLICT_DETECTION_SCHEDULE, ProbeResult, ProbeSchedule

@@ -1,7 +1,7 @@
 """The state machine of IP conflict detection (RFC 5227). No I/O; conflict_detection.py drives it.
 
 Only IPs that no node has announced yet are held back. An IP that exists when this speaker starts, or that another node owned,
-is announced immediately, unless the Service's conditions show that it was never announced (speaker/conditions.py). An IP in use
+is announced immediately, unless the Service's conditions show that it was never announced (speaker/inputs/conditions.py). An IP in use
 by a foreign host is reprobed periodically until it is free.
 """
 

@@ -1,4 +1,4 @@
-"""Validates the requests of speaker/probe_api.py.
+"""Validates the requests of speaker/reporting/probe_api.py.
 
 The API must not be usable as a network scanner, so it probes only the IPs and ports of our own Services, at a limited rate.
 """

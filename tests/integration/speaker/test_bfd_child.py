@@ -12,8 +12,8 @@ from lab.waiting import until
 from speaker.bfd import child as module
 from speaker.bfd.child import BfdProcess
 from speaker.bfd.messages import SessionSpec
-from speaker.children import child as children
-from speaker.children.child import Spawner
+from speaker.processes import child as children
+from speaker.processes.child import Spawner
 from tests.wires import Lines, at_work
 
 pytestmark = pytest.mark.needs("root")

@@ -19,7 +19,7 @@ from speaker.bgp import supervisor as module
 from speaker.bgp.model import Neighbor, Route
 from speaker.bgp.state import State
 from speaker.bgp.supervisor import Supervisor
-from speaker.children.child import Spawner
+from speaker.processes.child import Spawner
 from tests.patience import PATIENCE_S
 from tests.unit.speaker.bgp.exabgp_lines import ABOUT, AGREED, event_line
 from tests.unit.speaker.bgp.neighbors import ROUTER

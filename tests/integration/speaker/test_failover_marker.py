@@ -16,14 +16,14 @@ from kube.client import KubeClient
 from kube.errors import Forbidden, KubeError
 from kube.objects import SERVICE_NAME_LABEL, Pod
 from kube.store import full_fingerprint
-from speaker import cache_transform
+from speaker.decide.failover_scope import Scope
 from speaker.decide.world import World
 from speaker.failover import routed
 from speaker.failover.marker import CONCURRENCY, Marker, Outcome, check_permission
 from speaker.failover.quorum import Mark
 from speaker.failover.selection import Selection
-from speaker.failover_scope import Scope
-from speaker.stores import Stores
+from speaker.inputs import cache_transform
+from speaker.inputs.stores import Stores
 from tests.api_servers import Server, access_to, running_server
 from tests.patience import PATIENCE_S
 

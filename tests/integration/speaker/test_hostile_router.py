@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from lab.waiting import until
 from speaker.bgp.model import Family, Neighbor
 from speaker.bgp.supervisor import Supervisor
-from speaker.children.child import Spawner
+from speaker.processes.child import Spawner
 from speaker.spawner import ENVIRONMENT
 from tests.unit.speaker.bgp.neighbors import ROUTER
 from tests.wires import Lines

@@ -19,8 +19,8 @@ from pathlib import Path
 import pytest
 
 from lab.waiting import until
-from speaker.children import child as children
-from speaker.children.child import CANNOT_CHANGE_USER, NOBODY, LostError, Spawner
+from speaker.processes import child as children
+from speaker.processes.child import CANNOT_CHANGE_USER, NOBODY, LostError, Spawner
 from speaker.spawner import CONFIGURATION
 from tests.patience import PATIENCE_S
 
@@ -42,7 +42,7 @@ def main():
 SPEAKER = """
 import asyncio, sys
 from pathlib import Path
-from speaker.children.child import LostError, Spawner
+from speaker.processes.child import LostError, Spawner
 
 async def main():
     async with Spawner(Path("unused"), Path(sys.argv[1]) if len(sys.argv) > 1 else None).child() as child:

@@ -19,14 +19,14 @@ from speaker.decide import interfaces
 from speaker.decide.plan import Plan
 from speaker.decide.world import Link, Speakers
 from speaker.gossip.sticky import StickyTable
+from speaker.inputs.observe import Observer
+from speaker.inputs.stores import Stores, config_fingerprint, node_fingerprint, service_fingerprint, slice_fingerprint
 from speaker.layer2.host.links import LinkWatch
 from speaker.layer2.ownership import Ownership
 from speaker.layer2.responder.request_sampler import RequestSampler
-from speaker.metrics import Metrics
-from speaker.observe import Observer
 from speaker.reconcile import Reconciler
-from speaker.status import StatusReporter
-from speaker.stores import Stores, config_fingerprint, node_fingerprint, service_fingerprint, slice_fingerprint
+from speaker.reporting.metrics import Metrics
+from speaker.reporting.status import StatusReporter
 from tests.builders_speaker import a_link, nodes
 from tests.unit.speaker.objects import advertisement, node, pool
 from tests.wires import Lines, Wires

@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from kube.objects import SERVICE_NAME_LABEL
-from speaker import cache_transform
 from speaker.decide.health import Check, Fault, NodeHealth
+from speaker.inputs import cache_transform
 from speaker.steering import endpoints
 from speaker.steering.avoider import NOT_FORWARDING, SILENT, UDP_AFTER_S, Avoider
 from speaker.steering.endpoints import Detours, Frontend

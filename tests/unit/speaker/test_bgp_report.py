@@ -19,11 +19,11 @@ from kube.events import EventRecorder
 from kube.objects import RawObject
 from kube.resources import CONFIG_MAPS, resource_of
 from kube.store import Store
-from speaker.bgp.report import BgpReport, warn_about_bgpextras
 from speaker.bgp.routes import BgpDecision, Offer
 from speaker.decide.reason import Reason
-from speaker.metrics import Metrics
-from speaker.status import BGP_STATUS, StatusReporter
+from speaker.reporting.bgp import BgpReport, warn_about_bgpextras
+from speaker.reporting.metrics import Metrics
+from speaker.reporting.status import BGP_STATUS, StatusReporter
 from tests.builders_speaker import a_service
 from tests.speaker_cluster import NAMESPACE, a_cluster
 from tests.unit.kube.responder import Line, Request, connected, responding

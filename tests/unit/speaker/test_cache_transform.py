@@ -5,11 +5,11 @@ from __future__ import annotations
 import msgspec
 
 from kube import resources
-from speaker import cache_transform
-from speaker.observe import node_of, service_of
-from speaker.status import L2_STATUS, Write, actions, status_fingerprint
-from speaker.status import service_of as about
-from speaker.stores import node_fingerprint, service_fingerprint, slice_fingerprint
+from speaker.inputs import cache_transform
+from speaker.inputs.observe import node_of, service_of
+from speaker.inputs.stores import node_fingerprint, service_fingerprint, slice_fingerprint
+from speaker.reporting.status import L2_STATUS, Write, actions, status_fingerprint
+from speaker.reporting.status import service_of as about
 
 OURS = {
     "metallb.io/allow-shared-ip": "key",

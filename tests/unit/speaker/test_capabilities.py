@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from speaker.children.capabilities import unprivileged_bind_to_device, without_capabilities
+from speaker.processes.capabilities import unprivileged_bind_to_device, without_capabilities
 
 pytestmark = pytest.mark.needs("root")
 

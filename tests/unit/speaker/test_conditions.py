@@ -6,7 +6,7 @@ import pytest
 
 from config.kinds.meta import Condition
 from controller.observe import ADDRESS_ASSIGNED, ANNOUNCED
-from speaker.conditions import Conditions, never_announced
+from speaker.inputs.conditions import Conditions, never_announced
 
 
 def condition(kind: str, status: str, at: int) -> Condition:

@@ -10,12 +10,12 @@ from msgspec.structs import replace
 from config.model import BgpAdvertisement, Config
 from kube import resources
 from kube.objects import SERVICE_NAME_LABEL, EndpointSlice, Service
+from speaker.decide.failover_scope import Scope
 from speaker.decide.health import Check, Fault, NodeHealth
 from speaker.decide.world import Node, TrafficPolicy, World
 from speaker.failover import selection
 from speaker.failover.routed import HTTP_ROUTES, backends
 from speaker.failover.selection import ANNOTATION, Candidate, Selection
-from speaker.failover_scope import Scope
 from tests.builders_speaker import a_config, a_service, a_world, an_advertisement, labelled
 from tests.unit.speaker.bgp.builders import router
 

@@ -14,7 +14,7 @@ from speaker.decide.interfaces import requested_names
 from speaker.decide.plan import decide
 from speaker.decide.reason import Reason
 from speaker.decide.world import Node, TrafficPolicy
-from speaker.observe import service_of
+from speaker.inputs.observe import service_of
 from tests.builders_speaker import ETH0, ETH1, a_config, a_link, a_service, a_world, an_advertisement, labelled, nodes
 from tests.unit.speaker.objects import endpoints, service
 

@@ -7,7 +7,7 @@ from ipaddress import IPv4Address
 from prometheus_client import CollectorRegistry, generate_latest
 
 from config.model import NodeName, ServiceKey
-from speaker.metrics import Metrics
+from speaker.reporting.metrics import Metrics
 from tests.builders_speaker import VIP
 
 

@@ -18,8 +18,8 @@ from kube.store import Store
 from speaker.decide import interfaces, plan
 from speaker.decide.backlog import Changes
 from speaker.decide.world import Node, TrafficPolicy
-from speaker.observe import Observer, node_of, service_of
-from speaker.stores import (
+from speaker.inputs.observe import Observer, node_of, service_of
+from speaker.inputs.stores import (
     Stores,
     config_fingerprint,
     node_fingerprint,

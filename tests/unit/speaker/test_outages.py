@@ -6,7 +6,7 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from speaker.outages import TAKEOVER_MAX_S, Outages
+from speaker.reporting.outages import TAKEOVER_MAX_S, Outages
 
 ONE, OTHER = IPv4Address("192.0.2.1"), IPv4Address("192.0.2.2")
 

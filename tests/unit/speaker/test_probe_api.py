@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 from scapy.layers.l2 import ARP, Ether
 
-from speaker import probe_api
 from speaker.layer2.probe.arp_probe import ProbeSchedule
 from speaker.layer2.probe.policy import BURST, MAX_TARGETS
-from speaker.probe_api import ProbeApi
+from speaker.reporting import probe_api
+from speaker.reporting.probe_api import ProbeApi
 from tests import wires
 from tests.builders_speaker import MAC, OTHER_MAC
 from tests.unit.speaker.objects import endpoints, service

@@ -2,7 +2,7 @@
 
 import pytest
 
-from speaker.readiness import BGP_WAIT_S, Readiness
+from speaker.subsystems.readiness import BGP_WAIT_S, Readiness
 
 
 @pytest.mark.parametrize("ending", [{"bgp": ""}, {"now": 1000 + BGP_WAIT_S}])

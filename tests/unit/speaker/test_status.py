@@ -23,9 +23,18 @@ from kube.store import Store
 from lab.waiting import until
 from speaker.decide.plan import Announce, Decision
 from speaker.decide.reason import Reason
-from speaker.metrics import Metrics
-from speaker.status import Create, Delete, StatusReporter, Write, actions, desired_status, service_of, status_fingerprint
-from speaker.stores import service_fingerprint
+from speaker.inputs.stores import service_fingerprint
+from speaker.reporting.metrics import Metrics
+from speaker.reporting.status import (
+    Create,
+    Delete,
+    StatusReporter,
+    Write,
+    actions,
+    desired_status,
+    service_of,
+    status_fingerprint,
+)
 from tests.patience import PATIENCE_S
 from tests.speaker_cluster import NAMESPACE, Cluster, a_cluster
 from tests.unit.kube.responder import Line, Request, connected, responding

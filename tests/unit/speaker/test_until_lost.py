@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from speaker.children import child
-from speaker.children.child import LostError, restart_with_backoff, until_lost
+from speaker.processes import child
+from speaker.processes.child import LostError, restart_with_backoff, until_lost
 
 
 async def fail(*errors: Exception) -> None:

@@ -11,8 +11,8 @@ from speaker.bgp.announcer import Announcer
 from speaker.bgp.router_watch import RouterWatch
 from speaker.bgp.routes import BgpDecision
 from speaker.bgp.supervisor import Supervisor
-from speaker.children.child import Spawner
 from speaker.decide.world import Service, World
+from speaker.processes.child import Spawner
 from tests.unit.speaker.bgp.builders import ME, SITE, a_cluster, an_ad
 from tests.wires import Lines
 

@@ -8,7 +8,6 @@ import pytest
 from msgspec.structs import replace
 
 from kube import objects
-from speaker import cache_transform
 from speaker.decide.health import Check, Fault, NodeHealth
 from speaker.health.damping import COMMON_RECOVERY_S, HOLD_DOWN_S, CommonFaults, Damper
 from speaker.health.from_api import speaker_nodes
@@ -16,8 +15,9 @@ from speaker.health.kube_proxy import ProxyCheck, Result, parse
 from speaker.health.local import LocalChecks, own_addresses
 from speaker.health.report import KubeProxyState
 from speaker.health.targets import scopes
-from speaker.observe import node_of
-from speaker.stores import probe_port
+from speaker.inputs import cache_transform
+from speaker.inputs.observe import node_of
+from speaker.inputs.stores import probe_port
 from tests.builders_speaker import a_config, a_link, a_world, an_advertisement
 from tests.unit.speaker.health.builders import LINK, SUBNET, address_of
 

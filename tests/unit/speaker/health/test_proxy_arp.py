@@ -7,7 +7,7 @@ import pytest
 from speaker.decide.plan import decide
 from speaker.health.messages import Interface, StandInRequest
 from speaker.health.proxy_arp import CannotAnswerError, ProxyArp
-from speaker.metrics import Metrics, new_registry
+from speaker.reporting.metrics import Metrics, new_registry
 from tests.builders_speaker import OTHER_MAC, a_service, a_world
 from tests.unit.speaker.health.builders import LINK, SUBNET
 from tests.wires import Lines

@@ -17,7 +17,7 @@ from lab.waiting import until
 from speaker.layer2.responder import engine as module
 from speaker.layer2.responder.engine import MAX_INTERFACES, PRECISE_FILTER_MAX, Engine
 from speaker.layer2.responder.state_machine import Claimed
-from speaker.metrics import Metrics
+from speaker.reporting.metrics import Metrics
 from tests.builders_speaker import ETH0, ETH1, MAC, OTHER_MAC, VIP, a_link
 from tests.wires import Lines, Wires
 

@@ -19,7 +19,7 @@ from speaker.decide.world import Link
 from speaker.layer2.host.links import apply_message
 from speaker.layer2.packets.sockets import Protocol
 from speaker.layer2.responder.engine import Engine
-from speaker.metrics import Metrics, new_registry
+from speaker.reporting.metrics import Metrics, new_registry
 from tests.recorded.netlink import messages
 from tests.wires import Lines, RecordingWire
 

@@ -23,8 +23,8 @@ from speaker.bgp.model import Neighbor, NeighborKey
 from speaker.bgp.neighbors import Peering
 from speaker.bgp.probe import connect
 from speaker.bgp.session_metrics import COUNTER, FRR_K8S, GAUGE, peer_labels
-from speaker.children.child import Spawner
-from speaker.paths.bfd_gate import PROBE_INTERVAL_S, BfdGate
+from speaker.bgp_bfd.bfd_gate import PROBE_INTERVAL_S, BfdGate
+from speaker.processes.child import Spawner
 from speaker.timer import Timer
 from telemetry.log_protocol import Logger
 

@@ -21,7 +21,7 @@ from typing import Final, NoReturn
 import msgspec
 
 from speaker import spawner
-from speaker.children.capabilities import may_change_users
+from speaker.processes.capabilities import may_change_users
 from telemetry.tasks import in_own_task
 
 NOBODY: Final = 65534

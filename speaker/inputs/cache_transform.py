@@ -34,7 +34,7 @@ from kube.objects import (
     ServiceSpec,
     ServiceStatus,
 )
-from speaker.conditions import while_unannounced
+from speaker.inputs.conditions import while_unannounced
 
 READY: Final = "Ready"
 SHUTTING_DOWN: Final = "node is shutting down"

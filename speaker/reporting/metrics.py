@@ -13,7 +13,7 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from config.model import IPAddress, NodeName, ServiceKey
-from speaker.outages import Outages
+from speaker.reporting.outages import Outages
 
 LAYER2 = "layer2"
 BGP = "bgp"

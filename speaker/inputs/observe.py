@@ -43,7 +43,7 @@ from speaker.decide.backlog import Changes
 from speaker.decide.health import IGNORED, Health
 from speaker.decide.shares import DIRECT_RETURN
 from speaker.decide.world import NO_LABELS, NO_WEIGHTS, Cluster, Link, Node, Service, TrafficPolicy, World
-from speaker.stores import (
+from speaker.inputs.stores import (
     COMMUNITIES,
     COMMUNITIES_MAX,
     POOL_ANNOTATIONS,

@@ -16,8 +16,8 @@ from kube.resources import CONFIG_MAPS
 from speaker.bgp.neighbors import NO_ROUTER
 from speaker.bgp.routes import BgpDecision
 from speaker.decide.world import Service
-from speaker.metrics import BGP, Metrics
-from speaker.status import StatusReporter, desired_bgp_status
+from speaker.reporting.metrics import BGP, Metrics
+from speaker.reporting.status import StatusReporter, desired_bgp_status
 from telemetry.log_protocol import Logger
 
 ROUTE_KB = 2

@@ -20,9 +20,9 @@ from kube import objects
 from kube.objects import ObjectKey
 from kube.store import Store, generation_fingerprint
 from speaker.bgp.node_facts import SecretView
-from speaker.cache_transform import DRAINING_TAINTS, READY, SHUTTING_DOWN
 from speaker.decide.shares import DIRECT_RETURN
 from speaker.decide.world import Node
+from speaker.inputs.cache_transform import DRAINING_TAINTS, READY, SHUTTING_DOWN
 
 COMMUNITIES = f"{OWN_PREFIX}bgp-communities"
 """The Service annotation with comma-separated BGP communities for its routes."""

@@ -28,10 +28,10 @@ from kube.resources import Resource
 from kube.store import Store
 from kube.worker import Worker, run_shielded
 from kube.workqueue import QueueLimits
-from speaker.cache_transform import SERVICE_BGP_STATUSES, SERVICE_L2_STATUSES
 from speaker.decide.plan import Announce, Decision
 from speaker.decide.reason import Reason
-from speaker.metrics import Metrics
+from speaker.inputs.cache_transform import SERVICE_BGP_STATUSES, SERVICE_L2_STATUSES
+from speaker.reporting.metrics import Metrics
 from telemetry.log_protocol import Logger
 
 WRITE_LIMITS = QueueLimits(concurrent=4, delay_s=DELAY_S, first_retry_s=0.5)

@@ -1,0 +1,1 @@
+"""What the speaker reads from the API server, and the snapshot that it makes of it."""

@@ -1,0 +1,1 @@
+"""What the speaker tells operators: status objects, Events, metrics, /status and /ask."""
