@@ -7,14 +7,20 @@ written, not when it is chosen.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 from config.model import ServiceKey
 from controller.apply import Recorder, reference
+from controller.decide import warning_events
 from controller.decide.decision import Decision, Outcome
 from controller.decide.reason import ServiceEvent
 from controller.decide.world import Service
 from controller.decide.writes import Write
+from kube.errors import KubeError
 from telemetry.log_protocol import Logger
+
+LASTING_BACKOFF_S: Final = 6.0
+"""A write whose backoff has grown this far has failed for seconds. A starting API server rejects writes more briefly."""
 
 
 class DecisionReporter:
@@ -25,6 +31,7 @@ class DecisionReporter:
         self._log = log
         self._problem_events: dict[ServiceKey, ServiceEvent] = {}
         self._unanswered: dict[ServiceKey, Write] = {}
+        self._reported_rejections: set[ServiceKey] = set()
 
     def decided(self, service: Service, decision: Decision) -> None:
         """Emit and log the decision's Events; its problem Event only if that changed."""
@@ -49,17 +56,24 @@ class DecisionReporter:
     def written(self, write: Write, service: Service | None) -> None:
         """Emit the Events of a successful write; `service` is the current Service of that name."""
         self._unanswered.pop(write.service, None)
+        self._reported_rejections.discard(write.service)
         if service is not None and service.uid == write.uid:
             self._emit(service, write.events_after_write)
 
-    def failed(self, write: Write, error: str, retry_in_s: float) -> None:
-        """Log a write that failed, or whose response was lost."""
+    def failed(self, write: Write, error: KubeError, retry_in_s: float) -> None:
+        """Log a write that failed, or whose response was lost. A lasting rejection gets one Event."""
         self._unanswered[write.service] = write
-        self._log.warning("status_write_failed", service=write.service, error=error, retry_in_s=round(retry_in_s, 2))
+        self._log.warning("status_write_failed", service=write.service, error=error.message, retry_in_s=round(retry_in_s, 2))
+        rejected = error.status not in {0, 429}  # An Event would not reach a server that is down or overloaded.
+        if rejected and retry_in_s >= LASTING_BACKOFF_S and write.service not in self._reported_rejections:
+            self._reported_rejections.add(write.service)
+            event = warning_events.write_failed(error.message)
+            self._recorder.emit(reference(write.service, write.uid, write.version), event.type, event.reason, event.note)
 
     def in_sync(self, service: Service) -> None:
         """Handle a Service that needs no write. If it shows a write whose response was lost, emit that write's Events."""
         write = self._unanswered.pop(service.key, None)
+        self._reported_rejections.discard(service.key)
         if write is not None and service.uid == write.uid and service.recorded == write.after:
             self._emit(service, write.events_after_write)
 
@@ -67,6 +81,7 @@ class DecisionReporter:
         """Forget a deleted Service."""
         self._problem_events.pop(key, None)
         self._unanswered.pop(key, None)
+        self._reported_rejections.discard(key)
 
     def _emit(self, service: Service, events: Iterable[ServiceEvent]) -> None:
         regarding = reference(service.key, service.uid, service.version)

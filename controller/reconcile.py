@@ -253,7 +253,7 @@ class Reconciler:
         """Count and log a write that failed."""
         self.counters.update_errors += 1
         self.counters.failed_writes += 1
-        self._reporter.failed(write, error.message, retry_in_s)
+        self._reporter.failed(write, error, retry_in_s)
 
     def tasks(self) -> Iterator[tuple[str, Callable[[], Awaitable[None]]]]:
         """Yield the name and coroutine function of each leader-only task."""

@@ -34,6 +34,11 @@ def unknown_annotation_event(service: Service) -> ServiceEvent | None:
     return ServiceEvent("Warning", "UnknownAnnotation", "; ".join(service.unknown_annotations))
 
 
+def write_failed(error: str) -> ServiceEvent:
+    """Return the Event about a status that the API server keeps rejecting."""
+    return ServiceEvent("Warning", "StatusWriteFailed", f"the API server rejects the controller's status update: {error}")
+
+
 def status_overwritten(service: ServiceKey, writer: str) -> ServiceEvent:
     """Return the Event about IPs that were put back. `writer` is the field manager that overwrote them; empty if unknown."""
     who = f"field manager {quoted(writer)}" if writer else "another client"
