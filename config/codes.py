@@ -186,6 +186,13 @@ _ALL: Final = (
         ("AWAITS_POOL",),
     ),
     Code(
+        "LB024",
+        "The API server rejects a write",
+        "The controller or a speaker cannot store its result. A Service stays pending until its status can be written.",
+        "If the error names a permission, apply the RBAC rules of the installed version again. If it names an admission webhook or policy, let that admit the write.",
+        ("WRITE_FAILED",),
+    ),
+    Code(
         "LB030",
         "No matching advertisement",
         "No L2Advertisement or BGPAdvertisement selects the pool, the Service and a node.",
@@ -313,6 +320,12 @@ _ALL: Final = (
         "Enable BFD for this node on the router. Allow UDP port 3784 (multihop: 4784) both ways.",
     ),
     Code(
+        "LB047",
+        "IP in the nodes' subnet is advertised only over BGP",
+        "Hosts in that subnet do not use the router. They send ARP or NDP requests, which no node answers.",
+        "Add an L2Advertisement for the pool, or move the pool to another subnet.",
+    ),
+    Code(
         "LB050",
         "No controller ready",
         "No IPs are allocated. Assigned IPs are still announced.",
@@ -430,6 +443,12 @@ _ALL: Final = (
         "Limit the L2Advertisement to nodes and interfaces in that subnet. With externalTrafficPolicy: Local, run the Pods there.",
     ),
     Code(
+        "LB069",
+        "No endpoint in one IP family",
+        "The Service has an IP of a family in which it has no ready endpoint, so connections to that IP fail.",
+        "Give the Pods addresses of both families in the CNI's configuration, or make the Service single-stack.",
+    ),
+    Code(
         "LB070",
         "No ARP or NDP reply",
         "A speaker announces the IP, but another node's probe got no reply.",
@@ -513,6 +532,12 @@ _ALL: Final = (
         "Add a BGPAdvertisement without aggregation for the same pool and peers, or set externalTrafficPolicy: Cluster.",
     ),
     Code(
+        "LB089",
+        "IP forwarding is off",
+        "The kernel does not pass packets from the announcing interface on to Pods. An eBPF data plane may not need that.",
+        "Set the named sysctl to 1 on that node, and keep it in the node's network configuration.",
+    ),
+    Code(
         "LB091",
         "IP is configured on a node",
         "That node's kernel answers ARP or NDP for the IP, so clients may reach it instead of the announcing node.",
@@ -531,6 +556,30 @@ _ALL: Final = (
         "The Service is advertised only over BGP, and no valid BGPPeer exists.",
         "Create a BGPPeer in the pool's namespace, or an L2Advertisement.",
         ("NO_BGP_PEER",),
+    ),
+    Code(
+        "LB100",
+        "The client has no route",
+        "The machine that ran `lbctl probe` has no route to the IP, or a router or firewall reports the IP as unreachable.",
+        "Check this machine's address and default route in that IP family, then the routes and firewalls on the way.",
+    ),
+    Code(
+        "LB101",
+        "Stale neighbor entry",
+        "The client sends the IP's traffic to a MAC address that does not answer for it.",
+        "Delete the entry with `ip neighbour del`. If this recurs after each failover, the client misses or ignores gratuitous ARP or Neighbor Advertisements.",
+    ),
+    Code(
+        "LB102",
+        "Requests or replies are lost",
+        "The client's connections get no reply at all, not even a refusal.",
+        "Check the firewalls between this machine and the node, NetworkPolicies, and the node's route back to this machine.",
+    ),
+    Code(
+        "LB103",
+        "The Service does not admit the client",
+        "The client's address is outside the Service's spec.loadBalancerSourceRanges.",
+        "Add the client's subnet to spec.loadBalancerSourceRanges. Behind NAT, add the translated address.",
     ),
 )
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from cli.facts.model import Facts, Status
@@ -13,15 +13,19 @@ from controller import quotas
 
 @dataclass(frozen=True, slots=True, order=True)
 class Finding:
-    """A problem: its error code, which determines the remedy, and a one-sentence message."""
+    """A problem: its error code and a one-sentence message."""
 
     code: str
     text: str
+    advice: str = field(default="", compare=False)
+    """A remedy for this very case, which replaces that of the code."""
+    nodes: frozenset[str] = field(default=frozenset(), compare=False)
+    """The nodes that it is about; empty if it is not limited to some."""
 
     @property
     def remedy(self) -> str:
-        """The remedy for its code."""
-        return CODES[self.code].remedy
+        """What to do about it."""
+        return self.advice or CODES[self.code].remedy
 
     def as_data(self) -> Mapping[str, str]:
         """Return the finding for JSON and YAML output."""

@@ -26,7 +26,7 @@ def test_every_reason_for_a_no_has_a_code() -> None:
     words = {*Allocation, *Announcement}
     assert {one for one in words if codes.of_reason(one.value) is None} == SUCCESS
     named = [reason for one in CODES.values() for reason in one.reasons]
-    assert set(named) <= {one.value for one in words} | {"SESSION_DOWN", "NO_BGP_PEER", "NO_CONTROLLER"}
+    assert set(named) <= {one.value for one in words} | {"SESSION_DOWN", "NO_BGP_PEER", "NO_CONTROLLER", "WRITE_FAILED"}
     assert len(named) == len(set(named))
 
 
