@@ -3,8 +3,8 @@
 The reconcile loop applies these in turn:
 
     OutageFilter                        keeps an announcement whose endpoints are missing after a network outage
-    layer2/probe/conflict_detection.py  holds one back while another host may have the IP
-    health/proxy_gate.py                holds one back until kube-proxy serves the Pod
+    admission/conflict_detection.py  holds one back while another host may have the IP
+    admission/proxy_gate.py                holds one back until kube-proxy serves the Pod
 """
 
 from __future__ import annotations

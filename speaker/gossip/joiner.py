@@ -55,7 +55,7 @@ class Joiner:
         self.released = False
         """Whether this speaker may announce. It stays true even if memberlist restarts."""
         self.unreached: frozenset[NodeName] = frozenset()
-        """The speakers to which this one defers because it could not join them; see layer2/probe/split_brain.py."""
+        """The speakers to which this one defers because it could not join them; see admission/split_brain.py."""
         self.lost_address = ""
         """Why they could not be joined, if the cause is this node's own address."""
         self._never_joined: frozenset[NodeName] = frozenset()

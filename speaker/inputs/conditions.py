@@ -1,7 +1,7 @@
 """Infers from a Service's conditions that no node has announced its IP since it was assigned.
 
 A speaker that has just started or takes over an IP cannot know that by itself. IP conflict detection
-(layer2/probe/conflict_state.py) must not treat such an IP as already in service.
+(admission/conflict_state.py) must not treat such an IP as already in service.
 """
 
 from __future__ import annotations

@@ -5,11 +5,11 @@ from __future__ import annotations
 from functools import partial
 
 from config.model import Config
-from speaker.health.proxy_gate import ProxyGate
+from speaker.admission.conflict_detection import ConflictDetector
+from speaker.admission.proxy_gate import ProxyGate
 from speaker.inputs.stores import internal_ips
 from speaker.layer2.host import bound_ips, networks, strict_arp
 from speaker.layer2.ownership import MoveListener, Ownership
-from speaker.layer2.probe.conflict_detection import ConflictDetector
 from speaker.layer2.responder.ping import PingResponder
 from speaker.layer2.responder.request_sampler import RequestSampler
 from speaker.reporting import node_events

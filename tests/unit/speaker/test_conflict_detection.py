@@ -11,8 +11,8 @@ from config import ip_conflicts
 from config.rules import ASK_FIRST
 from kube.resources import IP_ADDRESS_POOLS
 from lab.waiting import until
+from speaker.admission.conflict_detection import ConflictDetector
 from speaker.layer2.probe.arp_probe import ProbeSchedule
-from speaker.layer2.probe.conflict_detection import ConflictDetector
 from tests.builders_speaker import MAC, OTHER_MAC, VIP
 from tests.unit.speaker.objects import endpoints, pool, service
 from tests.unit.speaker.stage import ME, WEB, Stage

@@ -7,11 +7,11 @@ from dataclasses import dataclass, field, replace
 import pytest
 
 from config.model import Config, IPAddress, NodeName, ServiceKey
+from speaker.admission.conflict_state import REPROBE_AFTER_S, REUSE_WINDOW_S, ConflictState
 from speaker.decide.plan import Decision, Plan, decide
 from speaker.decide.reason import Reason
 from speaker.decide.world import Service, World
 from speaker.layer2.probe.arp_probe import ProbeResult, Reply
-from speaker.layer2.probe.conflict_state import REPROBE_AFTER_S, REUSE_WINDOW_S, ConflictState
 from tests.builders_speaker import ETH0, OTHER_MAC, VIP, a_config, a_pool, a_service, a_world
 
 ASKING = a_config(pools=(replace(a_pool(), conflict_detection=True),))

@@ -16,15 +16,15 @@ from typing import Final
 
 from config import ip_conflicts
 from config.model import InterfaceName, IPAddress, NodeName, ServiceKey
+from speaker.admission.conflict_state import ConflictState
+from speaker.admission.split_brain import SPLIT_BRAIN_SCHEDULE, SplitBrainGuard
 from speaker.decide.plan import Decision
 from speaker.decide.world import Speakers, World
 from speaker.inputs.conditions import Conditions, never_announced
 from speaker.layer2.host.links import LinkWatch
 from speaker.layer2.packets.sockets import PacketSocket, Protocol
 from speaker.layer2.probe.arp_probe import CONFLICT_DETECTION_SCHEDULE, ProbeResult, ProbeSchedule
-from speaker.layer2.probe.conflict_state import ConflictState
 from speaker.layer2.probe.prober import Prober
-from speaker.layer2.probe.split_brain import SPLIT_BRAIN_SCHEDULE, SplitBrainGuard
 from speaker.layer2.responder.engine import FrameSocket
 from speaker.timer import Timer
 from telemetry.log_protocol import Logger
