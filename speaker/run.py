@@ -83,7 +83,11 @@ class Speaker:
 
     def start(self, group: asyncio.TaskGroup) -> list[asyncio.Task[None]]:
         """Start all tasks and return them; the caller cancels them after leave()."""
-        tasks: Tasks = {
+        restarts = restart_counter(self.context.registry)
+        return [supervise(group, name, task, restarts=restarts) for name, task in self._tasks().items()]
+
+    def _tasks(self) -> Tasks:
+        return {
             "links": self.context.links.run,
             **self.layer2.tasks(),
             "reconcile": self.reconciler.run,
@@ -94,8 +98,6 @@ class Speaker:
             **{name: reflector.run for name, reflector in self.reflectors().items()},
             **self.membership.tasks(self.reconciler.caches_synced),
         }
-        restarts = restart_counter(self.context.registry)
-        return [supervise(group, name, task, restarts=restarts) for name, task in tasks.items()]
 
     async def leave(self) -> bool:
         """End the BGP sessions and hand over the layer 2 IPs, and only then close the sockets. Return whether a peer stands in."""

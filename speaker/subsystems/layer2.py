@@ -10,6 +10,7 @@ from speaker.admission.proxy_gate import ProxyGate
 from speaker.inputs.stores import internal_ips
 from speaker.layer2.host import bound_ips, networks, strict_arp
 from speaker.layer2.ownership import MoveListener, Ownership
+from speaker.layer2.packets.sockets import PacketSocket
 from speaker.layer2.responder.ping import PingResponder
 from speaker.layer2.responder.request_sampler import RequestSampler
 from speaker.reporting import node_events
@@ -37,6 +38,7 @@ class Layer2Subsystem:
             context.metrics,
             log,
             context.dirty,
+            PacketSocket,
             repeat_s=context.settings.gratuitous_interval_s,
             moves=steering,
             on_silent_successor=membership.send_info,
@@ -50,6 +52,7 @@ class Layer2Subsystem:
             annotate=api.state.annotate,
             can_annotate=lambda: api.state.is_published,
             conditions=api.stores.conditions,
+            open_socket=PacketSocket,
         )
         own_ips = partial(internal_ips, api.stores.nodes, context.me)
         self.proxy_gate = ProxyGate(api.observer.world, own_ips, membership.health.has_proxy, context.dirty)
@@ -86,5 +89,6 @@ class Layer2Subsystem:
         }
 
     def close(self) -> None:
-        """Stop answering ARP and NDP."""
+        """Stop answering ARP and NDP, and probing."""
+        self.conflict_detector.close()
         self.ownership.close()

@@ -1,6 +1,6 @@
 """Whole speakers on a simulated switch, in virtual time.
 
-Membership, health checks, stand-ins, elections, the reconcile loop and the ARP responder are the real ones. Only the edges are
+Each is a speaker.run.Speaker, as in production, and runs all tasks but those in LEFT_OUT. Only the edges are
 replaced: memberlist's sockets (network.py), packet sockets, netlink, the host probe, kube-proxy and the API server's watches. Data
 path probes and BGP sessions do not run; routes are what the BGP decision returns for each speaker's world.
 """
@@ -30,32 +30,31 @@ from kube.client import KubeClient
 from kube.resources import resource_of
 from memberlist import effects
 from memberlist.effects import Endpoint, Failure, Liveness
-from speaker import settings
+from speaker import run, settings
 from speaker.bgp import routes
 from speaker.decide.election import elect
 from speaker.decide.world import Link
 from speaker.failover.host_probe import LATE_ROUNDS, ROUND_S, ROUNDS
 from speaker.failover.host_watch import HostState
 from speaker.health.kube_proxy import Result
-from speaker.layer2.ownership import Ownership
-from speaker.layer2.responder.request_sampler import RequestSampler
-from speaker.layer2.responder.state_machine import Claimed
-from speaker.reconcile import Reconciler
-from speaker.steering.direct_return import DirectReturn
-from speaker.subsystems.api import ApiSubsystem
-from speaker.subsystems.context import Context
-from speaker.subsystems.membership import MembershipSubsystem
-from speaker.subsystems.steering import SteeringSubsystem
+from speaker.layer2.packets import arp, ndp
+from speaker.layer2.packets.sockets import Protocol
 from tests.simulation import network
 from tests.simulation.network import Network, Power
 from tests.unit.speaker.objects import advertisement, endpoints, node, pool, service, view
-from tests.wires import Lines, RecordingWire
+from tests.wires import Lines
 
 NAMESPACE = "metallb-system"
 PORT = 7946
 SUBNETS = {"eth0": "192.0.2", "eth1": "198.51.100"}
 """memberlist uses eth0. Every node has one IP on each."""
-TASKS = ("gossip", "kube-proxy-check", "restart-holds", "hosts")
+SUBNETS6 = {"eth0": "2001:db8:1:", "eth1": "2001:db8:2:"}
+LEFT_OUT = {
+    *("events", "status", "bgp-status", "configuration-state", "configuration-state-watch", "fast-failover"),
+    *("bgp", "bgp-routers", "bgp-sessions", "bgp-extras", "bfd"),
+    *("links", "overheard", "pings", "bound-ips", "strict-arp", "data-path-probes", "telemetry"),
+}
+"""The tasks that need an API server, a router or the kernel."""
 _HOST: ContextVar[Host] = ContextVar("host")
 this_host = _HOST.get
 
@@ -70,6 +69,7 @@ class Host:
     silent: bool = False
     unplugged: set[str] = field(default_factory=set)
     delay_s: float = 0.0
+    gateways: tuple[str, ...] = ()
     speaker: Speaker | None = None
     transport: Transport | None = None
     pod: objects.Pod | None = None
@@ -132,77 +132,71 @@ class Transport:
         self._site.network.close(self._host, number)
 
 
-class Wire(RecordingWire):
-    """A packet socket. Nobody asks, so every ARP frame is an announcement."""
+class Wire:
+    """A packet socket for ARP or NDP."""
 
-    def __init__(self, site: Site, name: str, protocol) -> None:
-        super().__init__(name, protocol)
-        self._site, self._host = site, _HOST.get()
+    _descriptors = count(1 << 20)
+
+    def __init__(self, site: Site, name: str, protocol: Protocol, *, proxy: bool = False) -> None:
+        self.name, self.protocol, self.host, self.proxy = name, protocol, _HOST.get(), proxy
+        self.targets = ()
+        self._site, self._descriptor, self._incoming = site, next(self._descriptors), []
+        site.wires.append(self)
+
+    def fileno(self) -> int:
+        return self._descriptor
+
+    def set_targets(self, targets, *, coarse: bool = False) -> None:
+        self.targets = tuple(targets)
+
+    def frames(self) -> list[bytes]:
+        taken, self._incoming = self._incoming, []
+        return taken
+
+    def receive(self, frame: bytes) -> None:
+        self._incoming.append(frame)
+        self._site.loop.readable(self._descriptor)
 
     def send(self, frame: bytes) -> None:
-        if self._host.reachable(self.name) and self._site.interface_of(ip := ip_address(frame[28:32])) == self.name:
-            self._site.claims(ip, self._site.hosts[f"n{frame[27]}"])
-            self._site.in_flight[ip] += 1
-            self._site.loop.call_later(
-                0.0003, self._deliver, Claimed(address=ip, mac=frame[22:28], interface=self.name, to_all=True)
-            )
+        ip, mac = _subject(frame, self.protocol)
+        if self.host.reachable(self.name) and self._site.interface_of(ip) == self.name:
+            if mac is not None:
+                self._site.claims(ip, self._site.hosts[f"n{mac[-1]}"])
+            self._site.transmit(frame, ip, self.host)
 
-    def _deliver(self, claimed: Claimed) -> None:
-        self._site.in_flight[claimed.address] -= 1
-        for host in self._site.answering(claimed.address):
-            if host is not self._host:
-                host.speaker.ownership.on_claim(claimed)
+    def close(self) -> None:
+        self._site.wires.remove(self)
 
 
-class Speaker:
+def _subject(frame: bytes, protocol: Protocol) -> tuple:
+    """Return the IP that a frame is about, and the MAC address that claims it; None in a request."""
+    match (arp if protocol is Protocol.ARP else ndp).read(frame):
+        case arp.ArpReply(sender_ip=ip, sender_mac=mac) | ndp.Advertisement(target=ip, mac=mac):
+            return ip_address(ip), mac
+        case arp.ArpRequest(sender_ip=ip, sender_mac=mac, target=target) if ip == target:
+            return ip_address(ip), mac
+        case request:
+            return ip_address(request.target), None
+
+
+class Speaker(run.Speaker):
     """One process."""
 
     def __init__(self, site: Site, host: Host) -> None:
         flags = [f"--node-name={host.name}", f"--pod-name={host.name}", f"--ml-bindaddr={host.ip}", "--ml-labels=a=b"]
-        self.context = context = Context(settings.read([*flags, *site.flags], {}), site.client, NAMESPACE)
-        self.api = api = ApiSubsystem(context)
-        self.membership = membership = MembershipSubsystem(context, api)
-        self.steering = SteeringSubsystem(context, api, membership)
-        wires, steering = partial(Wire, site), self.steering.steering
-        self.ownership = Ownership(
-            context.plan,
-            membership.source,
-            membership.sticky_table,
-            context.metrics,
-            context.log,
-            context.dirty,
-            wires,
-            moves=steering,
-            on_silent_successor=membership.send_info,
-        )
-        self.reconciler = Reconciler(
-            context.plan,
-            api.observer,
-            membership.source,
-            context.links,
-            RequestSampler(lambda: api.observer.world.cluster.config),
-            self.ownership,
-            api.l2_status,
-            context.metrics,
-            dirty=context.dirty,
-            log=context.log,
-            health=membership.health,
-            direct_return=DirectReturn(context.plan, lambda _: True, api.l2_status.warn, context.metrics.steering.shares),
-            steering=steering,
-        )
-        membership.memberlist._partition._read = partial(site.read_node, host)
-        stores = api.stores
+        super().__init__(settings.read([*flags, *site.flags], {}), site.client, NAMESPACE)
+        self._site, self.ownership = site, self.layer2.ownership
+        self.membership.memberlist._partition._read = partial(site.read_node, host)
+        self.api.state.is_published = True
+        stores = self.api.stores
         for store in (*(getattr(stores, name) for name in stores.__slots__ if name != "bgp"), *stores.bgp.values()):
             store.replace([], id)
         for store, views in site.objects(stores):
             store.replace(views, id)
         self.set_links(host)
         self.set_pods(site)
-        tasks = membership.tasks(self.reconciler.caches_synced)
-        self.tasks = [
-            asyncio.create_task(one())
-            for one in (self.reconciler.run, *(tasks[name] for name in TASKS), *self.steering.tasks().values())
-        ]
+        left_out = LEFT_OUT | self.reflectors().keys()
+        self._running = [asyncio.create_task(task()) for name, task in self._tasks().items() if name not in left_out]
 
     def set_links(self, host: Host) -> None:
         watch = self.context.links
@@ -211,7 +205,9 @@ class Speaker:
             for index, name in enumerate(SUBNETS, 1)
         }
         watch._addresses = {index: (ip_interface(f"{net}.{host.number}/24"),) for index, net in enumerate(SUBNETS.values(), 1)}
-        watch._set_gateways(frozenset())
+        for index, net in enumerate(SUBNETS6.values(), 1) if self._site.dual_stack else ():
+            watch._addresses[index] += tuple(ip_interface(f"{one}:{host.number:x}/64") for one in (net, "fe80:"))
+        watch._set_gateways(frozenset((1, ip_address(one)) for one in host.gateways))
 
     def set_pods(self, site: Site) -> None:
         self.membership._pods.replace([one.pod for one in site.hosts.values() if one.pod is not None], id)
@@ -219,11 +215,11 @@ class Speaker:
 
     async def end(self) -> None:
         """Stop at once, as by SIGKILL; raise what a task has raised."""
-        self.ownership.close()
+        self.layer2.close()
         await self.membership.stop()
-        for task in self.tasks:
+        for task in self._running:
             task.cancel()
-        for result in await asyncio.gather(*self.tasks, return_exceptions=True):
+        for result in await asyncio.gather(*self._running, return_exceptions=True):
             if isinstance(result, Exception):
                 raise result
         await self.steering.stop(replaced=True)
@@ -232,6 +228,8 @@ class Speaker:
 
 class Site:
     """Nodes n1 to nN. `moves` records when a client would have sent an IP's traffic to another node than its usual one."""
+
+    dual_stack = False
 
     def __init__(self, size: int, seed: int, patch: pytest.MonkeyPatch, flags: tuple[str, ...] = ()) -> None:
         self.flags = flags
@@ -242,6 +240,7 @@ class Site:
         self.moves: list[tuple[float, str, str, str]] = []
         self.in_flight: Counter[IPv4Address] = Counter()
         """The announcements that the other speakers have not received yet."""
+        self.wires: list[Wire] = []
         self.withdrawals: list[tuple[float, str, str]] = []
         self.log: list[str] = []
         self._watching: list[asyncio.Task[None]] = []
@@ -259,7 +258,9 @@ class Site:
             "speaker.health.checks.get_healthz": self._healthz,
             "speaker.failover.host_probe.probe": self._probe_host,
             "speaker.failover.host_probe.RoundTrips.measure": self._measure,
-            "speaker.health.proxy_arp._OwnSource": lambda link, protocol: Wire(self, link.name, protocol),
+            "speaker.health.proxy_arp._OwnSource": lambda link, protocol: Wire(self, link.name, protocol, proxy=True),
+            "speaker.subsystems.layer2.PacketSocket": partial(Wire, self),
+            "speaker.layer2.probe.prober.random": random.Random(seed),  # noqa: S311
             **{
                 f"speaker.{one}.get_logger": self._logger
                 for one in ("subsystems.context", "health.restart", "health.monitor", "failover.hosts")
@@ -272,7 +273,7 @@ class Site:
         return next(ip for ip in ips if elect(ip, self.hosts, {})[0] == host.name)
 
     def interface_of(self, ip: IPv4Address) -> str:
-        return next(name for name, net in SUBNETS.items() if str(ip).startswith(net))
+        return next(name for name, net in (SUBNETS if ip.version == 4 else SUBNETS6).items() if str(ip).startswith(net))
 
     def objects(self, stores) -> list:
         """Return the cluster's objects by store."""
@@ -379,6 +380,22 @@ class Site:
         self.log.append(f"{self.loop.time():8.3f} {text}")
 
     # The edges.
+
+    def transmit(self, frame: bytes, ip, sender: Host | None) -> None:
+        """Pass a frame to the other hosts' sockets that listen for its IP."""
+
+        def deliver() -> None:
+            self.in_flight[ip] -= 1
+            for wire in self.listening(ip):
+                if wire.host is not sender:
+                    wire.receive(frame)
+
+        self.in_flight[ip] += 1
+        self.loop.call_later(0.0003, deliver)
+
+    def listening(self, ip) -> list[Wire]:
+        name, packed = self.interface_of(ip), ip.packed
+        return [one for one in self.wires if one.name == name and packed in one.targets and one.host.reachable(name)]
 
     def _logger(self, _: str) -> Lines:
         host, log = _HOST.get(), Lines()

@@ -98,6 +98,11 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         """Virtual seconds."""
         return self._nothing.now
 
+    def readable(self, descriptor: int) -> None:
+        """Call the reader of a simulated socket."""
+        reader, _ = self._nothing.get_key(descriptor).data
+        reader._run()
+
 
 def _fail(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     """Turn an unhandled exception into a test failure."""
