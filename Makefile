@@ -33,6 +33,7 @@ set-up-tests:         PACKAGES := demo routers lab cluster tests
 $(SET_UP):
 	@sh tools/set-up.sh $(PACKAGES)
 	@$(if $(filter %-tests,$@),$(PYTHON) -m lab.cluster.binaries)
+	@$(if $(filter set-up-tests,$@),$(PYTHON) -m tests.guest_image)
 
 demo: set-up-demo  ## the main job in the lab, from nothing to failover; KEEP=1 leaves the lab up
 	@$(PYTHON) -m lab demo $(if $(KEEP),--keep)

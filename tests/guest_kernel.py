@@ -1,8 +1,8 @@
 """Pytest plugin for tests that need kernel features such as bonds, VLANs, VRFs or IPVS: `@pytest.mark.kernel("bond", "vlan")`.
 
 Where the host kernel has the features, the test runs as usual. All other marked tests of a session run together in one
-user-mode Linux guest, and each is reported under its own name. The guest has one CPU, no network device but loopback, no
-nftables for IP (iptables-legacy works), and starts processes slowly.
+QEMU guest with the distribution's stock kernel, and each is reported under its own name. The guest has one CPU and no network
+device but loopback. Without KVM it is emulated, and very slow.
 """
 
 from __future__ import annotations
@@ -13,13 +13,17 @@ import functools
 import json
 import os
 import shlex
-import shutil
 import subprocess
 import sys
 from pathlib import Path
 from typing import Final
 
 import pytest
+
+from lab.cluster import binaries
+from lab.supervision.lifecycle import PrerequisiteError
+from tests import guest_image
+from tests.programs import skip_if_missing
 
 FEATURE_CHECKS: Final = {
     "bond": "ip link add name x type bond",
@@ -29,10 +33,13 @@ FEATURE_CHECKS: Final = {
     "ipvlan": "ip link add name y type bridge && ip link add name x link y type ipvlan",
     "ipvs": "ip link add name x type dummy && { test -e /proc/net/ip_vs || modprobe ip_vs; }",
 }
-KERNEL: Final = "linux.uml"
 RESULTS_VARIABLE: Final = "METALLB_GUEST_RESULTS"
 """Set inside the guest: the file to which it appends one line of JSON for each test phase."""
-TIMEOUT_S: Final = 540
+BOOT_TIMEOUT_S: Final = 180
+TIMEOUT_S: Final = 1500
+"""For all tests of a guest together."""
+ACCELERATORS: Final = {"kvm": "host", "tcg": "Nehalem,+rdrand"}
+"""QEMU's accelerators in the order in which they are tried, each with its CPU model."""
 
 
 @functools.cache
@@ -43,23 +50,44 @@ def kernel_has(feature: str) -> bool:
 
 
 def run_guest(command: list[str], shared: Path, cwd: Path) -> None:
-    """Run a command in a new guest. Only what it writes to `shared` survives; its output goes to `shared`/console."""
-    environment = [f"{name}={value}" for name, value in os.environ.items() if name.startswith(("PATH", "HOME", "METALLB_"))]
+    """Run a command in a new guest, where `shared` is /run/shared. Only that survives; the output goes to `shared`/output.
+
+    Raises:
+        PrerequisiteError: the guest did not get as far as the command.
+    """
+    image = guest_image.unpacked()
+    guest_image.write_initramfs(image, Path(__file__).with_suffix(".sh"), shared / "initramfs")
+    passed_on = ("PATH", "HOME", "METALLB_", "XDG_CACHE_HOME", binaries.ASSETS_ENV)
+    environment = [f"{name}={value}" for name, value in os.environ.items() if name.startswith(passed_on)]
     (shared / "command").write_text(f"cd {shlex.quote(str(cwd))} && exec {shlex.join(['env', *environment, *command])}\n")
-    shutil.copy(Path(__file__).with_suffix(".sh"), shared / "init")
-    # The guest kernel forks many host processes. They all end with their PID namespace, even if pytest is killed.
-    contained = ["setpriv", "--pdeathsig=KILL", "unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
-    boot = [KERNEL, "mem=1536M", "rootfstype=hostfs", "ro", "quiet", "con=null", "con0=null,fd:1"]
-    boot += [f"init={shared}/init", f"uml_dir={shared}", f"shared={shared}"]
-    with (shared / "console").open("w") as console:
-        subprocess.run(
-            [*contained, "timeout", "--signal=KILL", str(TIMEOUT_S), *boot],
-            stdin=subprocess.DEVNULL,
-            stdout=console,
-            stderr=console,
-            start_new_session=True,
-            check=False,
-        )
+
+    qemu = ["setpriv", "--pdeathsig=KILL", guest_image.QEMU, "-nodefaults", "-no-reboot", "-display", "none", "-m", "2G"]
+    qemu += ["-kernel", image / "vmlinuz", "-initrd", shared / "initramfs", "-serial", "stdio"]
+    qemu += ["-append", "console=ttyS0 quiet panic=-1 mitigations=off no_timer_check cryptomgr.notests norandmaps"]
+    for tag, path, read_only in (("root", "/", "on"), ("modules", image / "lib/modules", "on"), ("shared", shared, "off")):
+        qemu += ["-virtfs", f"local,mount_tag={tag},path={path},readonly={read_only},security_model=none,multidevs=remap"]
+    for accelerator, cpu in ACCELERATORS.items():
+        if _boots([*qemu, "-accel", accelerator, "-cpu", cpu], shared):
+            return
+    console = " ".join((shared / "console").read_text(errors="replace").split())
+    raise PrerequisiteError(f"the guest kernel did not boot: {console[:500] or 'QEMU printed nothing'}")
+
+
+def _boots(qemu: list[str | Path], shared: Path) -> bool:
+    """Run QEMU to its end, and return whether the command started."""
+    with (
+        (shared / "console").open("w") as console,
+        subprocess.Popen(qemu, stdin=subprocess.DEVNULL, stdout=console, stderr=console, start_new_session=True) as guest,
+    ):
+        try:
+            for timeout_s in (BOOT_TIMEOUT_S, TIMEOUT_S):
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    guest.wait(timeout_s)
+                if not (shared / "output").exists():
+                    return False
+        finally:
+            guest.kill()
+    return True
 
 
 class GuestTest(pytest.Item):
@@ -68,17 +96,18 @@ class GuestTest(pytest.Item):
     fixturenames = ()
 
     def runtest(self) -> None:
-        shared = self._run_all_once()
+        with skip_if_missing():
+            shared = self._run_all_once()
         results = map(json.loads, (shared / "results").read_text().splitlines())
         phases = {one["phase"]: one for one in results if one["test"] == self.nodeid}
         for one in phases.values():
             if one["outcome"] == "skipped":
                 pytest.skip(one["text"])
             if one["outcome"] == "failed":
-                pytest.fail(f"in the user-mode Linux guest:\n{one['text']}", pytrace=False)
+                pytest.fail(f"in the guest kernel:\n{one['text']}", pytrace=False)
         if "teardown" not in phases:
-            console = (shared / "console").read_text(errors="replace")
-            pytest.fail(f"the guest stopped before this test finished:\n{console[-4000:]}", pytrace=False)
+            logs = "\n".join((shared / name).read_text(errors="replace")[-4000:] for name in ("output", "console"))
+            pytest.fail(f"the guest stopped before this test finished:\n{logs}", pytrace=False)
 
     def reportinfo(self) -> tuple[Path, int, str]:
         return self.path, 0, self.name
@@ -87,18 +116,26 @@ class GuestTest(pytest.Item):
         base = self.config._tmp_path_factory.getbasetemp()
         shared = (base.parent if hasattr(self.config, "workerinput") else base) / "guest"  # One for all xdist workers.
         shared.mkdir(exist_ok=True)
+        problem = shared / "problem"
         with (shared / "results").open("a") as results:
             fcntl.flock(results, fcntl.LOCK_EX)
-            if not (shared / "console").exists():
-                if any("ipvs" in marker.args for item in self.session.items for marker in item.iter_markers("kernel")):
-                    from lab.cluster import binaries  # noqa: PLC0415 - Every pytest run loads this plugin.
-
-                    with contextlib.suppress(binaries.PrerequisiteError):  # The guest cannot download kube-proxy.
-                        binaries.install()
-                tests = [item.nodeid for item in self.session.items if isinstance(item, GuestTest)]
-                command = [f"{RESULTS_VARIABLE}={results.name}", sys.executable, "-m", "pytest", "-p", __name__]
-                run_guest([*command, "--color=no", "--durations=10", *tests], shared, self.config.rootpath)
+            if not (shared / "output").exists() and not problem.exists():
+                try:
+                    self._run_all(shared)
+                except PrerequisiteError as error:
+                    problem.write_text(str(error))
+        if problem.exists():
+            raise PrerequisiteError(problem.read_text())
         return shared
+
+    def _run_all(self, shared: Path) -> None:
+        tests = [item for item in self.session.items if isinstance(item, GuestTest)]
+        if any("ipvs" in marker.args for item in tests for marker in item.iter_markers("kernel")):
+            with contextlib.suppress(PrerequisiteError):  # The guest cannot download kube-proxy.
+                binaries.install()
+        command = [f"{RESULTS_VARIABLE}=/run/shared/results", "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1", sys.executable]
+        command += ["-m", "pytest", "-p", "pytest_asyncio.plugin", "-p", "pytest_timeout", "--color=no", "--durations=10"]
+        run_guest([*command, *(item.nodeid for item in tests)], shared, self.config.rootpath)
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -111,12 +148,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     if RESULTS_VARIABLE in os.environ:
         return
     for position, item in enumerate(items):
-        missing = [one for marker in item.iter_markers("kernel") for one in marker.args if not kernel_has(one)]
-        if missing and shutil.which(KERNEL):
+        if not all(kernel_has(one) for marker in item.iter_markers("kernel") for one in marker.args):
             items[position] = GuestTest.from_parent(item.parent, name=item.name)
-            items[position].own_markers = item.own_markers
-        elif missing:
-            item.add_marker(pytest.mark.skip(f"the kernel lacks {missing[0]}, and user-mode-linux is not installed"))
+            items[position].own_markers = [pytest.mark.timeout(0).mark, *item.own_markers]  # The guest has its own limits.
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:

@@ -28,7 +28,7 @@ RELEASED: Final = "d77255b"
 
 @contextlib.contextmanager
 def skip_if_missing() -> Iterator[None]:
-    """Skip the test if this machine cannot download or run Kubernetes. In CI (.ci/run) that is a failure."""
+    """Skip the test if this machine cannot download or run Kubernetes, or a guest kernel. In CI (.ci/run) that is a failure."""
     try:
         yield
     except PrerequisiteError as error:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import shutil
 import socket
 import subprocess
 import sys
@@ -40,12 +38,7 @@ def running(*command: str | Path, log: Path) -> Iterator[None]:
 
 
 @pytest.fixture
-def kube_proxy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Return the binary, set up for the guest kernel: that has only legacy iptables, and signals are slow there."""
-    for name in (f"{tool}{suffix}" for tool in ("iptables", "ip6tables") for suffix in ("", "-save", "-restore")):
-        (tmp_path / name).symlink_to(shutil.which("xtables-legacy-multi"))
-    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
-    monkeypatch.setenv("GODEBUG", "asyncpreemptoff=1")
+def kube_proxy() -> Path:
     subprocess.run(["modprobe", "--all", "--quiet", "nf_conntrack", "ip_vs", "ip_vs_rr"], check=False)  # Or built in.
     with skip_if_missing():
         return binaries.install() / "kube-proxy"
