@@ -98,12 +98,12 @@ _FAMILIES: Final = {
 }
 
 
-def recording(policies: Mapping[IPAddress, Policy]) -> Ruleset:
+def recording(policies: Mapping[IPAddress, Policy], seeds: Iterable[tuple[Flow, int]] = ()) -> Ruleset:
     """Return only the chains that note this node's connections. They must be in effect before conntrack is read."""
     table = _Table()
     for policy, addresses in _groups(policies):
         table.record(policy, addresses)
-    return table.ruleset()
+    return table.ruleset(policies, seeds)
 
 
 def render(
@@ -119,12 +119,7 @@ def render(
     for policy, addresses in _groups(policies):
         table.record(policy, addresses)
         table.forward(policy, addresses)
-    for flow, fingerprint in seeds:
-        idle_s = _idle_s(policies[flow.address]) if flow.state == "ESTABLISHED" else BRIEF_S
-        name = "opening" if flow.state.startswith("SYN") else "closing" if flow.state in _CLOSING else "open"
-        if len(table.elements[name]) < FLOWS_MAX // 2:
-            table.elements[name].append(f"{fingerprint} timeout {idle_s}s")
-    return table.ruleset()
+    return table.ruleset(policies, seeds)
 
 
 def _groups(policies: Mapping[IPAddress, Policy]) -> Iterator[tuple[Policy, list[IPAddress]]]:
@@ -142,14 +137,19 @@ class _Table:
     """Collects chains. Those with the same rules are made once."""
 
     def __init__(self) -> None:
-        self.elements: dict[str, list[str]] = defaultdict(list)
         self._chains: dict[str, list[str]] = {}
         self._names: dict[tuple[str, ...], str] = {}
         self._hooks: dict[str, str] = {}
         self._sets: dict[str, str] = {}
 
-    def ruleset(self) -> Ruleset:
-        return Ruleset(self._chains, self._hooks, self._sets, elements=self.elements)
+    def ruleset(self, policies: Mapping[IPAddress, Policy], seeds: Iterable[tuple[Flow, int]]) -> Ruleset:
+        elements: dict[str, list[str]] = defaultdict(list)
+        for flow, fingerprint in seeds:
+            idle_s = _idle_s(policies[flow.address]) if flow.state == "ESTABLISHED" else BRIEF_S
+            name = "opening" if flow.state.startswith("SYN") else "closing" if flow.state in _CLOSING else "open"
+            if len(elements[name]) < FLOWS_MAX // 2:
+                elements[name].append(f"{fingerprint} timeout {idle_s}s")
+        return Ruleset(self._chains, self._hooks, self._sets, elements=elements)
 
     def hook(self, stage: str, device: Device, addresses: list[IPAddress], action: str) -> None:
         """Apply an action to the frames for these IPs. Flooded frames and those of a VLAN above the device do not count."""

@@ -62,7 +62,6 @@ class Forwarder:
         self._me, self._world, self._plan = world.me, world, plan
         self._hosts = Presence()
         self._winners: dict[IPAddress, NodeName] = {}
-        self._services: dict[IPAddress, ServiceKey] = {}
         self._shares: Mapping[IPAddress, Shares] = {}
         self._weights: dict[NodeName, int] = {}
         self._neighbors = Neighbors(world)
@@ -85,7 +84,7 @@ class Forwarder:
         self._neighbors.update(world)
         taken: list[IPAddress] = []
         unseen: list[IPAddress] = []
-        for key, before, after in changed:
+        for _, before, after in changed:
             if before is not None:
                 self._forget(before, after)
             if after is None or after.winner is None or (after.winner == self._me and after.announce is None):
@@ -93,7 +92,7 @@ class Forwarder:
             for address in after.addresses:
                 if address not in shares:
                     self._assign(address, {after.winner: ALL}, now)
-                self._winners[address], self._services[address] = after.winner, key
+                self._winners[address] = after.winner
             if after.announce is not None and (before is None or before.announce is None):
                 seen = self._planned if before is None else before.winner != self._me
                 (taken if seen else unseen).extend(after.announce.addresses)
@@ -250,23 +249,21 @@ class Forwarder:
 
     def _forget(self, before: Decision, after: Decision | None) -> None:
         for address in set(before.addresses).difference(after.addresses if after else ()):
-            sharers = (self._world.services[key] for key in self._world.sharers.get(before.addresses[0], ()))
-            if not any(address in one.addresses for one in sharers):
-                for known in (self._winners, self._services, self.holders):
-                    known.pop(address, None)
+            if address not in routes.services_by_ip(self._world):
+                self._winners.pop(address, None)
+                self.holders.pop(address, None)
 
     def _guess(self, addresses: Iterable[IPAddress], now: float) -> None:
         """Add the nodes that would have had this node's buckets in its absence, and ask them."""
         ours = {ip: holders for ip in addresses if self.enabled and (holders := self._holders(ip))}
-        keys = {self._services[ip] for ip in ours.keys() - self._shares.keys() if ip in self._services}
-        stand_ins = routes.stand_ins(self._world, keys, self._hosts.missing)
+        stand_ins = routes.stand_ins(self._world, ours.keys() - self._shares.keys(), self._hosts.missing)
         asked: dict[NodeName, list[IPAddress]] = defaultdict(list)
         for address, holders in ours.items():
             if address in self._shares:
                 others = {node: self._weights.get(node, 1) for node in holders.nodes() - {self._me}}
                 guesses = buckets.assign(others) if others else {}
             else:
-                guesses = dict.fromkeys(stand_ins.get(self._services[address], ()), ALL)
+                guesses = dict.fromkeys(stand_ins[address], ALL)
             for node, mask in guesses.items():
                 if new := mask & holders.buckets_of(self._me) & ~holders.buckets_of(node):
                     holders.add(node, new, now)
@@ -313,14 +310,10 @@ class Forwarder:
 
     def _policy(self, address: IPAddress, holders: Holders) -> Policy | None:
         """UDP has no SYN, so new flows go round the ring too. A node without rules would keep them, and may have no endpoint."""
-        service = self._world.services.get(self._services.get(address, ServiceKey("")))
-
-        def returns_udp(node: NodeName) -> bool:
-            serves = service is not None and (service.policy is TrafficPolicy.CLUSTER or node in service.ready_nodes)
-            return serves and self._neighbors.steers(node)
-
-        known = [node for node, one in holders.draining.items() if node != self._me and one.confirmed]
-        udp = bool(known or self._me in holders.draining) and all(map(returns_udp, known))
+        services = routes.services_by_ip(self._world).get(address, ())
+        known = {node for node, one in holders.draining.items() if node != self._me and one.confirmed}
+        serve = all(known <= one.ready_nodes.keys() for one in services if one.policy is TrafficPolicy.LOCAL and one.ready)
+        udp = bool(known or self._me in holders.draining) and serve and all(map(self._neighbors.steers, known))
         return self._neighbors.policy(address, holders, shared=address in self._shares or len(holders.rings) > 1, udp=udp)
 
 

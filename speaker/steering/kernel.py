@@ -155,17 +155,14 @@ class Kernel:
         forwarder, table = self._forwarder, self._forwarding
         tracked = {ip: one for ip, one in policies.items() if one.tracks}
         new = {ip for ip in tracked if not (ip in forwarder.loaded and forwarder.loaded[ip].tracks)}
-        if rules_first := new <= forwarder.fresh:
-            await table.load(forward_rules.render(policies, (), watched))
-            forwarder.has_loaded(policies, self._now())
-            self._changed()
-        else:
+        if not (rules_first := new <= forwarder.fresh):
             await table.load(forward_rules.recording(tracked), partial=True)
-        seeds = await _fingerprinted(await conntrack.flows_to(new)) if new else []
-        if seeds or not rules_first:
-            await table.load(forward_rules.render(policies, seeds, watched))
-            forwarder.has_loaded(policies, self._now())
-            self._changed()
+        seeds = [] if rules_first else await _fingerprinted(await conntrack.flows_to(new))
+        await table.load(forward_rules.render(policies, seeds, watched))
+        forwarder.has_loaded(policies, self._now())
+        self._changed()
+        if rules_first and new and (seeds := await _fingerprinted(await conntrack.flows_to(new))):
+            await table.load(forward_rules.recording(tracked, seeds), partial=True)
 
     async def count(self) -> None:
         """Count the connections that drain here, until cancelled: those that conntrack has and whose packets still pass."""

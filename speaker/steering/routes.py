@@ -6,14 +6,15 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
+from functools import lru_cache
 
 import msgspec
 from msgspec.structs import replace
 
-from config.model import InterfaceName, IPAddress, NodeName, ServiceKey
+from config.model import InterfaceName, IPAddress, NodeName
 from speaker.decide.interfaces import unusable_reason
 from speaker.decide.plan import decide
-from speaker.decide.world import Link, World
+from speaker.decide.world import Link, Service, World
 from speaker.steering.moves import Ring
 
 
@@ -98,14 +99,21 @@ def routes(
     return tuple(Route(buckets, *hops) for hops, buckets in found.items())
 
 
-def stand_ins(world: World, services: Iterable[ServiceKey], lost: AbstractSet[NodeName]) -> Mapping[ServiceKey, list[NodeName]]:
-    """Return the node that announces each Service while this one is away: first if the lost nodes were there, then without them."""
+def stand_ins(world: World, addresses: Iterable[IPAddress], lost: AbstractSet[NodeName]) -> Mapping[IPAddress, list[NodeName]]:
+    """Return the node that announces each IP while this one is away: first if the lost nodes were there, then without them."""
     present = (world.cluster.members or frozenset()) - {world.me}
     views = [
         replace(world, cluster=replace(world.cluster, members=one)) for one in dict.fromkeys((present.union(lost), present))
     ]
-    return {
-        key: [node for view in views if (node := decide(world.services[key], view).winner) is not None]
-        for key in services
-        if key in world.services
-    }
+    services = {ip: services_by_ip(world).get(ip, ()) for ip in addresses}
+    return {ip: [node for view in views for one in services[ip] if (node := decide(one, view).winner)] for ip in services}
+
+
+@lru_cache(maxsize=1)  # A World is compared by identity.
+def services_by_ip(world: World) -> Mapping[IPAddress, list[Service]]:
+    """Return the Services of each IP. `World.sharers` has only their first IPs."""
+    found: dict[IPAddress, list[Service]] = {}
+    for service in world.services.values():
+        for address in service.addresses:
+            found.setdefault(address, []).append(service)
+    return found

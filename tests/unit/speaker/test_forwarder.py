@@ -239,6 +239,19 @@ def test_shares_come_and_go_through_draining_and_a_deleted_service_leaves_nothin
     assert not node.step()
 
 
+def test_deleting_one_of_two_services_on_an_ip_changes_nothing_for_the_other() -> None:
+    node, other = after_a_move(), a_service("other", ready_on="a b c")
+    both = a_world("a b c", SERVICE, other, me=SECOND, members=f"{SECOND} {THIRD}", links=(LINK,))
+    alone = a_world("a b c", SERVICE, me=SECOND, members=f"{SECOND} {THIRD}", links=(LINK,))
+    decision = decide(other, both)
+    node.forwarder.decided(both, [(other.key, None, decision)], {}, node.hosts, node.now, complete=True)
+    node.forwarder.decided(alone, [(other.key, decision, None)], {}, node.hosts, node.now, complete=True)
+    node.step()
+    assert node.forwarder.loaded[VIP].udp
+    node.forwarder.announcing([VIP], node.hosts, node.now)
+    assert THIRD in node.forwarder.holders[VIP].draining, "it would have been the interim owner"
+
+
 def test_a_share_goes_back_to_its_last_holder_until_kube_proxy_is_ready() -> None:
     node, shares = after_a_move(THIRD), Shares(dict.fromkeys(IPS, 1), waiting=True)
     node.elect(SECOND, THIRD, shares={VIP: shares})
