@@ -19,7 +19,7 @@ from config.model import IPAddress
 from speaker.decide.buckets import ALL, BUCKETS
 from speaker.steering.flows import MODULUS, PROTOCOLS, Flow
 from speaker.steering.moves import RING_MAX
-from speaker.steering.routes import Device, Policy, Route
+from speaker.steering.routes import Device, Hop, Policy, Route
 from speaker.steering.ruleset import EXPIRED, Kind, Ruleset, literal
 
 KIND: Final = Kind("netdev", port=17473, lease_s=90, hook='type filter hook ingress device "lo" priority -20')
@@ -156,15 +156,16 @@ class _Table:
         for index, port in device.ports if addresses else ():
             ip, name = _FAMILIES[addresses[0].version].ip, f"{stage}-at-{index}"
             self._hooks[name] = f'type filter hook ingress device "{port}" priority {-10 if stage == "pass" else -9}'
-            ours = f"ether daddr {device.mac.hex(':')} ether type {ip} {ip} daddr {literal(addresses)}"
-            self._chains.setdefault(name, [EXPIRED]).append(f"{ours} {action}")
+            for frame in ("ether", f"vlan id {literal({0, device.vlan})} vlan"):  # VLAN 0 is a mere priority tag.
+                ours = f"ether daddr {device.mac.hex(':')} {frame} type {ip} {ip} daddr {literal(addresses)}"
+                self._chains.setdefault(name, [EXPIRED]).append(f"{ours} {action}")
 
-    def _chain(self, stem: str, rules: Iterable[str]) -> str:
+    def _chain(self, stem: str, rules: Iterable[str], verdict: str = "goto") -> str:
         """Return a verdict that continues with these rules."""
         key = (stem, *rules)
         name = self._names.setdefault(key, f"{stem}-{sum(one[0] == stem for one in self._names)}")
         self._chains[name] = list(key[1:])
-        return f"goto {name}"
+        return f"{verdict} {name}"
 
     def record(self, policy: Policy, addresses: list[IPAddress]) -> None:
         """Add the rules that follow the connections which stay on this node."""
@@ -229,27 +230,33 @@ class _Table:
             rules.append(f"{_SYN} {ttl} < {TO_HOLDER - 1} accept" if shared and route.holder else f"{_SYN} accept")
         if route.holder is not None and (shared or search):
             rules.append(f"{ttl} >= {TO_HOLDER - 1} {self._pass(family, device, route.holder, TO_HOLDER)}")
-        if route.next is not None and search:  # Every new UDP flow goes round, so just once. TCP allows for views that differ.
-            last = ROUND_THE_RING - (RING_MAX if protocol == "tcp" else route.size) + 1
-            onward = self._pass(family, device, route.next, ROUND_THE_RING)
+        following = route.next if protocol == "tcp" else route.udp_next
+        if following is not None and search:  # Every new UDP flow goes round, so just once. TCP allows for views that differ.
+            last = ROUND_THE_RING - (RING_MAX if protocol == "tcp" else route.udp_size) + 1
+            onward = self._pass(family, device, following, ROUND_THE_RING)
             rules.append(f"{ttl} {last}-{255 if route.holder is None else TO_HOLDER} {onward}")
         if route.holder is not None:
             back = self._pass(family, device, route.holder, ROUND_THE_RING)
             rules.append(f"{ttl} {ROUND_THE_RING - RING_MAX}-{TO_HOLDER} {back}")
         return self._chain("route", rules)
 
-    def _pass(self, family: _Family, device: Device, to: IPAddress, ttl: int) -> str:
+    def _pass(self, family: _Family, device: Device, to: Hop, ttl: int) -> str:
         """Return a verdict that sends the packet to a neighbor, and remembers it for the further fragments of its datagram."""
-        rules = (
+        rules = [
             f"{family.first_fragment} add @fragments {{ {_datagram(family, to, ttl)} }}",
             f"{family.ttl} > {ttl} {family.ttl} set {ttl}",
-            f'fwd {family.ip} to {to} device "{device.name}"',
-        )
+        ]
+        if isinstance(to, bytes):  # This form of `fwd` leaves the TTL as it is, and nft cannot subtract.
+            lower = [f"{family.ttl} {one} {family.ttl} set {one - 1} return" for one in range(TO_HOLDER, 1, -1)]
+            rules.append(self._chain("lower-ttl", [*lower, "drop"], "jump"))
+            rules.append(f'ether saddr set {device.mac.hex(":")} ether daddr set {to.hex(":")} fwd to "{device.name}"')
+        else:
+            rules.append(f'fwd {family.ip} to {to} device "{device.name}"')
         return self._chain("to", rules)
 
     def _later_fragments(self, family: _Family, device: Device, routes: tuple[Route, ...]) -> str:
         """They have no ports, and follow the first fragment. Of UDP they may overtake it, unless a node drains."""
-        hops = dict.fromkeys(to for route in routes for to in (route.holder, route.next) if to is not None)
+        hops = dict.fromkeys(to for route in routes for to in (route.holder, route.next, route.udp_next) if to is not None)
         rules = [
             f"{_datagram(family, to, ttl)} @fragments {self._pass(family, device, to, ttl)}"
             for to in hops
@@ -262,9 +269,10 @@ class _Table:
         return self._chain("fragment", rules)
 
 
-def _datagram(family: _Family, to: IPAddress, ttl: int) -> str:
+def _datagram(family: _Family, to: Hop, ttl: int) -> str:
     key = f"{family.ip} saddr . {family.fragment_id} . {family.ttl}"
-    return f"jhash {key} mod {MODULUS} seed {(int(to) << 8 | ttl) % MODULUS}"
+    number = int.from_bytes(to) if isinstance(to, bytes) else int(to)
+    return f"jhash {key} mod {MODULUS} seed {(number << 8 | ttl) % MODULUS}"
 
 
 def _in(byte: str, buckets: int) -> str:

@@ -311,9 +311,12 @@ class Forwarder:
     def _policy(self, address: IPAddress, holders: Holders) -> Policy | None:
         """UDP has no SYN, so new flows go round the ring too. A node without rules would keep them, and may have no endpoint."""
         services = routes.services_by_ip(self._world).get(address, ())
-        known = {node for node, one in holders.draining.items() if node != self._me and one.confirmed}
-        serve = all(known <= one.ready_nodes.keys() for one in services if one.policy is TrafficPolicy.LOCAL and one.ready)
-        udp = bool(known or self._me in holders.draining) and serve and all(map(self._neighbors.steers, known))
+        local = [one for one in services if one.policy is TrafficPolicy.LOCAL and one.ready]
+        serving = {node for node in holders.draining if all(node in one.ready_nodes for one in local)}
+        holders.without_udp = frozenset(holders.draining) - {node for node in serving if self._neighbors.steers(node)}
+        udp = any(
+            node == self._me or (one.confirmed and node not in holders.without_udp) for node, one in holders.draining.items()
+        )
         return self._neighbors.policy(address, holders, shared=address in self._shares or len(holders.rings) > 1, udp=udp)
 
 

@@ -46,6 +46,8 @@ class Holders:
         self.draining: dict[NodeName, Draining] = {}
         self.joining: set[NodeName] = set()
         """The holders that are new to a ring, and have not said yet that they have loaded their rules."""
+        self.without_udp: frozenset[NodeName] = frozenset()
+        """The draining nodes that get no UDP, because they would keep new flows or have no endpoint for their old ones."""
         self.by_client = False
         """Whether the bucket of a TCP connection follows from the client's IP instead of its port."""
 

@@ -43,7 +43,7 @@ class Neighbors:
     def policy(self, address: IPAddress, holders: Holders, *, shared: bool, udp: bool) -> Policy | None:
         """Return what to do with an IP's packets; None if there is nowhere to pass them. IPs that are alike get one object."""
         links = routes.links_for(address, self._world.links)
-        flags = (address.version, shared, udp, holders.by_client, frozenset(holders.joining))
+        flags = (address.version, shared, udp, holders.by_client, frozenset(holders.joining), holders.without_udp)
         key = (flags, tuple(one.index for one in links), *holders.rings.items())
         if key not in self._policies:
             if len(self._policies) >= POLICIES_MAX:
@@ -64,7 +64,9 @@ class Neighbors:
         world, found = self._world, []
         for link in links:
             on_link = partial(self._on_link, link, version)
-            if some := routes.routes(world.me, holders.rings, on_link, holders.joining, shared=shared):
+            if some := routes.routes(
+                world.me, holders.rings, on_link, holders.joining, shared=shared, without_udp=holders.without_udp
+            ):
                 found.append((routes.device(link, world.links), some))
         reports = world.cluster.health.values() if shared else ()
         nodes = frozenset(one.ip for health in reports for one in health.addresses if one.version == version)

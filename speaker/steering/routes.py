@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from functools import lru_cache
+from typing import TypeAlias
 
 import msgspec
 from msgspec.structs import replace
@@ -17,17 +18,23 @@ from speaker.decide.plan import decide
 from speaker.decide.world import Link, Service, World
 from speaker.steering.moves import Ring
 
+Hop: TypeAlias = IPAddress | bytes
+"""A neighbor on a link: its IP address there, or its MAC address."""
+
 
 class Route(msgspec.Struct, frozen=True):
     """Where the packets of some buckets go if this node does not have their connection.
 
     `holder` is None if they stay here. If this node is in the ring, `size` counts its nodes, and `next` is the one that follows.
+    UDP has a ring of its own, which may leave nodes out.
     """
 
     buckets: int
-    holder: IPAddress | None
-    next: IPAddress | None
+    holder: Hop | None
+    next: Hop | None
     size: int = 0
+    udp_next: Hop | None = None
+    udp_size: int = 0
 
 
 class Device(msgspec.Struct, frozen=True):
@@ -37,13 +44,15 @@ class Device(msgspec.Struct, frozen=True):
     mac: bytes
     ports: tuple[tuple[int, InterfaceName], ...]
     incarnation: int = 0
+    vlan: int = 0
+    """The VLAN of a VLAN-aware bridge itself. Its frames may still have their tag at the ports."""
 
 
 class Policy(msgspec.Struct, frozen=True):
     """What to do with the packets for one IP.
 
-    `shared` says that nodes hold shares of it, and `nodes` are then their addresses. `udp` says that the nodes which drain will
-    return the datagrams of flows that they do not know.
+    `shared` says that nodes hold shares of it, and `nodes` are then their addresses. `udp` says that a node is known to drain,
+    so that the datagrams of unknown flows go round the ring.
     """
 
     routes: tuple[tuple[Device, tuple[Route, ...]], ...]
@@ -79,24 +88,32 @@ def _is_plain(name: InterfaceName) -> bool:
 def routes(
     me: NodeName,
     rings: Mapping[Ring, int],
-    on_link: Callable[[NodeName], IPAddress | None],
+    on_link: Callable[[NodeName], Hop | None],
     joining: AbstractSet[NodeName] = frozenset(),
     *,
     shared: bool = False,
+    without_udp: AbstractSet[NodeName] = frozenset(),
 ) -> tuple[Route, ...]:
     """Return the routes on one link, leaving out the nodes that are not on it.
 
     A holder that is `joining` may have no rules yet, so a packet that goes round passes it by. It does get those of its share.
     """
-    found: dict[tuple[IPAddress | None, IPAddress | None, int], int] = defaultdict(int)
+
+    def following(nodes: Ring) -> tuple[Hop | None, int]:
+        others = [node for node in nodes if node != me and on_link(node)]
+        first = min(others, key=lambda node: (node < me, node), default=None)  # By name, on which all views agree.
+        return None if first is None else on_link(first), len(others) + 1
+
+    found: dict[Route, int] = defaultdict(int)
     for ring, buckets in sorted(rings.items()):
         proven = ring[1:] if ring[0] in joining else ring
-        holder = on_link(ring[0]) if ring[0] != me and (shared or ring[0] in proven) else None
-        others = [node for node in proven if node != me and on_link(node)] if me in ring else []
-        following = min(others, key=lambda node: (node < me, node), default=None)  # By name, on which all views agree.
-        if holder or following or (me in ring[1:] and on_link(ring[0])):
-            found[holder, None if following is None else on_link(following), len(others) + 1 if me in ring else 0] |= buckets
-    return tuple(Route(buckets, *hops) for hops, buckets in found.items())
+        route = Route(0, on_link(ring[0]) if ring[0] != me and (shared or ring[0] in proven) else None, None)
+        if me in ring:
+            for_udp = tuple(node for node in proven if node == ring[0] or node not in without_udp)
+            route = Route(0, route.holder, *following(proven), *following(for_udp))
+        if route.holder or route.next or (me in ring[1:] and on_link(ring[0])):
+            found[route] |= buckets
+    return tuple(replace(route, buckets=buckets) for route, buckets in found.items())
 
 
 def stand_ins(world: World, addresses: Iterable[IPAddress], lost: AbstractSet[NodeName]) -> Mapping[IPAddress, list[NodeName]]:

@@ -68,6 +68,10 @@ class Network:
         self.tables = {node: Table(forward_rules.KIND) for node in NODES}
         self.devices = {node: Device("eth0", bytes.fromhex(mac(node).replace(":", "")), ((2, "eth0"),)) for node in NODES}
         self.stack = ExitStack()
+        self.by_mac = False
+
+    def hop(self, node: str) -> routes.Hop:
+        return self.devices[node].mac if self.by_mac else self.address(HOSTS[node])
 
     def address(self, number: int, *, remote: bool = False) -> IPAddress:
         prefixes = ("192.0.2.", "198.51.100.") if self.version == 4 else ("2001:db8::", "2001:db8:1::")
@@ -105,7 +109,7 @@ class Network:
         """Load the rules for these rings, written as strings of node names, as a speaker does."""
         rings = {tuple(ring): buckets for ring, buckets in ({rings: ALL} if isinstance(rings, str) else rings).items()}
         for node in nodes:
-            found = routes.routes(node, rings, lambda one: self.address(HOSTS[one]), shared=options.get("shared", False))
+            found = routes.routes(node, rings, self.hop, shared=options.get("shared", False))
             policies = {self.vip: Policy(((self.devices[node], found),), **{"udp": True, **options})} if found else {}
             with inside(node):
                 await self.tables[node].check(forward_rules.render(policies))

@@ -34,6 +34,7 @@ PORTS = {"a": 40_704, "b": 40_705, "c": 40_706}
 """A client port in each third. The client's IP is in c's."""
 UDP = socket.SOCK_DGRAM
 both_families = pytest.mark.parametrize("net", [4, 6], indirect=True)
+both_hops = pytest.mark.parametrize("by_mac", [False, True], ids=["by IP", "by MAC"])
 
 
 @pytest.fixture
@@ -59,7 +60,9 @@ def generation(node: str) -> int:
 
 
 @both_families
-async def test_connections_and_udp_flows_stay_with_their_node_through_two_moves_and_a_return(net: Network) -> None:
+@both_hops
+async def test_connections_and_udp_flows_stay_with_their_node_through_two_moves_and_a_return(net: Network, by_mac) -> None:
+    net.by_mac = by_mac
     opened = []
     for ring in ("a", "ba", "cba", "acb"):
         await net.steer(ring)
@@ -82,9 +85,11 @@ async def test_a_large_reply_passes_a_smaller_mtu_on_old_and_new_connections(net
 
 @both_families
 @pytest.mark.parametrize("views", [("abc", "abc", "abc"), ("abc", "bca", "cab"), ("ba", "cb", "ac")])
+@both_hops
 async def test_a_packet_that_no_node_knows_ends_after_a_few_passes_with_a_lower_ttl(
-    net: Network, views: tuple[str, ...]
+    net: Network, views: tuple[str, ...], by_mac
 ) -> None:
+    net.by_mac = by_mac
     ttl = "ip ttl" if net.version == 4 else "ip6 hoplimit"
     for node, ring in zip(NODES, views, strict=True):
         await net.steer(ring, node)

@@ -76,7 +76,7 @@ def test_an_ip_is_held_until_its_rules_are_loaded_but_not_for_ever() -> None:
     node = after_a_move()
     node.forwarder.step(node.hosts, node.now)
     assert node.forwarder.held == {VIP: node.now + HOLD_S}
-    assert (node.step(), node.forwarder.held) == ([Route(ALL, None, IPS[FIRST], 2)], {})
+    assert (node.step(), node.forwarder.held) == ([Route(ALL, None, IPS[FIRST], 2, IPS[FIRST], 2)], {})
     stuck = after_a_move()
     stuck.forwarder.step(stuck.hosts, stuck.now + HOLD_S)
     assert not stuck.forwarder.held
@@ -143,7 +143,7 @@ def test_a_speaker_takes_over_the_rules_of_its_predecessor() -> None:
     node.forwarder.step(node.hosts, 0.1)
     assert node.forwarder.policies is None
     node.hears(Answer(FIRST, {str(VIP): 3}, {str(VIP): f"{ALL:x}"}))
-    assert (node.step(), node.forwarder.forwarded()) == ([Route(ALL, None, IPS[FIRST], 2)], {VIP: {FIRST: 3}})
+    assert (node.step(), node.forwarder.forwarded()) == ([Route(ALL, None, IPS[FIRST], 2, IPS[FIRST], 2)], {VIP: {FIRST: 3}})
 
 
 @pytest.mark.parametrize(
@@ -188,9 +188,9 @@ def test_a_speaker_of_release_0_4_that_never_had_the_ip_gets_no_packets_after_a_
 
 def test_a_previous_owner_reports_its_connections_and_leaves_when_it_has_none_and_no_longer_answers_arp() -> None:
     node = after_a_move(FIRST)
-    assert node.step() == [Route(ALL, None, None, 1)], "the new owner may have no rules yet"
+    assert node.step() == [Route(ALL, None, None, 1, None, 1)], "the new owner may have no rules yet"
     node.hears(Query(SECOND, (str(VIP),)))
-    assert node.step() == [Route(ALL, IPS[SECOND], IPS[SECOND], 2)]
+    assert node.step() == [Route(ALL, IPS[SECOND], IPS[SECOND], 2, IPS[SECOND], 2)]
     node.forwarder.counted(node.forwarder.to_count(), [FLOW], node.now, node.now)
     answer = (SECOND, Answer(FIRST, {str(VIP): 1}, {str(VIP): f"{ALL:x}"}))
     assert node.hears(Query(SECOND)) == [answer]
@@ -231,9 +231,9 @@ def test_shares_come_and_go_through_draining_and_a_deleted_service_leaves_nothin
     node.hears(Answer(FIRST, {}, {str(VIP): "0"}))
     shares = Shares({SECOND: 1, THIRD: 1})
     node.elect(SECOND, THIRD, shares={VIP: shares})
-    assert node.step() == [Route(shares.assignment[THIRD], IPS[THIRD], None, 1)]
+    assert node.step() == [Route(shares.assignment[THIRD], IPS[THIRD], None, 1, None, 1)]
     node.elect(SECOND, THIRD)
-    assert node.step() == [Route(shares.assignment[THIRD], None, IPS[THIRD], 2)]
+    assert node.step() == [Route(shares.assignment[THIRD], None, IPS[THIRD], 2, IPS[THIRD], 2)]
     gone = [(SERVICE.key, node.plan.decisions[SERVICE.key], None)]
     node.forwarder.decided(a_world(me=SECOND), gone, {}, node.hosts, node.now, complete=True)
     assert not node.step()
@@ -258,7 +258,7 @@ def test_a_share_goes_back_to_its_last_holder_until_kube_proxy_is_ready() -> Non
     own = shares.assignment[THIRD]
     assert [one.holder for one in node.step() if one.buckets & own] == [IPS[SECOND]]
     node.elect(SECOND, THIRD, shares={VIP: replace(shares, waiting=False)})
-    assert Route(own, None, IPS[SECOND], 2) in node.step(CENSUS_S)
+    assert Route(own, None, IPS[SECOND], 2, IPS[SECOND], 2) in node.step(CENSUS_S)
 
 
 def test_a_restarted_speaker_keeps_its_share_while_it_asks_kube_proxy() -> None:
