@@ -104,6 +104,9 @@ class Link(msgspec.Struct, frozen=True):
     bridge: int = 0
     """Index of the bridge that it is a port of."""
     vlan: int = 0
+    vlan_filtering: bool = False
+    pvid: int = 0
+    """The VLAN that a bridge with `vlan_filtering` is in itself. Its frames may be tagged on the bridge's ports."""
     incarnation: int = 0
     """Changes when an interface is re-created under the same index."""
     failovers: int = 0

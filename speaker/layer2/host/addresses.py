@@ -21,7 +21,7 @@ from config.model import InterfaceAddress
 
 # linux/netlink.h, linux/rtnetlink.h and linux/if_addr.h.
 NLMSG_ERROR, NLMSG_DONE, RTM_NEWADDR, RTM_DELADDR, RTM_GETADDR = 2, 3, 20, 21, 22
-NLM_F_REQUEST, NLM_F_DUMP_INTR, NLM_F_DUMP = 0x1, 0x10, 0x300
+NLM_F_REQUEST, NLM_F_ACK, NLM_F_DUMP_INTR, NLM_F_DUMP = 0x1, 0x4, 0x10, 0x300
 RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR = 0x10, 0x100
 IFA_ADDRESS, IFA_LOCAL = 1, 2
 IFA_F_DADFAILED, IFA_F_TENTATIVE = 0x08, 0x40
@@ -71,12 +71,21 @@ def read_change(kind: int, payload: bytes) -> AddressChange | None:
 
 def read_attributes(data: bytes) -> dict[int, bytes]:
     """Return the values of consecutive attributes, by type."""
-    attributes, offset = {}, 0
+    return dict(each_attribute(data))
+
+
+def each_attribute(data: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield type and value of consecutive attributes."""
+    offset = 0
     while offset < len(data):
-        length, attribute = _RTATTR.unpack_from(data, offset)
-        attributes[attribute] = data[offset + _RTATTR.size : offset + length]
+        length, kind = _RTATTR.unpack_from(data, offset)
+        yield kind, data[offset + _RTATTR.size : offset + length]
         offset += aligned(max(length, _RTATTR.size))
-    return attributes
+
+
+def attribute(kind: int, value: bytes) -> bytes:
+    """Return an attribute for a request."""
+    return _RTATTR.pack(_RTATTR.size + len(value), kind) + value.ljust(aligned(len(value)), b"\0")
 
 
 def aligned(length: int) -> int:
@@ -121,7 +130,7 @@ class AddressWatch:
     async def _list(self) -> bool:
         """Read all addresses; return False if they changed meanwhile, so that the kernel may have skipped some."""
         self._known, consistent = {}, True
-        async for kind, flags, payload in dump(RTM_GETADDR, _IFADDRMSG.size):
+        async for kind, flags, payload in dump(RTM_GETADDR, bytes(_IFADDRMSG.size)):
             consistent &= not flags & NLM_F_DUMP_INTR
             self._apply(read_change(kind, payload))
         return consistent
@@ -149,10 +158,20 @@ def netlink_socket() -> socket.socket:
     return opened
 
 
-async def dump(request: int, size: int) -> AsyncIterator[tuple[int, int, bytes]]:
-    """Yield the messages of a dump of all families. `size` is that of the request's empty payload."""
+def ask(request: int, payload: bytes, flags: int = 0) -> bytes:
+    """Return the payload of the reply to a request, which the kernel answers at once; OSError if it fails."""
     with netlink_socket() as netlink:
-        netlink.send(_NLMSGHDR.pack(_NLMSGHDR.size + size, request, NLM_F_REQUEST | NLM_F_DUMP) + bytes(size))
+        netlink.send(_NLMSGHDR.pack(_NLMSGHDR.size + len(payload), request, NLM_F_REQUEST | NLM_F_ACK | flags) + payload)
+        kind, _, reply = next(split_messages(netlink.recv(1 << 16)))
+    if kind == NLMSG_ERROR and (number := -struct.unpack_from("=i", reply)[0]):
+        raise OSError(number, "netlink refused a request")
+    return reply
+
+
+async def dump(request: int, payload: bytes) -> AsyncIterator[tuple[int, int, bytes]]:
+    """Yield the messages of a dump. A payload of zeros asks for all families."""
+    with netlink_socket() as netlink:
+        netlink.send(_NLMSGHDR.pack(_NLMSGHDR.size + len(payload), request, NLM_F_REQUEST | NLM_F_DUMP) + payload)
         async for message in receive(netlink):
             yield message
 

@@ -51,7 +51,7 @@ async def follow(publish: Callable[[Gateways], None]) -> None:
         notifications.bind((0, RTMGRP_IPV4_ROUTE | RTMGRP_IPV6_ROUTE))
         known: Gateways = frozenset()
         while True:
-            found = [one async for kind, _, data in dump(RTM_GETROUTE, RTMSG_SIZE) for one in read_gateways(kind, data)]
+            found = [one async for kind, _, data in dump(RTM_GETROUTE, bytes(RTMSG_SIZE)) for one in read_gateways(kind, data)]
             versions = {gateway.version for _, gateway in found}
             known = frozenset((*found, *(one for one in known if one[1].version not in versions)))
             publish(known)

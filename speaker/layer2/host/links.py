@@ -1,7 +1,7 @@
 """Watches this node's network interfaces and their addresses over netlink, and keeps them as frozen values.
 
 The reconcile loop reads `LinkWatch.links` and BGP reads `LinkWatch.addresses`; a change sets `dirty`. pyroute2 reads the links,
-addresses.py their IP addresses and gateways.py their default gateways.
+addresses.py their IP addresses, gateways.py their default gateways and bridges.py the VLANs of bridges.
 speaker/decide/interfaces.py decides which links may announce.
 """
 
@@ -21,7 +21,7 @@ from pyroute2.netlink.rtnl import RTMGRP_LINK
 from config.model import InterfaceAddress, InterfaceName
 from config.networks import Network
 from speaker.decide.world import Link
-from speaker.layer2.host import gateways
+from speaker.layer2.host import bridges, gateways
 from speaker.layer2.host.addresses import Addresses, AddressWatch
 from speaker.layer2.host.reverse_path import source_address
 from telemetry.log_protocol import Logger
@@ -65,6 +65,7 @@ def read_link(message: Mapping[Any, Any]) -> Link:
         bridge=(message.get("master") or 0) if message.get(("linkinfo", "slave_kind")) == "bridge" else 0,
         parent=(message.get("link") or 0) if stacked else 0,
         vlan=(message.get(("linkinfo", "data", "vlan_id")) or 0) if kind == "vlan" else 0,
+        vlan_filtering=kind == "bridge" and bool(message.get(("linkinfo", "data", "br_vlan_filtering"))),
     )
 
 
@@ -118,6 +119,7 @@ class LinkWatch:
         """None while they are being read for the first time."""
         self._bare: Mapping[int, Link] | None = None
         """The links without the fields derived from their addresses."""
+        self._pvids: Mapping[int, int] = {}
         self._messages = 0
         self._failovers = 0
         self.synced = False
@@ -165,11 +167,14 @@ class LinkWatch:
             async for message in await netlink.link("dump"):
                 links = self._apply(links, message)
                 listed.add(message["index"])
-            self._bare = {index: link for index, link in links.items() if index in listed}
+            links = {index: link for index, link in links.items() if index in listed}
             while True:
+                if any(link.vlan_filtering for link in links.values()):
+                    self._pvids = await bridges.read_pvids()
+                self._bare = links
                 self._publish()
                 async for message in netlink.get():
-                    self._bare = self._apply(self._bare, message)
+                    links = self._apply(links, message)
                     # The kernel announces only its own IPs then. Any link may be stacked on the bond, so it counts for all.
                     self._failovers += message.get_attr("IFLA_EVENT") in FAILOVER_EVENTS
 
@@ -203,7 +208,7 @@ class LinkWatch:
             return
         links = {  # Links without ARP, such as kube-ipvs0, never announce: their addresses need no scan.
             index: _with_addresses(
-                replace(link, failovers=self._failovers), () if link.noarp else self._addresses.get(index, ())
+                replace(link, failovers=self._failovers, pvid=self._pvids.get(index, 0) if link.vlan_filtering else 0), () if link.noarp else self._addresses.get(index, ())
             )
             for index, link in self._bare.items()
         }
