@@ -103,6 +103,11 @@ FLAGS: Final = (
         help="Keep connections open when an IP moves, and avoid a dead node's endpoints, with nftables. Needs NET_ADMIN.",
     ),
     Flag(
+        name="disable-steering-probes",
+        default=False,
+        help="Steer traffic without testing that the network passes foreign source IPs and that each node has a route to the clients.",
+    ),
+    Flag(
         name="disable-node-health",
         default=False,
         help="Elect nodes as MetalLB does: no health checks or data path probes, and IPs move when a speaker restarts.",
@@ -193,6 +198,7 @@ class Settings(msgspec.Struct, frozen=True):
     fast_failover: bool = False
     fast_failover_scope: Scope = Scope.LOAD_BALANCER
     traffic_steering: bool = False
+    steering_probes: bool = True
     node_health: bool = True
     stand_in: bool = True
     bgp_type: str = ""
@@ -242,6 +248,7 @@ def read(arguments: Sequence[str], environment: Mapping[str, str]) -> Settings:
         fast_failover=parsed.boolean("fast-failover"),
         fast_failover_scope=Scope(parsed.text("fast-failover-scope")),
         traffic_steering=parsed.boolean("traffic-steering"),
+        steering_probes=not parsed.boolean("disable-steering-probes"),
         node_health=not parsed.boolean("disable-node-health"),
         stand_in=not parsed.boolean("disable-stand-in"),
         bgp_type=environment.get("METALLB_BGP_TYPE", ""),

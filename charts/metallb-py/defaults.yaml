@@ -76,6 +76,8 @@ speaker:
     enabled: true
   standIn:
     enabled: true
+  steeringProbes:
+    enabled: true
   excludeInterfaces:
     enabled: true
   ignoreExcludeLB: false

@@ -132,6 +132,9 @@ speaker:
   standIn:
     # -- A peer answers ARP and NDP for a speaker that is being replaced. Turn it off if your switches drop such replies; IPs then move in a rollout.
     enabled: true
+  steeringProbes:
+    # -- Traffic steering tests the network with one frame a minute from a foreign source IP. Without the probes it assumes that the network is fit.
+    enabled: true
   excludeInterfaces:
     # -- Do not announce on CNI and other virtual interfaces.
     enabled: true

@@ -31,11 +31,22 @@ def _findings(facts: Facts) -> list[Finding]:
     for node, one in _reports(facts).items():
         nodes[one["problem"]].append(node)
     nodes["the speaker runs without --traffic-steering, unlike the others"] = turned_off(facts)
-    return [
+    found = [
         Finding("LB076", f"Traffic steering does not work on {join_limited(names, NODES_SHOWN)}: {problem}.")
         for problem, names in nodes.items()
         if problem and names
     ]
+    return [*found, *_return_routes(facts)]
+
+
+def _return_routes(facts: Facts) -> Iterator[Finding]:
+    reports = (one.get("direct_server_return", {}) for one in facts.speakers.values())
+    for node, version in sorted({tuple(one) for report in reports for one in report.get("no_return_route", ())}):
+        yield Finding(
+            "LB076",
+            f"Direct server return leaves out {node}: it has no IPv{version} default route, or its gateway does not answer.",
+            advice=f"Give {node} the route to the clients that the other nodes have; see `ip -{version} route` and `ip neighbour` there.",
+        )
 
 
 def check(facts: Facts) -> list[Finding] | str | None:
@@ -46,13 +57,22 @@ def check(facts: Facts) -> list[Finding] | str | None:
 
 
 def not_checked(facts: Facts) -> list[str]:
-    """Return the speakers without whose report it cannot be said to work; none if it is known not to."""
+    """Return why it cannot be said to work; nothing if it is known not to."""
     silent = sorted(_turned_on(facts) - _reports(facts).keys())
-    return [f"no report from {join_limited(silent, NODES_SHOWN)}"] if silent and not _findings(facts) else []
+    nodes: dict[str, list[str]] = defaultdict(list)
+    for node, one in _reports(facts).items():
+        nodes[one.get("untested", "the speaker is too old to probe the network")].append(node)
+    found = [f"no report from {join_limited(silent, NODES_SHOWN)}"] if silent else []
+    found += (f"{join_limited(names, NODES_SHOWN)}: {why}" for why, names in nodes.items() if why)
+    return [] if _findings(facts) else found
 
 
 def service_notes(key: str, ips: Collection[str], announcers: Collection[str], facts: Facts) -> Iterator[str]:
-    """Yield what the announcing nodes do with a Service's traffic."""
+    """Yield what the announcing nodes do with a Service's traffic, and which nodes cannot steer it."""
+    problems: dict[str, list[str]] = defaultdict(list)
+    for node, one in _reports(facts).items() if announcers else ():
+        problems[one["problem"]].append(node)
+    yield from (f"{join_limited(names, NODES_SHOWN)}: {problem}" for problem, names in problems.items() if problem)
     for node, one in _reports(facts).items():
         if node not in announcers:
             continue

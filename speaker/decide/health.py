@@ -14,6 +14,7 @@ import msgspec
 
 from config.model import InterfaceAddress, IPAddress, NodeName, PeerName
 from config.networks import Network
+from speaker.decide.evidence import Evidence
 
 OFF_LINK: Final = {4: "0.0.0.0/0", 6: "::/0"}
 """Like a default route, the scope of the IPs that are in none of a node's subnets."""
@@ -127,6 +128,8 @@ class NodeHealth(msgspec.Struct, frozen=True):
     peers_down: tuple[int, ...] = ()
     rules: int = Rules.FIRST
     steers: Steers = Steers.NO
+    evidence: Evidence | None = None
+    """None if its speaker does not answer steering probes: steering is off, or the release is 0.5 or older."""
 
     def faults_for(self, address: IPAddress, advertisements: Collection[str] = ()) -> list[Fault]:
         """Return the faults that affect an IP. One working L2Advertisement of those given is enough."""
@@ -158,3 +161,8 @@ IGNORED: Final[Health] = MappingProxyType({})
 def agreed_rules(health: Health) -> int:
     """Return the newest election rules that all speakers know."""
     return min((one.rules for one in health.values()), default=Rules.FIRST)
+
+
+def evidence_counts(health: Health) -> bool:
+    """Return whether all speakers that steer read `evidence`. Otherwise they would disagree about shares if some used it."""
+    return all(one.evidence is not None or one.steers is Steers.NO for one in health.values())

@@ -16,11 +16,15 @@ from config.rules import OWN_PREFIX
 from config.text import sanitize
 from speaker.decide import buckets
 from speaker.decide.buckets import Assignment
-from speaker.decide.health import NodeHealth, Steers
+from speaker.decide.evidence import Evidence, covers
+from speaker.decide.health import NodeHealth, Steers, evidence_counts
 from speaker.decide.plan import as_good_as
 from speaker.decide.world import Service, TrafficPolicy, World
 
 DIRECT_RETURN: Final = f"{OWN_PREFIX}direct-server-return"
+NO_RETURN_ROUTE: Final = (
+    "it has no default route or its gateway does not answer; give it the route to the clients that the other nodes have"
+)
 
 
 class Shares(msgspec.Struct, frozen=True):
@@ -53,13 +57,17 @@ def obstacle(service: Service, announcer: NodeName, world: World) -> str:
         return "it needs memberlist and node health on all speakers, and none of MetalLB's"
     if world.cluster.health[announcer].steers is Steers.NO:
         return f"traffic steering is off or does not work on {announcer}; turn it on, and see lbctl doctor"
+    unproven = _evidence(world).get(announcer, Evidence()).unproven
+    if any(covers(unproven, one, world.cluster.config) for one in service.addresses):
+        return f"no probe has shown that the network lets {announcer} forward to other nodes; see lbctl doctor"
     return ""
 
 
 def shares(service: Service, address: IPAddress, announcer: NodeName, world: World) -> Shares:
     """Return the shares of an IP without an obstacle."""
     health, fit = world.cluster.health, as_good_as(announcer, service, world)
-    segment = _segment(address, announcer, world)
+    evidence = _evidence(world)
+    neighbors = _neighbors(address, announcer, evidence, world)
 
     def objection(node: NodeName) -> str:
         own = health.get(node, NodeHealth())
@@ -67,11 +75,17 @@ def shares(service: Service, address: IPAddress, announcer: NodeName, world: Wor
             return "it is down, unhealthy, excluded or not selected"
         if own.steers is not Steers.READY:
             return "its speaker is starting" if own.steers is Steers.LOADING else "its speaker does not steer"
-        if node != announcer and (segment is None or own.address_in(segment) is None):
+        if node in evidence and covers(evidence[node].unproven, address, world.cluster.config):
+            return "no probe has shown that the network passes its frames; see lbctl doctor"
+        if node != announcer and node not in neighbors:
             return f"it is not on the network of {announcer}"
         return ""
 
     left_out = {node: why for node in sorted(service.weights) if (why := objection(node))}
+    able = service.weights.keys() - left_out.keys()
+    unrouted = {node for node, one in evidence.items() if address.version in one.unrouted}
+    if announcer not in unrouted or len(able - unrouted) >= len(able & unrouted):  # Or else the clients need no such route.
+        left_out |= dict.fromkeys(sorted(able & unrouted), NO_RETURN_ROUTE)
     weights = {node: count for node, count in sorted(service.weights.items()) if node not in left_out} or {announcer: 1}
     by_client = any(one.affinity for one in (service, *_sharers(service, world)))
     return Shares(weights, {node: why for node, why in left_out.items() if node not in weights}, by_client)
@@ -79,6 +93,22 @@ def shares(service: Service, address: IPAddress, announcer: NodeName, world: Wor
 
 def _sharers(service: Service, world: World) -> list[Service]:
     return [world.services[key] for key in world.sharers.get(service.addresses[0], ()) if key != service.key]
+
+
+def _evidence(world: World) -> Mapping[NodeName, Evidence]:
+    health = world.cluster.health
+    return {node: one.evidence for node, one in health.items() if one.evidence is not None} if evidence_counts(health) else {}
+
+
+def _neighbors(address: IPAddress, announcer: NodeName, evidence: Mapping[NodeName, Evidence], world: World) -> set[NodeName]:
+    """Return the nodes on the segment where the announcing node gets an IP's packets, with or without an address."""
+    health, segment = world.cluster.health, _segment(address, announcer, world)
+    found = {node for node, one in health.items() if segment is not None and one.address_in(segment)}
+    unnumbered = {node for node, one in evidence.items() if covers(one.unnumbered, address, world.cluster.config)}
+    on_link = unnumbered | {
+        node for node in evidence if unnumbered and any(address in one.network for one in health[node].addresses)
+    }
+    return found | on_link if announcer in on_link else found
 
 
 def _segment(address: IPAddress, announcer: NodeName, world: World) -> Network | None:

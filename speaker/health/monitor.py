@@ -13,6 +13,7 @@ from kube.events import EventRecorder
 from kube.objects import ObjectKey
 from kube.store import Store
 from speaker.bgp.eligibility import peers_of_node
+from speaker.decide.evidence import Evidence
 from speaker.decide.health import Check, Fault, Steers, peer_id
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.world import World
@@ -98,10 +99,10 @@ class HealthMonitor:
         """Return whether a Service proxy is known to run on this node."""
         return self._checks is not None and self._checks.has_proxy
 
-    def publish_steers(self, steers: Steers) -> None:
+    def publish_steers(self, steers: Steers, evidence: Evidence) -> None:
         """Tell the other speakers what traffic steering can do here."""
         if self._exchange is not None:
-            self._exchange.update(steers=steers)
+            self._exchange.update(steers=steers, evidence=evidence)
 
     def probe_status(self) -> Mapping[str, Any]:
         """Return the state of this speaker's data path probes for /status."""

@@ -12,6 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from config.model import InterfaceAddress, NodeName
+from speaker.decide.evidence import Evidence
 from speaker.decide.health import IGNORED, Check, Fault, Health, NodeHealth, Rules, Steers
 
 SIZE_MAX: Final = 480
@@ -43,6 +44,7 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag="health1"):
     peers_down: tuple[int, ...] = ()
     rules: int = Rules.FIRST
     steers: Steers = Steers.NO
+    evidence: Evidence | None = None
 
     def __post_init__(self) -> None:
         for one in self.addresses:
@@ -96,6 +98,7 @@ def cluster_health(members: Collection[NodeName], reports: Mapping[NodeName, Rep
             peers_down=report.peers_down,
             rules=report.rules,
             steers=report.steers,
+            evidence=report.evidence,
         )
 
     health = {node: health_of(report) for node, report in live.items()}

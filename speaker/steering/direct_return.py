@@ -9,11 +9,11 @@ from typing import Any
 from msgspec.structs import replace
 from prometheus_client import Gauge
 
-from config.model import IPAddress, ServiceKey
+from config.model import IPAddress, NodeName, ServiceKey
 from speaker.decide import shares
 from speaker.decide.buckets import BUCKETS
 from speaker.decide.plan import NAMED_MAX, Plan
-from speaker.decide.shares import Shares
+from speaker.decide.shares import NO_RETURN_ROUTE, Shares
 from speaker.decide.world import Service, World
 
 
@@ -33,6 +33,7 @@ class DirectReturn:
         self._annotated: list[Service] = []
         self._obstacles: dict[ServiceKey, str] = {}
         self._warned: dict[ServiceKey, str] = {}
+        self._unrouted: set[tuple[ServiceKey, IPAddress, NodeName]] = set()
         self._exported: dict[tuple[str, str, str], float] = {}
 
     def sync(self, world: World) -> None:
@@ -65,10 +66,16 @@ class DirectReturn:
         before, self._warned = self._warned, {key: why for key, why in self._obstacles.items() if key in announced}
         for key, why in self._warned.items() - before.items():
             self.warn(key, "DirectServerReturnUnavailable", f"One node serves all connections: {why}")
+        shared = [(key, ip) for key in announced - self._obstacles.keys() for ip in self._services[key].addresses]
+        unrouted = {
+            (key, ip, node) for key, ip in shared for node, why in self.shares[ip].left_out.items() if why == NO_RETURN_ROUTE
+        }
+        for key, ip, node in unrouted - self._unrouted:
+            self.warn(key, "NoReturnRoute", f"{node} takes no share of {ip}: {NO_RETURN_ROUTE}")
+        self._unrouted = unrouted
         exported = {
             (str(key), str(ip), str(node)): buckets.bit_count() / BUCKETS
-            for key in announced - self._obstacles.keys()
-            for ip in self._services[key].addresses
+            for key, ip in shared
             for node, buckets in self.shares[ip].assignment.items()
         }
         for labels in self._exported.keys() - exported.keys():
@@ -82,6 +89,7 @@ class DirectReturn:
         """Return the shares of each IP, and why annotated Services have none, for /status."""
         return {
             "obstacles": self._obstacles,
+            "no_return_route": sorted({(node, ip.version) for _, ip, node in self._unrouted}),
             "shares": {
                 str(ip): {node: buckets.bit_count() / BUCKETS for node, buckets in one.assignment.items()}
                 for ip, one in self.shares.items()

@@ -25,6 +25,7 @@ from speaker.steering.forward_rules import IDLE_S
 from speaker.steering.moves import Draining, Holders
 from speaker.steering.neighbors import Neighbors
 from speaker.steering.presence import Presence
+from speaker.steering.probe.results import Results
 from speaker.steering.routes import Policy
 
 GRACE_S: Final = 1.8
@@ -114,6 +115,13 @@ class Forwarder:
         """Record that another speaker has announced an IP of this node."""
         if self.enabled and address not in self._shares and (holders := self._holders(address)):
             holders.add(node, ALL, now)
+
+    def probed(self, results: Results, now: float) -> None:
+        """Follow the steering probes. The share of a node that could not be reached so far has stayed here, and now drains."""
+        for node in self._neighbors.probed(results):
+            for address in self._shares.keys() & self.holders.keys():
+                if self._winners.get(address) == self._me:
+                    self.holders[address].add(self._me, self.holders[address].buckets_of(node), now)
 
     def received(self, message: Query | Answer, hosts: Presence, now: float) -> None:
         """Handle a message of another speaker."""
@@ -206,6 +214,10 @@ class Forwarder:
         }
         return {address: nodes for address, nodes in found.items() if nodes}
 
+    def devices(self, address: IPAddress) -> list[routes.Device]:
+        """Return the interfaces on which an IP's packets can be forwarded."""
+        return [routes.device(link, self._world.links) for link in self._neighbors.links(address)]
+
     def gap(self) -> str:
         """Return why the connections to one of this node's IPs would not survive its move; empty if they would."""
         return self._neighbors.gap(self._plan.decisions.values())
@@ -277,9 +289,7 @@ class Forwarder:
         for holders in known.values():
             holders.add(self._me, ALL, now)
         nodes = [
-            node
-            for node in self._hosts.members
-            if known and any(ip in self.inherited for ip in self._neighbors.addresses(node))
+            node for node in self._hosts.members if known and any(hop in self.inherited for hop in self._neighbors.hops(node))
         ]
         self._ask(dict.fromkeys(nodes, known), now)
 
@@ -313,7 +323,7 @@ class Forwarder:
         services = routes.services_by_ip(self._world).get(address, ())
         local = [one for one in services if one.policy is TrafficPolicy.LOCAL and one.ready]
         serving = {node for node in holders.draining if all(node in one.ready_nodes for one in local)}
-        holders.without_udp = frozenset(holders.draining) - {node for node in serving if self._neighbors.steers(node)}
+        holders.without_udp = frozenset(holders.draining) - {node for node in serving if self._neighbors.steers(node, address)}
         udp = any(
             node == self._me or (one.confirmed and node not in holders.without_udp) for node, one in holders.draining.items()
         )

@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import partial
 
-from config.model import IPAddress, NodeName
+from config.model import IPAddress, NodeName, Pool, PoolName
+from speaker.decide.evidence import covers
 from speaker.decide.health import NodeHealth, Steers
 from speaker.decide.plan import Decision
 from speaker.decide.world import Link, World
 from speaker.steering import routes
 from speaker.steering.moves import Holders
-from speaker.steering.routes import Policy
+from speaker.steering.probe.results import Results
+from speaker.steering.routes import Hop, Policy
 
 POLICIES_MAX = 256
 
@@ -23,6 +25,9 @@ class Neighbors:
         self._world = world
         self._last_health: dict[NodeName, NodeHealth] = {}
         self._policies: dict[tuple[object, ...], Policy | None] = {}
+        self._announcing: dict[PoolName | None, list[Link]] = {}
+        self._pools: dict[IPAddress, Pool | None] = {}
+        self._probed = Results()
 
     def update(self, world: World) -> None:
         """Follow the world."""
@@ -30,19 +35,44 @@ class Neighbors:
         if world.cluster is not before.cluster or world.links is not before.links:
             kept = {node: one for node, one in self._last_health.items() if node in world.cluster.nodes}
             self._last_health, self._policies = kept | dict(world.cluster.health), {}
+            self._announcing = {}
+        if world.cluster.config is not before.cluster.config or len(self._pools) > 2 * len(world.services):
+            self._pools = {}
+
+    def probed(self, results: Results) -> set[NodeName]:
+        """Follow the steering probes; return the nodes that they have newly found on a link."""
+        before, self._probed, self._policies = self._probed, results, {}
+        return {node for key, macs in results.macs.items() for node in macs if node not in before.macs.get(key, ())}
+
+    def links(self, address: IPAddress) -> list[Link]:
+        """Return the interfaces that announce an IP, and on which its packets can be forwarded."""
+        if address not in self._pools:
+            self._pools[address] = self._world.cluster.config.pool_of((address,))
+        pool, probed = self._pools[address], self._probed
+        name = None if pool is None else pool.name
+        if name not in self._announcing:
+            self._announcing[name] = routes.announcing_links(pool, self._world)
+        links = {(one.name, address.version): one for one in routes.links_for(address, self._announcing[name])}
+        return [one for key, one in links.items() if key not in probed.failed and (one.subnets or key in probed.macs)]
 
     def addresses(self, node: NodeName) -> list[IPAddress]:
         """Return a node's addresses."""
         known, health = self._world.cluster.nodes.get(node), self._last_health.get(node, NodeHealth())
         return [*(known.addresses if known else ()), *(one.ip for one in health.addresses)]
 
-    def steers(self, node: NodeName) -> bool:
-        """Return whether a node's speaker can pass packets on."""
-        return self._last_health.get(node, NodeHealth()).steers is not Steers.NO
+    def hops(self, node: NodeName) -> list[Hop]:
+        """Return all that rules may name a node by."""
+        return [*self.addresses(node), *(macs[node] for macs in self._probed.macs.values() if node in macs)]
+
+    def steers(self, node: NodeName, address: IPAddress) -> bool:
+        """Return whether a node's speaker can forward the packets for an IP."""
+        health = self._last_health.get(node, NodeHealth())
+        unproven = health.evidence is not None and covers(health.evidence.unproven, address, self._world.cluster.config)
+        return health.steers is not Steers.NO and not unproven
 
     def policy(self, address: IPAddress, holders: Holders, *, shared: bool, udp: bool) -> Policy | None:
         """Return what to do with an IP's packets; None if there is nowhere to pass them. IPs that are alike get one object."""
-        links = routes.links_for(address, self._world.links)
+        links = self.links(address)
         flags = (address.version, shared, udp, holders.by_client, frozenset(holders.joining), holders.without_udp)
         key = (flags, tuple(one.index for one in links), *holders.rings.items())
         if key not in self._policies:
@@ -55,9 +85,11 @@ class Neighbors:
         """Return why the connections to one of this node's IPs would not survive its move; empty if they would."""
         for one in decisions:
             for address in one.announce.addresses if one.announce is not None and len(one.ranking) > 1 else ():
-                links = routes.links_for(address, self._world.links)
-                if not any(self._on_link(link, address.version, one.ranking[1]) for link in links):
-                    return f"{one.ranking[1]} would take {address} over, but has no IPv{address.version} address on its network"
+                if not any(self._on_link(link, address.version, one.ranking[1]) for link in self.links(address)):
+                    return (
+                        f"{one.ranking[1]} would take {address} over, but has no IPv{address.version} address on its network "
+                        "and does not answer steering probes there"
+                    )
         return ""
 
     def _policy(self, version: int, links: Iterable[Link], holders: Holders, *, shared: bool, udp: bool) -> Policy | None:
@@ -72,7 +104,8 @@ class Neighbors:
         nodes = frozenset(one.ip for health in reports for one in health.addresses if one.version == version)
         return Policy(tuple(found), shared, holders.by_client, udp, nodes) if found else None
 
-    def _on_link(self, link: Link, version: int, node: NodeName) -> IPAddress | None:
-        """Return the one of a node's addresses that is on a link. A router would send the packet back here."""
+    def _on_link(self, link: Link, version: int, node: NodeName) -> Hop | None:
+        """Return a node's IP address on a link, or else its MAC address there. A router would send the packet back here."""
         addresses = [one for one in self.addresses(node) if one.version == version]
-        return next((one for subnet in link.subnets for one in addresses if one in subnet), None)
+        mac = self._probed.macs.get((link.name, version), {}).get(node)
+        return next((one for subnet in link.subnets for one in addresses if one in subnet), mac)

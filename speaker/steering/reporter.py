@@ -19,6 +19,8 @@ class Reporter:
     """Each method takes the current state, and reports what has changed."""
 
     def __init__(self, me: NodeName, recorder: EventRecorder, metrics: SteeringMetrics) -> None:
+        self.untested = ""
+        """Why this node steers on some link without proof."""
         self._me = me
         self._recorder = recorder
         self._metrics = metrics
@@ -81,6 +83,7 @@ class Reporter:
         """Return the state for /status."""
         return {
             "problem": self._problem,
+            "untested": self.untested,
             "avoided": self._avoided,
             "steered": sorted(self._detours.steered),
             "skipped": self._detours.skipped,

@@ -12,14 +12,16 @@ from typing import TypeAlias
 import msgspec
 from msgspec.structs import replace
 
-from config.model import InterfaceName, IPAddress, NodeName
-from speaker.decide.interfaces import unusable_reason
+from config.model import InterfaceName, IPAddress, NodeName, Pool
+from speaker.decide import election, interfaces
 from speaker.decide.plan import decide
 from speaker.decide.world import Link, Service, World
 from speaker.steering.moves import Ring
 
 Hop: TypeAlias = IPAddress | bytes
 """A neighbor on a link: its IP address there, or its MAC address."""
+UNNUMBERED_MAX = 16
+"""How many interfaces without an address count for one IP. The oldest come first, because a node may have one for each Pod."""
 
 
 class Route(msgspec.Struct, frozen=True):
@@ -67,17 +69,33 @@ class Policy(msgspec.Struct, frozen=True):
         return any(one.size for _, routes in self.routes for one in routes)
 
 
+def announcing_links(pool: Pool | None, world: World) -> list[Link]:
+    """Return the interfaces that a pool's L2Advertisements name for this node; if none selects it, for any node."""
+    index = election.cluster_index(world.cluster)
+    found = () if pool is None else index.advertisements.get(pool.name, ())
+    own = [one for one in found if world.me in index.selected_nodes[one.name]] or found
+    names = interfaces.select(world.links, interfaces.requested_names(one.interfaces for one in own) or None, 4).usable
+    return [one for one in world.links if one.name in names]
+
+
 def links_for(address: IPAddress, links: Iterable[Link]) -> tuple[Link, ...]:
-    """Return the interfaces on which packets for an IP are expected: those in its subnet, or else all with an address."""
-    usable = [one for one in links if one.subnets and unusable_reason(one) is None and _is_plain(one.name)]
-    return tuple([one for one in usable if any(address in subnet for subnet in one.subnets)] or usable)
+    """Return those of these interfaces on which packets for an IP are expected: the ones in its subnet, or else all."""
+    usable = [one for one in links if interfaces.unusable_reason(one) is None and _is_plain(one.name)]
+    if in_subnet := tuple(one for one in usable if any(address in subnet for subnet in one.subnets)):
+        return in_subnet
+    unnumbered = sorted((one for one in usable if not one.subnets), key=lambda one: one.index)
+    return (*(one for one in usable if one.subnets), *unnumbered[:UNNUMBERED_MAX])
 
 
 def device(link: Link, links: Iterable[Link]) -> Device:
     """Return an interface as the rules need it."""
     ports = [one for one in links if one.bridge == link.index and _is_plain(one.name)] or [link]
     return Device(
-        link.name, link.mac, tuple((one.index, one.name) for one in ports), max(one.incarnation for one in (link, *ports))
+        link.name,
+        link.mac,
+        tuple((one.index, one.name) for one in ports),
+        max(one.incarnation for one in (link, *ports)),
+        link.pvid,
     )
 
 

@@ -14,17 +14,19 @@ import msgspec
 
 from config.model import IPAddress, NodeName, ServiceKey
 from memberlist.effects import Joined, MemberEvent, MessageReceived
-from speaker.decide.health import Steers
+from speaker.decide.evidence import Evidence
+from speaker.decide.health import Steers, evidence_counts
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.shares import Shares
 from speaker.failover.hosts import Hosts
 from speaker.gossip.membership import Membership
 from speaker.inputs.observe import Observer
-from speaker.steering import census, routes
+from speaker.steering import census
 from speaker.steering.avoider import Avoider
 from speaker.steering.forwarder import Forwarder
 from speaker.steering.kernel import TICK_S, Kernel
 from speaker.steering.presence import Presence
+from speaker.steering.probe.runner import Probes
 from speaker.steering.reporter import Reporter
 from speaker.timer import Timer
 
@@ -34,7 +36,7 @@ DATAGRAM_MAX: Final = 1000
 
 
 class Steering:
-    """Keep the tasks of `kernel` running. `publish` tells the other speakers what this one can do."""
+    """Keep the tasks of `kernel` and `probes` running. `publish` tells the other speakers what this one can do."""
 
     def __init__(
         self,
@@ -43,7 +45,9 @@ class Steering:
         membership: Membership,
         hosts: Hosts,
         reporter: Reporter,
-        publish: Callable[[Steers], None],
+        publish: Callable[[Steers, Evidence], None],
+        *,
+        probing: bool,
     ) -> None:
         self._on_release: Callable[[], None] = lambda: None
         self._observer = observer
@@ -57,12 +61,16 @@ class Steering:
         self._forwarder = Forwarder(observer.world, plan)
         self._avoider = Avoider()
         self.kernel = Kernel(self._forwarder, self._step)
+        self.probes = Probes(observer.world, self._probed, enabled=probing)
         self._complete = self._ready = False
         self._gap = ""
         self._gap_inputs: tuple[object, ...] = ()
         hosts.listeners.append(self._step_soon)
         membership.listeners.append(self._on_event)
-        membership.prerequisites.append(self.kernel.checked)  # The first announcements may already need rules.
+        membership.prerequisites += [
+            self.kernel.checked,
+            self.probes.settled,
+        ]  # The first announcements may already need rules.
 
     def decided(
         self,
@@ -73,6 +81,7 @@ class Steering:
     ) -> None:
         """Follow a batch of decisions. `complete` says that no Service waits for its decision."""
         self._complete = complete
+        self.probes.follow(self._observer.world)
         if any(one is not None and one.announce is not None for _, *both in changed for one in both):
             self._gap_inputs = ()
         self._forwarder.decided(self._observer.world, changed, shares, self._presence(), self._now(), complete=complete)
@@ -105,6 +114,11 @@ class Steering:
 
     def _received(self, message: census.Query | census.Answer) -> None:
         self._forwarder.received(message, self._presence(), self._now())
+        self._step_soon()
+
+    def _probed(self) -> None:
+        self._gap_inputs = ()
+        self._forwarder.probed(self.probes.results, self._now())
         self._step_soon()
 
     async def stop(self, *, replaced: bool) -> None:
@@ -146,10 +160,7 @@ class Steering:
             if hosts.alone and forwarder.enabled
             else set()
         )
-        links = world.links
-        kernel.want(
-            avoider.detours, {(routes.device(link, links), ip) for ip in watched for link in routes.links_for(ip, links)}
-        )
+        kernel.want(avoider.detours, {(device, ip) for ip in watched for device in forwarder.devices(ip)})
         self._hosts.keep({*avoider.in_use, *(node for one in forwarder.holders.values() for node in one.draining)})
         self._report()
 
@@ -162,17 +173,23 @@ class Steering:
     def _report(self) -> None:
         forwarder, kernel, world = self._forwarder, self.kernel, self._observer.world
         self._ready = forwarder.enabled and (self._ready or (self._complete and forwarder.policies == forwarder.loaded))
-        self._publish(Steers.READY if self._ready else Steers.LOADING if forwarder.enabled else Steers.NO)
+        probed, steers = self.probes.results, Steers.READY if self._ready else Steers.LOADING
+        if not forwarder.enabled or (probed.problem and not evidence_counts(world.cluster.health)):
+            steers = Steers.NO  # Older speakers understand nothing finer.
+        self._publish(steers, probed.evidence)
         if self._complete and self._gap_inputs != (world.cluster, world.links):
             self._gap_inputs, self._gap = (world.cluster, world.links), forwarder.gap()
-        cannot_keep = kernel.forwarding_problem or kernel.proxy_problem or self._gap
-        self._membership.request_patience(cannot_keep and f"traffic steering cannot keep connections: {cannot_keep}")
+        pending = probed.untested if probed.evidence.unproven else ""
+        cannot_keep = kernel.forwarding_problem or kernel.proxy_problem or probed.problem or ("" if pending else self._gap)
+        doubt = cannot_keep or pending
+        self._membership.request_patience(doubt and f"traffic steering cannot keep connections: {doubt}")
         if kernel.checked.is_set():
             self._reporter.problems(
                 cannot_keep,
                 kernel.avoidance_problem or kernel.proxy_problem,
                 quietly=kernel.proxy_starting and cannot_keep == kernel.proxy_problem,
             )
+        self._reporter.untested = probed.untested
         reports = bool(self._avoider.avoided) and world.me in heapq.nsmallest(REPORTERS, (world.me, *self._hosts.members))
         self._reporter.avoiding(self._avoider.avoided, kernel.detours_loaded, with_event=reports)
         self._reporter.passing(forwarder.forwarded())

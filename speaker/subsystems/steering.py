@@ -27,10 +27,17 @@ class SteeringSubsystem:
             return
         health = membership.health
         self.steering = Steering(
-            api.observer, context.plan, membership.memberlist, membership.hosts, self._reporter, health.publish_steers
+            api.observer,
+            context.plan,
+            membership.memberlist,
+            membership.hosts,
+            self._reporter,
+            health.publish_steers,
+            probing=context.settings.steering_probes,
         )
         kernel = self.steering.kernel
         self._tasks = {"steering": kernel.forward, "steering-census": kernel.count, "steering-endpoints": kernel.avoid}
+        self._tasks["steering-probes"] = self.steering.probes.run
         if not health.follow_proxy(kernel.proxy_polled):
             self._tasks["kube-proxy-check"] = kernel.poll_proxy
 

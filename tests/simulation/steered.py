@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import Counter, defaultdict
+from contextvars import copy_context
 from functools import partial
 from ipaddress import IPv4Address
 from itertools import count
@@ -19,10 +20,12 @@ from msgspec.structs import replace
 from config.model import EXCLUDE_LABEL
 from speaker.decide.shares import DIRECT_RETURN
 from speaker.inputs.stores import node_fingerprint
+from speaker.layer2.host.return_route import ReturnRoute
 from speaker.steering import ruleset
 from speaker.steering.flows import Flow
 from speaker.steering.forward_rules import ROUND_THE_RING, TO_HOLDER
 from speaker.steering.moves import RING_MAX
+from speaker.steering.probe import frames
 from tests.simulation.network import Power
 from tests.simulation.speakers import Host, Site, this_host
 from tests.unit.speaker.objects import node
@@ -64,6 +67,30 @@ class Table:
         self.loaded = False
 
 
+class Port:
+    """The packet sockets of steering probes, and the switch port behind them."""
+
+    def __init__(self, site: SteeredSite, link, _version, receive) -> None:
+        self._site, self._host, self._link, self._receive = site, this_host(), link, partial(copy_context().run, receive)
+        site.ports.append(self)
+
+    def send(self, data: bytes) -> None:
+        site, place, kind = self._site, (self._host.name, self._link.name), frames.decode(data).kind
+        site.sent[kind] += 1
+        if self._host.reachable(self._link.name) and kind not in site.dropped.get(place, ()):
+            for port in site.ports:
+                if port is not self and port._link.name == self._link.name and data[:6] in {frames.BROADCAST, port._link.mac}:
+                    site.loop.call_later(0.0002, port._deliver, data)
+
+    def _deliver(self, data: bytes) -> None:
+        lost = self._site.loss and self._site.chance.random() < self._site.loss
+        if self in self._site.ports and self._host.reachable(self._link.name) and not lost:
+            self._receive(data)
+
+    def close(self) -> None:
+        self._site.ports.remove(self)
+
+
 class SteeredSite(Site):
     """With `shared`, all Services are Local and have direct server return."""
 
@@ -71,6 +98,13 @@ class SteeredSite(Site):
         super().__init__(size, seed, patch, ("--fast-failover", "--traffic-steering"))
         self.shared, self.chance = shared, random.Random(seed)  # noqa: S311
         self.without_nft: set[str] = set()
+        self.ports: list[Port] = []
+        self.dropped: dict[tuple[str, str], set[frames.Kind]] = {}
+        """The frames that the switch drops, by node and interface."""
+        self.loss, self.sent = 0.0, Counter()
+        self.routes = defaultdict(lambda: ReturnRoute.USABLE)
+        patch.setattr("speaker.steering.probe.runner.Port", partial(Port, self))
+        patch.setattr("speaker.layer2.host.return_route.check", lambda _: self.routes[this_host().name])
         self.tables: dict[Host, str] = {}
         self.flows: dict[Host, set[Flow]] = defaultdict(set)
         self.commits, self.dumps = Counter(), Counter()

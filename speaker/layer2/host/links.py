@@ -208,7 +208,8 @@ class LinkWatch:
             return
         links = {  # Links without ARP, such as kube-ipvs0, never announce: their addresses need no scan.
             index: _with_addresses(
-                replace(link, failovers=self._failovers, pvid=self._pvids.get(index, 0) if link.vlan_filtering else 0), () if link.noarp else self._addresses.get(index, ())
+                replace(link, failovers=self._failovers, pvid=self._pvids.get(index, 0) if link.vlan_filtering else 0),
+                () if link.noarp else self._addresses.get(index, ()),
             )
             for index, link in self._bare.items()
         }

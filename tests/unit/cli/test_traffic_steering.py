@@ -14,8 +14,8 @@ from tests.unit.cli.clusters import a_cluster, a_pod
 from tests.unit.cli.faults import cluster_with
 
 IP = "192.0.2.10"
-IDLE = {"problem": "", "avoided": {}, "steered": [], "skipped": {}, "forwarded": {}}
-WORKS, FAILS, SILENT, OFF = "works", "fails", "silent", "off"
+IDLE = {"problem": "", "untested": "", "avoided": {}, "steered": [], "skipped": {}, "forwarded": {}}
+WORKS, FAILS, SILENT, OFF, UNTESTED = "works", "fails", "silent", "off", "untested"
 
 
 def facts(**reports: dict[str, Any] | None) -> Facts:
@@ -40,6 +40,7 @@ def test_doctor_names_the_nodes_on_which_it_does_not_work() -> None:
         ([OFF, OFF], "SKIP", ""),
         ([WORKS, SILENT], "UNKNOWN", "no report from n2"),
         ([SILENT, SILENT], "UNKNOWN", "no report from n1, n2"),
+        ([WORKS, UNTESTED], "UNKNOWN", "n2: steering probes are turned off"),
         ([WORKS, OFF], "WARN", "on n2: the speaker runs without --traffic-steering"),
         ([FAILS, SILENT], "WARN", "on n1: no NET_ADMIN"),
     ],
@@ -47,7 +48,12 @@ def test_doctor_names_the_nodes_on_which_it_does_not_work() -> None:
 def test_doctor_says_that_it_works_only_on_evidence(speakers: list[str], status: str, said: str) -> None:
     nodes = {f"n{number}": one for number, one in enumerate(speakers, start=1)}
     pods = [a_pod("speaker", node, arguments=(f"--traffic-steering={one != OFF}",)) for node, one in nodes.items()]
-    reports = {WORKS: {}, FAILS: {"problem": "no NET_ADMIN"}, OFF: None}
+    reports = {
+        WORKS: {},
+        FAILS: {"problem": "no NET_ADMIN"},
+        OFF: None,
+        UNTESTED: {"untested": "steering probes are turned off"},
+    }
     statuses = facts(**{node: reports[one] for node, one in nodes.items() if one != SILENT}).statuses
     (result,) = (
         one for one in run_checks(a_cluster(*pods, statuses=statuses)) if one.claim.startswith("traffic steering works")
@@ -65,6 +71,17 @@ def test_doctor_warns_about_fast_failover_alone(flags: str, capsys: pytest.Captu
     assert doctor.render(cluster_with(a_pod("controller", "n1"), *pods), "text", before=False) == 0
     said = capsys.readouterr().out
     assert ("LB086" in said, "recommended.enabled" in said) == (warned, warned)
+
+
+def test_doctor_names_a_node_without_a_route_to_the_clients() -> None:
+    status = {"component": "speaker", "node": "n1", "steering": IDLE, "direct_server_return": {"no_return_route": [["n2", 6]]}}
+    (finding,) = steering.check(Facts().with_statuses([status], ()))
+    assert "n2: it has no IPv6 default route" in finding.text
+
+
+def test_explain_names_a_node_that_cannot_steer_although_another_announces() -> None:
+    found = facts(n1={}, n2={"problem": "a filter on eth0"})
+    assert list(steering.service_notes("a/b", [IP], ["n1"], found)) == ["n2: a filter on eth0"]
 
 
 def share_notes(report: dict[str, Any], announcer: str = "n1") -> list[str]:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from speaker.decide import buckets, shares
 from speaker.decide.buckets import ALL, BUCKETS
+from speaker.decide.evidence import EVERY_RANGE, Evidence
 from speaker.decide.health import Check, Fault, NodeHealth, Steers
 from speaker.decide.world import Service, TrafficPolicy, World
 from tests.builders_speaker import VIP, a_service, a_world
@@ -75,6 +76,31 @@ def test_nor_does_one_in_another_segment_and_the_announcer_serves_if_none_does()
 def test_the_obstacle_names_the_remedy(services: tuple[Service, ...], health: dict[str, NodeHealth], why: str) -> None:
     found = shares.obstacle(services[0], "a", world(*services, **health))
     assert why in found if why else not found
+
+
+def probed(**evidence: Evidence | None) -> World:
+    return world(**{node: replace(HEALTHY, evidence=evidence.get(node, Evidence())) for node in "abc"})
+
+
+@pytest.mark.parametrize(("unrouted", "serving"), [("c", "ab"), ("bc", "a"), ("a", "bc"), ("ab", "abc"), ("abc", "abc")])
+def test_a_missing_return_route_is_a_fault_if_the_announcer_or_half_of_the_nodes_have_one(unrouted: str, serving: str) -> None:
+    for version, expected in ((4, serving), (6, "abc")):
+        found = shares.shares(SERVICE, VIP, "a", probed(**dict.fromkeys(unrouted, Evidence(unrouted=(version,)))))
+        assert "".join(found.weights) == expected
+
+
+@pytest.mark.parametrize("evidence", [Evidence(unrouted=(4,)), Evidence(unproven=(EVERY_RANGE,))])
+def test_evidence_changes_no_share_beside_a_speaker_that_cannot_read_it(evidence: Evidence) -> None:
+    assert "c" not in shares.shares(SERVICE, VIP, "a", probed(c=evidence)).weights
+    assert "c" in shares.shares(SERVICE, VIP, "a", probed(b=None, c=evidence)).weights
+
+
+def test_nodes_without_an_address_share_an_ip_if_they_have_found_peers() -> None:
+    found = NodeHealth(steers=Steers.READY, evidence=Evidence(unnumbered=(EVERY_RANGE,)))
+    assert shares.shares(SERVICE, VIP, "a", world(a=found, b=found, c=replace(found, evidence=Evidence()))).weights.keys() == {
+        "a",
+        "b",
+    }
 
 
 def test_beside_metallb_one_node_serves() -> None:

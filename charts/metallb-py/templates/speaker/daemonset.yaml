@@ -53,6 +53,9 @@ spec:
         {{- if not $values.nodeHealth.enabled }}
         - --disable-node-health
         {{- end }}
+        {{- if not $values.steeringProbes.enabled }}
+        - --disable-steering-probes
+        {{- end }}
         {{- if not $values.standIn.enabled }}
         - --disable-stand-in
         {{- end }}

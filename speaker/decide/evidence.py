@@ -1,0 +1,41 @@
+"""What a speaker tells the others about its steering probes (speaker/steering/probe/).
+
+Interface names differ between nodes, so a link is known by the address ranges of the pools that are announced on it.
+"""
+
+from __future__ import annotations
+
+from binascii import crc32
+from collections.abc import Collection
+from typing import Final
+
+import msgspec
+
+from config.model import AddressRange, Config, IPAddress
+
+RANGES_MAX: Final = 6
+EVERY_RANGE: Final = 0
+"""Stands for more than RANGES_MAX ranges, for which memberlist metadata has no room."""
+
+
+class Evidence(msgspec.Struct, frozen=True, array_like=True):
+    """On the links of the `unproven` ranges the node's probes have failed or not passed yet.
+
+    On those of the `unnumbered` ranges it has found peers although it has no address. `unrouted` are the IP versions in which it
+    cannot reply to a client behind a router.
+    """
+
+    unproven: tuple[int, ...] = ()
+    unnumbered: tuple[int, ...] = ()
+    unrouted: tuple[int, ...] = ()
+
+
+def range_ids(ranges: Collection[AddressRange]) -> tuple[int, ...]:
+    """Return the form in which ranges are published."""
+    return tuple(sorted(crc32(one.first.packed) for one in ranges)) if len(ranges) <= RANGES_MAX else (EVERY_RANGE,)
+
+
+def covers(ids: Collection[int], address: IPAddress, config: Config) -> bool:
+    """Return whether an IP is in one of the published ranges."""
+    ranges = (one for pool in config.pools.values() for one in pool.ranges if address in one)
+    return bool(ids) and (EVERY_RANGE in ids or any(crc32(one.first.packed) in ids for one in ranges))

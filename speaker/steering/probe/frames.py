@@ -1,0 +1,103 @@
+"""The frames of steering probes. Pure.
+
+A PROBE is a UDP datagram from a foreign IP address, sent to one peer's MAC address. Its IP destination is the broadcast or all-nodes
+address, so no host routes it or answers with an ICMP error. The other frames have no IP header: they need no address, and pass
+a filter on source IPs.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import struct
+from enum import IntEnum
+from ipaddress import ip_address
+from typing import Final
+
+import msgspec
+
+from speaker.decide.world import Node
+from speaker.layer2.packets.echo import word_sum
+
+ETHERTYPE: Final = 0x88B5
+"""IEEE 802's Local Experimental Ethertype 1."""
+IP_ETHERTYPE: Final = {4: 0x0800, 6: 0x86DD}
+PORT: Final = 17475
+FOREIGN: Final = {4: ip_address("203.0.113.254"), 6: ip_address("2001:db8:ffff::fe")}
+"""Stands for a remote client. These addresses are reserved for documentation (RFC 5737, RFC 3849)."""
+BROADCAST: Final = b"\xff" * 6
+MAGIC: Final = b"mlb1"
+BODY_OFFSET: Final = {ETHERTYPE: 14, IP_ETHERTYPE[4]: 42, IP_ETHERTYPE[6]: 62}
+ASKED_MAX: Final = 3
+
+EVERY_HOST: Final = {4: ip_address("255.255.255.255"), 6: ip_address("ff02::1")}
+_UDP: Final = 17
+_BODY: Final = struct.Struct(f"!4sBB?xQQ{ASKED_MAX}Q")
+
+
+class Kind(IntEnum):
+    """A test is HELLO, HERE, PROBE, RECEIVED."""
+
+    HELLO = 1
+    DISCOVER = 2
+    """A HELLO that also all those answer which the sender can reach only by their MAC address."""
+    HERE = 3
+    PROBE = 4
+    RECEIVED = 5
+
+
+class Frame(msgspec.Struct, frozen=True):
+    """`sender` and the nodes that are `asked` to answer are node_id()s. An answer repeats `number`.
+
+    `unnumbered` says that the sender has no address of this IP `version` on the link.
+    """
+
+    destination: bytes
+    source: bytes
+    kind: Kind
+    version: int
+    unnumbered: bool
+    number: int
+    sender: int
+    asked: tuple[int, ...] = ()
+
+
+def node_id(node: Node) -> int:
+    """Return a hash of a Node's name and first address, because another cluster on the segment may use the same names."""
+    return int.from_bytes(
+        hashlib.sha256(b"".join((node.name.encode(), *(one.packed for one in node.addresses[:1])))).digest()[:8]
+    )
+
+
+def encode(frame: Frame) -> bytes:
+    """Return the Ethernet frame."""
+    asked = (*frame.asked, *[0] * (ASKED_MAX - len(frame.asked)))
+    body = _BODY.pack(MAGIC, frame.kind, frame.version, frame.unnumbered, frame.number, frame.sender, *asked)
+    if frame.kind is Kind.PROBE:
+        return frame.destination + frame.source + IP_ETHERTYPE[frame.version].to_bytes(2) + _datagram(frame.version, body)
+    return frame.destination + frame.source + ETHERTYPE.to_bytes(2) + body
+
+
+def decode(data: bytes) -> Frame | None:
+    """Return the frame; None for any other, and for one from a multicast address, which would make this node flood packets."""
+    try:
+        magic, kind, version, unnumbered, number, sender, *asked = _BODY.unpack_from(
+            data, BODY_OFFSET[int.from_bytes(data[12:14])]
+        )
+        frame = Frame(data[:6], data[6:12], Kind(kind), version, unnumbered, number, sender, tuple(filter(None, asked)))
+    except (KeyError, ValueError, struct.error):
+        return None
+    return frame if magic == MAGIC and not frame.source[0] & 1 else None
+
+
+def _datagram(version: int, body: bytes) -> bytes:
+    length, ends = 8 + len(body), FOREIGN[version].packed + EVERY_HOST[version].packed
+    header = struct.pack("!HHH", PORT, PORT, length)
+    udp = header + _checksum(ends + struct.pack("!HH", _UDP, length) + header + body) + body
+    if version == 6:
+        return struct.pack("!B3xHBB", 0x60, length, _UDP, 1) + ends + udp
+    start = struct.pack("!BxH4xBB", 0x45, 20 + length, 1, _UDP)
+    return start + _checksum(start + ends) + ends + udp
+
+
+def _checksum(data: bytes) -> bytes:
+    return (0xFFFF - word_sum(data) or 0xFFFF).to_bytes(2)

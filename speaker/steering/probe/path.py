@@ -1,0 +1,165 @@
+"""Tests whether one link carries this node's frames with a foreign source IP of one family. A pure state machine.
+
+Each attempt asks a few peers to answer, and sends a probe to those that do. One probe that arrives ends the test. A probe counts
+as dropped only when its peer answers a later attempt, so a dead or paused peer never looks like a filter.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import StrEnum
+from typing import Final
+
+from speaker.decide.world import Link
+from speaker.steering.probe.frames import ASKED_MAX, BROADCAST, Frame, Kind
+
+PERIOD_S: Final = 60.0
+"""The time between two tests. Some networks log every foreign source IP."""
+FAST_S, SLOW_S, UNANSWERED_S = 0.1, 1.0, 10.0
+FAST_ATTEMPTS, SLOW_ATTEMPTS = 10, 50
+"""The attempts of a test follow each other fast, then slowly, and in the end every UNANSWERED_S."""
+DISCOVERIES: Final = 3
+"""How many answered attempts ask for all MAC addresses, in case an answer is lost."""
+DROPPED_MAX, UNANSWERED_MAX = 8, 14
+BENEFIT: Final = 3
+"""A link that has passed needs this many times as many failures, because a false alarm would then break connections."""
+
+
+class Verdict(StrEnum):
+    """What is known about a link."""
+
+    UNTESTED = "untested"
+    PASSES = "passes"
+    FILTERED = "filtered"
+    """Peers answer, but do not get the probes."""
+    UNANSWERED = "unanswered"
+    """Running speakers that should be on the link do not answer."""
+
+
+class Path:
+    """Call attempt() at `due_at` and received() for each frame, and send what they return. Nodes are known by their node_id().
+
+    Unless `probing`, it only answers, and looks for peers if the link has no address.
+    """
+
+    def __init__(self, link: Link, version: int, now: float, *, probing: bool) -> None:
+        self.link, self.version = link, version
+        self.verdict = Verdict.UNTESTED
+        self.macs: dict[int, bytes] = {}
+        """The peers that cannot be reached by IP, because they or this node have no address on the link."""
+        self.due_at = self._sent_at = now
+        self._probing, self._expected = probing, False
+        self._number = self._answered_number = 0
+        self._discoveries = DISCOVERIES
+        self._last_heard: Frame | None = None
+        self._begin_test()
+
+    def _begin_test(self) -> None:
+        self._testing = True
+        self._attempts = self._dropped = self._unanswered = 0
+        self._asked: set[int] = set()
+        self._probed: dict[int, int] = {}
+
+    @property
+    def unnumbered(self) -> bool:
+        """Whether this node has no address of the family on the link."""
+        return all(one.version != self.version for one in self.link.subnets)
+
+    @property
+    def sends(self) -> bool:
+        """Whether attempts are made."""
+        return self.link.up and self.link.carrier and (self._probing or self.unnumbered)
+
+    @property
+    def settled(self) -> bool:
+        """Whether no result is to be expected within moments."""
+        return not self.sends or self._resting or self._attempts > FAST_ATTEMPTS
+
+    @property
+    def _resting(self) -> bool:
+        return not (self._testing or self._discoveries)
+
+    def set_link(self, link: Link, now: float) -> None:
+        """Test again if the link has changed. What is known stays in effect meanwhile."""
+        if link != self.link:
+            self.link, self.due_at, self._discoveries = link, now, DISCOVERIES
+            self._begin_test()
+
+    def hurry(self) -> None:
+        """Make the next attempt soon if no peer has answered so far, because now one might."""
+        if self._testing:
+            self.due_at = min(self.due_at, self._sent_at + SLOW_S)
+
+    def attempt(self, me: int, peers: Sequence[int], now: float, *, expected: bool) -> Frame:
+        """Ask the peers that have answered, and then the next of `peers`. `expected` says that those are known to listen here."""
+        routine, last = self._resting, self._last_heard
+        if routine:
+            self._begin_test()
+        self._number += 1
+        self._attempts = 1 if expected and not self._expected else self._attempts + 1
+        self._expected = expected
+        self._unanswered = self._unanswered + 1 if expected and self._probing else 0
+        if self._unanswered > self._limit(UNANSWERED_MAX) and self.verdict is not Verdict.FILTERED:
+            self.verdict = Verdict.UNANSWERED
+        pause_s = FAST_S if self._attempts <= FAST_ATTEMPTS else SLOW_S if self._attempts <= SLOW_ATTEMPTS else UNANSWERED_S
+        self._sent_at, self.due_at = now, now + (pause_s if expected or self._attempts <= FAST_ATTEMPTS else PERIOD_S)
+
+        destination, asked = (
+            BROADCAST,
+            list(dict.fromkeys((*self._probed, *([] if last is None else [last.sender]))))[:ASKED_MAX],
+        )
+        if last is not None and routine and self.verdict is Verdict.PASSES:
+            destination = (
+                BROADCAST if self.macs else last.source
+            )  # A broadcast also reaches a peer that lacks this MAC address.
+        elif peers:
+            count = ASKED_MAX - len(asked)
+            asked += (peers[((self._number - 1) * count + one) % len(peers)] for one in range(count))
+        self._asked.update(asked)
+        kind = Kind.DISCOVER if self._discoveries else Kind.HELLO
+        return Frame(destination, self.link.mac, kind, self.version, self.unnumbered, self._number, me, tuple(asked))
+
+    def received(self, me: int, frame: Frame) -> Frame | None:
+        """Handle a peer's frame."""
+        by_mac, reply = self.unnumbered or frame.unnumbered, None
+        if by_mac or frame.sender in self.macs:
+            self.macs[frame.sender] = frame.source
+        if self._testing:
+            self._last_heard = frame
+        match frame.kind:
+            case Kind.HELLO | Kind.DISCOVER:
+                self.hurry()
+                reply = Kind.HERE if me in frame.asked or (by_mac and frame.kind is Kind.DISCOVER) else None
+            case Kind.HERE:
+                reply = Kind.PROBE if self._answered(frame) else None
+            case Kind.PROBE:
+                reply = Kind.RECEIVED
+            case Kind.RECEIVED if frame.sender in self._probed:
+                self.verdict, self._testing = Verdict.PASSES, False
+        if self._resting:
+            self.due_at = self._sent_at + PERIOD_S
+        elif frame.kind is Kind.HERE:
+            self.due_at = self._sent_at + FAST_S
+        return (
+            None
+            if reply is None
+            else Frame(frame.source, self.link.mac, reply, self.version, self.unnumbered, frame.number, me)
+        )
+
+    def _answered(self, frame: Frame) -> bool:
+        """Record that a peer is there; return whether to send it a probe."""
+        self._unanswered = 0
+        if self._discoveries and self._answered_number < frame.number <= self._number:
+            self._discoveries, self._answered_number = self._discoveries - 1, frame.number
+        self._testing &= self._probing
+        if not self._testing or frame.sender not in self._asked or frame.number <= self._probed.get(frame.sender, 0):
+            return False
+        self._dropped += frame.sender in self._probed
+        if self._dropped >= (1 if self.verdict is Verdict.FILTERED else self._limit(DROPPED_MAX)):
+            self.verdict, self._testing = Verdict.FILTERED, False
+            return False
+        self._probed[frame.sender] = self._number
+        return True
+
+    def _limit(self, failures: int) -> int:
+        return failures * BENEFIT if self.verdict is Verdict.PASSES else failures

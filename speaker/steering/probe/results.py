@@ -1,0 +1,73 @@
+"""Sums up the verdicts about the links for the rules, for the other speakers and for the user. Pure."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Container, Mapping
+from typing import Final
+
+import msgspec
+
+from config.model import AddressRange, NodeName
+from config.text import join_limited
+from speaker.decide.evidence import Evidence, range_ids
+from speaker.steering.probe.frames import ETHERTYPE, PORT
+from speaker.steering.probe.path import Path, Verdict
+from speaker.steering.probe.targets import Key, Target
+
+LINKS_SHOWN: Final = 4
+_PROBLEMS: Final = {
+    Verdict.FILTERED: "the network drops frames with a client's source IP on {}; allow any source IP on the node's switch port "
+    f"or virtual NIC (IP source guard, port security, anti-spoofing), and UDP port {PORT} in a firewall between the nodes",
+    Verdict.UNANSWERED: "no other speaker answers steering probes on {}; check that the nodes share that segment, "
+    f"and that port security or port isolation lets EtherType {ETHERTYPE:#x} and any source IP pass between them",
+}
+
+
+class Results(msgspec.Struct, frozen=True):
+    """Nothing is forwarded on the links that have `failed`. `macs` has the peers that are reached without an IP address.
+
+    `problem` says why a pool cannot be steered. `untested` says why it is steered without proof.
+    """
+
+    failed: frozenset[Key] = frozenset()
+    macs: Mapping[Key, Mapping[NodeName, bytes]] = {}
+    evidence: Evidence = Evidence()
+    problem: str = ""
+    untested: str = ""
+
+
+def summarize(
+    targets: Mapping[Key, Target], paths: Mapping[Key, Path], names: Mapping[int, NodeName], awaited: Container[Key]
+) -> Results:
+    """Return the results. The `awaited` links are untested although a peer should answer there.
+
+    If a range is expected on several links, one that passes outweighs those without a peer, but not one with a filter.
+    """
+    links: dict[AddressRange, list[Key]] = defaultdict(list)
+    for key, target in targets.items():
+        for span in target.ranges:
+            links[span].append(key)
+    failed = frozenset(key for key, path in paths.items() if path.verdict in _PROBLEMS)
+    unproven, unnumbered, at_fault = [], [], defaultdict[Verdict, set[Key]](set)
+    for span, keys in links.items():
+        passes = any(paths[key].verdict is Verdict.PASSES for key in keys)
+        doubtful = [key for key in keys if not passes or paths[key].verdict is Verdict.FILTERED]
+        for key in doubtful:
+            at_fault[paths[key].verdict].add(key)
+        if any(key in failed or key in awaited for key in doubtful):
+            unproven.append(span)
+        if any(paths[key].unnumbered and paths[key].macs for key in keys):
+            unnumbered.append(span)
+    untested = {key for key in at_fault[Verdict.UNTESTED] if targets[key].nodes}
+    return Results(
+        failed,
+        {key: {names[one]: mac for one, mac in path.macs.items()} for key, path in paths.items() if path.macs},
+        Evidence(range_ids(unproven), range_ids(unnumbered)),
+        "; ".join(text.format(_named(at_fault[verdict])) for verdict, text in _PROBLEMS.items() if at_fault[verdict]),
+        f"no other speaker has confirmed a steering probe on {_named(untested)}" if untested else "",
+    )
+
+
+def _named(keys: set[Key]) -> str:
+    return join_limited([f"{name} (IPv{version})" for name, version in sorted(keys)], LINKS_SHOWN)

@@ -1,0 +1,159 @@
+"""Runs the steering probes of all links, and the check of the route back to clients."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from config.model import NodeName
+from speaker.decide.world import World
+from speaker.layer2.host import return_route
+from speaker.layer2.host.return_route import ReturnRoute
+from speaker.steering.probe import frames, targets
+from speaker.steering.probe.path import Path, Verdict
+from speaker.steering.probe.results import Results, summarize
+from speaker.steering.probe.sockets import Port
+from speaker.steering.probe.targets import Key, Target
+from speaker.timer import wait_until
+from telemetry.log import get_logger
+
+ROUTE_CHECK_S: Final = 3.0
+UNRESOLVED_MAX: Final = 3
+"""After this many checks in a row without its MAC address, a gateway counts as dead."""
+
+
+class Probes:
+    """Keep run() running, and call follow(). `changed` is called when there are new `results`.
+
+    `settled` is set when the first tests are over, after about a second at most. They need no memberlist, so a speaker that
+    restarts has its evidence before it joins.
+    """
+
+    def __init__(self, world: World, changed: Callable[[], None], *, enabled: bool) -> None:
+        self.results = Results()
+        self.settled = asyncio.Event()
+        self._world = world
+        self._changed = changed
+        self._enabled = enabled
+        self._now = asyncio.get_running_loop().time
+        self._wake, self._started = asyncio.Event(), asyncio.Event()
+        self._inputs: tuple[object, ...] = ()
+        self._ids: Mapping[NodeName, int] = {}
+        self._names: Mapping[int, NodeName] = {}
+        self._targets: Mapping[Key, Target] = {}
+        self._paths: dict[Key, Path] = {}
+        self._ports: dict[Key, Port] = {}
+        self._route_failures: Counter[int] = Counter()
+        self._routes_due_at = 0.0
+        self._logged = ""
+
+    def follow(self, world: World) -> None:
+        """Take note of the world, once the caches have synced."""
+        before, self._world = self._world, world
+        self._started.set()
+        if world.cluster is not before.cluster or world.links is not before.links:
+            self._wake.set()
+
+    async def run(self) -> None:
+        """Probe and answer until cancelled."""
+        try:
+            await self._started.wait()
+            while True:
+                self._wake.clear()
+                self._sync()
+                active = {key: self._paths[key] for key in self._targets if self._paths[key].sends}
+                for key, path in active.items():
+                    if path.due_at <= self._now():
+                        self._attempt(key)
+                if self._routes_due_at <= self._now():
+                    self._check_routes()
+                self._summarize()
+                if all(path.settled for path in active.values()):
+                    self.settled.set()
+                await wait_until(self._wake, min([self._routes_due_at, *(path.due_at for path in active.values())]))
+        finally:
+            self.settled.set()  # An error here must not keep the speaker from joining.
+            self._inputs = ()
+            while self._ports:
+                self._ports.popitem()[1].close()
+
+    def _sync(self) -> None:
+        """A path lasts as long as its interface, because connections may still drain where nothing is announced any more."""
+        world, now = self._world, self._now()
+        if (inputs := (world.cluster.config, world.cluster.nodes, world.links)) == self._inputs:
+            return
+        self._inputs, self._targets = inputs, targets.targets(world)
+        self._ids = {name: frames.node_id(node) for name, node in world.cluster.nodes.items()}
+        self._names = {number: name for name, number in self._ids.items() if name != world.me}
+        links = {(one.name, one.index, one.incarnation): one for one in world.links}
+        for key, path in list(self._paths.items()):
+            if link := links.get((path.link.name, path.link.index, path.link.incarnation)):
+                path.set_link(link, now)
+                path.macs = {one: mac for one, mac in path.macs.items() if one in self._names}
+            else:
+                del self._paths[key]
+        for key in self._ports.keys() - self._paths.keys():
+            self._ports.pop(key).close()
+        for key, target in self._targets.items():
+            self._paths.setdefault(key, Path(target.link, key[1], now, probing=self._enabled))
+            self._open(key)
+
+    def _open(self, key: Key) -> Port | None:
+        if key not in self._ports:
+            try:
+                self._ports[key] = Port(self._paths[key].link, key[1], partial(self._received, key))
+            except OSError as error:
+                if self._logged != str(error):
+                    self._logged = str(error)
+                    get_logger("steering").warning("steering_probes_not_sent", interface=key[0], error=str(error))
+        return self._ports.get(key)
+
+    def _attempt(self, key: Key) -> None:
+        """Each node begins with those that follow it by name, so that none has to answer all."""
+        me, target = self._world.me, self._targets[key]
+        witnesses = list(targets.witnesses(target, self._world))
+        peers = [self._ids[one] for one in sorted(witnesses or target.nodes, key=lambda node: (node < me, node))]
+        frame = self._paths[key].attempt(self._ids[me], peers, self._now(), expected=bool(witnesses))
+        if port := self._open(key):
+            port.send(frames.encode(frame))
+
+    def _received(self, key: Key, data: bytes) -> None:
+        frame, path, me = frames.decode(data), self._paths[key], self._ids.get(self._world.me)
+        if frame is None or me is None or frame.version != path.version or frame.sender not in self._names:
+            return
+        before = path.verdict, path.due_at, path.macs.get(frame.sender)
+        if reply := path.received(me, frame):
+            self._ports[key].send(frames.encode(reply))
+        if before != (path.verdict, path.due_at, path.macs.get(frame.sender)):
+            self._wake.set()
+
+    def _check_routes(self) -> None:
+        self._routes_due_at = self._now() + ROUTE_CHECK_S
+        before, self._route_failures = self._route_failures, Counter()
+        for version in {version for _, version in self._targets} if self._enabled else ():
+            try:
+                found = return_route.check(frames.FOREIGN[version])
+            except OSError:  # That says nothing about the route.
+                continue
+            if found is not ReturnRoute.USABLE:
+                self._route_failures[version] = UNRESOLVED_MAX if found is ReturnRoute.MISSING else before[version] + 1
+
+    def _summarize(self) -> None:
+        untested = (key for key in self._targets if self._enabled and self._paths[key].verdict is Verdict.UNTESTED)
+        awaited = {
+            key for key in untested if self._paths[key].sends and any(targets.witnesses(self._targets[key], self._world))
+        }
+        for key in awaited:
+            self._paths[key].hurry()
+        found = summarize(self._targets, self._paths, self._names, awaited)
+        unrouted = tuple(sorted(version for version, count in self._route_failures.items() if count >= UNRESOLVED_MAX))
+        untested_why = found.untested if self._enabled else "steering probes are turned off"
+        found = replace(found, evidence=replace(found.evidence, unrouted=unrouted), untested=untested_why)
+        if found != self.results:
+            self.results = found
+            self._changed()

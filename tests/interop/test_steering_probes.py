@@ -1,0 +1,130 @@
+"""Steering probes on real links, behind a switch with real filters, and the rules that follow from them."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AsyncExitStack, asynccontextmanager
+
+import pytest
+
+from lab.waiting import until
+from speaker.decide.buckets import ALL
+from speaker.decide.world import Node
+from speaker.layer2.host import return_route
+from speaker.layer2.host.links import LinkWatch
+from speaker.layer2.host.return_route import ReturnRoute
+from speaker.steering import forward_rules
+from speaker.steering.moves import Holders
+from speaker.steering.neighbors import Neighbors
+from speaker.steering.probe.frames import FOREIGN
+from speaker.steering.probe.runner import Probes
+from speaker.steering.probe.sockets import Port
+from tests.builders_speaker import a_config, a_pool, a_world, an_advertisement
+from tests.interop.steered import HOSTS, NODES, Network, ask, count, counted, inside, mac, nft, run
+from tests.wires import Lines, at_work
+
+pytestmark = pytest.mark.needs("root", "nft")
+
+
+@pytest.fixture(params=[4, 6])
+async def net(request, monkeypatch):
+    def port(link, *rest):
+        with inside(next(node for node in NODES if mac(node) == link.mac.hex(":"))):
+            return Port(link, *rest)
+
+    monkeypatch.setattr("speaker.steering.probe.runner.Port", port)
+    made = Network(request.param)
+    with made.stack:
+        made.build()
+        yield made
+
+
+def prefix(net, number):
+    return f"{net.address(number)}/{24 if net.version == 4 else 64}"
+
+
+async def world_of(net, me, *, addresses):
+    with inside(me):
+        watch = LinkWatch(asyncio.Event(), Lines())
+        async with at_work(watch.run()):
+            await until(lambda: watch.synced, "the list of interfaces")
+    config = a_config(an_advertisement(interfaces="eth0 br0"), pools=(a_pool("default", str(net.vip), str(net.vip)),))
+    nodes = {one: Node(one, addresses=(net.address(HOSTS[one]),)) for one in addresses}
+    return a_world(me=me, config=config, links=watch.links, node=nodes)
+
+
+@asynccontextmanager
+async def probed(net, addresses=NODES):
+    """Yield each node's probes once they have a verdict, and a function that has one node forward all connections to another."""
+    worlds = {node: await world_of(net, node, addresses=addresses) for node in NODES}
+    probes = {node: Probes(world, lambda: None, enabled=True) for node, world in worlds.items()}
+
+    async def served_by(announcer, holder):
+        neighbors = Neighbors(worlds[announcer])
+        neighbors.probed(probes[announcer].results)
+        if policy := neighbors.policy(net.vip, Holders(announcer, {holder: ALL}), shared=True, udp=False):
+            await net.load(announcer, net.tables[announcer], forward_rules.render({net.vip: policy}))
+        net.announce(announcer)
+        return await ask(await asyncio.wait_for(net.connect(), 60))
+
+    async with AsyncExitStack() as stack:
+        stack.enter_context(inside("a"))  # For the route lookups.
+        for node, one in probes.items():
+            one.follow(worlds[node])
+            await stack.enter_async_context(at_work(one.run()))
+        await until(lambda: all(one.settled.is_set() and not one.results.untested for one in probes.values()), "the verdicts")
+        yield probes, served_by
+
+
+async def test_behind_port_security_a_node_forwards_nothing_and_no_probe_reaches_the_router(net):
+    family, link_local = ("ip", "") if net.version == 4 else ("ip6", "fe80::/64")
+    rule = f"type filter hook ingress device to-a priority 0; {family} saddr != {{ {prefix(net, 0)}, {link_local} }} drop"
+    nft("sw", f"table netdev security {{ chain port {{ {rule}; }}; }}")
+    count("router", "probes", f"{family} saddr {FOREIGN[net.version]}")
+    count("router", "errors", f"{family} daddr {FOREIGN[net.version]}")
+    async with probed(net) as (probes, served_by):
+        assert [node for node, one in probes.items() if one.results.problem] == ["a"]
+        assert f"source IP on eth0 (IPv{net.version})" in probes["a"].results.problem
+        assert (await served_by("a", "c"), await served_by("b", "c")) == ("a", "c")
+    assert counted("router", "probes") == counted("router", "errors") == 0
+
+
+async def test_nodes_reach_each_other_on_a_link_where_some_have_no_address(net):
+    for node in "ab":
+        gateway = net.address(4)
+        run(
+            node,
+            f"ip address delete {prefix(net, HOSTS[node])} dev eth0; ip route replace default via {gateway} dev eth0 onlink;"
+            f"ip neighbour replace {gateway} lladdr {mac('router')} dev eth0",
+        )
+    async with probed(net, addresses="c") as (_, served_by):
+        assert (await served_by("a", "b"), await served_by("c", "b")) == ("b", "b")
+
+
+@pytest.mark.kernel("vlan")
+@pytest.mark.parametrize("net", [4], indirect=True)
+async def test_frames_are_steered_that_are_tagged_on_the_port_of_a_vlan_aware_bridge(net):
+    run(
+        "a",
+        f"ip link add br0 address {mac('a')} up type bridge vlan_filtering 1; ip link set eth0 master br0;"
+        f"ip address flush dev eth0; ip address add {prefix(net, 1)} dev br0; ip route add default via {net.address(4)};"
+        "bridge vlan add dev eth0 vid 20; bridge vlan add dev br0 vid 20 pvid untagged self",
+    )
+    run("sw", "ip link set to-a nomaster; ip link add tagged link to-a master br0 up type vlan id 20")
+    async with probed(net) as (_, served_by):
+        assert await served_by("a", "b") == "b"
+
+
+async def test_the_return_route_needs_a_default_route_and_a_gateway_that_answers(net):
+    def check():
+        with inside("a"):
+            return return_route.check(FOREIGN[net.version])
+
+    await until(lambda: check() is ReturnRoute.USABLE, "the kernel to resolve the gateway")
+    run("a", f"ip route replace default via {net.address(5)}")
+    assert [check(), check()] == [ReturnRoute.UNRESOLVED] * 2
+    run("router", f"ip address add {prefix(net, 5)} dev eth0")
+    await until(lambda: check() is ReturnRoute.USABLE, "the gateway to answer")
+    for change in ("delete default", "add blackhole default", "replace unreachable default", "replace prohibit default"):
+        run("a", f"ip -{net.version} route {change}")
+        assert check() is ReturnRoute.MISSING
