@@ -48,7 +48,7 @@ BFD_MINIMUM_TTL: Final = 254
 class NodeFacts:
     """The facts about this node that its sessions depend on.
 
-    `links` has every interface, even one without addresses, with its addresses in the kernel's order. `node_addresses` are the
+    `links` has every interface, even one without addresses, with its most lasting addresses first. `node_addresses` are the
     Node's InternalIPs. `secrets` has the decoded key `password` of the Secrets in our namespace. `routers` has the source of
     the Router Advertisements on each unnumbered interface. `asns` has the ASN learned for each peer with dynamicASN; the caller
     keeps it after the session ends. `binds` says whether the kernel lets ExaBGP, which is unprivileged, bind to an interface.
@@ -58,6 +58,7 @@ class NodeFacts:
     namespace: str
     labels: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
     links: Mapping[InterfaceName, tuple[InterfaceAddress, ...]] = field(default_factory=lambda: MappingProxyType({}))
+    deprecated: frozenset[InterfaceAddress] = frozenset()
     node_addresses: tuple[IPAddress, ...] = ()
     secrets: Mapping[str, bytes] = field(default_factory=lambda: MappingProxyType({}), repr=False)
     routers: Mapping[InterfaceName, IPv6Address] = field(default_factory=lambda: MappingProxyType({}))
@@ -264,14 +265,8 @@ def _link_to(address: IPAddress, facts: NodeFacts) -> InterfaceName | None:
 
 
 def _link_local(interface: InterfaceName, facts: NodeFacts) -> IPv6Address | None:
-    found = _first_address(facts.links.get(interface, ()), 6, link_local=True)
-    return found if isinstance(found, IPv6Address) else None
-
-
-def _first_address(addresses: Sequence[InterfaceAddress], version: int, *, link_local: bool = False) -> IPAddress | None:
-    """Return the first usable address of a family; for IPv6, either a link-local one or one of the others."""
-    found = (one.ip for one in addresses if one.version == version and not one.is_loopback)
-    return next((one for one in found if version == 4 or one.is_link_local is link_local), None)
+    addresses = (one.ip for one in facts.links.get(interface, ()))
+    return next((one for one in addresses if isinstance(one, IPv6Address) and one.is_link_local), None)
 
 
 def _source_address(peer: Peer, location: _Location, facts: NodeFacts, findings: list[Finding]) -> IPAddress | None:
@@ -374,10 +369,26 @@ def _own_address(version: int, location: _Location, local: IPAddress | None, fac
     near = [addresses for addresses in facts.links.values() if any(one.ip == local for one in addresses)]
     if location.link is not None:
         near.append(facts.links[location.link])
-    found = [_first_address(addresses, version) for addresses in near]
+    found = [
+        one.ip
+        for addresses in near
+        for one in addresses
+        if not one.is_loopback and not (one.version == 6 and one.is_link_local)
+    ]
     if location.link is None:
-        found += (one for one in facts.node_addresses if one.version == version)
-    return next((one for one in found if one is not None), None)
+        found += facts.node_addresses
+    return _preferred(found, version, facts)
+
+
+def _preferred(addresses: Sequence[IPAddress], version: int, facts: NodeFacts) -> IPAddress | None:
+    """Return the first address of a family, a deprecated one only as a last resort.
+
+    A deprecated /32 or /128 never counts: that is how an IP that floats between nodes is added, such as the API server's.
+    """
+    deprecated = {one.ip for one in facts.deprecated}
+    floating = {one.ip for one in facts.deprecated if one.network.num_addresses == 1}
+    own = (one for one in addresses if one.version == version and one not in floating)
+    return min(own, key=lambda one: one in deprecated, default=None)
 
 
 def _router_id(peer: Peer, location: _Location, local: IPAddress | None, facts: NodeFacts) -> IPv4Address:
@@ -385,7 +396,7 @@ def _router_id(peer: Peer, location: _Location, local: IPAddress | None, facts: 
     if peer.router_id is not None and not isinstance(peer.router_id, IPv4Address):
         message = f"{peer.router_id} is not a valid router ID"
         raise _InvalidPeerError(Finding("spec.routerID", "router-id", message, "set an IPv4 address", str(peer.router_id)))
-    here = _own_address(4, location, local, facts) or next((one for one in facts.node_addresses if one.version == 4), None)
+    here = _own_address(4, location, local, facts) or _preferred(facts.node_addresses, 4, facts)
     for one in (peer.router_id, local, here):
         if isinstance(one, IPv4Address):
             return one

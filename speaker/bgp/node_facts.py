@@ -60,6 +60,7 @@ def collect(
     me: NodeName,
     namespace: str,
     links: Mapping[InterfaceName, tuple[InterfaceAddress, ...]],
+    deprecated: frozenset[InterfaceAddress],
 ) -> NodeFacts:
     """Return the facts of this node; the caller adds those learned from routers."""
     view = nodes.get(ObjectKey(me))
@@ -73,6 +74,7 @@ def collect(
         namespace=namespace,
         labels=MappingProxyType({} if view is None else view.metadata.labels or {}),
         links=links,
+        deprecated=deprecated,
         node_addresses=tuple(found),
         secrets={one.key.rpartition("/")[2]: one.password for one in secrets.snapshot().values() if one.password is not None},
         binds=unprivileged_bind_to_device(),

@@ -45,7 +45,9 @@ class BgpSubsystem:
 
     def _node_facts(self) -> NodeFacts:
         context, stores = self._context, self._stores
-        return node_facts.collect(stores.nodes, stores.secrets, context.me, context.namespace, context.links.addresses)
+        return node_facts.collect(
+            stores.nodes, stores.secrets, context.me, context.namespace, context.links.addresses, context.links.deprecated
+        )
 
     def tasks(self) -> Tasks:
         """Return the tasks."""

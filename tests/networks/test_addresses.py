@@ -78,3 +78,21 @@ async def test_gateways_of_all_tables_and_next_hops_are_found_and_the_last_outli
         await until(lambda: gateways() == everything, "the new gateways")
         ip(NODE, "route del ::/0 via 2001:db8:9::1; route del default table 9")
         await until(lambda: gateways() == {"198.51.100.1", "2001:db8:9::1"}, "only the last gateway of a family to stay")
+
+
+@pytest.mark.rfc("4862", "5.5.4")
+async def test_lasting_addresses_come_before_temporary_and_deprecated_ones() -> None:
+    old, new = ip_interface("2001:db8:1::9/64"), ip_interface("2001:db8:2::9/64")
+    rack.sysctl(NODE, "ipv6/conf/eth1/use_tempaddr", 2)
+    ip(SWITCH, "link set port1 up master core")
+    ip(NODE, f"link set eth1 up; address add {new} dev eth1 nodad mngtmpaddr; address add {old} dev eth1 nodad")
+    async with rack.responder() as (_, watch):
+
+        def routable() -> list[object]:
+            return [one for one in watch.addresses["eth1"] if not one.is_link_local]
+
+        await until(lambda: len(routable()) == 3, "the temporary address")
+        assert set(routable()[:2]) == {old, new}
+        ip(NODE, f"address change {old} dev eth1 nodad preferred_lft 0")
+        await until(lambda: watch.deprecated == {old}, "the deprecation")
+        assert routable()[::2] == [new, old]

@@ -24,7 +24,7 @@ NLMSG_ERROR, NLMSG_DONE, RTM_NEWADDR, RTM_DELADDR, RTM_GETADDR = 2, 3, 20, 21, 2
 NLM_F_REQUEST, NLM_F_ACK, NLM_F_DUMP_INTR, NLM_F_DUMP = 0x1, 0x4, 0x10, 0x300
 RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR = 0x10, 0x100
 IFA_ADDRESS, IFA_LOCAL = 1, 2
-IFA_F_DADFAILED, IFA_F_TENTATIVE = 0x08, 0x40
+IFA_F_TEMPORARY, IFA_F_DADFAILED, IFA_F_DEPRECATED, IFA_F_TENTATIVE = 0x01, 0x08, 0x20, 0x40
 _NLMSGHDR: Final = struct.Struct("=IHH8x")
 _IFADDRMSG: Final = struct.Struct("=BBBxI")
 _RTATTR: Final = struct.Struct("=HH")
@@ -36,7 +36,7 @@ BATCH_S_PER_ADDRESS: Final = 1e-4
 RESYNC_S: Final = 1.0
 
 Addresses = Mapping[int, tuple[InterfaceAddress, ...]]
-"""Usable addresses by interface index, in the kernel's order."""
+"""Usable addresses by interface index: first the preferred and lasting ones, then temporary ones, then deprecated ones."""
 
 
 class AddressChange(msgspec.Struct, frozen=True):
@@ -45,6 +45,9 @@ class AddressChange(msgspec.Struct, frozen=True):
     index: int
     address: tuple[bytes, int]
     usable: bool
+    deprecated: bool
+    temporary: bool
+    """An IPv6 privacy address (RFC 8981), or a secondary IPv4 address."""
 
 
 def split_messages(datagram: bytes) -> Iterator[tuple[int, int, bytes]]:
@@ -66,7 +69,7 @@ def read_change(kind: int, payload: bytes) -> AddressChange | None:
     if packed is None or family not in {socket.AF_INET, socket.AF_INET6}:
         return None
     usable = kind == RTM_NEWADDR and not flags & (IFA_F_TENTATIVE | IFA_F_DADFAILED)
-    return AddressChange(index, (packed, prefix_length), usable)
+    return AddressChange(index, (packed, prefix_length), usable, bool(flags & IFA_F_DEPRECATED), bool(flags & IFA_F_TEMPORARY))
 
 
 def read_attributes(data: bytes) -> dict[int, bytes]:
@@ -94,11 +97,11 @@ def aligned(length: int) -> int:
 
 
 class AddressWatch:
-    """Calls `publish` with all addresses once they are known, and after changes."""
+    """Calls `publish` with all addresses and the deprecated ones among them, once they are known, and after changes."""
 
-    def __init__(self, publish: Callable[[Addresses], None]) -> None:
+    def __init__(self, publish: Callable[[Addresses, frozenset[InterfaceAddress]], None]) -> None:
         self._publish = publish
-        self._known: dict[int, dict[tuple[bytes, int], InterfaceAddress]] = {}
+        self._known: dict[int, dict[tuple[bytes, int], tuple[AddressChange, InterfaceAddress]]] = {}
         self._timer: asyncio.TimerHandle | None = None
 
     async def run(self) -> None:
@@ -140,7 +143,7 @@ class AddressWatch:
             return
         known = self._known.setdefault(change.index, {})
         if change.usable:
-            known[change.address] = (IPv4Interface if len(change.address[0]) == 4 else IPv6Interface)(change.address)
+            known[change.address] = change, (IPv4Interface if len(change.address[0]) == 4 else IPv6Interface)(change.address)
         else:
             known.pop(change.address, None)
             if not known:
@@ -148,7 +151,14 @@ class AddressWatch:
 
     def _flush(self) -> None:
         self._timer = None
-        self._publish({index: tuple(known.values()) for index, known in self._known.items()})
+        ranked = {
+            index: sorted(known.values(), key=lambda one: (one[0].deprecated, one[0].temporary))
+            for index, known in self._known.items()
+        }
+        self._publish(
+            {index: tuple(address for _, address in some) for index, some in ranked.items()},
+            frozenset(address for some in ranked.values() for change, address in some if change.deprecated),
+        )
 
 
 def netlink_socket() -> socket.socket:

@@ -115,6 +115,8 @@ class LinkWatch:
         self._log = log
         self._by_index: Mapping[int, Link] = {}
         self._addresses: Addresses | None = None
+        self.deprecated: frozenset[InterfaceAddress] = frozenset()
+        """The addresses whose preferred lifetime has ended."""
         self._gateways: gateways.Gateways | None = frozenset()
         """None while they are being read for the first time."""
         self._bare: Mapping[int, Link] | None = None
@@ -187,9 +189,9 @@ class LinkWatch:
             self._log.warning("interface_not_understood", index=message.get("index"), error=f"{type(error).__name__}: {error}")
             return links
 
-    def _set_addresses(self, addresses: Addresses) -> None:
-        if addresses != self._addresses:
-            self._addresses = addresses
+    def _set_addresses(self, addresses: Addresses, deprecated: frozenset[InterfaceAddress] = frozenset()) -> None:
+        if (addresses, deprecated) != (self._addresses, self.deprecated):
+            self._addresses, self.deprecated = addresses, deprecated
             self._publish(changed=True)
 
     async def _watch_gateways(self) -> None:

@@ -397,3 +397,25 @@ def test_exabgp_accepts_every_session(tmp_path: Path) -> None:
         [sys.executable, "-m", "exabgp", "validate", "-n", "-r", str(file)], capture_output=True, text=True, check=False
     )
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize(
+    ("deprecated", "preferred", "next_hop"),
+    [
+        ("2001:db8:9::9/64", ["2001:db8:1::10/64"], HERE_SIX),
+        ("2001:db8:1::10/64", [], HERE_SIX),
+        ("2001:db8:1::9/128", [], None),
+    ],
+)
+def test_a_deprecated_address_is_the_last_resort_as_next_hop_and_a_floating_one_none(deprecated, preferred, next_hop) -> None:
+    addresses = tuple(map(ip_interface, (deprecated, *preferred, "192.0.2.10/24")))
+    site = replace(SITE, links={ETH0: addresses}, deprecated=frozenset(addresses[:1]))
+    assert the_peering(a_peer(dual_stack=True), site).next_hops.get(Family.IPV6) == next_hop
+
+
+@pytest.mark.parametrize("router", [SIX, FAR])
+def test_a_floating_address_is_no_router_id_even_if_the_node_reports_it(router) -> None:
+    floating = ip_interface("192.0.2.9/32")
+    links = {ETH0: (floating, ip_interface("2001:db8:1::10/64"))}
+    site = replace(SITE, links=links, deprecated=frozenset({floating}), node_addresses=(floating.ip, HERE))
+    assert the_peering(a_peer(address=router), site).neighbor.router_id == HERE
