@@ -186,7 +186,7 @@ class Reconciler:
             return NO_DOUBT
         self._pool_changes.tick(_elapsed())
         if changed is not None:
-            self._pool_changes.observe(changed, _elapsed())
+            self._pool_changes.observe(changed, _elapsed(), missed=self.planner.misses_pool)
         return self._pool_changes.doubt
 
     def _apply(self, decisions: Iterable[Decision]) -> None:
@@ -312,6 +312,7 @@ class Reconciler:
                 "services": status_view.services(planner),
                 "waiting": planner.waiting,
                 "kept_for_deleted": status_view.retained(planner.retention, self._clock()),
+                "previous_addresses": status_view.previous(planner.retention, self._clock()),
             },
             "failures": self.configuration.failures.report(),
             "problems": [as_json(problem) for problem in self.configuration.problems],

@@ -23,8 +23,8 @@ from typing import Any, Final
 
 import msgspec
 
-from config.model import ServiceKey
-from controller.decide.retention import MAX_RETENTION_S, RetentionEntry, RetentionTable
+from config.model import IPAddress, ServiceKey
+from controller.decide.retention import MAX_RETENTION_S, PreviousIPs, RetentionEntry, RetentionTable
 from controller.decide.world import family_of
 from kube.client import KubeClient, PatchKind
 from kube.errors import AlreadyExists, Conflict, Forbidden, KubeError, NotFound
@@ -46,18 +46,33 @@ REFRESH_S: Final = 5.0
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_defaults=True):
-    """One value in the ConfigMap. `until` (RFC 3339) is present once the Service is deleted."""
+    """One value in the ConfigMap. `until` (RFC 3339) is present once the Service is deleted.
+
+    Releases before 0.6 ignore `previous` and `previousUntil`, but need `addresses`. So a Service without an IP repeats its
+    previous ones there.
+    """
 
     addresses: tuple[str, ...]
     keep_for_seconds: float
     until: str = ""
+    previous: tuple[str, ...] = ()
+    previous_until: str = ""
 
 
 def encoded(one: RetentionEntry) -> str:
     """Encode an entry as a ConfigMap value."""
-    until = "" if one.until is None else datetime.fromtimestamp(one.until, UTC).isoformat(timespec="milliseconds")
-    addresses = tuple(map(str, one.addresses))
-    return msgspec.json.encode(Entry(addresses=addresses, keep_for_seconds=one.keep_for_s, until=until)).decode()
+    entry = Entry(
+        addresses=tuple(map(str, one.last_addresses)),
+        keep_for_seconds=one.keep_for_s,
+        until="" if one.until is None else _timestamp(one.until),
+        previous=tuple(map(str, one.previous.addresses)) if one.previous else (),
+        previous_until=_timestamp(one.previous.until) if one.previous else "",
+    )
+    return msgspec.json.encode(entry).decode()
+
+
+def _timestamp(unix_s: float) -> str:
+    return datetime.fromtimestamp(unix_s, UTC).isoformat(timespec="milliseconds")
 
 
 def decoded(text: str) -> RetentionEntry:
@@ -68,12 +83,20 @@ def decoded(text: str) -> RetentionEntry:
     """
     entry = msgspec.json.decode(text, type=Entry)
     until = datetime.fromisoformat(entry.until).timestamp() if entry.until else None
-    addresses = tuple(map(ip_address, entry.addresses))
-    if family_of(addresses) is None:
-        raise ValueError("addresses must be one IP, or one of each IP family")
+    addresses = _parsed(entry.addresses, "addresses")
     if not 0 <= entry.keep_for_seconds <= MAX_RETENTION_S:
         raise ValueError(f"keepForSeconds must be between 0 and {MAX_RETENTION_S:.0f}")
-    return RetentionEntry(addresses, entry.keep_for_seconds, until)
+    if until is not None or not entry.previous:
+        return RetentionEntry(addresses, entry.keep_for_seconds, until)
+    previous = PreviousIPs(_parsed(entry.previous, "previous"), datetime.fromisoformat(entry.previous_until).timestamp())
+    return RetentionEntry(() if addresses == previous.addresses else addresses, entry.keep_for_seconds, previous=previous)
+
+
+def _parsed(texts: Iterable[str], field: str) -> tuple[IPAddress, ...]:
+    addresses = tuple(map(ip_address, texts))
+    if family_of(addresses) is None:
+        raise ValueError(f"{field} must be one IP, or one of each IP family")
+    return addresses
 
 
 def name_of(service: ServiceKey) -> str:
@@ -183,6 +206,8 @@ class RetentionStore:
                     remedy = "grant get, create, patch on configmaps; until then retained IPs are lost on restart"
                     self._log.warning("remembered_addresses_not_readable", error=error.message, remedy=remedy)
                 self._tried.set()
+                entries = self._table().entries  # Previous IPs alone are not worth an error: nobody asked for them.
+                self._pending = {key for key in self._pending if key in entries and entries[key].keep_for_s}
                 if self._pending:
                     raise
                 return False
@@ -226,7 +251,7 @@ class RetentionStore:
         changes: dict[str, str | None] = dict.fromkeys(gone & self._stored.keys() - self._unreadable)
         room = MAX_BYTES - sum(len(name) + len(text) for name, text in self._stored.items() if name not in changes)
         self._overflow.clear()
-        for name, one in sorted(wanted.items(), key=lambda item: (item[1].until is None, item[0])):
+        for name, one in sorted(wanted.items(), key=lambda item: (item[1].until is None, not item[1].keep_for_s, item[0])):
             before, text = self._stored.get(name), encoded(one)
             more = len(text) - len(before) if before is not None else len(name) + len(text)
             if text == before:

@@ -50,6 +50,15 @@ def retained(table: RetentionTable, now: float) -> Mapping[str, Any]:
     }
 
 
+def previous(table: RetentionTable, now: float) -> Mapping[str, Any]:
+    """Return the IPs that existing Services have lost and may get back, with the remaining seconds."""
+    return {
+        key: {"addresses": [str(address) for address in lost.addresses], "for_s": round(lost.until - now, 1)}
+        for key, one in sorted(table.entries.items())
+        if (lost := one.previous) is not None
+    }
+
+
 def problem(one: Problem) -> str:
     """Format a problem for an Event or log line that already names the object."""
     text = f"{one.path}: {one.message}" if one.path else one.message

@@ -112,7 +112,10 @@ class _ControllerSimulator:
         assert world is not None
         gone = dict.fromkeys(self._planner.services.keys() - world.services.keys())
         changed = {key: one for key, one in world.services.items() if self._planner.services.get(key) != one}
-        change = Change(services={**gone, **changed}, config=world.config, quotas=world.quotas, nodes=world.nodes)
+        retention = world.retention if self._planner.config is None else {}
+        change = Change(
+            services={**gone, **changed}, config=world.config, quotas=world.quotas, nodes=world.nodes, retention=retention
+        )
         self._planner.handle(change)
         return dict(self._planner.decisions)
 

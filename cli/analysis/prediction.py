@@ -29,6 +29,7 @@ from controller import node_networks
 from controller.decide.decision import Change
 from controller.decide.decision import Decision as Allocation
 from controller.decide.plan import Planner
+from controller.decide.retention import PreviousIPs, RetentionEntry
 from controller.gateways.gateway import Gateway
 from controller.gateways.observe import fingerprint as gateway_fingerprint
 from controller.gateways.observe import gateway
@@ -83,12 +84,14 @@ def planner_of(facts: Facts) -> Planner | None:
     if world is None:
         return None
     planner = Planner(world.lb_class)
-    planner.handle(Change(services=world.services, config=world.config, quotas=world.quotas, nodes=world.nodes))
+    planner.handle(
+        Change(services=world.services, config=world.config, quotas=world.quotas, nodes=world.nodes, retention=world.retention)
+    )
     return planner
 
 
 def controller_world(facts: Facts, configuration: Compiled | None = None) -> controller.decide.plan.World | None:
-    """Return the controller's planner input, without retained IPs; None if too little could be read."""
+    """Return the controller's planner input; None if too little could be read."""
     if facts.services is None or facts.objects_of("IPAddressPool") is None:
         return None
     quotas = {one.metadata.name: limit for one in facts.namespaces or () if (limit := in_effect(one)) is not None}
@@ -102,8 +105,20 @@ def controller_world(facts: Facts, configuration: Compiled | None = None) -> con
         services={key: requests.with_request(one) for key, one in services.items()},
         lb_class=lb_class(facts),
         quotas=quotas,
+        retention=_retention(facts),
         nodes=stores.take_facts(announcements_known=True, resync=True) or controller.decide.world.NO_NODES,
     )
+
+
+def _retention(facts: Facts) -> Mapping[ServiceKey, RetentionEntry]:
+    """Return the retained and previous IPs that the controller reports, if it could be queried. Their times count from 0."""
+    reported = (facts.controller or {}).get("plan", {})
+    found = {}
+    for key, one in reported.get("previous_addresses", {}).items():
+        found[key] = RetentionEntry((), 0.0, previous=PreviousIPs(tuple(map(parse_address, one["addresses"])), one["for_s"]))
+    for key, one in reported.get("kept_for_deleted", {}).items():
+        found[key] = RetentionEntry(tuple(map(parse_address, one["addresses"])), one["for_s"], one["for_s"])
+    return found
 
 
 def gateway_requests(facts: Facts, services: Mapping[ServiceKey, controller.decide.world.Service]) -> GatewayRequests:

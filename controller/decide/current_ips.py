@@ -43,7 +43,10 @@ def settle(service: Service, assumed: Recorded, ledger: Ledger, lb_class: str) -
         detail = "ipFamilyPolicy RequireDualStack needs two cluster IPs"
         problem_event = ServiceEvent("Warning", "not enough clusterips", f'Failed to allocate IP for "{service.key}": {detail}')
         return no_address(service, ledger, Outcome.REFUSED, Reason.NOT_ENOUGH_CLUSTER_IPS, detail, problem_event)
-    return _check_current(service, assumed, ledger) if assumed.addresses else _needs_first_address(service, ledger)
+    if not assumed.addresses:
+        return _needs_first_address(service, ledger)
+    settled = _check_current(service, assumed, ledger)
+    return settled if isinstance(settled, Decision) else _keep_one_family(service, assumed, ledger, settled)
 
 
 def freeze(service: Service, assumed: Recorded, ledger: Ledger) -> Decision:
@@ -165,6 +168,18 @@ def _check_current(service: Service, assumed: Recorded, ledger: Ledger) -> Decis
     if family_of(held) is not family and not (partly_dual and family_of(held) is not None):
         return _release(service, ledger, events)
     return _check_against_pools(service, assumed, ledger)
+
+
+def _keep_one_family(
+    service: Service, assumed: Recorded, ledger: Ledger, events: NeedsAllocation
+) -> Decision | NeedsAllocation:
+    """Let a Service that cannot keep its pair of IPs keep one of them, if that one is valid by itself."""
+    if family_of(assumed.addresses) is Family.DUAL and not service.wanted_addresses:
+        for address in sorted(assumed.addresses, key=lambda one: one.version != service.primary):
+            kept = _check_current(service, msgspec.structs.replace(assumed, addresses=(address,)), ledger)
+            if isinstance(kept, Decision):
+                return replace(kept, events=events)
+    return events
 
 
 def _check_against_pools(service: Service, assumed: Recorded, ledger: Ledger) -> Decision | NeedsAllocation:

@@ -5,16 +5,18 @@ was freed, the waiting ones. A decision is assumed to be in effect until the API
 (controller/decide/writes.py).
 
 The order guarantees that no Service takes another's IP: Services that have an IP are settled first, oldest first, and only
-then are IPs allocated to the others, oldest first.
+then are IPs allocated to the others, in the order of Planner._in_order.
 
 Called by controller/reconcile.py.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
+from enum import IntEnum, auto
 from types import MappingProxyType
 from typing import Concatenate, Final, ParamSpec, TypeVar
 
@@ -42,13 +44,23 @@ from controller.decide.decision import (
     invalid_retention_event,
 )
 from controller.decide.external_ips import ExternalIPs
-from controller.decide.ipam.allocate import FAMILY_OF, Allocation, Refusal, Request, allocate, exhausted_message, next_free
+from controller.decide.ipam.allocate import (
+    FAMILY_OF,
+    Allocation,
+    Refusal,
+    Request,
+    allocate,
+    exhausted_message,
+    next_free,
+    own_ips,
+)
+from controller.decide.ipam.free_ips import FreeIPs
 from controller.decide.ipam.ledger import Ledger
 from controller.decide.ipam.unusable import find_unusable
 from controller.decide.overwritten import overwritten_ips
 from controller.decide.pool_changes import NO_DOUBT, Doubt
 from controller.decide.reason import Reason, ServiceEvent
-from controller.decide.retention import RetentionEntry, RetentionTable
+from controller.decide.retention import PREVIOUS_S, PreviousIPs, RetentionEntry, RetentionTable
 from controller.decide.transfer import Transfers
 from controller.decide.transfer_checks import transfer_blocker
 from controller.decide.world import (
@@ -71,6 +83,19 @@ P = ParamSpec("P")
 
 CONTENTION: Final = frozenset({Reason.POOL_EXHAUSTED, Reason.ADDRESS_IN_USE, Reason.ADDRESS_KEPT})
 """Reasons that depend on other Services."""
+
+
+class Turn(IntEnum):
+    """The order in which Services that need an IP are served."""
+
+    HOLDER = auto()
+    """It holds an IP of one family that it can keep."""
+    REQUEST = auto()
+    HAD_ALL = auto()
+    """It can get back all the IPs that it needs."""
+    HAD_ONE = auto()
+    """It can get back one IP of a pair."""
+    REST = auto()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -125,12 +150,16 @@ class Planner:
         self.external_ips = ExternalIPs()
         self._pool_seen = False
         self._waiting: set[ServiceKey] = set()
+        self._unsettled: dict[ServiceKey, tuple[IPAddress, ...]] = {}
+        """During a pass, the IPs of the Services that cannot keep them as they are."""
+        self._now = 0.0
         self._writes = writes = Writes(self.services)
         self.pending, self.is_blocked, self.is_unresolved = writes.pending, writes.is_blocked, writes.is_unresolved
         self.sent, self.written, self.refused = writes.sent, writes.written, writes.refused
 
     def handle(self, change: Change) -> list[Decision]:
         """Decide everything that a change affects. Before the first configuration nothing is decided."""
+        self._now = change.now
         affected = change.retention.keys() | change.services.keys()
         for key, service in change.services.items():
             known = self.services.get(key)
@@ -237,6 +266,12 @@ class Planner:
         """The Services that are waiting for a first or second IP, oldest first."""
         return sorted(self._waiting, key=lambda key: self.services[key].age)
 
+    @property
+    def misses_pool(self) -> bool:
+        """Whether a Service has been pending since it lost an IP that is in no pool now."""
+        pending = (one.last_addresses for one in self.retention.entries.values() if not one.addresses)
+        return any(self.ledger.pool_of(addresses[0]) is None for addresses in pending)
+
     def check_invariants(self) -> None:
         """Assert that the ledger matches the decisions, and that waiting Services lack an IP."""
         self.ledger.check_invariants()
@@ -267,6 +302,7 @@ class Planner:
         """Settle the Services that have IPs, then allocate to the others until no free IP is wanted."""
         decisions: dict[ServiceKey, Decision] = {}
         needs_ip: dict[ServiceKey, tuple[ServiceEvent, ...]] = {}
+        self._unsettled.clear()
         for service in sorted((self.services[key] for key in keys), key=self._holders_first):
             self._waiting.discard(service.key)
             settled = self._isolated(self._settle, service)
@@ -298,11 +334,12 @@ class Planner:
         if ours and assumed.addresses and no_pools and (not self._pool_seen or self.ledger.doubt.awaits(assumed.pool)):
             return freeze(service, assumed, self.ledger)
         own = self._overwritten_ips(service) if ours else ()
-        if not own:
-            return self.transfers.settle(service, assumed, self.ledger, self.lb_class)
-        before = msgspec.structs.replace(assumed, addresses=own, plain=True)
+        before = msgspec.structs.replace(assumed, addresses=own, plain=True) if own else assumed
         settled = self.transfers.settle(service, before, self.ledger, self.lb_class)
-        return replace(settled, reverts=settled.recorded.addresses == own) if isinstance(settled, Decision) else settled
+        changes = before.addresses != self.ledger.addresses_of(service.key)
+        if changes and ours and family_of(before.addresses) and not self.transfers.involves(service.key):
+            self._unsettled[service.key] = before.addresses
+        return replace(settled, reverts=settled.recorded.addresses == own) if own and isinstance(settled, Decision) else settled
 
     def _overwritten_ips(self, service: Service) -> tuple[IPAddress, ...]:
         return overwritten_ips(self._writes.assumed(service), self.decisions.get(service.key), self.ledger)
@@ -327,19 +364,63 @@ class Planner:
         needs_ip: Mapping[ServiceKey, tuple[ServiceEvent, ...]],
         decisions: dict[ServiceKey, Decision],
     ) -> bool:
-        """Allocate IPs to waiting Services, oldest first; return whether any got one."""
-        served = False
-        for service in sorted((self.services[key] for key in keys), key=_age):
+        """Allocate IPs to waiting Services; return whether any got one."""
+        if not keys:
+            return False
+        served, free = False, self._free_ips(keys)
+        for service in self._in_order(keys) if len(keys) > 1 else [self.services[key] for key in keys]:
             # Everything that was freed may be taken by now.
             if service.key in needs_ip or self.ledger.has_freed or self._is_affected(service):
                 had = self.ledger.addresses_of(service.key)
                 if had:
-                    kept = decisions.get(service.key) or self.decisions[service.key]
-                    decisions[service.key] = self._isolated(self._second_address, service, kept)
+                    kept = decisions.get(service.key) or replace(self.decisions[service.key], events=())
+                    decisions[service.key] = self._isolated(self._second_address, service, kept, free)
                 else:
-                    decisions[service.key] = self._isolated(self._allocate, service, needs_ip.get(service.key, ()))
+                    decisions[service.key] = self._isolated(self._allocate, service, needs_ip.get(service.key, ()), free)
                 served |= self.ledger.addresses_of(service.key) != had
         return served
+
+    def _in_order(self, keys: Iterable[ServiceKey]) -> Iterator[Service]:
+        """Yield Services in the order in which they are served, oldest first within each turn.
+
+        It is lazy, so that a Service whose previous IP has just gone to another waits for the last turn.
+        """
+        queues: defaultdict[Turn, list[Service]] = defaultdict(list)
+        for service in map(self.services.__getitem__, keys):
+            queues[self._turn(service)].append(service)
+        while queues:
+            turn = min(queues)
+            for service in sorted(queues.pop(turn), key=_age):
+                if turn is not Turn.REST and (later := self._turn(service)) > turn:
+                    queues[later].append(service)
+                else:
+                    yield service
+
+    def _turn(self, service: Service) -> Turn:
+        held = self._unsettled.get(service.key, ())
+        if service.wanted_addresses:
+            return Turn.HOLDER if any(one in held for one in service.wanted_addresses) else Turn.REQUEST
+        if not held and service.key not in self.retention.entries:
+            return Turn.REST
+        request = self._request(service)
+        try:
+            own = next(iter(own_ips(request, self.ledger).values()), ())
+        except Exception:  # noqa: BLE001 - the allocation meets the same error, and reports it for this Service alone
+            own = ()
+        if not own:
+            return Turn.REST
+        if own[0] in held:
+            return Turn.HOLDER
+        return Turn.HAD_ALL if family_of(own) is request.family else Turn.HAD_ONE
+
+    def _free_ips(self, keys: AbstractSet[ServiceKey]) -> FreeIPs:
+        """Return the free IPs, knowing which of them these and the other waiting Services hope for."""
+        groups = (keys, self._waiting)
+        requested = (one for group in groups for key in group for one in self.services[key].wanted_addresses)
+        previous = (
+            one for group in groups for key in group for one in self._unsettled.get(key) or self.retention.previous(key)
+        )
+        return FreeIPs(self.ledger, requested, previous)
 
     def _affected_waiters(self) -> frozenset[ServiceKey]:
         """Return the waiting Services whose reason may have changed although no IP was freed."""
@@ -395,7 +476,8 @@ class Planner:
             transfer_problem, assumed = self.transfers.problems.get(key, ""), self._writes.assumed(service)
             receipt = self.transfers.receipt(service, decision)
             problem = "; ".join(filter(None, (receipt, service.retention_problem, limited, transfer_problem, decision.warning)))
-            decision = replace(decision, recorded=self.transfers.with_transfer_state(decision.recorded, service))
+            if (recorded := self.transfers.with_transfer_state(decision.recorded, service)) != decision.recorded:
+                decision = replace(decision, recorded=recorded)
             problem_event = (
                 decision.problem_event
                 or conflict
@@ -408,21 +490,22 @@ class Planner:
             decision = replace(decision, condition=condition, problem_event=problem_event)
             self._writes.set_desired(service, decision, self.ledger.addresses_of(key))
             self._writes.observed(service)
-        held = () if decision.outcome is Outcome.IGNORED else decision.recorded.addresses
-        retention.track(key, held, self.retention, keep_for_s)
+        held = self.ledger.addresses_of(key)
+        if key in self._unsettled and (lost := tuple(one for one in self._unsettled[key] if one not in held)):
+            self.retention.remember(key, PreviousIPs(lost, self._now + max(PREVIOUS_S, keep_for_s)))
+        retention.track(key, held, self.retention, self.ledger, keep_for_s)
         self.decisions[key] = decision
         return decision
 
-    def _second_address(self, service: Service, kept: Decision) -> Decision:
+    def _second_address(self, service: Service, kept: Decision, free: FreeIPs) -> Decision:
         """Try to give a PreferDualStack Service with one IP the other family, from the same pool."""
         (first,), pool = kept.recorded.addresses, kept.recorded.pool
         assert pool is not None
         version = other_version(first.version)
-        had, quota_left = self.retention.retained_for(service.key), self._quota_left(service)
-        request = Request(
-            service.key, FAMILY_OF[version], service.labels, sharing=service.sharing, retained=had, quota_left=quota_left
-        )
-        second = next_free(pool, request.family, request, self.ledger)
+        request = self._request(service)
+        second = own_ips(request, self.ledger).get(pool)
+        if not second or not request.fits_quota(second, self.ledger):
+            second = next_free(pool, request.family, request, self.ledger, free)
         if not second:
             over = self._over_quota(service, 1)
             lack = exhausted_message(pool, version, self.ledger, service.sharing) if over is None else over.detail
@@ -432,12 +515,17 @@ class Planner:
         both = keep(service, Allocation((first, *second), pool), self.ledger)
         allocated = ServiceEvent("Normal", "IPAllocated", f'Assigned additional IP "{format_ips(second)}"')
         return replace(
-            both, outcome=Outcome.ASSIGNED, reason=Reason.ASSIGNED, events_after_write=(allocated, *deprecation_events(service))
+            both,
+            events=kept.events,
+            outcome=Outcome.ASSIGNED,
+            reason=Reason.ASSIGNED,
+            events_after_write=(allocated, *deprecation_events(service)),
         )
 
-    def _allocate(self, service: Service, events: tuple[ServiceEvent, ...]) -> Decision:
+    def _allocate(self, service: Service, events: tuple[ServiceEvent, ...], free: FreeIPs) -> Decision:
         """Allocate IPs to the Service, or record why that failed and add it to the waiting set."""
-        found = self._allocation(service)
+        request = self._request(service)
+        found = self._allocation(service, request, free)
         if isinstance(found, Refusal):
             self._waiting.add(service.key)
             detail = f'{found.detail} (requested by Gateway "{service.requested_by}")' if service.requested_by else found.detail
@@ -447,13 +535,19 @@ class Planner:
             )
         self._waiting.discard(service.key)
         self.ledger.claim(service.key, found.addresses, service.sharing)
-        restored = found.addresses == self.retention.retained_for(service.key)
+        which = (
+            "retained IP "
+            if found.addresses == request.retained
+            else "previous IP "
+            if found.addresses == request.previous
+            else ""
+        )
         quoted = " ".join(f'"{address}"' for address in found.addresses)
         decision = Decision(
             service=service.key,
             outcome=Outcome.ASSIGNED,
             reason=Reason.ASSIGNED,
-            detail=f'assigned {"retained IP " if restored else ""}{format_ips(found.addresses)} from pool "{found.pool}"',
+            detail=f'assigned {which}{format_ips(found.addresses)} from pool "{found.pool}"',
             recorded=Recorded(found.addresses, found.pool),
             events=events,
             events_after_write=(ServiceEvent("Normal", "IPAllocated", f"Assigned IP [{quoted}]"), *deprecation_events(service)),
@@ -461,42 +555,48 @@ class Planner:
         if len(found.addresses) == len(service.cluster_ips) or service.wanted_addresses:
             return decision
         self._waiting.add(service.key)
-        if not restored:
+        if found.addresses[0] not in (*request.held, *request.retained, *request.previous):
             return decision
-        # It had one IP when it was deleted, and prefers dual-stack now.
-        both = self._second_address(service, decision)
+        # It got one IP back, and prefers dual-stack.
+        both = self._second_address(service, decision, free)
         return replace(
             both,
-            events=events,
             events_after_write=tuple(dict.fromkeys((*decision.events_after_write, *both.events_after_write))),
         )
 
-    def _allocation(self, service: Service) -> Allocation | Refusal:
-        family = family_of(service.cluster_ips)
+    def _request(self, service: Service) -> Request:
+        """Return what a Service needs: all its IPs, or the second one from the pool of the first."""
+        family, pool = family_of(service.cluster_ips), service.wanted_pool
         assert family is not None, service.key
-        if service.request_problem:
-            return Refusal(Reason.BAD_REQUEST, service.request_problem)
+        if (first := self.ledger.addresses_of(service.key)) and (its_pool := self.ledger.pool_of(first[0])):
+            family, pool = FAMILY_OF[other_version(first[0].version)], its_pool.name
         fallback_versions: tuple[int, ...] = ()
         if family is Family.DUAL and service.policy is FamilyPolicy.PREFER_DUAL:
             fallback_versions = (service.primary, other_version(service.primary))
-        request = Request(
+        return Request(
             service.key,
             family,
             service.labels,
             service.wanted_addresses,
-            service.wanted_pool,
+            pool,
             fallback_versions,
             service.sharing,
             self.retention.retained_for(service.key),
             self._quota_left(service),
+            self._unsettled.get(service.key, ()),
+            self.retention.previous(service.key),
         )
-        found = allocate(request, self.ledger)
+
+    def _allocation(self, service: Service, request: Request, free: FreeIPs) -> Allocation | Refusal:
+        if service.request_problem:
+            return Refusal(Reason.BAD_REQUEST, service.request_problem)
+        found = allocate(request, self.ledger, free)
         if service.wanted_addresses and (isinstance(found, Allocation) or found.reason in CONTENTION):
             more = self.ledger.namespaces.count_more(service.namespace, service.wanted_addresses, request.retained)
             return self._over_quota(service, more) or found
         if isinstance(found, Refusal) and found.reason in CONTENTION:
             # Of two reasons, prefer the one that does not change with other Services.
-            return self._over_quota(service, 1 if fallback_versions else len(service.cluster_ips)) or found
+            return self._over_quota(service, 1 if request.fallback_versions else len(service.cluster_ips)) or found
         return found
 
 

@@ -24,8 +24,8 @@ ARRIVAL_S: Final = 600.0
 class Doubt(msgspec.Struct, frozen=True):
     """Which missing pools may yet appear. By default, none.
 
-    `unconfirmed` means that a pool has just been removed or shrunk. `arrived` has the pools so far while a new configuration is
-    arriving, including those that were removed again, and is None otherwise.
+    `unconfirmed` means that a pool has just been removed or shrunk, or that removed pools may be returning. `arrived` has the
+    pools so far while a new configuration is arriving, including those that were removed again, and is None otherwise.
     """
 
     unconfirmed: bool = False
@@ -54,12 +54,13 @@ class PoolChanges:
         """The planner's input."""
         return Doubt(self._confirmed_at is not None, self._arrived)
 
-    def observe(self, config: Config, now: float) -> None:
-        """Record the current pools."""
+    def observe(self, config: Config, now: float, *, missed: bool = False) -> None:
+        """Record the current pools. While pending Services have `missed` their pool, a new one may be the first of several."""
         before = self._pools
         self._pools = dict.fromkeys(config.broken_pools, frozenset[AddressRange]())
         self._pools |= {name: frozenset(pool.ranges) for name, pool in config.pools.items()}
-        if any(name not in self._pools or not ranges <= self._pools[name] for name, ranges in before.items()):
+        shrunk = any(name not in self._pools or not ranges <= self._pools[name] for name, ranges in before.items())
+        if shrunk or (missed and self._pools.keys() - before.keys()):
             self._confirmed_at, self._check_at = now + CONFIRM_S, now
         if self._arrived is not None and not self._arrived.issuperset(self._pools):
             self._arrived, self._complete_at = self._arrived.union(self._pools), now + ARRIVAL_S

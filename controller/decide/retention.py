@@ -3,6 +3,9 @@
 RetentionTable records the IPs of each Service that requests retention, and when the Service was deleted. The functions below keep
 the table and the ledger consistent; controller/decide/plan.py calls them. The Service chooses the period, and its pool may limit
 it. controller/retention_store.py persists the table in a ConfigMap. Times are Unix seconds, so that they survive a restart. Pure.
+
+The table also has the previous IPs of any existing Service that lost them, for example with their pool. Those are not reserved:
+the Service only gets them first when it needs an IP again.
 """
 
 from __future__ import annotations
@@ -18,17 +21,40 @@ from msgspec.structs import replace
 
 from config.model import IPAddress, PoolName, ServiceKey
 from controller.decide.ipam.ledger import Ledger
-from controller.decide.world import Service
+from controller.decide.world import Service, first_of_each_family
 
 MAX_RETENTION_S: Final = 366 * 24 * 3600.0
+PREVIOUS_S: Final = 24 * 3600.0
+"""How long a lost IP is remembered, unless the Service's retention period is longer."""
+
+
+class PreviousIPs(msgspec.Struct, frozen=True):
+    """The last IP of each family that a Service lost, and when they are forgotten."""
+
+    addresses: tuple[IPAddress, ...]
+    until: float
 
 
 class RetentionEntry(msgspec.Struct, frozen=True):
-    """A Service's IPs and retention period. `until` is the expiry time; None while the Service exists."""
+    """A Service's IPs and retention period. `until` is the expiry time; None while the Service exists.
+
+    Only an existing Service has `previous` IPs. Its `addresses` may then be empty, and its period 0.
+    """
 
     addresses: tuple[IPAddress, ...]
     keep_for_s: float
     until: float | None = None
+    previous: PreviousIPs | None = None
+
+    @property
+    def expiry(self) -> float | None:
+        """When the retained or the previous IPs expire."""
+        return self.until if self.previous is None else self.previous.until
+
+    @property
+    def last_addresses(self) -> tuple[IPAddress, ...]:
+        """The Service's IPs, or its previous ones if it has none."""
+        return self.previous.addresses if self.previous and not self.addresses else self.addresses
 
 
 class RetentionTable:
@@ -49,25 +75,49 @@ class RetentionTable:
         entry = self._entries.get(service)
         return () if entry is None or entry.until is None else entry.addresses
 
+    def previous(self, service: ServiceKey) -> tuple[IPAddress, ...]:
+        """Return the IPs that an existing Service has lost."""
+        entry = self._entries.get(service)
+        return () if entry is None or entry.previous is None else entry.previous.addresses
+
     def deleted(self) -> Iterator[tuple[ServiceKey, RetentionEntry]]:
         """Yield the entries of deleted Services."""
         return ((key, entry) for key, entry in self._entries.items() if entry.until is not None)
 
     def hold(self, service: ServiceKey, addresses: tuple[IPAddress, ...], keep_for_s: float) -> None:
-        """Record the IPs and the retention period of an existing Service."""
-        self._put(service, RetentionEntry(addresses, keep_for_s))
+        """Record the IPs and the retention period of an existing Service; remove its entry if there is nothing to remember."""
+        entry = self._entries.get(service)
+        previous = None
+        if entry and entry.previous and (lacking := tuple(one for one in entry.previous.addresses if one not in addresses)):
+            previous = replace(entry.previous, addresses=lacking)
+        if previous or (addresses and keep_for_s):
+            self._put(service, RetentionEntry(addresses, keep_for_s, previous=previous))
+        else:
+            self.forget(service)
+
+    def remember(self, service: ServiceKey, lost: PreviousIPs) -> None:
+        """Record IPs that an existing Service has lost. Each replaces the previous IP of its family."""
+        entry = self._entries.get(service, RetentionEntry((), 0.0))
+        if entry.until is None:
+            addresses = first_of_each_family((*lost.addresses, *self.previous(service)))
+            self._put(service, replace(entry, previous=PreviousIPs(addresses, lost.until)))
 
     def mark_deleted(self, service: ServiceKey, now: float) -> tuple[IPAddress, ...]:
         """Start the retention period of a deleted Service; return the IPs that are now retained."""
         entry = self._entries.get(service)
         if entry is None or entry.until is not None:
             return ()
-        self._put(service, replace(entry, until=now + entry.keep_for_s))
-        return entry.addresses
+        self.restore(service, entry, now)
+        return self.retained_for(service)
 
     def restore(self, service: ServiceKey, entry: RetentionEntry, now: float) -> None:
-        """Add a stored entry for a Service that does not exist, or has no IP."""
-        self._put(service, entry if entry.until is not None else replace(entry, until=now + entry.keep_for_s))
+        """Add the entry of a Service that was deleted, and start its retention period unless that is running."""
+        if entry.until is not None:
+            self._put(service, entry)
+        elif entry.keep_for_s:
+            self._put(service, RetentionEntry(entry.last_addresses, entry.keep_for_s, now + entry.keep_for_s))
+        else:
+            self.forget(service)
 
     def limit(self, service: ServiceKey, at_most_s: float) -> None:
         """Shorten the retention period of a Service to at most `at_most_s`."""
@@ -82,13 +132,17 @@ class RetentionTable:
             self._changed.add(service)
 
     def expire(self, now: float) -> list[tuple[ServiceKey, RetentionEntry]]:
-        """Remove and return the expired entries."""
+        """Forget the expired previous IPs. Remove and return the expired entries of deleted Services."""
         over = []
         while self._expiries and self._expiries[0][0] <= now:
             end, service = heappop(self._expiries)
             entry = self._entries.get(service)
-            if entry is not None and entry.until == end:
-                self.forget(service)
+            if entry is None or entry.expiry != end:
+                continue
+            self.forget(service)
+            if entry.until is None:
+                self.hold(service, entry.addresses, entry.keep_for_s)
+            else:
                 over.append((service, entry))
         return over
 
@@ -97,7 +151,7 @@ class RetentionTable:
         while self._expiries:
             end, service = self._expiries[0]
             entry = self._entries.get(service)
-            if entry is not None and entry.until == end:
+            if entry is not None and entry.expiry == end:
                 return end
             heappop(self._expiries)
         return None
@@ -109,12 +163,13 @@ class RetentionTable:
         return taken
 
     def _put(self, service: ServiceKey, entry: RetentionEntry) -> None:
-        if self._entries.get(service) == entry:
+        before = self._entries.get(service)
+        if before == entry:
             return
         self._entries[service] = entry
         self._changed.add(service)
-        if entry.until is not None:
-            heappush(self._expiries, (entry.until, service))
+        if entry.expiry is not None and (before is None or before.expiry != entry.expiry):
+            heappush(self._expiries, (entry.expiry, service))
 
 
 def restore(
@@ -132,11 +187,14 @@ def restore(
     """
     for key, entry in found.items():
         service = services.get(key)
-        had = service is None or entry.until is not None or (not service.recorded.addresses and service.load_balancer)
-        if had and not ledger.addresses_of(key) and table.retained_for(key) != entry.addresses:
-            ledger.release_retained(key, table.retained_for(key))
-            table.restore(key, entry, now)
-            ledger.retain(key, entry.addresses)
+        recreated = service is not None and service.load_balancer and entry.addresses and not service.recorded.addresses
+        if service is None or entry.until is not None or (recreated and entry.keep_for_s):
+            if not ledger.addresses_of(key) and table.retained_for(key) != entry.last_addresses:
+                ledger.release_retained(key, table.retained_for(key))
+                table.restore(key, entry, now)
+                ledger.retain(key, table.retained_for(key))
+        elif entry.previous is not None:
+            table.remember(key, entry.previous)
 
 
 def extend(gateway_ips: AbstractSet[IPAddress], table: RetentionTable, ledger: Ledger, now: float) -> None:
@@ -178,12 +236,14 @@ def period(service: Service, pool_name: PoolName | None, ledger: Ledger) -> tupl
     return longest, f'pool "{pool.name}" retains {limit} after a Service is deleted'
 
 
-def track(service: ServiceKey, addresses: tuple[IPAddress, ...], table: RetentionTable, keep_for_s: float) -> None:
-    """Record the IPs of a Service that requests retention; otherwise remove its entry."""
-    if addresses and keep_for_s:
+def track(
+    service: ServiceKey, addresses: tuple[IPAddress, ...], table: RetentionTable, ledger: Ledger, keep_for_s: float
+) -> None:
+    """Record a Service's IPs. If it is deleted while it has none, its previous IPs are retained only if their pool is gone."""
+    if addresses:
         table.hold(service, addresses, keep_for_s)
     elif not table.retained_for(service):  # Otherwise it was recreated, and is waiting for its old IPs.
-        table.forget(service)
+        table.hold(service, (), 0.0 if any(map(ledger.pool_of, table.previous(service))) else keep_for_s)
 
 
 def release_for_recreated(services: Iterable[ServiceKey], table: RetentionTable, ledger: Ledger) -> bool:

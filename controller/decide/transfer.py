@@ -197,6 +197,10 @@ class Transfers:
             return _settle_target(service, assumed, ledger, lb_class, incoming)
         return settle(service, self._returned.get(service.key, assumed), ledger, lb_class)
 
+    def involves(self, service: ServiceKey) -> bool:
+        """Return whether a Service is the source or the target of a transfer."""
+        return service in self._by_source or service in self._by_target or service in self._returned
+
     def released_sources(self) -> frozenset[ServiceKey]:
         """Return the sources whose status still shows an IP that now belongs to the target."""
         return frozenset(key for key, one in self._by_source.items() if one.step is Step.BOTH)

@@ -6,7 +6,7 @@ them. All values are already parsed.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 from types import MappingProxyType
@@ -46,6 +46,14 @@ def family_of(addresses: tuple[IPAddress, ...]) -> Family | None:
             return Family.DUAL
         case _:
             return None
+
+
+def first_of_each_family(addresses: Iterable[IPAddress]) -> tuple[IPAddress, ...]:
+    """Return the first IPv4 and the first IPv6 address, in their order."""
+    found: dict[int, IPAddress] = {}
+    for address in addresses:
+        found.setdefault(address.version, address)
+    return tuple(found.values())
 
 
 class AssignedCondition(msgspec.Struct, frozen=True):

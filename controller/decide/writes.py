@@ -14,13 +14,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 import msgspec
-from msgspec.structs import replace
 
 from config.model import IPAddress, ServiceKey
 from config.transfer import TransferRole
 from controller.decide.decision import Decision
 from controller.decide.reason import ServiceEvent
-from controller.decide.world import NOTHING_RECORDED, Recorded, Service
+from controller.decide.world import Recorded, Service
 
 
 class Write(msgspec.Struct, frozen=True, kw_only=True):
@@ -176,7 +175,8 @@ class Writes:
             return write
         if set(before.addresses) <= set(desired.after.addresses):
             return None
-        after = replace(NOTHING_RECORDED, transfer_state=before.transfer_state)
+        stays = tuple(address for address in before.addresses if address in desired.after.addresses)
+        after = Recorded(stays, before.pool if stays else None, transfer_state=before.transfer_state)
         return Write(service=service.key, uid=service.uid, version=version, before=before, after=after, clears_first=True)
 
     def is_blocked(self, key: ServiceKey) -> bool:

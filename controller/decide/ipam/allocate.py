@@ -6,7 +6,7 @@ considered, and why each was unsuitable.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 import msgspec
@@ -14,12 +14,13 @@ import msgspec
 from config.model import IPAddress, Pool, PoolName, ServiceKey
 from config.reservations import admits
 from config.selectors import selects
+from controller.decide.ipam.free_ips import FreeIPs
 from controller.decide.ipam.ledger import Ledger
 from controller.decide.ipam.ranges import is_buggy
 from controller.decide.ipam.unusable import ALL_USABLE, EXPLANATIONS
 from controller.decide.reason import Reason
 from controller.decide.sharing import NOT_SHARED, Sharing
-from controller.decide.world import Family, family_of
+from controller.decide.world import Family, family_of, first_of_each_family, other_version
 
 VERSIONS_OF: Final[Mapping[Family, tuple[int, ...]]] = {Family.IPV4: (4,), Family.IPV6: (6,), Family.DUAL: (4, 6)}
 FAMILY_OF: Final[Mapping[int, Family]] = {4: Family.IPV4, 6: Family.IPV6}
@@ -34,7 +35,8 @@ class Request(msgspec.Struct, frozen=True):
 
     `family` is the IP family to allocate. `fallback_versions` are the IP versions (4, 6) to try, in order, if no pool has a
     dual-stack pair; empty unless the policy is PreferDualStack. `retained` are the IPs retained for the Service since its
-    deletion. `quota_left` is how many more IPs its namespace may hold; None for no limit.
+    deletion. `quota_left` is how many more IPs its namespace may hold; None for no limit. `held` are the IPs in its status,
+    if it cannot keep them as they are. `previous` are IPs that it lost earlier.
     """
 
     service: ServiceKey
@@ -46,6 +48,8 @@ class Request(msgspec.Struct, frozen=True):
     sharing: Sharing = NOT_SHARED
     retained: tuple[IPAddress, ...] = ()
     quota_left: int | None = None
+    held: tuple[IPAddress, ...] = ()
+    previous: tuple[IPAddress, ...] = ()
 
     @property
     def namespace(self) -> str:
@@ -78,17 +82,32 @@ class Refusal(msgspec.Struct, frozen=True):
     detail: str
 
 
-def allocate(request: Request, ledger: Ledger) -> Allocation | Refusal:
-    """Choose, in this order: the requested IPs, the retained IPs, the requested pool, any auto-assign pool."""
+def allocate(request: Request, ledger: Ledger, free: FreeIPs | None = None) -> Allocation | Refusal:
+    """Choose, in this order: the requested IPs, the IPs that the Service had, the requested pool, any auto-assign pool."""
     if request.addresses:
         return _requested(request, ledger)
-    if request.retained and (had := _retained(request, ledger)):
-        return had
-    if request.retained and _may_yet_get_retained(request, ledger):
-        return Refusal(Reason.AWAITS_POOL, f"no pool contains its retained IP {request.retained[0]} yet")
+    free = free or FreeIPs(ledger)
+    had = request.held or request.retained or request.previous
+    if had and (found := _with_own_ips(request, ledger, free) or _awaits_pool(request, ledger)):
+        return found
     if request.pool is not None:
-        return _from_pool(request, request.pool, ledger)
-    return _automatic(request, ledger)
+        return _from_pool(request, request.pool, ledger, free)
+    return _automatic(request, ledger, free)
+
+
+def own_ips(request: Request, ledger: Ledger) -> dict[PoolName, tuple[IPAddress, ...]]:
+    """Return, by pool, the IPs that the Service has or had and that are available to it: the latest of each family."""
+    # An IP that is retained for another Service was that one's more recently, unless the two shared it.
+    previous = (one for one in request.previous if request.sharing.key or not ledger.is_retained(one))
+    own: dict[PoolName, tuple[IPAddress, ...]] = {}
+    for address in (*request.held, *request.retained, *previous):
+        held = address in request.held
+        if address.version not in VERSIONS_OF[request.family] or (not held and ledger.unusable_reason(address)):
+            continue
+        found = assign(request.service, request.labels, (address,), ledger, request.sharing, already_assigned=held)
+        if isinstance(found, Allocation) and request.pool in {None, found.pool}:
+            own[found.pool] = first_of_each_family((*own.get(found.pool, ()), address))
+    return own
 
 
 def assign(
@@ -169,24 +188,36 @@ def _requested(request: Request, ledger: Ledger) -> Allocation | Refusal:
     return assign(request.service, request.labels, request.addresses, ledger, request.sharing)
 
 
-def _retained(request: Request, ledger: Ledger) -> Allocation | None:
-    """Return the Service's retained IPs, if they are still allowed and match its request."""
-    if family_of(request.retained) not in request.families or not request.fits_quota(request.retained, ledger):
-        return None
-    if any(map(ledger.unusable_reason, request.retained)):
-        return None
-    found = assign(request.service, request.labels, request.retained, ledger, request.sharing)
-    return found if isinstance(found, Allocation) and request.pool in {None, found.pool} else None
+def _with_own_ips(request: Request, ledger: Ledger, free: FreeIPs) -> Allocation | None:
+    """Return IPs that the Service has or had. If it needs a pair and only one is available, that one's pool adds the other."""
+    for pool, own in own_ips(request, ledger).items():
+        addresses = own
+        if family_of(own) not in request.families:
+            other = free.next(pool, other_version(own[0].version), request.sharing)
+            if other is None:
+                continue
+            addresses = (*own, other) if other.version == 6 else (other, *own)
+        if request.fits_quota(addresses, ledger):
+            return Allocation(addresses, pool)
+    return None
 
 
-def _may_yet_get_retained(request: Request, ledger: Ledger) -> bool:
-    """Return whether the pool of the retained IPs may be on its way. It is not if a pool that had arrived was removed again."""
+def _awaits_pool(request: Request, ledger: Ledger) -> Refusal | None:
+    """Return a Refusal if the pool of the IPs that the Service had may be on its way.
+
+    Retained IPs also wait for a restore to end, unless a pool that had arrived was removed again.
+    """
+    had = request.retained or request.held or request.previous
+    if request.pool in ledger.pools or ledger.pool_of(had[0]) is not None:
+        return None
     arriving = ledger.doubt.arrived is not None and ledger.doubt.arrived <= ledger.pools.keys() | ledger.broken_pools
-    lacking = request.pool not in ledger.pools and ledger.pool_of(request.retained[0]) is None
-    return lacking and (arriving or ledger.doubt.unconfirmed)
+    if ledger.doubt.unconfirmed or (arriving and request.retained):
+        which = "retained" if request.retained else "previous"
+        return Refusal(Reason.AWAITS_POOL, f"no pool contains its {which} IP {had[0]} yet")
+    return None
 
 
-def _from_pool(request: Request, name: PoolName, ledger: Ledger) -> Allocation | Refusal:
+def _from_pool(request: Request, name: PoolName, ledger: Ledger, free: FreeIPs) -> Allocation | Refusal:
     if name in ledger.broken_pools:
         return Refusal(Reason.POOL_BROKEN, f'pool "{name}" is invalid; it assigns no new IPs until it is fixed')
     if name not in ledger.pools:
@@ -195,23 +226,33 @@ def _from_pool(request: Request, name: PoolName, ledger: Ledger) -> Allocation |
     if objection:
         return Refusal(Reason.POOL_NOT_FOR_SERVICE, f'pool "{name}" {objection}')
     for family in request.families:
-        addresses = next_free(name, family, request, ledger)
+        addresses = next_free(name, family, request, ledger, free)
         if addresses:
             return Allocation(addresses, name)
     return Refusal(Reason.POOL_EXHAUSTED, f"no available IPs: {_missing_families(name, request, ledger)}")
 
 
-def _automatic(request: Request, ledger: Ledger) -> Allocation | Refusal:
-    """Try the pinned pools, then the others. A single IP from a pinned pool beats a dual-stack pair from another."""
-    candidates: list[PoolName] = []
+def _offers(request: Request, ledger: Ledger, free: FreeIPs) -> Iterator[Allocation]:
+    """Yield what each auto-assign pool can give, best first. A single IP from a pinned pool beats a pair from another."""
     for group in (ledger.pinned, ledger.unpinned):
         pools = [pool.name for pool in group if not incompatible(pool, request.namespace, request.labels)]
         for family in request.families:
-            for name in pools:
-                addresses = next_free(name, family, request, ledger)
-                if addresses:
-                    return Allocation(addresses, name)
-        candidates += pools
+            for name in tuple(pools):
+                if addresses := next_free(name, family, request, ledger, free):
+                    yield Allocation(addresses, name)
+                    pools.remove(name)
+
+
+def _automatic(request: Request, ledger: Ledger, free: FreeIPs) -> Allocation | Refusal:
+    """Take the best offer, unless a pending Service waits for its IP and another pool has as many to spare."""
+    offers = _offers(request, ledger, free)
+    if best := next(offers, None):
+        if not free.harm(best.addresses):
+            return best
+        others = (one for one in offers if len(one.addresses) >= len(best.addresses))
+        return min((best, *others), key=lambda one: free.harm(one.addresses))
+    automatic = (*ledger.pinned, *ledger.unpinned)
+    candidates = [pool.name for pool in automatic if not incompatible(pool, request.namespace, request.labels)]
     sized = any(
         all(ledger.size(name, version) for version in VERSIONS_OF[family]) for name in candidates for family in request.families
     )
@@ -220,13 +261,13 @@ def _automatic(request: Request, ledger: Ledger) -> Allocation | Refusal:
     )
 
 
-def next_free(name: PoolName, family: Family, request: Request, ledger: Ledger) -> tuple[IPAddress, ...]:
+def next_free(name: PoolName, family: Family, request: Request, ledger: Ledger, free: FreeIPs) -> tuple[IPAddress, ...]:
     """Return the pool's next IP for each version of the family, IPv4 first; empty if one is unavailable.
 
     If the namespace is at its quota, a shareable IP that it already holds is used instead. So success does not depend on
     which IP happens to be next.
     """
-    found = {version: ledger.lowest(name, version, request.sharing) for version in VERSIONS_OF[family]}
+    found = {version: free.next(name, version, request.sharing) for version in VERSIONS_OF[family]}
     addresses = tuple(address for address in found.values() if address is not None)
     for version in VERSIONS_OF[family] if len(addresses) == len(found) else ():
         if request.fits_quota(addresses, ledger):

@@ -8,7 +8,8 @@ cost the same with 10 holders as with 10,000.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from copy import deepcopy
 from ipaddress import IPv4Address, IPv6Address
 from typing import Final
 
@@ -151,6 +152,12 @@ class Ledger:
             return None
         return _address(version, found)
 
+    def search_without(self, avoided: Iterable[IPAddress], pool: PoolName, version: int) -> Callable[[], IPAddress | None]:
+        """Return a function that finds the pool's next free IP other than these. It misses IPs that are released later."""
+        space = deepcopy(self._spaces[pool, version])
+        taken = _Taken(self._taken[version], {int(one) for one in avoided if one.version == version})
+        return lambda: None if (found := space.lowest(taken)) is None else _address(version, found)
+
     def _first_shareable(self, pool: PoolName, version: int, sharing: Sharing) -> tuple[int, int] | None:
         """Return (range index, IP) of the pool's first IP that this Service can share."""
         shared = self._shared.get((sharing.group, pool, version))
@@ -241,6 +248,10 @@ class Ledger:
             self._freed.add((version, number))
             if (pool := self._auto_assign_pool(address)) is not None and place is not None:
                 self._shared[sharing.group, pool.name, version].holder_left((place.index, number), empty=False)
+
+    def is_retained(self, address: IPAddress) -> bool:
+        """Return whether the IP is retained for a deleted Service."""
+        return address in self._retained_for
 
     def is_retained_for_others(self, namespace: str, address: IPAddress) -> bool:
         """Return whether the IP is retained for another namespace, in a pool that restricts it to that namespace."""

@@ -16,6 +16,7 @@ from lab.cluster.relay import Listen
 from lab.waiting import until
 from tests.api_servers import CUSTOM_RESOURCES, ROLE_BINDINGS, client_of, define, rbac_in_force
 from tests.builders import NAMESPACE
+from tests.integration.controller.retention import until_stored
 from tests.integration.permissions import tokens
 from tests.marks import LONG
 from tests.ports import free_port
@@ -137,3 +138,24 @@ async def test_a_sync_may_rename_or_split_a_pool_in_two_steps(tmp_path: Path, mo
             await cluster.pool("split", "192.168.20.35-192.168.20.39")
             assert await held(cluster, "b", "renamed", "split", unconfirmed=True) == HELD
             assert [annotation(await cluster.get(name)) for name in HELD] == ["renamed", "split"]
+
+
+async def test_pruned_pools_that_return_one_by_one_after_a_restart_bring_their_ips_back(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pending = dict.fromkeys(HELD, "")
+    async with a_cluster(tmp_path) as cluster:
+        await served(cluster)
+        async with cluster.controlled(FAST_LEASE):
+            assert await held(cluster, "a", "b") == HELD
+            await delete(cluster, "a", "b")
+            assert await held(cluster) == pending
+            for name in HELD:
+                await until_stored(cluster, name, previous=True)
+        monkeypatch.setattr(pool_changes, "CONFIRM_S", 3600.0)
+        async with cluster.controlled(FAST_LEASE):
+            assert await held(cluster) == pending
+            await cluster.pool("b", POOLS["b"])
+            assert await held(cluster, "b", unconfirmed=True) == HELD | {"films": ""}
+            await cluster.pool("a", POOLS["a"])
+            assert await held(cluster, "a", "b", unconfirmed=True) == HELD

@@ -144,3 +144,13 @@ def test_a_value_of_the_wrong_type_is_named_with_its_line(tmp_path: Path, capsys
     assert " ".join(capsys.readouterr().err.split()) == (
         f"lbctl diff: {file}:6: spec.ports[0].port: Expected int, got str; see kubectl explain service.spec.ports.port"
     )
+
+
+def test_a_returning_pool_is_predicted_to_bring_the_ips_that_the_controller_remembers() -> None:
+    plan = {
+        "previous_addresses": {"default/web": {"addresses": ["192.0.2.15"], "for_s": 60}},
+        "kept_for_deleted": {"default/gone": {"addresses": ["192.0.2.10"], "for_s": 60}},
+    }
+    facts = a_cluster(a_service("web", ""), a_service("new", ""), statuses=({"component": "controller", "plan": plan},))
+    found = {one.service: one.after.addresses for one in outcome(facts, applied(facts, [a_pool()])).effects}
+    assert found == {"default/web": ("192.0.2.15",), "default/new": ("192.0.2.11",)}

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from config.model import Config
 from controller.decide.plan import Change, Decision, Planner
 from controller.decide.world import Service
+from controller.retention_store import decoded, encoded
 from tests.builders import a_config, a_pool
 
 POOL = a_config(a_pool("default", "10.0.0.0/30"))
@@ -26,6 +28,41 @@ def decided(service: Service, config: Config = POOL, lb_class: str = "") -> Deci
 
 def ips(decision: Decision) -> str:
     return " ".join(map(str, decision.recorded.addresses))
+
+
+class Site:
+    """A planner whose decisions are written at once. Each action returns the IPs of all Services, by name."""
+
+    def __init__(self):
+        self.planner, self.now = planner(config=a_config()), 0.0
+
+    def ips(self):
+        return {key.partition("/")[2]: ips(one) for key, one in self.planner.decisions.items()}
+
+    def pools(self, **ranges):
+        return self._handle(config=a_config(*(a_pool(*one) for one in ranges.items())))
+
+    def put(self, *services):
+        return self._handle(services={one.key: one for one in services})
+
+    def edit(self, name, **fields):
+        return self.put(replace(self.planner.services[f"default/{name}"], **fields))
+
+    def delete(self, name):
+        return self._handle(services={f"default/{name}": None})
+
+    def restart(self):
+        old, self.planner = self.planner, Planner()
+        stored = {key: decoded(encoded(one)) for key, one in old.retention.entries.items()}
+        return self._handle(services=old.services, config=old.config, retention=stored)
+
+    def _handle(self, **change):
+        decisions = self.planner.handle(Change(**change, now=self.now))
+        assert not any(one.failure for one in decisions)
+        written = {one.service: replace(self.planner.services[one.service], recorded=one.desired) for one in decisions}
+        self.planner.handle(Change(services=written, now=self.now))
+        self.planner.check_invariants()
+        return self.ips()
 
 
 class UnreadableLabels(dict[str, str]):

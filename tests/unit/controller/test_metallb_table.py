@@ -14,6 +14,7 @@ from config.compile import compile_config
 from config.model import Config, ServiceKey
 from controller import observe
 from controller.decide.plan import Change, Decision, Outcome, Planner
+from controller.decide.retention import PREVIOUS_S
 from controller.decide.world import Service
 from kube import objects
 from tests.builders import a_pool_document
@@ -115,7 +116,7 @@ ROWS = [
     Row("both clusterIPs and one requested address > annotation", dual(), "", FAILED, {IPS: "192.0.2.7"}),
     Row("an annotation with a pair, in the order of the texts", dual(), "192.0.2.7 2001:db8:d::7", annotations={IPS: "2001:db8:d::7,192.0.2.7"}),
     Row("an annotation with a pair, in the order of the texts", dual(), "192.0.2.7 2001:db8:d::7", annotations={IPS: "192.0.2.7,2001:db8:d::7"}),
-    Row("a dual service whose status has a host name and one address", dual(), PAIR, ingress=[{"hostname": "a.example.com"}, {"ip": "192.0.2.3"}]),
+    Row("a dual service whose status has a host name and one address", dual(), "192.0.2.3 2001:db8:d::", ingress=[{"hostname": "a.example.com"}, {"ip": "192.0.2.3"}]),
     Row("an annotation with a pair on a single-stack service", {}, "", FAILED, {IPS: "192.0.2.7,2001:db8:d::7"}),
     Row("pools pinned to a namespace, by priority", {}, "10.5.0.0", namespace="team"),
     Row("a namespace whose pool has no priority", {}, "10.20.0.0", namespace="quiet"),
@@ -132,8 +133,8 @@ def outcome(decision: Decision) -> tuple[str, list[str]]:
     return " ".join(map(str, decision.recorded.addresses)), told
 
 
-def decide(planner: Planner, service: Service) -> Decision:
-    planner.handle(Change(services={service.key: service}))
+def decide(planner: Planner, service: Service, now: float = 0.0) -> Decision:
+    planner.handle(Change(services={service.key: service}, now=now))
     planner.check_invariants()
     return planner.decisions[service.key]
 
@@ -145,7 +146,7 @@ def test_what_becomes_of_a_service(row: Row) -> None:
     assert outcome(decide(planner, row.service())) == (row.expected, list(row.told))
 
 
-def test_no_outcome_depends_on_what_the_service_was_before() -> None:
+def test_no_outcome_depends_on_what_the_service_was_a_day_before() -> None:
     planner = Planner()
     planner.handle(Change(config=CONFIG))
     chance, version = random.Random(7), 1  # noqa: S311 - the same order every time
@@ -153,7 +154,7 @@ def test_no_outcome_depends_on_what_the_service_was_before() -> None:
         for row in chance.sample(ROWS, len(ROWS)):
             version += 1
             service = replace(row.service(), version=str(version))
-            assert outcome(decide(planner, service)) == (row.expected, list(row.told)), row.title
+            assert outcome(decide(planner, service, version * PREVIOUS_S)) == (row.expected, list(row.told)), row.title
             while write := planner.pending(service.key):
                 version += 1
                 planner.sent(write)

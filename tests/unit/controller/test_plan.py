@@ -431,9 +431,9 @@ class TestDualStack:
         assert ips(made.decisions[ServiceKey("default/six")]) == "fc00::"
         assert ips(made.decisions[ServiceKey("default/both")]) == "10.0.0.0 fc00::1"
 
-    def test_a_required_pair_replaces_a_single_address(self) -> None:
+    def test_a_required_pair_completes_a_single_address(self) -> None:
         held = a_service(cluster_ips=TWO_IPS, policy=FamilyPolicy.REQUIRE_DUAL, holds="10.0.0.3", pool="default")
-        assert ips(decided(held, DUAL)) == "10.0.0.0 fc00::"
+        assert ips(decided(held, DUAL)) == "10.0.0.3 fc00::"
 
     def test_a_single_requested_address_is_not_supplemented(self) -> None:
         held = a_service(
@@ -694,7 +694,7 @@ class TestQuota:
 
     def test_the_quota_is_free_even_if_the_address_went_to_another_namespace(self) -> None:
         waits = a_service("c", namespace="x", wants="10.0.0.0")
-        made = self.limited(a_service("a"), a_service("b", created=1), waits, default=1)
+        made = self.limited(a_service("a", holds="10.0.0.0"), a_service("b", created=1), waits, default=1)
         found = change(made, gone="a")
         assert (ips(found["c"]), ips(found["b"])) == ("10.0.0.0", "10.0.0.1")
 
@@ -930,7 +930,7 @@ class TestSharing:
         assert found == ["10.0.0.0 fc00::", "10.0.0.0 fc00::", ""]
 
     def test_a_requested_shared_address_is_refused_with_the_port_in_the_way(self) -> None:
-        made = planner(self.sharer("a"), replace(self.sharer("b"), wanted_addresses=addresses("10.0.0.0")), config=ONE)
+        made = planner(*(replace(self.sharer(name), wanted_addresses=addresses("10.0.0.0")) for name in "ab"), config=ONE)
         assert made.decisions[ServiceKey("default/b")].reason is Reason.ADDRESS_IN_USE
         assert made.decisions[ServiceKey("default/b")].detail == 'port TCP/80 is already in use on "10.0.0.0" by default/a'
 

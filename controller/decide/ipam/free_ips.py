@@ -1,0 +1,45 @@
+"""Hands out a pool's free IPs so that those which pending Services are waiting for come last. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import cached_property
+
+from config.model import IPAddress, PoolName
+from controller.decide.ipam.ledger import Ledger
+from controller.decide.sharing import Sharing
+
+
+class FreeIPs:
+    """First the IPs that nobody waits for, then the `previous` IPs of pending Services, then those that they have `requested`.
+
+    It is valid until the ledger releases an IP. The two iterables are read only once a free IP has been found.
+    """
+
+    def __init__(self, ledger: Ledger, requested: Iterable[IPAddress] = (), previous: Iterable[IPAddress] = ()) -> None:
+        self._ledger = ledger
+        self._requested = requested
+        self._previous = previous
+        self._searches: dict[tuple[PoolName, int], list[Callable[[], IPAddress | None]]] = {}
+
+    @cached_property
+    def _avoided(self) -> list[frozenset[IPAddress]]:
+        """The IPs to avoid on the first attempt, and on the second."""
+        requested = frozenset(self._requested)
+        return [some for some in (requested.union(self._previous), requested) if some]
+
+    def harm(self, addresses: tuple[IPAddress, ...]) -> int:
+        """Return a sort key that is 0 if no pending Service waits for any of these IPs, and highest if one requests it."""
+        if not self._avoided:
+            return 0
+        free = [one for one in addresses if not self._ledger.holders_of(one)]
+        return sum(not some.isdisjoint(free) for some in self._avoided)
+
+    def next(self, pool: PoolName, version: int, sharing: Sharing) -> IPAddress | None:
+        """Return the pool's next IP of this version (4 or 6) that is free or shareable."""
+        lowest = self._ledger.lowest(pool, version, sharing)
+        if lowest is None or not self.harm((lowest,)):
+            return lowest
+        if (pool, version) not in self._searches:
+            self._searches[pool, version] = [self._ledger.search_without(some, pool, version) for some in self._avoided]
+        return next((found for search in self._searches[pool, version] if (found := search()) is not None), lowest)
