@@ -17,10 +17,11 @@ from msgspec.structs import replace
 from config.compile import Compiled
 from config.model import IPAddress, NodeName, ServiceKey
 from config.problem import Problem, Severity
+from speaker.admission.runner import Admission
 from speaker.bgp.announcer import Announcer
 from speaker.decide import election
 from speaker.decide.backlog import Backlog
-from speaker.decide.plan import Decision, Plan, decide
+from speaker.decide.plan import Decision, Plan
 from speaker.decide.reason import Reason
 from speaker.decide.world import Speakers, World
 from speaker.filters import DecisionFilter, OutageFilter
@@ -52,6 +53,7 @@ class Reconciler:
         membership: SpeakerSource,
         links: LinkWatch,
         request_sampler: RequestSampler,
+        admission: Admission,
         ownership: Ownership,
         reporter: StatusReporter,
         metrics: Metrics,
@@ -70,6 +72,7 @@ class Reconciler:
         self._membership = membership
         self._links = links
         self._request_sampler = request_sampler
+        self._admission = admission
         self._ownership = ownership
         self._bgp = bgp
         self._health = health
@@ -140,6 +143,7 @@ class Reconciler:
             health=speakers.health,
         )
         world = self._observer.world
+        changes = replace(changes, services=changes.services | self._admission.sync(world, speakers))
         changes = replace(changes, services=changes.services.union(*(one.sync(world) for one in self._filters)))
         if self._observer.compiled is not compiled:
             with self._observer.failures.isolate("the configuration", "reporting its problems"):
@@ -205,8 +209,7 @@ class Reconciler:
             self._ownership.reannounce_after_partition(speakers.healed_partitions)
 
     def _decide(self, key: ServiceKey, before: Decision | None) -> Decision | None:
-        service = self.world.services.get(key)
-        decision = None if service is None else decide(service, self.world)
+        decision = self._admission.decide(key)
         for one in self._filters:
             decision = one.filter_decision(key, before, decision)
         return decision

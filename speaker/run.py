@@ -63,6 +63,7 @@ class Speaker:
             self.membership.source,
             context.links,
             self.layer2.request_sampler,
+            self.layer2.admission,
             self.layer2.ownership,
             self.api.l2_status,
             context.metrics,

@@ -1,7 +1,7 @@
 """Decides which node announces each Service and, if it is this node, on which interfaces.
 
-reconcile.py calls decide() for every Service that a change may affect and stores the results in a Plan. Layer 2 announces what
-Plan.interfaces_of() returns. lbctl also calls decide(), for predictions.
+decide() runs for every Service that a change may affect. admission.py may overrule it, and reconcile.py stores the results in a
+Plan. Layer 2 announces what Plan.interfaces_of() returns. lbctl also calls decide(), for predictions.
 """
 
 from __future__ import annotations
@@ -59,6 +59,10 @@ class Decision(msgspec.Struct, frozen=True, gc=False):
     def winner(self) -> NodeName | None:
         """The node that announces the Service, or None."""
         return self.ranking[0] if self.ranking else None
+
+    def announces(self, address: IPAddress) -> bool:
+        """Return whether this node announces that IP of the Service."""
+        return self.announce is not None and address in self.announce.addresses
 
 
 def decide(service: Service, world: World) -> Decision:
@@ -207,9 +211,6 @@ def _local_outcome(
         return None, Reason.WAITING_FOR_MEMBERS, world.join_wait
     if world.isolation and service.addresses[0] not in world.owned_at_isolation:
         return None, Reason.ISOLATED, world.isolation
-    if routers := [one for link in world.links for one in link.gateways if one in service.addresses]:
-        detail = f"{routers[0]} is the default gateway of {world.me}; announcing it would conflict with the router"
-        return None, Reason.ADDRESS_OF_GATEWAY, detail
     reach = election.cluster_index(world.cluster).selected_nodes
     wanted = interfaces.requested_names([one.interfaces for one in advertisements if world.me in reach[one.name]])
     selections = {

@@ -7,6 +7,7 @@ from functools import partial
 from config.model import Config
 from speaker.admission.conflict_detection import ConflictDetector
 from speaker.admission.proxy_gate import ProxyGate
+from speaker.admission.runner import Admission
 from speaker.inputs.stores import internal_ips
 from speaker.layer2.host import bound_ips, networks, strict_arp
 from speaker.layer2.ownership import MoveListener, Ownership
@@ -22,7 +23,7 @@ from speaker.subsystems.membership import MembershipSubsystem
 
 
 class Layer2Subsystem:
-    """The reconcile loop drives `ownership`, the filters and `direct_return`; the telemetry server calls `probe_api`."""
+    """The reconcile loop drives `admission`, `ownership` and `direct_return`; the telemetry server calls `probe_api`."""
 
     def __init__(
         self, context: Context, api: ApiSubsystem, membership: MembershipSubsystem, steering: MoveListener | None
@@ -56,6 +57,7 @@ class Layer2Subsystem:
         )
         own_ips = partial(internal_ips, api.stores.nodes, context.me)
         self.proxy_gate = ProxyGate(api.observer.world, own_ips, membership.health.has_proxy, context.dirty)
+        self.admission = Admission(context.plan, context.dirty)
         self.direct_return = DirectReturn(
             context.plan, self.proxy_gate.is_ready, api.l2_status.warn, context.metrics.steering.shares
         )

@@ -15,6 +15,7 @@ from kube.events import EventRecorder
 from kube.objects import ObjectKey, RawObject, View
 from kube.store import Store
 from lab.waiting import until
+from speaker.admission.runner import Admission
 from speaker.decide import interfaces
 from speaker.decide.plan import Plan
 from speaker.decide.world import Link, Speakers
@@ -55,6 +56,7 @@ class Stage:
         self.sticky_table = StickyTable(ME)
         self.registry = CollectorRegistry()
         metrics, plan = Metrics(self.registry, ME), Plan()
+        self.admission = Admission(plan, self.dirty)
         self.ownership = Ownership(plan, self, self.sticky_table, metrics, self.log, self.dirty, self.wires)
         self.recorder = EventRecorder(client, "metallb-speaker", ME)
         self.statuses: Store[RawObject] = Store()
@@ -82,6 +84,7 @@ class Stage:
             self,
             self.watch,
             RequestSampler(lambda: EMPTY),
+            self.admission,
             self.ownership,
             self.reporter,
             metrics,

@@ -499,9 +499,3 @@ def test_an_address_that_several_nodes_have_is_announced_as_any_other() -> None:
     web = a_service()
     every = {name: Node(NodeName(name), addresses=(VIP,)) for name in "abc"}
     assert decide(web, a_world("a b c", web, node=every)).ranking == decide(web, a_world("a b c", web)).ranking
-
-
-def test_no_node_announces_its_own_default_gateway() -> None:
-    web = a_service()
-    decision = decide(web, replace(a_world("a", web), links=(replace(a_link("eth0"), gateways=(VIP,)),)))
-    assert (decision.announce, decision.reason) == (None, Reason.ADDRESS_OF_GATEWAY)

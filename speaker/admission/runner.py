@@ -1,0 +1,82 @@
+"""Runs decide/admission.py for this node: keeps the state of each IP, and starts the checks that a verdict waits for."""
+
+from __future__ import annotations
+
+import asyncio
+
+from config.model import IPAddress, NodeName, ServiceKey
+from speaker.decide.admission import Facts, Verdict, admit, apply_verdicts
+from speaker.decide.plan import Decision, Plan, decide
+from speaker.decide.world import Speakers, World
+from speaker.timer import Timer
+
+
+class Admission:
+    """The reconcile loop calls sync() with each snapshot, and then decide() for each Service that may have changed."""
+
+    def __init__(
+        self,
+        plan: Plan,
+        dirty: asyncio.Event,
+    ) -> None:
+        self._plan = plan
+        self._now = asyncio.get_running_loop().time
+        self._timer = Timer(dirty.set)
+        self._world = World(NodeName(""))
+        self._elections: dict[IPAddress, dict[ServiceKey, Decision]] = {}
+        self._recheck_at: dict[IPAddress, float] = {}
+
+    def recheck(self, ip: IPAddress, at: float = 0.0) -> None:
+        """Have the Services on an IP decided again, by default at once."""
+        self._recheck_at[ip] = min(at, self._recheck_at.get(ip, at))
+        self._timer.no_later_than(at)
+
+    def sync(self, world: World, speakers: Speakers) -> set[ServiceKey]:
+        """Take note of a new snapshot; return the Services to decide again."""
+        now = self._now()
+        self._world = world
+        due = {key for ip, at in self._recheck_at.items() if at <= now for key in self._elections.get(ip, ())}
+        self._recheck_at = {ip: at for ip, at in self._recheck_at.items() if at > now}
+        self._timer.set(min(self._recheck_at.values(), default=None))
+        return due
+
+    def decide(self, key: ServiceKey) -> Decision | None:
+        """Run a Service's election, and return what the verdicts on its IPs leave of it; None if the Service is gone."""
+        before, service = self._plan.decisions.get(key), self._world.services.get(key)
+        election = None if service is None else decide(service, self._world)
+        for ip in () if before is None else before.addresses:
+            if election is None or ip not in election.addresses:
+                self._remove(ip, key)
+        if election is None:
+            return None
+        for ip in election.addresses:
+            self._record(ip, election, before)
+        return apply_verdicts(election, {ip: self._check(ip) for ip in election.addresses}, before)
+
+    def _record(self, ip: IPAddress, election: Decision, before: Decision | None) -> None:
+        elections = self._elections.setdefault(ip, {})
+        if elections.get(election.service) != election:
+            elections[election.service] = election
+            if len(elections) > 1:  # The verdict applies to the other Services too.
+                self.recheck(ip)
+
+    def _remove(self, ip: IPAddress, key: ServiceKey) -> None:
+        self._elections.get(ip, {}).pop(key, None)
+        if self._elections.get(ip):
+            self.recheck(ip)
+            return
+        self._elections.pop(ip, None)
+
+    def _verdict(self, ip: IPAddress) -> Verdict:
+        answering = bool(self._plan.services_at(ip))
+        facts = Facts(
+            answering=answering,
+        )
+        return admit(ip, list(self._elections[ip].values()), self._world, facts, self._now())
+
+    def _check(self, ip: IPAddress) -> Verdict:
+        """Return the verdict on an IP, and run just the checks that it depends on."""
+        verdict = self._verdict(ip)
+        if verdict.wake_at is not None:
+            self.recheck(ip, verdict.wake_at)
+        return verdict

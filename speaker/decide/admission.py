@@ -1,0 +1,69 @@
+"""Decides whether a node answers ARP and NDP for an IP. Every rule that can overrule an election is in admit().
+
+speaker/admission/ gathers the facts about this node, and health/proxy_arp.py those about a node whose speaker restarts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from enum import IntEnum
+
+import msgspec
+from msgspec.structs import replace
+
+from config.model import IPAddress
+from speaker.decide.plan import Decision
+from speaker.decide.reason import Reason
+from speaker.decide.world import World
+
+
+class Facts(msgspec.Struct, frozen=True, kw_only=True):
+    """What a node knows about one IP beyond its World. The defaults raise no objection, and times are on a monotonic clock.
+
+    A probe result is the MAC address that answers for the IP: empty if none does, and None until that is known.
+    """
+
+    answering: bool = False
+
+
+class Answer(IntEnum):
+    """Whether a node answers. With AFTER_RULES it already owns the IP, and its frames are queued."""
+
+    NO = 0
+    AFTER_CHECK = 1
+    AFTER_RULES = 2
+    YES = 3
+
+
+class Verdict(msgspec.Struct, frozen=True):
+    """The result for one IP. At `wake_at` it may change although no fact has."""
+
+    answer: Answer
+    reason: Reason
+    detail: str
+    wake_at: float | None = None
+
+
+def admit(ip: IPAddress, elections: Sequence[Decision], world: World, facts: Facts, now: float) -> Verdict:
+    """Return whether `world.me` answers for an IP, given the elections of all Services on it. The first rule that matches wins."""
+    won = next((one for one in elections if one.announces(ip)), None)
+
+    if won is None:
+        return Verdict(Answer.NO, elections[0].reason, elections[0].detail)
+    if any(ip in link.gateways for link in world.links):
+        detail = f"{ip} is the default gateway of {world.me}; announcing it would conflict with the router"
+        return Verdict(Answer.NO, Reason.ADDRESS_OF_GATEWAY, detail)
+    return Verdict(Answer.YES, won.reason, won.detail)
+
+
+def apply_verdicts(election: Decision, verdicts: Mapping[IPAddress, Verdict], before: Decision | None) -> Decision:
+    """Return the decision about a Service, given the one in effect. Its IPs start together, because they have one status."""
+    if election.announce is None:
+        return election
+    refused = {ip: verdicts[ip] for ip in election.announce.addresses if verdicts[ip].answer < Answer.AFTER_RULES}
+    if not refused:
+        return election
+    worst = min(refused.values(), key=lambda one: one.answer)
+    kept = tuple(ip for ip in election.announce.addresses if ip not in refused and before is not None and before.announces(ip))
+    announce = replace(election.announce, addresses=kept) if kept else None
+    return replace(election, announce=announce, reason=worst.reason, detail=worst.detail)
