@@ -207,8 +207,6 @@ def _local_outcome(
         if isinstance(verdict, Ineligible):
             return None, verdict.reason, f"{verdict.detail}; {order}"
         return None, Reason.LOST_ELECTION, order
-    if world.join_wait:
-        return None, Reason.WAITING_FOR_MEMBERS, world.join_wait
     if world.isolation and service.addresses[0] not in world.owned_at_isolation:
         return None, Reason.ISOLATED, world.isolation
     reach = election.cluster_index(world.cluster).selected_nodes

@@ -341,13 +341,6 @@ def test_a_sharer_that_is_gone_has_no_say() -> None:
     assert decide(web, world).reason is Reason.WON_ELECTION
 
 
-def test_a_speaker_that_must_wait_says_so_instead_of_announcing() -> None:
-    web = a_service()
-    decision = decide(web, a_world("a", web, join_wait="the first join has not succeeded yet"))
-    assert (decision.announce, decision.reason) == (None, Reason.WAITING_FOR_MEMBERS)
-    assert decision.detail == "the first join has not succeeded yet"
-
-
 _RANGES = ((ip_address("2001:db8::"), ip_address("2001:db8::ff")), (ip_address("192.0.2.0"), ip_address("192.0.2.255")))
 DUAL = a_config(pools=(Pool(PoolName("default"), tuple(AddressRange(*ends) for ends in _RANGES)),))
 LINK_LOCAL = ip_address("fe80::1").packed
