@@ -52,6 +52,8 @@ def admit(ip: IPAddress, elections: Sequence[Decision], world: World, facts: Fac
         return Verdict(Answer.NO, elections[0].reason, elections[0].detail)
     if world.join_wait:
         return Verdict(Answer.NO, Reason.WAITING_FOR_MEMBERS, world.join_wait)
+    if world.isolation and ip not in world.owned_at_isolation:
+        return Verdict(Answer.NO, Reason.ISOLATED, world.isolation)
     if any(ip in link.gateways for link in world.links):
         detail = f"{ip} is the default gateway of {world.me}; announcing it would conflict with the router"
         return Verdict(Answer.NO, Reason.ADDRESS_OF_GATEWAY, detail)

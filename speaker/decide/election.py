@@ -2,7 +2,7 @@
 
 Speakers do not coordinate. Each runs this on the same inputs and must get the same result, or one IP would have two MAC
 addresses. It therefore uses no clock, randomness, set iteration order or local state; plan.decide() considers this node's
-interfaces and startup state afterwards. The hash is MetalLB's, so both kinds of speakers can share a cluster. BGP has no
+interfaces afterwards. The hash is MetalLB's, so both kinds of speakers can share a cluster. BGP has no
 election and uses only the eligibility checks, whose rules are in config/eligibility.py. `/status` and lbctl show the verdicts.
 """
 

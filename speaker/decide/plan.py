@@ -207,8 +207,6 @@ def _local_outcome(
         if isinstance(verdict, Ineligible):
             return None, verdict.reason, f"{verdict.detail}; {order}"
         return None, Reason.LOST_ELECTION, order
-    if world.isolation and service.addresses[0] not in world.owned_at_isolation:
-        return None, Reason.ISOLATED, world.isolation
     reach = election.cluster_index(world.cluster).selected_nodes
     wanted = interfaces.requested_names([one.interfaces for one in advertisements if world.me in reach[one.name]])
     selections = {
