@@ -24,7 +24,7 @@ from speaker.decide.backlog import Backlog
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.reason import Reason
 from speaker.decide.world import Speakers, World
-from speaker.filters import DecisionFilter, OutageFilter
+from speaker.filters import DecisionFilter
 from speaker.health import status as health_status
 from speaker.health.monitor import HealthMonitor
 from speaker.inputs.observe import Observer
@@ -77,7 +77,7 @@ class Reconciler:
         self._bgp = bgp
         self._health = health
         self._steering = steering
-        self._filters = [OutageFilter(dirty), *filters]
+        self._filters = [*filters]
         self._direct_return = direct_return
         self._reporter = reporter
         self._on_problems = problems

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+from typing import Final
 
 from config.model import IPAddress, NodeName, ServiceKey
 from speaker.decide.admission import Facts, Verdict, admit, apply_verdicts
 from speaker.decide.plan import Decision, Plan, decide
 from speaker.decide.world import Speakers, World
 from speaker.timer import Timer
+
+OUTAGE_GRACE_S: Final = 30.0
+"""How long after a network outage the kubelets may take to report their Pods as ready again."""
 
 
 class Admission:
@@ -23,6 +27,7 @@ class Admission:
         self._now = asyncio.get_running_loop().time
         self._timer = Timer(dirty.set)
         self._world = World(NodeName(""))
+        self._outage_grace_until = 0.0
         self._elections: dict[IPAddress, dict[ServiceKey, Decision]] = {}
         self._recheck_at: dict[IPAddress, float] = {}
 
@@ -34,6 +39,8 @@ class Admission:
     def sync(self, world: World, speakers: Speakers) -> set[ServiceKey]:
         """Take note of a new snapshot; return the Services to decide again."""
         now = self._now()
+        if world.isolation or self._world.isolation:
+            self._outage_grace_until = now + OUTAGE_GRACE_S
         self._world = world
         due = {key for ip, at in self._recheck_at.items() if at <= now for key in self._elections.get(ip, ())}
         self._recheck_at = {ip: at for ip, at in self._recheck_at.items() if at > now}
@@ -71,6 +78,7 @@ class Admission:
         answering = bool(self._plan.services_at(ip))
         facts = Facts(
             answering=answering,
+            outage_grace_until=self._outage_grace_until,
         )
         return admit(ip, list(self._elections[ip].values()), self._world, facts, self._now())
 

@@ -24,6 +24,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     answering: bool = False
+    outage_grace_until: float = 0.0
 
 
 class Answer(IntEnum):
@@ -48,6 +49,9 @@ def admit(ip: IPAddress, elections: Sequence[Decision], world: World, facts: Fac
     """Return whether `world.me` answers for an IP, given the elections of all Services on it. The first rule that matches wins."""
     won = next((one for one in elections if one.announces(ip)), None)
 
+    # After a long outage Kubernetes calls running Pods not ready until their kubelets report. No other node would take the IP.
+    if facts.answering and now < facts.outage_grace_until and all(one.reason is Reason.NO_READY_ENDPOINT for one in elections):
+        return Verdict(Answer.YES, Reason.NO_READY_ENDPOINT, "kept after a network outage", facts.outage_grace_until)
     if won is None:
         return Verdict(Answer.NO, elections[0].reason, elections[0].detail)
     if world.join_wait:
@@ -63,6 +67,10 @@ def admit(ip: IPAddress, elections: Sequence[Decision], world: World, facts: Fac
 def apply_verdicts(election: Decision, verdicts: Mapping[IPAddress, Verdict], before: Decision | None) -> Decision:
     """Return the decision about a Service, given the one in effect. Its IPs start together, because they have one status."""
     if election.announce is None:
+        if before is not None and before.announce is not None and before.addresses == election.addresses:
+            verdict = verdicts[before.announce.addresses[0]]
+            if verdict.answer is Answer.YES and verdict.reason is Reason.NO_READY_ENDPOINT:
+                return before
         return election
     refused = {ip: verdicts[ip] for ip in election.announce.addresses if verdicts[ip].answer < Answer.AFTER_RULES}
     if not refused:

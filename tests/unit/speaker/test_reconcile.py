@@ -389,7 +389,7 @@ async def test_an_isolated_speaker_keeps_what_it_owns_and_takes_over_when_it_may
 async def test_after_an_outage_an_ip_outlasts_its_ready_endpoints_for_a_while(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("speaker.decide.outage_grace.GRACE_S", 0.01)
+    monkeypatch.setattr("speaker.admission.runner.OUTAGE_GRACE_S", 0.01)
     stage.put(service("web", "192.0.2.10"), endpoints("b"))
     stage.sync()
     await stage.settled()
