@@ -17,7 +17,6 @@ from typing import Final
 from config import ip_conflicts
 from config.model import InterfaceName, IPAddress, NodeName, ServiceKey
 from speaker.admission.conflict_state import ConflictState
-from speaker.admission.split_brain import SPLIT_BRAIN_SCHEDULE, SplitBrainGuard
 from speaker.decide.plan import Decision
 from speaker.decide.world import Speakers, World
 from speaker.inputs.conditions import Conditions, never_announced
@@ -52,7 +51,6 @@ class ConflictDetector:
         can_annotate: Callable[[], bool],
         conditions: Callable[[ServiceKey], Conditions] = lambda _: None,
         schedule: ProbeSchedule = CONFLICT_DETECTION_SCHEDULE,
-        split_brain_schedule: ProbeSchedule = SPLIT_BRAIN_SCHEDULE,
         open_socket: Callable[[InterfaceName, Protocol], FrameSocket] = PacketSocket,
     ) -> None:
         self._state = ConflictState(me)
@@ -76,7 +74,7 @@ class ConflictDetector:
             now = speakers()
             return {*(mac for mac, node in now.node_of.items() if node not in now.unreached), *(one.mac for one in links.links)}
 
-        prober = partial(
+        self.make_prober = prober = partial(
             Prober,
             log=log,
             macs=lambda: {link.name: link.mac for link in links.links},
@@ -84,18 +82,16 @@ class ConflictDetector:
             open_socket=open_socket,
         )
         self._prober = prober(schedule, on_result=self._on_result)
-        self._split_brain = SplitBrainGuard(lambda on_result: prober(split_brain_schedule, on_result=on_result), dirty)
 
     def sync(self, world: World) -> frozenset[ServiceKey]:
         """Apply a new snapshot; return the Services to decide again because of probe results."""
         self._first_sync_at = min(self._first_sync_at, self._loop.time())
         self._state.sync(world.cluster.config, world.services)
         self._sync_probes()
-        return self._state.take_changed_services() | self._split_brain.update(self._speakers(), world.services)
+        return self._state.take_changed_services()
 
     def filter_decision(self, key: ServiceKey, before: Decision | None, decision: Decision | None) -> Decision | None:
         """Return the decision, without its announcement while an IP is being probed or is in conflict."""
-        decision = self._split_brain.filter_decision(key, before, decision)
         if not self._state.enabled:
             return decision
         unused = never_announced(self._conditions(key), time.time())
@@ -119,7 +115,6 @@ class ConflictDetector:
         """Stop probing."""
         self._timer.cancel()
         self._prober.close()
-        self._split_brain.close()
 
     def _on_result(self, result: ProbeResult) -> None:
         self._state.handle(result, self._loop.time())

@@ -6,7 +6,8 @@ import asyncio
 from typing import Final
 
 from config.model import IPAddress, NodeName, ServiceKey
-from speaker.decide.admission import Facts, Verdict, admit, apply_verdicts
+from speaker.admission.split_brain import SplitBrainGuard
+from speaker.decide.admission import Answer, Facts, Verdict, admit, apply_verdicts
 from speaker.decide.plan import Decision, Plan, decide
 from speaker.decide.world import Speakers, World
 from speaker.timer import Timer
@@ -22,8 +23,10 @@ class Admission:
         self,
         plan: Plan,
         dirty: asyncio.Event,
+        split_brain: SplitBrainGuard,
     ) -> None:
         self._plan = plan
+        self._split_brain = split_brain
         self._now = asyncio.get_running_loop().time
         self._timer = Timer(dirty.set)
         self._world = World(NodeName(""))
@@ -45,7 +48,7 @@ class Admission:
         due = {key for ip, at in self._recheck_at.items() if at <= now for key in self._elections.get(ip, ())}
         self._recheck_at = {ip: at for ip, at in self._recheck_at.items() if at > now}
         self._timer.set(min(self._recheck_at.values(), default=None))
-        return due
+        return set(world.services) if self._split_brain.update(speakers) else due
 
     def decide(self, key: ServiceKey) -> Decision | None:
         """Run a Service's election, and return what the verdicts on its IPs leave of it; None if the Service is gone."""
@@ -73,18 +76,26 @@ class Admission:
             self.recheck(ip)
             return
         self._elections.pop(ip, None)
+        self._split_brain.watch(ip, frozenset())
 
     def _verdict(self, ip: IPAddress) -> Verdict:
         answering = bool(self._plan.services_at(ip))
         facts = Facts(
             answering=answering,
             outage_grace_until=self._outage_grace_until,
+            unreached=self._split_brain.unreached,
+            split_brain_probe=self._split_brain.result(ip, answering=answering),
         )
         return admit(ip, list(self._elections[ip].values()), self._world, facts, self._now())
 
     def _check(self, ip: IPAddress) -> Verdict:
         """Return the verdict on an IP, and run just the checks that it depends on."""
         verdict = self._verdict(ip)
+        announcements = (
+            one.announce for one in self._elections[ip].values() if one.announce and verdict.answer is not Answer.NO
+        )
+        interfaces = frozenset(name for one in announcements for name in one.interfaces)
+        self._split_brain.watch(ip, interfaces)
         if verdict.wake_at is not None:
             self.recheck(ip, verdict.wake_at)
         return verdict

@@ -2,23 +2,18 @@
 
 Such a speaker (TCP port 7946 is blocked, its key differs, or its node has lost its address) wins every election, and cannot tell
 whether the others are dead. The network can: it probes each IP that it wins, and announces only those that nobody answers for. It
-keeps probing, so it takes over when the owner dies, and yields when another speaker starts to answer. conflict_detection.py passes
-each decision through it.
+keeps probing, so it takes over when the owner dies, and yields when another speaker starts to answer.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
-import msgspec
-from msgspec.structs import replace
-
-from config.model import InterfaceName, IPAddress, NodeName, ServiceKey
-from speaker.decide.plan import NAMED_MAX, Decision
-from speaker.decide.reason import Reason
+from config.model import InterfaceName, IPAddress
+from speaker.decide.plan import NAMED_MAX
 from speaker.decide.world import Speakers
 from speaker.layer2.probe.arp_probe import ProbeResult, ProbeSchedule
 from speaker.layer2.probe.prober import Prober
@@ -32,83 +27,56 @@ REPROBE_S: Final = 1.0
 REPROBE_BATCH: Final = 20
 
 
-class _Probed(msgspec.Struct):
-    """An IP that this node has won. `owner` is the MAC address that answers: empty if none does, None until that is known."""
-
-    interfaces: frozenset[InterfaceName]
-    services: set[ServiceKey] = msgspec.field(default_factory=set)
-    owner: bytes | None = None
-
-
 class SplitBrainGuard:
-    """`make_prober` takes the callback for probe results. `dirty` is set when a result changes a decision."""
+    """`make_prober` takes a schedule and the callback for its results. `on_change` is called with an IP that has a new result."""
 
-    def __init__(self, make_prober: Callable[[Callable[[ProbeResult], None]], Prober], dirty: asyncio.Event) -> None:
-        self._prober = make_prober(self._on_result)
-        self._dirty = dirty
-        self._unreached: frozenset[NodeName] = frozenset()
+    def __init__(self, make_prober: Callable[..., Prober], on_change: Callable[[IPAddress], None]) -> None:
+        self.unreached = ""
+        """Which speakers could not be joined, and why. While it is empty, nothing is probed."""
+        self._prober = make_prober(SPLIT_BRAIN_SCHEDULE, on_result=self._on_result)
+        self._on_change = on_change
         self._lost_address = ""
-        self._probed: dict[IPAddress, _Probed] = {}
-        self._changed: set[ServiceKey] = set()
+        self._watched: dict[IPAddress, frozenset[InterfaceName]] = {}
+        self._results: dict[IPAddress, bytes] = {}
         self._timer = Timer(self._reprobe)
 
-    def update(self, speakers: Speakers, services: Iterable[ServiceKey]) -> set[ServiceKey]:
-        """Set the speakers that could not be joined; return the Services to decide again."""
-        if (speakers.unreached, speakers.lost_address) != (self._unreached, self._lost_address):
-            self._unreached, self._lost_address = speakers.unreached, speakers.lost_address
-            self._changed.update(services if self._lost_address else (), *(one.services for one in self._probed.values()))
-        changed, self._changed = self._changed, set()
-        return changed
+    def update(self, speakers: Speakers) -> bool:
+        """Set the speakers that could not be joined; return whether they have changed."""
+        before, self._lost_address = self.unreached, speakers.lost_address
+        nodes = ", ".join(sorted(speakers.unreached)[:NAMED_MAX])
+        cause = speakers.lost_address or "check the memberlist TCP port and key"
+        self.unreached = f"cannot join the speakers on {nodes} ({cause})" if nodes else ""
+        return self.unreached != before
 
-    def filter_decision(self, key: ServiceKey, before: Decision | None, decision: Decision | None) -> Decision | None:
-        """Return the decision, without its announcement if another host may answer for one of its IPs."""
-        announce = decision.announce if decision is not None and self._unreached else None
-        for address in before.addresses if before is not None and self._probed else ():
-            if announce is None or address not in announce.addresses:
-                self._forget(address, key)
-        if decision is None or announce is None:
-            return decision
-        announced = before.announce.addresses if before is not None and before.announce is not None else ()
-        blocked = []
-        for address in announce.addresses:
-            if address not in self._probed:
-                keeps = address in announced and not self._lost_address
-                self._probed[address] = _Probed(announce.interfaces, owner=b"" if keeps else None)
-                self._prober.probe(address, announce.interfaces)
-            probed = self._probed[address]
-            probed.interfaces = announce.interfaces
-            probed.services.add(key)
-            if probed.owner != b"":
-                blocked.append(f"{probed.owner.hex(':')} answers for {address}" if probed.owner else f"probing {address} first")
-        if not blocked:
-            return decision
-        nodes = ", ".join(sorted(self._unreached)[:NAMED_MAX])
-        cause = self._lost_address or "check the memberlist TCP port and key"
-        detail = f"cannot join the speakers on {nodes} ({cause}); {', '.join(blocked)}"
-        return replace(decision, announce=None, reason=Reason.WAITING_FOR_MEMBERS, detail=detail)
+    def result(self, address: IPAddress, *, answering: bool) -> bytes | None:
+        """Return the probe result for an IP. Until it has one, a node keeps its IPs, unless it has lost its own address."""
+        assumed = b"" if answering and not self._lost_address else None
+        return self._results.get(address, assumed) if self.unreached else b""
+
+    def watch(self, address: IPAddress, interfaces: frozenset[InterfaceName]) -> None:
+        """Keep probing an IP on these interfaces; with none, stop."""
+        if interfaces and self.unreached:
+            if address not in self._watched:
+                self._prober.probe(address, interfaces)
+            self._watched[address] = interfaces
+        elif self._watched.pop(address, None):
+            self._results.pop(address, None)
+            self._prober.cancel(address)
 
     def close(self) -> None:
         """Stop probing."""
         self._timer.cancel()
         self._prober.close()
 
-    def _forget(self, address: IPAddress, key: ServiceKey) -> None:
-        if (probed := self._probed.get(address)) is not None:
-            probed.services.discard(key)
-            if not probed.services:
-                del self._probed[address]
-                self._prober.cancel(address)
-
     def _on_result(self, result: ProbeResult) -> None:
-        probed, owner = self._probed[result.address], min((one.mac for one in result.replies), default=b"")
-        if owner != probed.owner:
-            probed.owner = owner
-            self._changed |= probed.services
-            self._dirty.set()
+        owner = min((one.mac for one in result.replies), default=b"")
+        if owner != self._results.get(result.address):
+            self._results[result.address] = owner
+            self._on_change(result.address)
         self._timer.no_later_than(asyncio.get_running_loop().time() + REPROBE_S)
 
     def _reprobe(self) -> None:
         """Probe the next few IPs in rotation."""
-        for address in list(islice(self._probed, REPROBE_BATCH)):
-            probed = self._probed[address] = self._probed.pop(address)
-            self._prober.probe(address, probed.interfaces)
+        for address in list(islice(self._watched, REPROBE_BATCH)):
+            interfaces = self._watched[address] = self._watched.pop(address)
+            self._prober.probe(address, interfaces)

@@ -25,6 +25,9 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
 
     answering: bool = False
     outage_grace_until: float = 0.0
+    unreached: str = ""
+    """Which speakers this one cannot join, and why."""
+    split_brain_probe: bytes | None = b""
 
 
 class Answer(IntEnum):
@@ -61,6 +64,9 @@ def admit(ip: IPAddress, elections: Sequence[Decision], world: World, facts: Fac
     if any(ip in link.gateways for link in world.links):
         detail = f"{ip} is the default gateway of {world.me}; announcing it would conflict with the router"
         return Verdict(Answer.NO, Reason.ADDRESS_OF_GATEWAY, detail)
+    if (mac := facts.split_brain_probe) != b"":
+        found = f"{mac.hex(':')} answers for {ip}" if mac else f"probing {ip} first"
+        return Verdict(Answer.AFTER_CHECK, Reason.WAITING_FOR_MEMBERS, f"{facts.unreached}; {found}")
     return Verdict(Answer.YES, won.reason, won.detail)
 
 

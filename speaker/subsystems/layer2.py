@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from functools import partial
 
-from config.model import Config
+from config.model import Config, IPAddress
 from speaker.admission.conflict_detection import ConflictDetector
 from speaker.admission.proxy_gate import ProxyGate
 from speaker.admission.runner import Admission
+from speaker.admission.split_brain import SplitBrainGuard
 from speaker.inputs.stores import internal_ips
 from speaker.layer2.host import bound_ips, networks, strict_arp
 from speaker.layer2.ownership import MoveListener, Ownership
@@ -57,13 +58,17 @@ class Layer2Subsystem:
         )
         own_ips = partial(internal_ips, api.stores.nodes, context.me)
         self.proxy_gate = ProxyGate(api.observer.world, own_ips, membership.health.has_proxy, context.dirty)
-        self.admission = Admission(context.plan, context.dirty)
+        self._split_brain = SplitBrainGuard(self.conflict_detector.make_prober, self._recheck)
+        self.admission = Admission(context.plan, context.dirty, self._split_brain)
         self.direct_return = DirectReturn(
             context.plan, self.proxy_gate.is_ready, api.l2_status.warn, context.metrics.steering.shares
         )
         self.probe_api = ProbeApi(
             api.stores.services, links, self.ownership, lambda: api.observer.world, lambda: source.speakers, log
         )
+
+    def _recheck(self, address: IPAddress) -> None:
+        self.admission.recheck(address)
 
     def _config(self) -> Config:
         return self._api.observer.world.cluster.config
@@ -93,4 +98,5 @@ class Layer2Subsystem:
     def close(self) -> None:
         """Stop answering ARP and NDP, and probing."""
         self.conflict_detector.close()
+        self._split_brain.close()
         self.ownership.close()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from prometheus_client import CollectorRegistry
@@ -16,6 +17,7 @@ from kube.objects import ObjectKey, RawObject, View
 from kube.store import Store
 from lab.waiting import until
 from speaker.admission.runner import Admission
+from speaker.admission.split_brain import SplitBrainGuard
 from speaker.decide import interfaces
 from speaker.decide.plan import Plan
 from speaker.decide.world import Link, Speakers
@@ -24,6 +26,7 @@ from speaker.inputs.observe import Observer
 from speaker.inputs.stores import Stores, config_fingerprint, node_fingerprint, service_fingerprint, slice_fingerprint
 from speaker.layer2.host.links import LinkWatch
 from speaker.layer2.ownership import Ownership
+from speaker.layer2.probe.prober import Prober
 from speaker.layer2.responder.request_sampler import RequestSampler
 from speaker.reconcile import Reconciler
 from speaker.reporting.metrics import Metrics
@@ -56,7 +59,9 @@ class Stage:
         self.sticky_table = StickyTable(ME)
         self.registry = CollectorRegistry()
         metrics, plan = Metrics(self.registry, ME), Plan()
-        self.admission = Admission(plan, self.dirty)
+        self.probe_wires = Wires()
+        prober = partial(Prober, log=self.log, macs=dict, ignored=set, open_socket=self.probe_wires)
+        self.admission = Admission(plan, self.dirty, SplitBrainGuard(prober, self._recheck))
         self.ownership = Ownership(plan, self, self.sticky_table, metrics, self.log, self.dirty, self.wires)
         self.recorder = EventRecorder(client, "metallb-speaker", ME)
         self.statuses: Store[RawObject] = Store()
@@ -91,6 +96,9 @@ class Stage:
             dirty=self.dirty,
             log=self.log,
         )
+
+    def _recheck(self, address) -> None:
+        self.admission.recheck(address)
 
     @property
     def speakers(self) -> Speakers:
