@@ -1,8 +1,6 @@
 """IP conflict detection: probes an IP before its first announcement, in pools with lb.metallb-py.io/ask-first.
 
-reconcile.py passes every decision through filter_decision(), which applies split_brain.py and then conflict_state.py. IPs in
-use by foreign hosts are published in an annotation of this speaker's ConfigurationState, so that the controller assigns other
-IPs.
+IPs in use by foreign hosts are published in an annotation of this speaker's ConfigurationState, so that the controller assigns others.
 """
 
 from __future__ import annotations
@@ -10,21 +8,16 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Callable, Mapping
-from functools import partial
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from config import ip_conflicts
 from config.model import InterfaceName, IPAddress, NodeName, ServiceKey
 from speaker.admission.conflict_state import ConflictState
-from speaker.decide.plan import Decision
-from speaker.decide.world import Speakers, World
+from speaker.decide.world import World
 from speaker.inputs.conditions import Conditions, never_announced
-from speaker.layer2.host.links import LinkWatch
-from speaker.layer2.packets.sockets import PacketSocket, Protocol
-from speaker.layer2.probe.arp_probe import CONFLICT_DETECTION_SCHEDULE, ProbeResult, ProbeSchedule
+from speaker.layer2.probe.arp_probe import CONFLICT_DETECTION_SCHEDULE, ProbeResult
 from speaker.layer2.probe.prober import Prober
-from speaker.layer2.responder.engine import FrameSocket
 from speaker.timer import Timer
 from telemetry.log_protocol import Logger
 
@@ -33,7 +26,7 @@ FIRST_WRITE_S: Final = 15.0
 
 
 class ConflictDetector:
-    """Holds announcements back until their IPs are probed. `dirty` is set when a probe result arrives.
+    """Drives `state`. `make_prober` takes a schedule and the callback for its results; `on_change` is called with each probed IP.
 
     `annotate` writes annotations of the ConfigurationState. While `can_annotate` is false, because RBAC forbids the write,
     nothing is probed: the Service would not get another IP. `conditions` returns the conditions of a Service.
@@ -42,21 +35,17 @@ class ConflictDetector:
     def __init__(
         self,
         me: NodeName,
-        links: LinkWatch,
-        speakers: Callable[[], Speakers],
-        dirty: asyncio.Event,
+        make_prober: Callable[..., Prober],
+        on_change: Callable[[IPAddress], None],
         log: Logger,
         *,
         annotate: Callable[[Mapping[str, str | None]], None],
         can_annotate: Callable[[], bool],
         conditions: Callable[[ServiceKey], Conditions] = lambda _: None,
-        schedule: ProbeSchedule = CONFLICT_DETECTION_SCHEDULE,
-        open_socket: Callable[[InterfaceName, Protocol], FrameSocket] = PacketSocket,
     ) -> None:
-        self._state = ConflictState(me)
-        self._speakers = speakers
+        self.state = ConflictState(me)
         self._conditions = conditions
-        self._dirty = dirty
+        self._on_change = on_change
         self._log = log
         self._annotate = annotate
         self._can_annotate = can_annotate
@@ -65,46 +54,41 @@ class ConflictDetector:
         self._published: Mapping[IPAddress, bytes] = {}
         self._loop = asyncio.get_running_loop()
         self._timer = Timer(self._reprobe)
-        annotate(
-            {ip_conflicts.TAKEN_ADDRESSES: None}
-        )  # Clear an earlier process's conflicts, which this one would never reprobe.
+        self._prober = make_prober(CONFLICT_DETECTION_SCHEDULE, on_result=self._on_result)
+        # Clear an earlier process's conflicts, which this one would never reprobe.
+        annotate({ip_conflicts.TAKEN_ADDRESSES: None})
 
-        def ignored() -> set[bytes]:
-            """Other speakers are not foreign hosts: the election decides among those that this one has joined."""
-            now = speakers()
-            return {*(mac for mac, node in now.node_of.items() if node not in now.unreached), *(one.mac for one in links.links)}
-
-        self.make_prober = prober = partial(
-            Prober,
-            log=log,
-            macs=lambda: {link.name: link.mac for link in links.links},
-            ignored=ignored,
-            open_socket=open_socket,
-        )
-        self._prober = prober(schedule, on_result=self._on_result)
-
-    def sync(self, world: World) -> frozenset[ServiceKey]:
-        """Apply a new snapshot; return the Services to decide again because of probe results."""
+    def sync(self, world: World) -> None:
+        """Apply a new snapshot."""
         self._first_sync_at = min(self._first_sync_at, self._loop.time())
-        self._state.sync(world.cluster.config, world.services)
+        self.state.sync(world.cluster.config, world.services)
         self._sync_probes()
-        return self._state.take_changed_services()
 
-    def filter_decision(self, key: ServiceKey, before: Decision | None, decision: Decision | None) -> Decision | None:
-        """Return the decision, without its announcement while an IP is being probed or is in conflict."""
-        if not self._state.enabled:
-            return decision
-        unused = never_announced(self._conditions(key), time.time())
-        may_probe = self._can_annotate() or (unused and self._loop.time() < self._first_sync_at + FIRST_WRITE_S)
-        if not may_probe and not self._warned and decision is not None and decision.announce is not None:
-            self._warned = any(self._state.is_new(address) for address in decision.addresses)
-            if self._warned:
+    def follow(self, address: IPAddress, services: Iterable[ServiceKey], winner: NodeName | None, *, answering: bool) -> None:
+        """Record an election for an IP of these Services."""
+        if not self.state.covers(address):
+            return
+        now, unused = self._loop.time(), all(never_announced(self._conditions(key), time.time()) for key in services)
+        self.state.follow(address, winner, now, answering=answering, unused=unused)
+        may_probe = self._can_annotate() or (unused and now < self._first_sync_at + FIRST_WRITE_S)
+        if not may_probe and winner is not None and self.state.result(address) != b"":
+            self.state.clear(address, now)
+            if not self._warned:
                 self._warn_disabled()
-        filtered = self._state.filter_decision(key, before, decision, self._loop.time(), may_probe=may_probe, unused=unused)
         self._sync_probes()
-        return filtered
+
+    def probe(self, address: IPAddress, interfaces: frozenset[InterfaceName]) -> None:
+        """Probe an IP, unless that is under way."""
+        self.state.set_probe(address, interfaces)
+        self._sync_probes()
+
+    def release(self, address: IPAddress, service: ServiceKey) -> None:
+        """Record that an IP has lost this Service, its last one."""
+        self.state.release(address, self._loop.time(), revoked=never_announced(self._conditions(service), time.time()))
+        self._sync_probes()
 
     def _warn_disabled(self) -> None:
+        self._warned = True
         self._log.warning(
             "network_not_asked_first",
             because="this speaker has not been able to write its ConfigurationState",
@@ -117,29 +101,25 @@ class ConflictDetector:
         self._prober.close()
 
     def _on_result(self, result: ProbeResult) -> None:
-        self._state.handle(result, self._loop.time())
+        self.state.handle(result, self._loop.time())
         by = [one.mac.hex(":") for one in result.replies]
         self._log.info("network_asked_first", address=str(result.address), taken_by=by)
-        self._dirty.set()
+        self._on_change(result.address)
         self._sync_probes()
-        self._arm()
 
     def _sync_probes(self) -> None:
         """Start and cancel probes as the state machine requires, and publish the conflicts."""
-        for address, interfaces in self._state.take_probe_changes().items():
+        for address, interfaces in self.state.take_probe_changes().items():
             if interfaces:
                 self._prober.probe(address, interfaces)
             else:
                 self._prober.cancel(address)
-        found = {address: one.mac for address, one in self._state.taken.items()}
+        found = {address: one.mac for address, one in self.state.taken.items()}
         if found != self._published:
             self._published = found
             self._annotate({ip_conflicts.TAKEN_ADDRESSES: ip_conflicts.write(found) or None})
-
-    def _arm(self) -> None:
-        self._timer.set(self._state.wake_at())
+        self._timer.set(self.state.wake_at())
 
     def _reprobe(self) -> None:
-        self._state.tick(self._loop.time())
+        self.state.tick(self._loop.time())
         self._sync_probes()
-        self._arm()

@@ -8,15 +8,12 @@ by a foreign host is reprobed periodically until it is free.
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from typing import Final
 
 import msgspec
-from msgspec.structs import replace
 
 from config.model import Config, InterfaceName, IPAddress, NodeName, Pool, PoolName, ServiceKey
-from speaker.decide.plan import Decision
-from speaker.decide.reason import Reason
 from speaker.decide.world import Service
 from speaker.layer2.probe.arp_probe import CONFLICT_DETECTION_SCHEDULE, ProbeResult
 
@@ -27,9 +24,8 @@ REUSE_WINDOW_S: Final = 600.0
 
 
 class _Address(msgspec.Struct):
-    """An IP under conflict detection. `users` are its Services; `announced_at` is when some node may have announced it."""
+    """An IP under conflict detection. `announced_at` is when some node may have announced it."""
 
-    users: set[ServiceKey] = msgspec.field(default_factory=set)
     announced_at: float = math.inf
     verified: bool = False
     """Whether this node probed or announced it, or saw it in use by an earlier Service; otherwise `announced_at` is an assumption."""
@@ -49,7 +45,7 @@ class ForeignOwner(msgspec.Struct, frozen=True):
 
 
 class ConflictState:
-    """State machine: sync(), filter_decision(), handle(), tick(), wake_at(). Times are seconds on a monotonic clock.
+    """State machine: sync(), follow(), release(), handle(), tick(), wake_at(). Times are seconds on a monotonic clock.
 
     `taken` holds the IPs in use by foreign hosts.
     """
@@ -62,28 +58,22 @@ class ConflictState:
         self._addresses: dict[IPAddress, _Address] = {}
         self._probes: dict[IPAddress, frozenset[InterfaceName]] = {}
         self._changed: set[IPAddress] = set()
-        self._changed_services: set[ServiceKey] = set()
         self._released_at: dict[IPAddress, float] = {}  # When announced IPs lost their last Service, oldest first.
         self.taken: dict[IPAddress, ForeignOwner] = {}
 
-    @property
-    def enabled(self) -> bool:
-        """Whether any pool has conflict detection enabled."""
-        return bool(self._pools)
+    def covers(self, address: IPAddress) -> bool:
+        """Return whether an IP is in a pool with conflict detection."""
+        return any(address in pool for pool in self._pools.values())
 
-    def is_new(self, address: IPAddress) -> bool:
-        """Return whether an IP is under conflict detection and not known to have been announced."""
-        known = self._addresses.get(address)
-        return self._in_enabled_pool(address) and address not in self._released_at and (known is None or not known.cleared)
+    def result(self, address: IPAddress) -> bytes | None:
+        """Return the MAC address of the foreign host that has an IP: empty if it is cleared, and None if it needs a probe."""
+        if address not in self._addresses or self._addresses[address].cleared:
+            return b""
+        return self.taken[address].mac if address in self.taken else None
 
     def take_probe_changes(self) -> Mapping[IPAddress, frozenset[InterfaceName]]:
         """Return and clear the changed probes: the interfaces for each IP, where none means cancel."""
         taken, self._changed = {one: self._probes.get(one, frozenset()) for one in self._changed}, set()
-        return taken
-
-    def take_changed_services(self) -> frozenset[ServiceKey]:
-        """Return and clear the Services to decide again."""
-        taken, self._changed_services = frozenset(self._changed_services), set()
         return taken
 
     def sync(self, config: Config, services: Mapping[ServiceKey, Service]) -> None:
@@ -98,79 +88,38 @@ class ConflictState:
             return
         before, self._pools = self._pools, {name: pool for name, pool in config.pools.items() if pool.conflict_detection}
         newly_enabled = [pool for name, pool in self._pools.items() if name not in before]
-        for address in [one for one in {**self._addresses, **self.taken} if not self._in_enabled_pool(one)]:
+        for address in [one for one in {**self._addresses, **self.taken} if not self.covers(one)]:
             self._forget(address)
             self.taken.pop(address, None)
         for one in (services if known is None else had).values() if newly_enabled else ():
             if known is None or known.pool_of(one.addresses) is not None:
                 for address in one.addresses:
                     if any(address in pool for pool in newly_enabled):
-                        in_use = self._addresses.setdefault(address, _Address())
-                        in_use.users.add(one.key)
-                        in_use.announced_at = -math.inf
+                        self._addresses.setdefault(address, _Address()).announced_at = -math.inf
 
-    def filter_decision(
-        self,
-        key: ServiceKey,
-        before: Decision | None,
-        decision: Decision | None,
-        now: float,
-        *,
-        may_probe: bool = True,
-        unused: bool = False,
-    ) -> Decision | None:
-        """Return the decision, without its announcement if an IP is not cleared. Without `may_probe` nothing is held back.
-
-        `unused` says that no node has announced the Service's IPs yet, whatever this speaker assumed.
-        """
-        if not self._pools:
-            return decision
-        had = before.addresses if before is not None else ()
-        has = decision.addresses if decision is not None else ()
-        for address in had:
-            if address not in has and address in self._addresses:
-                self._release(address, key, now, revoked=unused)
-        checked = [address for address in has if self._in_enabled_pool(address)]
-        for address in checked:
-            if address not in self._addresses:
-                reused = now - self._released_at.pop(address, -math.inf) <= REUSE_WINDOW_S
-                self._addresses[address] = _Address(announced_at=-math.inf if reused else math.inf, verified=reused)
-            self._addresses[address].users.add(key)
-        if decision is None or decision.winner is None:
-            return decision
-        if decision.winner != self._me or not may_probe:
-            for address in checked:  # Another node announces it, now or after its own probes.
-                one = self._addresses[address]
-                one.announced_at = min(one.announced_at, now + CONFLICT_DETECTION_SCHEDULE.max_duration_s)
-                self._set_probe(address, frozenset())
-        if decision.announce is None:
-            return decision
-        announced = before.announce.addresses if before is not None and before.announce is not None else ()
-        for address in checked if may_probe else ():
-            one = self._addresses[address]
-            one.verified |= address in announced
+    def follow(self, address: IPAddress, winner: NodeName | None, now: float, *, answering: bool, unused: bool) -> None:
+        """Record an election for a covered IP. `unused` says that no node has announced it, whatever this speaker assumed."""
+        if address not in self._addresses:
+            reused = now - self._released_at.pop(address, -math.inf) <= REUSE_WINDOW_S
+            self._addresses[address] = _Address(announced_at=-math.inf if reused else math.inf, verified=reused)
+        one = self._addresses[address]
+        if winner == self._me:
+            one.verified |= answering
             if unused and not one.verified:
                 one.announced_at = math.inf
-        return self._held_back(decision, decision.announce.interfaces, checked)
+        elif winner is not None:  # Another node announces it, now or after its own probes.
+            self.clear(address, now + CONFLICT_DETECTION_SCHEDULE.max_duration_s)
 
-    def _held_back(self, decision: Decision, on: frozenset[InterfaceName], checked: Collection[IPAddress]) -> Decision:
-        waiting = [address for address in checked if not self._addresses[address].cleared]
-        if not waiting:
-            return decision
-        for address in waiting:
-            if address not in self.taken:
-                self._set_probe(address, on)
-        if conflicting := [address for address in waiting if address in self.taken]:
-            has = ", ".join(f"{self.taken[address].mac.hex(':')} has {address}" for address in conflicting)
-            return replace(decision, announce=None, reason=Reason.ADDRESS_TAKEN, detail=f"{has}, so no node announces it")
-        detail = f"{', '.join(map(str, waiting))} is new: {self._me} is probing for IP conflicts on {', '.join(sorted(on))}"
-        return replace(decision, announce=None, reason=Reason.ASKING_FIRST, detail=detail)
+    def clear(self, address: IPAddress, announced_at: float) -> None:
+        """Let an IP be announced without a probe."""
+        one = self._addresses[address]
+        one.announced_at = min(one.announced_at, announced_at)
+        self.set_probe(address, frozenset())
 
     def handle(self, result: ProbeResult, now: float) -> None:
         """Record a probe result."""
         on = self._probes.pop(result.address, frozenset())
         known = self._addresses.get(result.address, _Address())
-        self._changed_services |= known.users
         if result.replies:
             self.taken[result.address] = ForeignOwner(result.replies[0].mac, on, now + REPROBE_AFTER_S)
         else:
@@ -181,13 +130,13 @@ class ConflictState:
         """Reprobe the IPs in use by foreign hosts."""
         for address, one in self.taken.items():
             if one.reprobe_at <= now:
-                self._set_probe(address, one.interfaces)
+                self.set_probe(address, one.interfaces)
 
     def wake_at(self) -> float | None:
         """When tick() is due next; None if there is no conflict."""
         return min((one.reprobe_at for address, one in self.taken.items() if address not in self._probes), default=None)
 
-    def _set_probe(self, address: IPAddress, on: frozenset[InterfaceName]) -> None:
+    def set_probe(self, address: IPAddress, on: frozenset[InterfaceName]) -> None:
         """Set the interfaces on which an IP is probed; none cancels probing."""
         if on != self._probes.get(address, frozenset()):
             self._changed.add(address)
@@ -195,15 +144,9 @@ class ConflictState:
             if not on:
                 del self._probes[address]
 
-    def _in_enabled_pool(self, address: IPAddress) -> bool:
-        return any(address in pool for pool in self._pools.values())
-
-    def _release(self, address: IPAddress, key: ServiceKey, now: float, *, revoked: bool) -> None:
-        """Record that a Service released an IP. One `revoked` before any announcement may belong to a foreign host."""
-        one = self._addresses[address]
-        one.users.discard(key)
-        if one.users:
-            return
+    def release(self, address: IPAddress, now: float, *, revoked: bool) -> None:
+        """Record that an IP has lost its last Service. One `revoked` before any announcement may belong to a foreign host."""
+        one = self._addresses.get(address, _Address())
         if one.announced_at <= now and (one.verified or not revoked):
             self._released_at[address] = now
         self._forget(address)
@@ -211,8 +154,6 @@ class ConflictState:
             del self._released_at[next(iter(self._released_at))]
 
     def _forget(self, address: IPAddress) -> None:
-        """Forget the Services of an IP. A conflict stays recorded, so that the next Service does not get the IP either."""
-        known = self._addresses.pop(address, None)
-        if known is not None:
-            self._changed_services |= known.users
-            self._set_probe(address, frozenset())
+        """Forget an IP. A conflict stays recorded, so that the next Service does not get the IP either."""
+        if self._addresses.pop(address, None) is not None:
+            self.set_probe(address, frozenset())

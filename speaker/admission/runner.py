@@ -6,9 +6,11 @@ import asyncio
 from typing import Final
 
 from config.model import IPAddress, NodeName, ServiceKey
+from speaker.admission.conflict_detection import ConflictDetector
 from speaker.admission.split_brain import SplitBrainGuard
 from speaker.decide.admission import Answer, Facts, Verdict, admit, apply_verdicts
 from speaker.decide.plan import Decision, Plan, decide
+from speaker.decide.reason import Reason
 from speaker.decide.world import Speakers, World
 from speaker.timer import Timer
 
@@ -24,9 +26,11 @@ class Admission:
         plan: Plan,
         dirty: asyncio.Event,
         split_brain: SplitBrainGuard,
+        conflicts: ConflictDetector,
     ) -> None:
         self._plan = plan
         self._split_brain = split_brain
+        self._conflicts = conflicts
         self._now = asyncio.get_running_loop().time
         self._timer = Timer(dirty.set)
         self._world = World(NodeName(""))
@@ -45,6 +49,7 @@ class Admission:
         if world.isolation or self._world.isolation:
             self._outage_grace_until = now + OUTAGE_GRACE_S
         self._world = world
+        self._conflicts.sync(world)
         due = {key for ip, at in self._recheck_at.items() if at <= now for key in self._elections.get(ip, ())}
         self._recheck_at = {ip: at for ip, at in self._recheck_at.items() if at > now}
         self._timer.set(min(self._recheck_at.values(), default=None))
@@ -69,6 +74,8 @@ class Admission:
             elections[election.service] = election
             if len(elections) > 1:  # The verdict applies to the other Services too.
                 self.recheck(ip)
+        winner = next((one.winner for one in (election, *elections.values()) if one.winner is not None), None)
+        self._conflicts.follow(ip, elections, winner, answering=bool(self._plan.services_at(ip)))
 
     def _remove(self, ip: IPAddress, key: ServiceKey) -> None:
         self._elections.get(ip, {}).pop(key, None)
@@ -77,6 +84,7 @@ class Admission:
             return
         self._elections.pop(ip, None)
         self._split_brain.watch(ip, frozenset())
+        self._conflicts.release(ip, key)
 
     def _verdict(self, ip: IPAddress) -> Verdict:
         answering = bool(self._plan.services_at(ip))
@@ -85,6 +93,7 @@ class Admission:
             outage_grace_until=self._outage_grace_until,
             unreached=self._split_brain.unreached,
             split_brain_probe=self._split_brain.result(ip, answering=answering),
+            conflict_probe=self._conflicts.state.result(ip),
         )
         return admit(ip, list(self._elections[ip].values()), self._world, facts, self._now())
 
@@ -96,6 +105,8 @@ class Admission:
         )
         interfaces = frozenset(name for one in announcements for name in one.interfaces)
         self._split_brain.watch(ip, interfaces)
+        if verdict.reason is Reason.ASKING_FIRST:
+            self._conflicts.probe(ip, interfaces)
         if verdict.wake_at is not None:
             self.recheck(ip, verdict.wake_at)
         return verdict

@@ -28,6 +28,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     unreached: str = ""
     """Which speakers this one cannot join, and why."""
     split_brain_probe: bytes | None = b""
+    conflict_probe: bytes | None = b""
 
 
 class Answer(IntEnum):
@@ -67,6 +68,10 @@ def admit(ip: IPAddress, elections: Sequence[Decision], world: World, facts: Fac
     if (mac := facts.split_brain_probe) != b"":
         found = f"{mac.hex(':')} answers for {ip}" if mac else f"probing {ip} first"
         return Verdict(Answer.AFTER_CHECK, Reason.WAITING_FOR_MEMBERS, f"{facts.unreached}; {found}")
+    if mac := facts.conflict_probe:
+        return Verdict(Answer.NO, Reason.ADDRESS_TAKEN, f"{mac.hex(':')} has {ip}, so no node announces it")
+    if facts.conflict_probe is None:
+        return Verdict(Answer.AFTER_CHECK, Reason.ASKING_FIRST, f"{ip} is new: {world.me} is probing for IP conflicts")
     return Verdict(Answer.YES, won.reason, won.detail)
 
 

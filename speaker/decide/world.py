@@ -149,6 +149,10 @@ class Speakers:
         """The node of each MAC address. If two nodes claim one, the first by name wins."""
         return {mac: node for node in sorted(self.macs, reverse=True) for mac in self.macs[node]}
 
+    def joined_macs(self) -> set[bytes]:
+        """Return the MAC addresses of the joined speakers. They are not foreign hosts: the election decides among them."""
+        return {mac for mac, node in self.node_of.items() if node not in self.unreached}
+
 
 class Cluster(msgspec.Struct, frozen=True, eq=False):
     """The state that all speakers share once their watches and memberlist have converged.

@@ -13,6 +13,7 @@ from speaker.inputs.stores import internal_ips
 from speaker.layer2.host import bound_ips, networks, strict_arp
 from speaker.layer2.ownership import MoveListener, Ownership
 from speaker.layer2.packets.sockets import PacketSocket
+from speaker.layer2.probe.prober import Prober
 from speaker.layer2.responder.ping import PingResponder
 from speaker.layer2.responder.request_sampler import RequestSampler
 from speaker.reporting import node_events
@@ -45,21 +46,26 @@ class Layer2Subsystem:
             moves=steering,
             on_silent_successor=membership.send_info,
         )
-        self.conflict_detector = ConflictDetector(
+        make_prober = partial(
+            Prober,
+            log=log,
+            macs=lambda: {link.name: link.mac for link in links.links},
+            ignored=lambda: source.speakers.joined_macs() | {link.mac for link in links.links},
+            open_socket=PacketSocket,
+        )
+        self._conflicts = ConflictDetector(
             context.me,
-            links,
-            lambda: source.speakers,
-            context.dirty,
+            make_prober,
+            self._recheck,
             log,
             annotate=api.state.annotate,
             can_annotate=lambda: api.state.is_published,
             conditions=api.stores.conditions,
-            open_socket=PacketSocket,
         )
         own_ips = partial(internal_ips, api.stores.nodes, context.me)
         self.proxy_gate = ProxyGate(api.observer.world, own_ips, membership.health.has_proxy, context.dirty)
-        self._split_brain = SplitBrainGuard(self.conflict_detector.make_prober, self._recheck)
-        self.admission = Admission(context.plan, context.dirty, self._split_brain)
+        self._split_brain = SplitBrainGuard(make_prober, self._recheck)
+        self.admission = Admission(context.plan, context.dirty, self._split_brain, self._conflicts)
         self.direct_return = DirectReturn(
             context.plan, self.proxy_gate.is_ready, api.l2_status.warn, context.metrics.steering.shares
         )
@@ -97,6 +103,6 @@ class Layer2Subsystem:
 
     def close(self) -> None:
         """Stop answering ARP and NDP, and probing."""
-        self.conflict_detector.close()
+        self._conflicts.close()
         self._split_brain.close()
         self.ownership.close()

@@ -16,6 +16,7 @@ from kube.events import EventRecorder
 from kube.objects import ObjectKey, RawObject, View
 from kube.store import Store
 from lab.waiting import until
+from speaker.admission.conflict_detection import ConflictDetector
 from speaker.admission.runner import Admission
 from speaker.admission.split_brain import SplitBrainGuard
 from speaker.decide import interfaces
@@ -31,7 +32,7 @@ from speaker.layer2.responder.request_sampler import RequestSampler
 from speaker.reconcile import Reconciler
 from speaker.reporting.metrics import Metrics
 from speaker.reporting.status import StatusReporter
-from tests.builders_speaker import a_link, nodes
+from tests.builders_speaker import MAC, a_link, nodes
 from tests.unit.speaker.objects import advertisement, node, pool
 from tests.wires import Lines, Wires
 
@@ -60,8 +61,18 @@ class Stage:
         self.registry = CollectorRegistry()
         metrics, plan = Metrics(self.registry, ME), Plan()
         self.probe_wires = Wires()
-        prober = partial(Prober, log=self.log, macs=dict, ignored=set, open_socket=self.probe_wires)
-        self.admission = Admission(plan, self.dirty, SplitBrainGuard(prober, self._recheck))
+        prober = partial(
+            Prober,
+            log=self.log,
+            macs=lambda: {"eth0": MAC},
+            ignored=lambda: {MAC, *self.speakers.joined_macs()},
+            open_socket=self.probe_wires,
+        )
+        self.annotations, self.can_annotate = {}, True
+        self.conflicts = ConflictDetector(
+            ME, prober, self._recheck, self.log, annotate=self.annotations.update, can_annotate=lambda: self.can_annotate
+        )
+        self.admission = Admission(plan, self.dirty, SplitBrainGuard(prober, self._recheck), self.conflicts)
         self.ownership = Ownership(plan, self, self.sticky_table, metrics, self.log, self.dirty, self.wires)
         self.recorder = EventRecorder(client, "metallb-speaker", ME)
         self.statuses: Store[RawObject] = Store()

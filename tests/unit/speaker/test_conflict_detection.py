@@ -11,12 +11,11 @@ from config import ip_conflicts
 from config.rules import ASK_FIRST
 from kube.resources import IP_ADDRESS_POOLS
 from lab.waiting import until
-from speaker.admission.conflict_detection import ConflictDetector
-from speaker.layer2.probe.arp_probe import ProbeSchedule
+from speaker.layer2.probe.arp_probe import ProbeSchedule, ProbeScheduler
 from tests.builders_speaker import MAC, OTHER_MAC, VIP
 from tests.unit.speaker.objects import endpoints, pool, service
 from tests.unit.speaker.stage import ME, WEB, Stage
-from tests.wires import RecordingWire, Wires
+from tests.wires import RecordingWire
 
 SOON = ProbeSchedule(max_initial_delay_s=0, min_interval_s=0.01, max_interval_s=0.01, listen_s=0.05)
 ANNOUNCED = [(1, "192.0.2.10"), (2, "192.0.2.10")]
@@ -26,19 +25,8 @@ class Harness:
     """The speaker of a stage, with separate sockets for its probes."""
 
     def __init__(self, stage: Stage, manner: ProbeSchedule) -> None:
-        self.stage, self.wires, self.told, self.heard = stage, Wires(), dict[str, str | None](), True
-        self.first = ConflictDetector(
-            ME,
-            stage.watch,
-            lambda: stage.speakers,
-            stage.dirty,
-            stage.log,
-            annotate=self.told.update,
-            can_annotate=lambda: self.heard,
-            schedule=manner,
-            open_socket=self.wires,
-        )
-        stage.reconciler._filters.append(self.first)
+        self.stage, self.wires, self.told = stage, stage.probe_wires, stage.annotations
+        stage.conflicts._prober._scheduler = ProbeScheduler(manner, lambda: 0.5)
         stage.sync()
         document = pool("default", "192.0.2.0/24", generation=2).document
         document["metadata"]["annotations"] = {ASK_FIRST: "true"}
@@ -57,7 +45,7 @@ async def patient(stage: Stage) -> AsyncIterator[Harness]:
     """A detector that waits for replies longer than any test runs."""
     made = Harness(stage, ProbeSchedule(max_initial_delay_s=0, min_interval_s=999, max_interval_s=999))
     yield made
-    made.first.close()
+    stage.conflicts.close()
 
 
 def says(mac: bytes) -> bytes:
@@ -104,12 +92,13 @@ async def test_the_answer_of_another_speaker_or_of_this_node_is_none_of_a_strang
 
 
 async def test_without_the_right_to_tell_the_controller_nothing_is_asked_and_that_is_said_once(patient: Harness) -> None:
-    patient.heard, stage = False, patient.stage
+    stage = patient.stage
+    stage.can_annotate = False
     await stage.settled()
     stage.put(service("web", "192.0.2.10"), endpoints("b"))
     await stage.settled()
     assert stage.sent_frames()[:2] == ANNOUNCED
-    patient.heard = True
+    stage.can_annotate = True
     stage.put(service("web", "192.0.2.10", metadata={"labels": {"a": "b"}}), service("other"))
     await stage.settled()
     assert patient.wires.open == {}
@@ -117,8 +106,8 @@ async def test_without_the_right_to_tell_the_controller_nothing_is_asked_and_tha
 
 
 async def test_a_speaker_that_starts_and_has_told_nothing_yet_does_not_complain(stage: Stage) -> None:
-    asking = Harness(stage, SOON)
-    asking.heard = False
+    Harness(stage, SOON)
+    stage.can_annotate = False
     stage.put(service("web", "192.0.2.10"), endpoints("b"))  # Before the first sync.
     await stage.settled()
     assert stage.log.facts("address_announced")

@@ -1,4 +1,4 @@
-"""Which IPs are held back for conflict detection, and which never are. The decisions come from the real decide()."""
+"""Which IPs are held back for conflict detection, and which never are. The decisions come from the real decide() and admit()."""
 
 from __future__ import annotations
 
@@ -6,8 +6,9 @@ from dataclasses import dataclass, field, replace
 
 import pytest
 
-from config.model import Config, IPAddress, NodeName, ServiceKey
+from config.model import Config, IPAddress, NodeName
 from speaker.admission.conflict_state import REPROBE_AFTER_S, REUSE_WINDOW_S, ConflictState
+from speaker.decide.admission import Facts, admit, apply_verdicts
 from speaker.decide.plan import Decision, Plan, decide
 from speaker.decide.reason import Reason
 from speaker.decide.world import Service, World
@@ -15,7 +16,6 @@ from speaker.layer2.probe.arp_probe import ProbeResult, Reply
 from tests.builders_speaker import ETH0, OTHER_MAC, VIP, a_config, a_pool, a_service, a_world
 
 ASKING = a_config(pools=(replace(a_pool(), conflict_detection=True),))
-WEB = ServiceKey("default/web")
 STRANGER = (Reply(OTHER_MAC, ETH0, 0.1),)
 
 
@@ -37,25 +37,27 @@ class Node:
         """The decision for the first Service after a sync with only these Services."""
         world: World = a_world(names, *services, me=self.me, config=self.config)
         self.machine.sync(self.config, world.services)
-        for key in {**self.plan.decisions, **world.services}:
-            before, service = self.plan.decisions.get(key), world.services.get(key)
-            after = self.machine.filter_decision(
-                key, before, None if service is None else decide(service, world), self.now, unused=self.unused
-            )
-            if after is None:
-                self.plan.forget(key)
-            else:
-                self.plan.adopt(after)
+        for address in {one.addresses[0] for one in self.plan.decisions.values()} - world.sharers.keys():
+            self.machine.release(address, self.now, revoked=self.unused)
+        for service in services:
+            election, (address,) = decide(service, world), service.addresses
+            if self.machine.covers(address):
+                answering = bool(self.plan.services_at(address))
+                self.machine.follow(address, election.winner, self.now, answering=answering, unused=self.unused)
+            verdict = admit(address, [election], world, Facts(conflict_probe=self.machine.result(address)), self.now)
+            if verdict.reason is Reason.ASKING_FIRST:
+                self.machine.set_probe(address, election.announce.interfaces)
+            self.plan.adopt(apply_verdicts(election, {address: verdict}, None))
+        for key in self.plan.decisions.keys() - world.services.keys():
+            self.plan.forget(key)
         return self.plan.decisions.get(services[0].key) if services else None
 
     def asks(self) -> dict[IPAddress, bool]:
         """The probes started or cancelled since the last call."""
         return {address: bool(on) for address, on in self.machine.take_probe_changes().items()}
 
-    def hears(self, *replies: Reply, now: float = 10) -> frozenset[ServiceKey]:
-        """The Services to decide again after a probe result."""
+    def hears(self, *replies: Reply, now: float = 10) -> None:
         self.machine.handle(ProbeResult(VIP, replies), now)
-        return self.machine.take_changed_services()
 
 
 @pytest.fixture
@@ -77,7 +79,7 @@ def test_a_new_address_is_announced_once_nobody_has_answered(node: Node) -> None
     assert node.asks() == {VIP: True}
     assert reason(node.sees(a_service())) is Reason.ASKING_FIRST
     assert node.asks() == {}
-    assert node.hears() == {WEB}
+    node.hears()
     assert reason(node.sees(a_service())) is Reason.WON_ELECTION
     assert (node.asks(), node.machine.taken) == ({}, {})
 
@@ -85,7 +87,7 @@ def test_a_new_address_is_announced_once_nobody_has_answered(node: Node) -> None
 def test_what_a_stranger_has_is_not_announced_and_asked_for_again_later(node: Node) -> None:
     node.sees(a_service())
     node.asks()
-    assert node.hears(*STRANGER) == {WEB}
+    node.hears(*STRANGER)
     web = node.sees(a_service())
     assert reason(web) is Reason.ADDRESS_TAKEN
     assert web is not None
@@ -93,7 +95,7 @@ def test_what_a_stranger_has_is_not_announced_and_asked_for_again_later(node: No
     assert node.machine.wake_at() == 10 + REPROBE_AFTER_S
     node.machine.tick(10 + REPROBE_AFTER_S)
     assert (node.asks(), node.machine.wake_at()) == ({VIP: True}, None)
-    assert node.hears(now=400) == {WEB}
+    node.hears(now=400)
     assert reason(node.sees(a_service())) is Reason.WON_ELECTION
     assert node.machine.taken == {}
 
