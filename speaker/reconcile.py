@@ -24,7 +24,6 @@ from speaker.decide.backlog import Backlog
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.reason import Reason
 from speaker.decide.world import Speakers, World
-from speaker.filters import DecisionFilter
 from speaker.health import status as health_status
 from speaker.health.monitor import HealthMonitor
 from speaker.inputs.observe import Observer
@@ -62,7 +61,6 @@ class Reconciler:
         log: Logger,
         problems: Callable[[Sequence[Problem]], None] = lambda _: None,
         bgp: Announcer | None = None,
-        filters: Sequence[DecisionFilter] = (),
         direct_return: DirectReturn | None = None,
         health: HealthMonitor | None = None,
         steering: Steering | None = None,
@@ -77,7 +75,6 @@ class Reconciler:
         self._bgp = bgp
         self._health = health
         self._steering = steering
-        self._filters = [*filters]
         self._direct_return = direct_return
         self._reporter = reporter
         self._on_problems = problems
@@ -144,7 +141,6 @@ class Reconciler:
         )
         world = self._observer.world
         changes = replace(changes, services=changes.services | self._admission.sync(world, speakers))
-        changes = replace(changes, services=changes.services.union(*(one.sync(world) for one in self._filters)))
         if self._observer.compiled is not compiled:
             with self._observer.failures.isolate("the configuration", "reporting its problems"):
                 self._report_problems(compiled, self._observer.compiled)
@@ -177,7 +173,7 @@ class Reconciler:
                     self._bgp.decide(key, service, world)
             after = before
             with failures.isolate(f"Service {key}", "electing its node"):
-                after = self._decide(key, before)
+                after = self._admission.decide(key)
             if after is not None and after.sticky:
                 sticky.append(after)
             if after == before:
@@ -207,12 +203,6 @@ class Reconciler:
             self._applied = True
             self._reporter.plan_complete()
             self._ownership.reannounce_after_partition(speakers.healed_partitions)
-
-    def _decide(self, key: ServiceKey, before: Decision | None) -> Decision | None:
-        decision = self._admission.decide(key)
-        for one in self._filters:
-            decision = one.filter_decision(key, before, decision)
-        return decision
 
     def _steer(self, changed: Sequence[tuple[ServiceKey, Decision | None, Decision | None]]) -> None:
         if self._direct_return is not None:

@@ -72,7 +72,6 @@ class Speaker:
             problems=self.api.report_problems,
             bgp=self.bgp.announcer,
             health=self.membership.health,
-            filters=(self.layer2.proxy_gate,),
             direct_return=self.layer2.direct_return,
             steering=self.steering.steering,
         )

@@ -1,96 +1,95 @@
-"""Keeps a `Local` IP from coming to this node before its kube-proxy serves the Pod, as long as another node serves.
+"""Finds out whether kube-proxy on this node serves a `Local` Service, for each IP family.
 
-A speaker sees a new endpoint before kube-proxy has programmed it. kube-proxy then answers 200 on the Service's healthCheckNodePort.
+A speaker sees a new endpoint before kube-proxy has programmed it. kube-proxy then counts it on the Service's healthCheckNodePort.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+import re
+from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Final
 
-from msgspec.structs import replace
-
-from config.model import IPAddress, ServiceKey
-from speaker.decide.plan import Decision
-from speaker.decide.reason import Reason
-from speaker.decide.world import Service, World
+from config.model import IPAddress, NodeName, ServiceKey
+from speaker.decide.world import Service
 from speaker.health import proxy_client
 from speaker.health.kube_proxy import Result
 from speaker.layer2.handover import MAX_WAIT_S
 
 AT_ONCE: Final = 64
 POLLS_PER_SECOND: Final = 20
+_SERVES: Final = re.compile(rb'^HTTP/\S+ 200|"localEndpoints": *[1-9]')
+"""The count is enough, because kube-proxy also answers 503 while it lags in the other IP family."""
 
 
 class ProxyGate:
-    """Keep run() running. `own_ips` returns the Node's addresses; `has_proxy`, whether a closed port means that it is behind."""
+    """Keep run() running. `own_ips` returns the node's addresses; `has_proxy`, whether a closed port means that it is behind."""
 
     def __init__(
-        self, world: World, own_ips: Callable[[], Sequence[IPAddress]], has_proxy: Callable[[], bool], dirty: asyncio.Event
+        self,
+        me: NodeName,
+        own_ips: Callable[[], Iterable[IPAddress]],
+        has_proxy: Callable[[], bool],
+        on_ready: Callable[[IPAddress], None],
     ) -> None:
-        self._world = world
+        self._me = me
         self._own_ips = own_ips
         self._has_proxy = has_proxy
-        self._dirty = dirty
+        self._on_ready = on_ready
         self._now = asyncio.get_running_loop().time
-        self._ready: set[ServiceKey] = set()
-        self._released: set[ServiceKey] = set()
-        self._waiting: dict[ServiceKey, tuple[int, float]] = {}
+        self._deadlines: dict[ServiceKey, dict[IPAddress, float]] = {}
+        self._ports_to_ask: dict[tuple[ServiceKey, IPAddress], int] = {}
         self._wake = asyncio.Event()
 
-    def sync(self, world: World) -> frozenset[ServiceKey]:
-        """Return the Services for which kube-proxy has become ready."""
-        self._world, released, self._released = world, frozenset(self._released), set()
-        return released
+    def deadline(self, service: Service, ip: IPAddress) -> float:
+        """Return until when to wait for kube-proxy; 0 if it serves the Service. The wait ends before a handover does."""
+        if not service.health_port or self._me in service.terminating_nodes:  # Such endpoints serve, but are never counted.
+            return 0.0
+        return self._deadlines.get(service.key, {}).get(ip, self._now() + MAX_WAIT_S - 1.5 * proxy_client.HEALTHZ_TIMEOUT_S)
 
-    def filter_decision(self, key: ServiceKey, before: Decision | None, decision: Decision | None) -> Decision | None:
-        """Return the decision, without a new announcement that should wait."""
-        me, service = self._world.me, self._world.services.get(key)
-        if service is None or me not in service.ready_nodes:
-            self._ready.discard(key)
-            self._waiting.pop(key, None)
-            return decision
-        if decision is None or decision.announce is None or (before is not None and before.announce is not None):
-            return decision
-        previous = None if before is None else before.winner
-        served = previous is not None and len(decision.ranking) > 1 and previous in decision.ranking
-        if not served or self.is_ready(service):
-            return decision
-        detail = f"kube-proxy on {me} reports no endpoint on port {service.health_port} yet"
-        return replace(decision, announce=None, reason=Reason.WAITING_FOR_KUBE_PROXY, detail=detail)
+    def ask(self, service: Service) -> bool:
+        """Return whether kube-proxy is known to serve all IPs of a Service here; if not, find out."""
+        waiting = {ip: deadline for ip in service.addresses if (deadline := self.deadline(service, ip))}
+        for ip, deadline in waiting.items():
+            self._deadlines.setdefault(service.key, {})[ip] = deadline
+            self._ports_to_ask[service.key, ip] = service.health_port
+            self._wake.set()
+        return not waiting
 
-    def is_ready(self, service: Service) -> bool:
-        """Return whether kube-proxy is known to serve a Service here; if not, find out. The wait ends before a handover does."""
-        if not service.health_port or service.key in self._ready:
-            return True
-        self._waiting.setdefault(
-            service.key, (service.health_port, self._now() + MAX_WAIT_S - 1.5 * proxy_client.HEALTHZ_TIMEOUT_S)
-        )
-        self._wake.set()
-        return False
+    def forget(self, key: ServiceKey) -> None:
+        """Forget the answers about a Service that has no endpoint here."""
+        for ip in self._deadlines.pop(key, ()):
+            self._ports_to_ask.pop((key, ip), None)
 
     async def run(self) -> None:
         """Ask kube-proxy until cancelled."""
         while await self._wake.wait():
-            asked = dict(islice(self._waiting.items(), AT_ONCE))
-            answers = await asyncio.gather(*(self._serves(port) for port, _ in asked.values()))
-            for key in asked.keys() & self._waiting.keys():  # The others get their turn.
-                self._waiting[key] = self._waiting.pop(key)
-            served = {key for key, answer in zip(asked, answers, strict=True) if answer}
-            ready = {key for key, (_, until) in self._waiting.items() if key in served or self._now() >= until}
-            self._waiting = {key: one for key, one in self._waiting.items() if key not in ready}
-            if not self._waiting:
+            asked = list(islice(self._ports_to_ask.items(), AT_ONCE))
+            done = await asyncio.gather(*(self._poll(key, ip, port) for (key, ip), port in asked))
+            if not self._ports_to_ask:
                 self._wake.clear()
-            if ready:
-                self._ready |= ready
-                self._released |= ready
-                self._dirty.set()
-            await asyncio.sleep(0 if ready else 1 / POLLS_PER_SECOND)
+            await asyncio.sleep(0 if any(done) else 1 / POLLS_PER_SECOND)
 
-    async def _serves(self, port: int) -> bool:
-        if not (ips := self._own_ips()):
+    async def _poll(self, key: ServiceKey, ip: IPAddress, port: int) -> bool:
+        """Ask once; return whether the wait is over."""
+        serves = await self._serves(ip.version, port)
+        if self._ports_to_ask.pop((key, ip), None) is None:
             return True
-        response = await proxy_client.get(str(ips[0]), port)
-        return response[9:12] == b"200" if isinstance(response, bytes) else not self._has_proxy() or response is Result.FILTERED
+        if not serves and self._now() < self._deadlines[key][ip]:
+            self._ports_to_ask[key, ip] = port  # At the end, so that the others get their turn.
+            return False
+        self._deadlines[key][ip] = 0.0
+        self._on_ready(ip)
+        return True
+
+    async def _serves(self, version: int, port: int) -> bool:
+        """The port is open only in the Service's family, and --nodeport-addresses may restrict it to any of the node's addresses."""
+        own_ips = dict.fromkeys(one for one in self._own_ips() if one.version == version)
+        for own in own_ips:
+            response = await proxy_client.get(str(own), port)
+            if isinstance(response, bytes):
+                return bool(_SERVES.search(response))
+            if response is Result.FILTERED:
+                return True
+        return not own_ips or not self._has_proxy()

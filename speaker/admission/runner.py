@@ -7,11 +7,12 @@ from typing import Final
 
 from config.model import IPAddress, NodeName, ServiceKey
 from speaker.admission.conflict_detection import ConflictDetector
+from speaker.admission.proxy_gate import ProxyGate
 from speaker.admission.split_brain import SplitBrainGuard
 from speaker.decide.admission import Answer, Facts, Verdict, admit, apply_verdicts
 from speaker.decide.plan import Decision, Plan, decide
 from speaker.decide.reason import Reason
-from speaker.decide.world import Speakers, World
+from speaker.decide.world import Service, Speakers, World
 from speaker.timer import Timer
 
 OUTAGE_GRACE_S: Final = 30.0
@@ -22,20 +23,18 @@ class Admission:
     """The reconcile loop calls sync() with each snapshot, and then decide() for each Service that may have changed."""
 
     def __init__(
-        self,
-        plan: Plan,
-        dirty: asyncio.Event,
-        split_brain: SplitBrainGuard,
-        conflicts: ConflictDetector,
+        self, plan: Plan, dirty: asyncio.Event, split_brain: SplitBrainGuard, conflicts: ConflictDetector, proxy_gate: ProxyGate
     ) -> None:
         self._plan = plan
         self._split_brain = split_brain
         self._conflicts = conflicts
+        self._proxy_gate = proxy_gate
         self._now = asyncio.get_running_loop().time
         self._timer = Timer(dirty.set)
         self._world = World(NodeName(""))
         self._outage_grace_until = 0.0
         self._elections: dict[IPAddress, dict[ServiceKey, Decision]] = {}
+        self._previous_owners: dict[IPAddress, NodeName | None] = {}
         self._recheck_at: dict[IPAddress, float] = {}
 
     def recheck(self, ip: IPAddress, at: float = 0.0) -> None:
@@ -59,6 +58,8 @@ class Admission:
         """Run a Service's election, and return what the verdicts on its IPs leave of it; None if the Service is gone."""
         before, service = self._plan.decisions.get(key), self._world.services.get(key)
         election = None if service is None else decide(service, self._world)
+        if service is None or self._world.me not in service.ready_nodes:
+            self._proxy_gate.forget(key)
         for ip in () if before is None else before.addresses:
             if election is None or ip not in election.addresses:
                 self._remove(ip, key)
@@ -75,6 +76,10 @@ class Admission:
             if len(elections) > 1:  # The verdict applies to the other Services too.
                 self.recheck(ip)
         winner = next((one.winner for one in (election, *elections.values()) if one.winner is not None), None)
+        if winner != self._world.me:
+            self._previous_owners[ip] = winner
+        elif before is not None and before.reason is Reason.WAITING_FOR_MEMBERS:  # The runner-up had it in this node's absence.
+            self._previous_owners[ip] = next(iter(election.ranking[1:]), None)
         self._conflicts.follow(ip, elections, winner, answering=bool(self._plan.services_at(ip)))
 
     def _remove(self, ip: IPAddress, key: ServiceKey) -> None:
@@ -83,6 +88,7 @@ class Admission:
             self.recheck(ip)
             return
         self._elections.pop(ip, None)
+        self._previous_owners.pop(ip, None)
         self._split_brain.watch(ip, frozenset())
         self._conflicts.release(ip, key)
 
@@ -94,6 +100,8 @@ class Admission:
             unreached=self._split_brain.unreached,
             split_brain_probe=self._split_brain.result(ip, answering=answering),
             conflict_probe=self._conflicts.state.result(ip),
+            previous_owner=self._previous_owners.get(ip),
+            wait_for_proxy_until=max((self._proxy_gate.deadline(one, ip) for one in self._won(ip)), default=0.0),
         )
         return admit(ip, list(self._elections[ip].values()), self._world, facts, self._now())
 
@@ -107,6 +115,13 @@ class Admission:
         self._split_brain.watch(ip, interfaces)
         if verdict.reason is Reason.ASKING_FIRST:
             self._conflicts.probe(ip, interfaces)
+        if verdict.reason is Reason.WAITING_FOR_KUBE_PROXY:
+            for service in self._won(ip):
+                self._proxy_gate.ask(service)
         if verdict.wake_at is not None:
             self.recheck(ip, verdict.wake_at)
         return verdict
+
+    def _won(self, ip: IPAddress) -> list[Service]:
+        services = self._world.services
+        return [services[key] for key, one in self._elections[ip].items() if one.announces(ip) and key in services]

@@ -11,7 +11,8 @@ from enum import IntEnum
 import msgspec
 from msgspec.structs import replace
 
-from config.model import IPAddress
+from config.model import IPAddress, NodeName
+from speaker.decide.health import NodeHealth, Penalty
 from speaker.decide.plan import Decision
 from speaker.decide.reason import Reason
 from speaker.decide.world import World
@@ -29,6 +30,8 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     """Which speakers this one cannot join, and why."""
     split_brain_probe: bytes | None = b""
     conflict_probe: bytes | None = b""
+    previous_owner: NodeName | None = None
+    wait_for_proxy_until: float = 0.0
 
 
 class Answer(IntEnum):
@@ -72,7 +75,14 @@ def admit(ip: IPAddress, elections: Sequence[Decision], world: World, facts: Fac
         return Verdict(Answer.NO, Reason.ADDRESS_TAKEN, f"{mac.hex(':')} has {ip}, so no node announces it")
     if facts.conflict_probe is None:
         return Verdict(Answer.AFTER_CHECK, Reason.ASKING_FIRST, f"{ip} is new: {world.me} is probing for IP conflicts")
+    if not facts.answering and now < facts.wait_for_proxy_until and _still_serves(facts.previous_owner, ip, won, world):
+        detail = f"kube-proxy on {world.me} reports no endpoint for {ip} yet, and {facts.previous_owner} still serves it"
+        return Verdict(Answer.AFTER_CHECK, Reason.WAITING_FOR_KUBE_PROXY, detail, facts.wait_for_proxy_until)
     return Verdict(Answer.YES, won.reason, won.detail)
+
+
+def _still_serves(node: NodeName | None, ip: IPAddress, election: Decision, world: World) -> bool:
+    return node in election.ranking and world.cluster.health.get(node, NodeHealth()).penalty(ip) < Penalty.BROKEN
 
 
 def apply_verdicts(election: Decision, verdicts: Mapping[IPAddress, Verdict], before: Decision | None) -> Decision:

@@ -9,6 +9,7 @@ from speaker.admission.conflict_detection import ConflictDetector
 from speaker.admission.proxy_gate import ProxyGate
 from speaker.admission.runner import Admission
 from speaker.admission.split_brain import SplitBrainGuard
+from speaker.decide.health import NodeHealth
 from speaker.inputs.stores import internal_ips
 from speaker.layer2.host import bound_ips, networks, strict_arp
 from speaker.layer2.ownership import MoveListener, Ownership
@@ -62,12 +63,11 @@ class Layer2Subsystem:
             can_annotate=lambda: api.state.is_published,
             conditions=api.stores.conditions,
         )
-        own_ips = partial(internal_ips, api.stores.nodes, context.me)
-        self.proxy_gate = ProxyGate(api.observer.world, own_ips, membership.health.has_proxy, context.dirty)
+        self.proxy_gate = ProxyGate(context.me, self._own_ips, membership.health.has_proxy, self._recheck)
         self._split_brain = SplitBrainGuard(make_prober, self._recheck)
-        self.admission = Admission(context.plan, context.dirty, self._split_brain, self._conflicts)
+        self.admission = Admission(context.plan, context.dirty, self._split_brain, self._conflicts, self.proxy_gate)
         self.direct_return = DirectReturn(
-            context.plan, self.proxy_gate.is_ready, api.l2_status.warn, context.metrics.steering.shares
+            context.plan, self.proxy_gate.ask, api.l2_status.warn, context.metrics.steering.shares
         )
         self.probe_api = ProbeApi(
             api.stores.services, links, self.ownership, lambda: api.observer.world, lambda: source.speakers, log
@@ -75,6 +75,11 @@ class Layer2Subsystem:
 
     def _recheck(self, address: IPAddress) -> None:
         self.admission.recheck(address)
+
+    def _own_ips(self) -> list[IPAddress]:
+        """Return the Node's InternalIPs, and then its address in each of its subnets."""
+        health = self._api.observer.world.cluster.health.get(self._context.me, NodeHealth())
+        return [*internal_ips(self._api.stores.nodes, self._context.me), *(one.ip for one in health.addresses)]
 
     def _config(self) -> Config:
         return self._api.observer.world.cluster.config

@@ -17,6 +17,7 @@ from kube.objects import ObjectKey, RawObject, View
 from kube.store import Store
 from lab.waiting import until
 from speaker.admission.conflict_detection import ConflictDetector
+from speaker.admission.proxy_gate import ProxyGate
 from speaker.admission.runner import Admission
 from speaker.admission.split_brain import SplitBrainGuard
 from speaker.decide import interfaces
@@ -72,7 +73,9 @@ class Stage:
         self.conflicts = ConflictDetector(
             ME, prober, self._recheck, self.log, annotate=self.annotations.update, can_annotate=lambda: self.can_annotate
         )
-        self.admission = Admission(plan, self.dirty, SplitBrainGuard(prober, self._recheck), self.conflicts)
+        self.admission = Admission(
+            plan, self.dirty, SplitBrainGuard(prober, self._recheck), self.conflicts, ProxyGate(ME, list, bool, self._recheck)
+        )
         self.ownership = Ownership(plan, self, self.sticky_table, metrics, self.log, self.dirty, self.wires)
         self.recorder = EventRecorder(client, "metallb-speaker", ME)
         self.statuses: Store[RawObject] = Store()
