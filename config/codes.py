@@ -496,10 +496,10 @@ _ALL: Final = (
     ),
     Code(
         "LB077",
-        "Waiting for kube-proxy",
+        "Waiting for kube-proxy or traffic steering",
         "The elected node does not serve the Service yet, so another node keeps the IP.",
-        "If this lasts, check that node's kube-proxy.",
-        ("WAITING_FOR_KUBE_PROXY",),
+        "If this lasts, check that node's kube-proxy and its speaker's log.",
+        ("WAITING_FOR_KUBE_PROXY", "WAITING_FOR_STEERING"),
     ),
     Code(
         "LB083",

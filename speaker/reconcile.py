@@ -333,7 +333,9 @@ class Reconciler:
             "plan": {
                 "pending": len(self._backlog),
                 "handover": status_view.by_address(self._ownership.successors(), str),
-                "services": {key: status_view.decision(one) for key, one in sorted(self.plan.decisions.items())},
+                "services": {
+                    key: status_view.decision(self._admission.explain(one)) for key, one in sorted(self.plan.decisions.items())
+                },
                 "conflicts": status_view.by_address(
                     self._ownership.conflicts(now), lambda found: status_view.claims(found, speakers, now)
                 ),

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Final
+
+from msgspec.structs import replace
 
 from config.model import IPAddress, NodeName, ServiceKey
 from speaker.admission.conflict_detection import ConflictDetector
@@ -25,6 +28,8 @@ class Admission:
     def __init__(
         self, plan: Plan, dirty: asyncio.Event, split_brain: SplitBrainGuard, conflicts: ConflictDetector, proxy_gate: ProxyGate
     ) -> None:
+        self.wait_for_rules_until: Callable[[IPAddress], float] = lambda _: 0.0
+        """Replaced if traffic steering is on."""
         self._plan = plan
         self._split_brain = split_brain
         self._conflicts = conflicts
@@ -69,6 +74,15 @@ class Admission:
             self._record(ip, election, before)
         return apply_verdicts(election, {ip: self._check(ip) for ip in election.addresses}, before)
 
+    def is_delayed(self, ip: IPAddress) -> bool:
+        """Return whether frames about an owned IP must be queued. It is called for every frame, so the cheap test comes first."""
+        return bool(self.wait_for_rules_until(ip)) and ip in self._elections and self._verdict(ip).answer is not Answer.YES
+
+    def explain(self, decision: Decision) -> Decision:
+        """Return a decision for /status, with the reason why its frames are queued, if they are."""
+        delay = next((self._verdict(ip) for ip in decision.addresses if decision.announces(ip) and self.is_delayed(ip)), None)
+        return decision if delay is None else replace(decision, reason=delay.reason, detail=delay.detail)
+
     def _record(self, ip: IPAddress, election: Decision, before: Decision | None) -> None:
         elections = self._elections.setdefault(ip, {})
         if elections.get(election.service) != election:
@@ -102,6 +116,7 @@ class Admission:
             conflict_probe=self._conflicts.state.result(ip),
             previous_owner=self._previous_owners.get(ip),
             wait_for_proxy_until=max((self._proxy_gate.deadline(one, ip) for one in self._won(ip)), default=0.0),
+            wait_for_rules_until=self.wait_for_rules_until(ip),
         )
         return admit(ip, list(self._elections[ip].values()), self._world, facts, self._now())
 

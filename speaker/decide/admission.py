@@ -32,6 +32,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     conflict_probe: bytes | None = b""
     previous_owner: NodeName | None = None
     wait_for_proxy_until: float = 0.0
+    wait_for_rules_until: float = 0.0
 
 
 class Answer(IntEnum):
@@ -78,6 +79,9 @@ def admit(ip: IPAddress, elections: Sequence[Decision], world: World, facts: Fac
     if not facts.answering and now < facts.wait_for_proxy_until and _still_serves(facts.previous_owner, ip, won, world):
         detail = f"kube-proxy on {world.me} reports no endpoint for {ip} yet, and {facts.previous_owner} still serves it"
         return Verdict(Answer.AFTER_CHECK, Reason.WAITING_FOR_KUBE_PROXY, detail, facts.wait_for_proxy_until)
+    if now < facts.wait_for_rules_until:
+        detail = f"{world.me} is loading the nftables rules for {ip}"
+        return Verdict(Answer.AFTER_RULES, Reason.WAITING_FOR_STEERING, detail, facts.wait_for_rules_until)
     return Verdict(Answer.YES, won.reason, won.detail)
 
 

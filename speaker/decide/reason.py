@@ -50,6 +50,7 @@ class Reason(StrEnum):
         "WAITING_FOR_KUBE_PROXY",
         "kube-proxy on this node does not serve the Service yet, and another node does",
     )
+    WAITING_FOR_STEERING = "WAITING_FOR_STEERING", "the traffic steering rules for the IP are still being loaded"
     ISOLATED = "ISOLATED", "this speaker has lost most other speakers and may be in a network partition"
     NO_USABLE_INTERFACE = "NO_USABLE_INTERFACE", "this node has no usable network interface"
 

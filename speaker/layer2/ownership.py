@@ -55,9 +55,6 @@ class MoveListener(Protocol):
     def attach(self, handing_over: Container[IPAddress], on_release: Callable[[], None]) -> None:
         """Take the IPs that are being handed over, which change in place, and the function that sends held frames."""
 
-    def is_held(self, address: IPAddress) -> bool:
-        """Return whether frames about an IP must wait for on_release."""
-
     def announcing(self, addresses: Collection[IPAddress]) -> None:
         """Prepare for another announcement of owned IPs."""
 
@@ -84,6 +81,7 @@ class Ownership:
         *,
         repeat_s: float = 0,
         moves: MoveListener | None = None,
+        is_delayed: Callable[[IPAddress], bool] = lambda _: False,
         on_silent_successor: Callable[[NodeName], None] = lambda _: None,
     ) -> None:
         self._plan = plan
@@ -98,7 +96,7 @@ class Ownership:
         self._on_silent_successor = on_silent_successor
         self._moves = moves
         if moves is not None:
-            self._engine.before_announcing, self._engine.is_held = moves.announcing, moves.is_held
+            self._engine.before_announcing, self._engine.is_held = moves.announcing, is_delayed
             moves.attach(self._handover, self._engine.send_held)
         self._handed_over = asyncio.Event()
         self._defense = Defense(sticky_table.me)

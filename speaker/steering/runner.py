@@ -1,6 +1,6 @@
 """Runs the two state machines of traffic steering: feeds them, sends their messages and has kernel.py load their rules.
 
-The reconcile loop and layer 2 call in before they announce an IP, and hold the announcement back while is_held() says so.
+The reconcile loop and layer 2 call in before they announce an IP, and decide/admission.py delays the announcement by held_until().
 """
 
 from __future__ import annotations
@@ -102,9 +102,9 @@ class Steering:
         """Connect layer 2: the IPs that it is handing over, and what to call when IPs may no longer be held."""
         self._forwarder.handing_over, self._on_release = handing_over, on_release
 
-    def is_held(self, address: IPAddress) -> bool:
-        """Return whether the rules for an IP are still being loaded."""
-        return self._forwarder.held.get(address, 0.0) > self._now()
+    def held_until(self, address: IPAddress) -> float:
+        """Return until when to wait for the rules of an IP; 0 once they are loaded."""
+        return self._forwarder.held.get(address, 0.0)
 
     def _on_event(self, event: MemberEvent) -> None:
         if isinstance(event, MessageReceived) and (message := census.decode(event.payload)):

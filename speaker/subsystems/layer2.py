@@ -12,7 +12,7 @@ from speaker.admission.split_brain import SplitBrainGuard
 from speaker.decide.health import NodeHealth
 from speaker.inputs.stores import internal_ips
 from speaker.layer2.host import bound_ips, networks, strict_arp
-from speaker.layer2.ownership import MoveListener, Ownership
+from speaker.layer2.ownership import Ownership
 from speaker.layer2.packets.sockets import PacketSocket
 from speaker.layer2.probe.prober import Prober
 from speaker.layer2.responder.ping import PingResponder
@@ -20,6 +20,7 @@ from speaker.layer2.responder.request_sampler import RequestSampler
 from speaker.reporting import node_events
 from speaker.reporting.probe_api import ProbeApi
 from speaker.steering.direct_return import DirectReturn
+from speaker.steering.runner import Steering
 from speaker.subsystems.api import ApiSubsystem
 from speaker.subsystems.context import Context, Tasks
 from speaker.subsystems.membership import MembershipSubsystem
@@ -28,25 +29,11 @@ from speaker.subsystems.membership import MembershipSubsystem
 class Layer2Subsystem:
     """The reconcile loop drives `admission`, `ownership` and `direct_return`; the telemetry server calls `probe_api`."""
 
-    def __init__(
-        self, context: Context, api: ApiSubsystem, membership: MembershipSubsystem, steering: MoveListener | None
-    ) -> None:
+    def __init__(self, context: Context, api: ApiSubsystem, membership: MembershipSubsystem, steering: Steering | None) -> None:
         self._context = context
         self._api = api
         source, links, log = membership.source, context.links, context.log
         self.request_sampler = RequestSampler(self._config)
-        self.ownership = Ownership(
-            context.plan,
-            source,
-            membership.sticky_table,
-            context.metrics,
-            log,
-            context.dirty,
-            PacketSocket,
-            repeat_s=context.settings.gratuitous_interval_s,
-            moves=steering,
-            on_silent_successor=membership.send_info,
-        )
         make_prober = partial(
             Prober,
             log=log,
@@ -66,6 +53,21 @@ class Layer2Subsystem:
         self.proxy_gate = ProxyGate(context.me, self._own_ips, membership.health.has_proxy, self._recheck)
         self._split_brain = SplitBrainGuard(make_prober, self._recheck)
         self.admission = Admission(context.plan, context.dirty, self._split_brain, self._conflicts, self.proxy_gate)
+        if steering is not None:
+            self.admission.wait_for_rules_until = steering.held_until
+        self.ownership = Ownership(
+            context.plan,
+            source,
+            membership.sticky_table,
+            context.metrics,
+            log,
+            context.dirty,
+            PacketSocket,
+            repeat_s=context.settings.gratuitous_interval_s,
+            moves=steering,
+            is_delayed=self.admission.is_delayed,
+            on_silent_successor=membership.send_info,
+        )
         self.direct_return = DirectReturn(
             context.plan, self.proxy_gate.ask, api.l2_status.warn, context.metrics.steering.shares
         )

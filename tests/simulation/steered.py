@@ -129,7 +129,7 @@ class SteeredSite(Site):
         ]
 
     def claims(self, ip: IPv4Address, host: Host) -> None:
-        if host.speaker is None or not host.speaker.steering.steering.is_held(ip):
+        if host.speaker is None or not host.speaker.layer2.admission.is_delayed(ip):
             super().claims(ip, host)
 
     def exclude(self, *hosts: Host) -> None:
