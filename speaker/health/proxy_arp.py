@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from ipaddress import ip_address
 
 from msgspec.structs import replace
 
 from config.model import InterfaceName, IPAddress, NodeName, ServiceKey
 from speaker.decide import interfaces
+from speaker.decide.admission import Facts, admit, apply_verdicts
 from speaker.decide.health import parse_network
 from speaker.decide.plan import Decision, Plan, decide
 from speaker.decide.world import Link, World
@@ -47,7 +49,9 @@ class ProxyArp:
     def __init__(self, node: NodeName, request: StandInRequest, links: Sequence[Link], counters: Counters, log: Logger) -> None:
         self.node = node
         self._announced = request.services
+        self._owned = self._withheld = frozenset[IPAddress]()
         self._plan = Plan()
+        gateways = (*map(ip_address, request.gateways), *(one for link in links for one in link.gateways))
         local = {one.name: link for one in request.interfaces if (link := _same_segment(one, links))}
         self._subnets = [(parse_network(net), one.name in local) for one in request.interfaces for net in one.subnets]
         self._links = tuple(
@@ -58,6 +62,7 @@ class ProxyArp:
                 link_locals=local[one.name].link_locals,
                 subnets=tuple(map(parse_network, one.subnets)),
                 routed_elsewhere=tuple(map(parse_network, one.routed_elsewhere)),
+                gateways=gateways,
             )
             for index, one in enumerate(request.interfaces, 1)
             if one.name in local
@@ -66,23 +71,29 @@ class ProxyArp:
 
     def start(self, decisions: Mapping[ServiceKey, Decision], world: World) -> None:
         """Begin to answer, without gratuitous ARP: nothing has moved. Raises CannotAnswerError."""
+        self._owned = frozenset(ip for key, one in decisions.items() if key in self._announced for ip in one.addresses)
+        self._withheld = (
+            frozenset(ip for one in decisions.values() if one.winner == self.node for ip in one.addresses) - self._owned
+        )
         self.follow(decisions.items(), world)
         self._engine.stop_announcing(self._engine.owned())
         self._engine.set_links(self._links)
 
     def follow(self, changed: Iterable[tuple[ServiceKey, Decision | None]], world: World) -> None:
         """Answer for what the other node has won, and stop for what it has lost. Raises CannotAnswerError."""
-        theirs = replace(world, me=self.node, links=self._links)
+        theirs = replace(world, me=self.node, links=self._links, owned_at_isolation=self._owned)
         touched: set[IPAddress] = set()
         for key, decision in changed:
             service = world.services.get(key)
-            if service is None or decision is None or decision.winner != self.node or not self._is_safe(decision, world):
+            if service is None or decision is None or decision.winner != self.node:
                 touched |= self._plan.forget(key)
                 continue
             there = decide(service, theirs)
-            if there.winner == self.node and (there.announce is None or not all(map(self._reaches, there.addresses))):
+            expected = there.winner == self.node and self._withheld.isdisjoint(there.addresses)
+            if expected and (there.announce is None or not all(map(self._reaches, there.addresses))):
                 raise CannotAnswerError(f"no interface on the network of {key}")
-            touched |= self._plan.adopt(there)
+            verdicts = {ip: admit(ip, [there], theirs, self._facts(ip, world), now=0) for ip in there.addresses}
+            touched |= self._plan.adopt(apply_verdicts(there, verdicts, self._plan.decisions.get(key)))
         wanted: dict[IPAddress, frozenset[InterfaceName]] = {one: self._plan.interfaces_of(one) for one in touched}
         self._engine.own(wanted)
 
@@ -90,10 +101,11 @@ class ProxyArp:
         """Return whether this node shares the other's longest prefix for an IP. Docker's or a VPN's subnet may contain it too."""
         return max(((net.prefixlen, shared) for net, shared in self._subnets if address in net), default=(0, True))[1]
 
-    def _is_safe(self, decision: Decision, world: World) -> bool:
-        """An IP that still needs conflict detection waits for the node's own speaker."""
-        pool = world.cluster.config.pool_of(decision.addresses)
-        return decision.service in self._announced or (pool is not None and not pool.conflict_detection)
+    def _facts(self, address: IPAddress, world: World) -> Facts:
+        """Only the node's own speaker can clear an IP that needs conflict detection, or one that it had won but did not announce."""
+        pool = world.cluster.config.pool_of([address])
+        unchecked = address in self._withheld or (address not in self._owned and (pool is None or pool.conflict_detection))
+        return Facts(conflict_probe=None if unchecked else b"")
 
     def close(self) -> None:
         """Stop answering."""

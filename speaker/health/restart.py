@@ -93,6 +93,7 @@ class StandIns:
                 if link.carrier and interfaces.unusable_reason(link) is None
             ),
             frozenset(key for key, one in self._plan.decisions.items() if one.announce is not None),
+            tuple(str(one) for link in world.links for one in link.gateways),
         )
         subnets = {one.network for one in health[world.me].addresses}
 
