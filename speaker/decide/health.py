@@ -42,6 +42,7 @@ class Rules(IntEnum):
 
     FIRST = 0
     BALANCE_ACROSS_POOLS = 1
+    ALL_PORTS = 2
 
 
 class Steers(IntEnum):

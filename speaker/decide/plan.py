@@ -6,6 +6,7 @@ Plan. Layer 2 announces what Plan.interfaces_of() returns. lbctl also calls deci
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from functools import lru_cache
 
@@ -142,10 +143,20 @@ def _ranked(
 
 
 def _handicaps(service: Service, world: World) -> Mapping[NodeName, int]:
-    """Return what demotes each node: its health penalty, plus half a step if its last endpoint is terminating."""
-    found = {node: 2 * penalty for node, penalty in penalties.penalties(service, world).items()}
-    for node in _terminating_nodes(service, world) if world.cluster.all_ours else ():
-        found[node] = found.get(node, 0) + 1
+    """Return what demotes each node: its health penalty, and its endpoints of the Local Services with the same first IP.
+
+    A node whose last endpoint is terminating loses half a step. It still serves, and MetalLB treats it like any other node. But
+    once the endpoint is gone, requests fail until the IP has moved. So the IP moves early if there is another candidate, unless
+    the cluster has a MetalLB speaker, which would disagree. A node that lacks a port or an IP family loses two steps.
+    """
+    found = Counter({node: 2 * penalty for node, penalty in penalties.penalties(service, world).items()})
+    sharers = (world.services.get(key) for key in {service.key, *world.sharers.get(service.addresses[0], ())})
+    local = [one for one in sharers if one is not None and one.policy is TrafficPolicy.LOCAL]
+    if world.cluster.all_ours:
+        found.update({node: 1 for one in local for node in one.terminating_nodes})
+    incomplete = {node: 4 for one in local for node in one.incomplete_nodes}
+    if incomplete and agreed_rules(world.cluster.health) >= Rules.ALL_PORTS:
+        found.update(incomplete)
     return found
 
 
@@ -172,17 +183,6 @@ def _spread_owners(world: World) -> Mapping[IPAddress, NodeName]:
                 best.setdefault(None if together else found.pool, {})[address] = equal
                 break
     return {address: node for pool in best.values() for address, node in spread(pool).items()}
-
-
-def _terminating_nodes(service: Service, world: World) -> frozenset[NodeName]:
-    """Return the nodes whose last endpoint is terminating, for the Local Services with the same first IP.
-
-    They still serve, and MetalLB treats them like any other node. But once the endpoint is gone, requests fail until the IP has
-    moved. So the IP moves early if there is another candidate, unless the cluster has a MetalLB speaker, which would disagree.
-    """
-    sharers = (world.services.get(key) for key in {service.key, *world.sharers.get(service.addresses[0], ())})
-    found = (one.terminating_nodes for one in sharers if one is not None and one.policy is TrafficPolicy.LOCAL)
-    return frozenset[NodeName]().union(*found)
 
 
 def _why_no_candidate(service: Service, own: tuple[NodeName, ...], world: World) -> tuple[Reason, str]:

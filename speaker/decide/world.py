@@ -58,6 +58,8 @@ class Service(msgspec.Struct, frozen=True, gc=False):
     """The TCP port for data path probes; 0 if the Service cannot be probed."""
     health_port: int = 0
     """Where kube-proxy says whether it serves a Local Service on this node."""
+    incomplete_nodes: frozenset[NodeName] = frozenset()
+    """The nodes whose endpoints serve fewer of a Local Service's ports and IP families than those of another node."""
     direct_return: str = ""
     """The annotation for direct server return, unless it is "false". Only then are the next two fields set."""
     weights: Mapping[NodeName, int] = msgspec.field(default_factory=lambda: NO_WEIGHTS)

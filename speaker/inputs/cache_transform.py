@@ -71,20 +71,22 @@ def _port(name: str, protocol: str, port: int) -> ServicePort:
 
 
 def endpoint_slice(view: EndpointSlice) -> EndpointSlice:
-    """Return an EndpointSlice with the nodes and conditions of its endpoints."""
+    """Return an EndpointSlice with its IP family and ports, and the nodes and conditions of its endpoints."""
     name = view.service_name
     return EndpointSlice(
         metadata=_metadata(view.metadata, {SERVICE_NAME_LABEL: name} if name else None),
+        address_type=intern(view.address_type),
+        ports=_shared(view.ports),
         endpoints=tuple(_endpoint(one.node_name, one.conditions) for one in view.endpoints or ()),
     )
 
 
 def endpoint_slice_with_addresses(view: EndpointSlice) -> EndpointSlice:
-    """Like endpoint_slice(), with the addresses and ports that traffic steering needs."""
+    """Like endpoint_slice(), with the addresses that traffic steering needs."""
     endpoints = tuple(
         replace(_endpoint(one.node_name, one.conditions), addresses=one.addresses[:1]) for one in view.endpoints or ()
     )
-    return replace(endpoint_slice(view), address_type=intern(view.address_type), ports=_shared(view.ports), endpoints=endpoints)
+    return replace(endpoint_slice(view), endpoints=endpoints)
 
 
 @lru_cache(maxsize=1 << 10)

@@ -55,7 +55,7 @@ from speaker.inputs.stores import (
 )
 
 NO_NODES: Final = frozenset[NodeName]()
-"""Shared by all Services without terminating nodes, to save one object each."""
+"""Shared by all Services without terminating or incomplete nodes, to save one object each."""
 
 READING = "reading it"
 """The step that is reported when an object cannot be converted; its previous version stays in effect."""
@@ -308,7 +308,7 @@ def _entangled(world: World, before: Cluster, nodes: frozenset[NodeName]) -> set
 
 
 def service_of(
-    view: objects.Service, slices: Iterable[objects.EndpointSlice], lb_class: str, *, count_endpoints: bool = False
+    view: objects.Service, slices: Collection[objects.EndpointSlice], lb_class: str, *, count_endpoints: bool = False
 ) -> Service | None:
     """Convert a Service; None if it is not of type LoadBalancer or has another load balancer class.
 
@@ -341,10 +341,24 @@ def service_of(
         transfer=read_state(annotations),
         probe_port=probe_port(view),
         health_port=view.spec.health_check_node_port if local else 0,
+        incomplete_nodes=_incomplete_nodes(slices, addresses) if local else NO_NODES,
         direct_return=direct_return,
         weights=MappingProxyType(Counter(map(NodeName, ready))) if direct_return else NO_WEIGHTS,
         affinity=bool(direct_return) and view.spec.session_affinity == "ClientIP",
     )
+
+
+def _incomplete_nodes(slices: Iterable[objects.EndpointSlice], addresses: Iterable[IPAddress]) -> frozenset[NodeName]:
+    """A Pod that lacks a named targetPort is listed in a slice without that port, and each IP family has its own slices."""
+    families = {f"IPv{address.version}" for address in addresses}
+    served: dict[NodeName, set[tuple[str, str | None]]] = {}
+    for part in slices:
+        ports = {(part.address_type, port.name) for port in part.ports or () if part.address_type in families}
+        for one in part.endpoints or ():
+            if one.node_name and _usable(one):
+                served.setdefault(NodeName(one.node_name), set()).update(ports)
+    most = max(map(len, served.values()), default=0)
+    return frozenset(node for node, ports in served.items() if len(ports) < most) or NO_NODES
 
 
 @lru_cache(maxsize=1 << 12)

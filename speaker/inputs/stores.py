@@ -52,12 +52,7 @@ def service_fingerprint(view: objects.Service) -> object:
 
 
 def slice_fingerprint(view: objects.EndpointSlice) -> object:
-    """Return the part of an EndpointSlice that a speaker's decisions read; a Pod that replaces another on its node does not count."""
-    return (service_of_slice(view), [(one.node_name, one.conditions) for one in view.endpoints or ()])
-
-
-def steered_slice_fingerprint(view: objects.EndpointSlice) -> object:
-    """Return the same with traffic steering, which also reads addresses and ports."""
+    """Return what is cached of an EndpointSlice. Without traffic steering, a Pod that replaces another on its node does not count."""
     return (service_of_slice(view), view.ports, view.endpoints)
 
 

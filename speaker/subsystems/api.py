@@ -25,7 +25,6 @@ from speaker.inputs.stores import (
     node_fingerprint,
     service_fingerprint,
     slice_fingerprint,
-    steered_slice_fingerprint,
 )
 from speaker.reporting.status import BGP_STATUS, L2_STATUS, StatusKind, StatusReporter, status_fingerprint
 from speaker.subsystems.context import Context, Tasks
@@ -88,9 +87,7 @@ class ApiSubsystem:
         slices = cache_transform.ENDPOINT_SLICES_WITH_ADDRESSES if steering else cache_transform.ENDPOINT_SLICES
         watches = {
             "services": watch(cache_transform.SERVICES, stores.services, service_fingerprint, batched=True),
-            "endpointslices": watch(
-                slices, stores.slices, steered_slice_fingerprint if steering else slice_fingerprint, batched=True
-            ),
+            "endpointslices": watch(slices, stores.slices, slice_fingerprint, batched=True),
             "nodes": watch(cache_transform.NODES, stores.nodes, node_fingerprint),
             "namespaces": watch(cache_transform.NAMESPACES, stores.namespaces, namespace_fingerprint),
             "ipaddresspools": watch(resources.IP_ADDRESS_POOLS, stores.pools, config_fingerprint, namespace=own),

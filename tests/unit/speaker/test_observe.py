@@ -18,6 +18,7 @@ from kube.store import Store
 from speaker.decide import interfaces, plan
 from speaker.decide.backlog import Changes
 from speaker.decide.world import Node, TrafficPolicy
+from speaker.inputs.cache_transform import endpoint_slice
 from speaker.inputs.observe import Observer, node_of, service_of
 from speaker.inputs.stores import (
     Stores,
@@ -231,9 +232,9 @@ def test_endpoints_decide_for_their_service_only_when_they_change() -> None:
 def test_a_pod_that_replaces_another_on_its_node_wakes_nobody() -> None:
     before, other = endpoints("b"), msgspec.structs.replace(endpoints("b").endpoints[0], addresses=("10.0.0.2",))
     store: Store[objects.EndpointSlice] = Store()
-    assert store.put(before, slice_fingerprint)
-    assert not store.put(msgspec.structs.replace(before, endpoints=(other,)), slice_fingerprint)
-    assert store.put(endpoints("c"), slice_fingerprint)
+    assert store.put(endpoint_slice(before), slice_fingerprint)
+    assert not store.put(endpoint_slice(msgspec.structs.replace(before, endpoints=(other,))), slice_fingerprint)
+    assert store.put(endpoint_slice(endpoints("c")), slice_fingerprint)
 
 
 def test_a_slice_that_moves_to_another_service_concerns_both() -> None:
