@@ -165,11 +165,12 @@ _pod_ip = lru_cache(maxsize=1 << 13)(ip_address)
 
 
 def other_speakers(
-    pods: Store[objects.Pod], me: NodeName, nodes: Mapping[NodeName, Node]
+    pods: Store[objects.Pod], me: NodeName, nodes: Mapping[NodeName, Node], views: Store[objects.Node]
 ) -> Mapping[IPAddress, NodeName] | None:
     """Return the running speaker Pods on other nodes, by address; None before the API server has listed them.
 
     A running Pod keeps its old IP when its node gets another, so the speaker is then listed at the Node's address as well.
+    A Pod at this node's own address is left over from an earlier host name, unless its Node is Ready.
     """
     if not pods.synced:
         return None
@@ -184,4 +185,8 @@ def other_speakers(
         found.setdefault(address, name)
         if name in nodes and address not in (current := nodes[name].addresses):
             found[next((one for one in current if one.version == address.version), address)] = name
+    for address in found.keys() & (nodes[me].addresses if me in nodes else ()):
+        other = views.get(ObjectKey(found[address]))
+        if other is None or not other.status.conditions or is_not_ready(other):
+            del found[address]
     return found

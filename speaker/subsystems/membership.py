@@ -62,7 +62,9 @@ class MembershipSubsystem:
         return Membership(
             context.me,
             context.settings.gossip,
-            others=lambda: other_speakers(self._pods, context.me, self._api.observer.world.cluster.nodes),
+            others=lambda: other_speakers(
+                self._pods, context.me, self._api.observer.world.cluster.nodes, self._api.stores.nodes
+            ),
             read_own_node=self._api.read_own_node,
             detected=context.metrics.death_detected,
             macs=lambda: peers.macs_of(context.links.links),

@@ -399,7 +399,7 @@ def test_running_speakers_on_other_nodes_are_the_seeds() -> None:
         return made
 
     pods: Store[objects.Pod] = Store()
-    assert other_speakers(pods, NodeName("a"), {}) is None
+    assert other_speakers(pods, NodeName("a"), {}, Store()) is None
     pods.replace(
         [
             *(pod("own", "a", "192.0.2.1"), pod("other", "b", "192.0.2.2"), pod("pending", "c", "192.0.2.3", "Pending")),
@@ -407,10 +407,12 @@ def test_running_speakers_on_other_nodes_are_the_seeds() -> None:
         ],
         pod_fingerprint,
     )
-    assert other_speakers(pods, NodeName("a"), {}) == {ip_address("192.0.2.2"): "b"}
+    assert other_speakers(pods, NodeName("a"), {}, Store()) == {ip_address("192.0.2.2"): "b"}
     for listed, found in ((1, 2), [2]), ((102,), [2, 102]):  # The second Node has a new address, and its Pod the old one.
         node = Node(NodeName("b"), addresses=tuple(ip_address(f"192.0.2.{last}") for last in listed))
-        assert other_speakers(pods, NodeName("a"), {node.name: node}) == {ip_address(f"192.0.2.{last}"): "b" for last in found}
+        assert other_speakers(pods, NodeName("a"), {node.name: node}, Store()) == {
+            ip_address(f"192.0.2.{last}"): "b" for last in found
+        }
 
 
 def with_unreadable_metadata(made: Any, member: str) -> Any:
@@ -469,3 +471,13 @@ def test_a_look_anew_finds_what_an_earlier_one_had_taken_and_lost() -> None:
     assert harness.observe().all_services
     assert harness.observer.world.services[WEB].ready
     assert not harness.observe()
+
+
+@pytest.mark.parametrize(("conditions", "waits"), [({}, False), ({"Ready": "Unknown"}, False), ({"Ready": "True"}, True)])
+def test_a_renamed_node_does_not_wait_for_its_own_old_pod(conditions, waits) -> None:
+    """Two live nodes can have one address too, as behind VirtualBox's NAT. They must not both think that they are alone."""
+    pods, views, own = Store(), Store(), ip_address("192.0.2.1")
+    status = {"phase": "Running", "podIP": str(own)}
+    pods.replace([view(objects.Pod, metadata={"name": "s"}, spec={"nodeName": "old"}, status=status)], id)
+    views.replace([node("old", **conditions)], id)
+    assert other_speakers(pods, "a", {"a": Node("a", addresses=(own,))}, views) == ({own: "old"} if waits else {})
