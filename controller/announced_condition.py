@@ -8,6 +8,7 @@ if RBAC does not allow reading the reports, or if no speaker has ever written on
 from __future__ import annotations
 
 import asyncio
+import math
 import sys
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
@@ -133,6 +134,7 @@ class AnnouncedConditions:
         self._state: Speakers | None = None
         """The state of the speakers; None until its stores are synced."""
         self._rollout = False
+        self._rollout_seen_at = -math.inf
         self._pods = Store[PodView]()
         self._pod_watch = OptionalWatch(
             client,
@@ -216,6 +218,8 @@ class AnnouncedConditions:
         pods = [(one.node, one.running) for one in self._pods.snapshot().values()]
         new = self._state = speakers_of(node_stores.nodes.snapshot().values(), node_stores.states.snapshot().values(), pods)
         self._rollout = any(one.in_rollout and one.node not in new.unreachable for one in self._pods.snapshot().values())
+        if self._rollout:
+            self._rollout_seen_at = asyncio.get_running_loop().time()
         if old is None:
             for key in self._stores.services.snapshot():
                 self._enqueue(key)
@@ -285,7 +289,10 @@ class AnnouncedConditions:
         if evidence.unverified or evidence.session_down:
             return condition_for(service, Facts(evidence=evidence, config=self._configuration.compiled.config))
         rollout_ends = self._unannounced_since[service.key] + ROLLOUT_S
-        if rollout := self._rollout and now < rollout_ends:
+        # No Pod shows the rollout before the new one is created, nor between its readiness and its status objects.
+        was_announced = current is not None and current.announced is not False
+        lost_in_rollout = was_announced and self._rollout_seen_at >= self._unannounced_since[service.key] - GRACE_S
+        if rollout := (self._rollout or lost_in_rollout) and now < rollout_ends:
             self._due[service.key] = rollout_ends
         facts = Facts(
             rollout=rollout,

@@ -53,6 +53,21 @@ async def condition(cluster: Cluster, name: str, reason: str) -> Any:
     return await until(there)
 
 
+async def make_announceable(cluster: Cluster) -> None:
+    """Create a pool, its advertisement, and an endpoint of the Service web on n1."""
+    await cluster.pool()
+    advertisement = {"apiVersion": "metallb.io/v1beta1", "kind": "L2Advertisement", "metadata": {"name": "all"}, "spec": {}}
+    await cluster.client.create(L2_ADVERTISEMENTS, advertisement, namespace=NAMESPACE)
+    slices = {
+        "apiVersion": "discovery.k8s.io/v1",
+        "kind": "EndpointSlice",
+        "metadata": {"name": "web-1", "labels": {SERVICE_NAME_LABEL: "web"}},
+        "addressType": "IPv4",
+        "endpoints": [{"addresses": ["198.18.0.1"], "nodeName": "n1", "conditions": {"ready": True}}],
+    }
+    await cluster.client.create(ENDPOINT_SLICES, slices, namespace="default")
+
+
 async def test_a_service_says_whether_anybody_announces_it_and_why_not(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster, cluster.controlled():
         await cluster.pool()
@@ -77,17 +92,7 @@ async def test_the_event_names_the_nodes_where_each_has_a_reason_of_its_own(tmp_
             await cluster.client.create(
                 NODES, {"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": labels}}
             )
-        await cluster.pool()
-        advertisement = {"apiVersion": "metallb.io/v1beta1", "kind": "L2Advertisement", "metadata": {"name": "all"}, "spec": {}}
-        await cluster.client.create(L2_ADVERTISEMENTS, advertisement, namespace=NAMESPACE)
-        slices = {
-            "apiVersion": "discovery.k8s.io/v1",
-            "kind": "EndpointSlice",
-            "metadata": {"name": "web-1", "labels": {SERVICE_NAME_LABEL: "web"}},
-            "addressType": "IPv4",
-            "endpoints": [{"addresses": ["198.18.0.1"], "nodeName": "n1", "conditions": {"ready": True}}],
-        }
-        await cluster.client.create(ENDPOINT_SLICES, slices, namespace="default")
+        await make_announceable(cluster)
         for name in ("other", "web"):
             await cluster.service(name, externalTrafficPolicy="Local")
             await cluster.address(name)
@@ -155,3 +160,18 @@ async def test_bgp_counts_only_with_an_established_session(tmp_path: Path) -> No
                     STATES, "n1", {"metadata": {"annotations": {BGP_SESSIONS: sessions}}}, namespace=NAMESPACE
                 )
                 assert (await condition(cluster, "web", reason)).status == status
+
+
+async def test_a_rollout_raises_no_alert_between_the_old_speaker_pod_and_the_new_one(tmp_path: Path) -> None:
+    async with a_cluster(tmp_path) as cluster:
+        spec = {"nodeName": "n1", "containers": [{"name": "speaker", "image": "i"}], "terminationGracePeriodSeconds": 0}
+        pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "s"}, "spec": spec}
+        await cluster.client.create(PODS, pod, namespace=NAMESPACE)
+        await make_announceable(cluster)
+        await cluster.service()
+        await report(cluster, "web")
+        async with cluster.controlled():
+            await condition(cluster, "web", "Announced")
+            await cluster.client.delete(SERVICE_L2_STATUSES, "l2-web", namespace=NAMESPACE)
+            await cluster.client.delete(PODS, "s", namespace=NAMESPACE)
+            assert (await condition(cluster, "web", "SpeakerRestarting")).status == "Unknown"
