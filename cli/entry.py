@@ -7,6 +7,7 @@ With flags only, as in MetalLB's manifests, the environment decides which daemon
 
 import importlib
 import os
+import signal
 import sys
 from collections.abc import Mapping, Sequence
 
@@ -17,6 +18,8 @@ MODULES = {
     "lbctl": ("cli",),
 }
 """Program → its module and default arguments."""
+DAEMONS = {"controller", "speaker", "speaker.spawner"}
+"""The modules that start with SIGTERM blocked; see bootstrap/signals.py."""
 USAGE = """usage: metallb-py PROGRAM [...]
 
   controller  allocate IPs to LoadBalancer Services
@@ -72,6 +75,8 @@ def main() -> None:
         asked = sys.argv[1:2] in (["-h"], ["--help"])
         (sys.stdout if asked else sys.stderr).write(USAGE)
         sys.exit(0 if asked else 2)
+    if found[1:3] == ["-P", "-m"] and DAEMONS.intersection(found[3:4]):
+        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
     os.execv(found[0], found)  # noqa: S606 - no shell is wanted
 
 

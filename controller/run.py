@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import platform
 import secrets
-import signal
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final
@@ -19,6 +18,7 @@ from msgspec.structs import replace
 from prometheus_client import CollectorRegistry
 from prometheus_client.process_collector import ProcessCollector
 
+from bootstrap.signals import stop_event
 from controller import memberlist_secret, observe
 from controller.announced_condition import AnnouncedConditions
 from controller.configuration import Configuration
@@ -63,10 +63,7 @@ async def run(settings: Settings, credentials: Credentials) -> None:
         OSError: a listener cannot be opened.
 
     """
-    stop = asyncio.Event()
-    loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop.set)
+    stop = stop_event()
     client = await KubeClient.connect(credentials, user_agent="metallb-py-controller")
     try:
         await serve(settings, client, stop)

@@ -7,10 +7,10 @@ that no IP is without an owner. If its Pod is being replaced, a peer stands in i
 from __future__ import annotations
 
 import asyncio
-import signal
 from collections.abc import Mapping
 from typing import Any
 
+from bootstrap.signals import stop_event
 from kube.auth import Credentials
 from kube.client import KubeClient
 from kube.informer import Reflector
@@ -29,10 +29,7 @@ from telemetry.tasks import restart_counter, supervise
 
 async def run(settings: Settings, credentials: Credentials, namespace: str) -> None:
     """Run a speaker until SIGTERM or SIGINT."""
-    stop = asyncio.Event()
-    loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop.set)
+    stop = stop_event()
     client = await KubeClient.connect(credentials)
     try:
         speaker = Speaker(settings, client, namespace)

@@ -142,6 +142,7 @@ def _signals() -> socket.socket:
     signal.set_wakeup_fd(writer.detach())
     for number in (signal.SIGCHLD, signal.SIGTERM):
         signal.signal(number, lambda *_: None)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})  # See bootstrap/signals.py.
     return reader
 
 
