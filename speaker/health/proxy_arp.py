@@ -103,7 +103,7 @@ class ProxyArp:
 
     def _facts(self, address: IPAddress, world: World) -> Facts:
         """Only the node's own speaker can clear an IP that needs conflict detection, or one that it had won but did not announce."""
-        pool = world.cluster.config.pool_of([address])
+        pool = world.cluster.config.pool_of((address,))
         unchecked = address in self._withheld or (address not in self._owned and (pool is None or pool.conflict_detection))
         return Facts(conflict_probe=None if unchecked else b"")
 

@@ -5,6 +5,8 @@ import os
 import signal
 import subprocess
 import sys
+from contextlib import suppress
+from pathlib import Path
 
 import pytest
 
@@ -18,6 +20,15 @@ KUBECONFIG = {
 }
 
 
+def daemon_of(parent: int) -> int | None:
+    """Return the child of a process, once the entry point has replaced itself with the daemon."""
+    for one in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            if f"PPid:\t{parent}\n" in (one / "status").read_text() and b"\0-P\0" in (one / "cmdline").read_bytes():
+                return int(one.name)
+    return None
+
+
 @pytest.mark.needs("root")
 @pytest.mark.parametrize("arguments", ["speaker --node-name=n1", "controller --webhook-mode=disabled", "bgp {0} {0}/s"])
 def test_the_first_process_of_a_container_gets_a_sigterm_from_before_its_imports(arguments, tmp_path):
@@ -26,9 +37,7 @@ def test_the_first_process_of_a_container_gets_a_sigterm_from_before_its_imports
     environment = os.environ | {"KUBECONFIG": str(tmp_path / "kubeconfig")}
     with subprocess.Popen([*container, *arguments.format(tmp_path).split()], env=environment) as process:
         try:
-            daemon = ["pgrep", "--parent", str(process.pid), "--full", " -P -m "]
-            pid = wait_for(lambda: subprocess.run(daemon, capture_output=True, check=False).stdout, "the daemon")
-            os.kill(int(pid), signal.SIGTERM)
+            os.kill(wait_for(lambda: daemon_of(process.pid), "the daemon"), signal.SIGTERM)
             assert process.wait(timeout=180) == 0
         finally:
             process.kill()

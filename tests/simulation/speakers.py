@@ -137,8 +137,8 @@ class Wire:
 
     _descriptors = count(1 << 20)
 
-    def __init__(self, site: Site, name: str, protocol: Protocol, *, proxy: bool = False) -> None:
-        self.name, self.protocol, self.host, self.proxy = name, protocol, _HOST.get(), proxy
+    def __init__(self, site: Site, name: str, protocol: Protocol) -> None:
+        self.name, self.protocol, self.host = name, protocol, _HOST.get()
         self.targets = ()
         self._site, self._descriptor, self._incoming = site, next(self._descriptors), []
         site.wires.append(self)
@@ -258,7 +258,7 @@ class Site:
             "speaker.health.checks.get_healthz": self._healthz,
             "speaker.failover.host_probe.probe": self._probe_host,
             "speaker.failover.host_probe.RoundTrips.measure": self._measure,
-            "speaker.health.proxy_arp._OwnSource": lambda link, protocol: Wire(self, link.name, protocol, proxy=True),
+            "speaker.health.proxy_arp._OwnSource": lambda link, protocol: Wire(self, link.name, protocol),
             "speaker.subsystems.layer2.PacketSocket": partial(Wire, self),
             "speaker.layer2.probe.prober.random": random.Random(seed),  # noqa: S311
             **{

@@ -7,7 +7,7 @@ import msgspec
 from kube import resources
 from speaker.inputs import cache_transform
 from speaker.inputs.observe import node_of, service_of
-from speaker.inputs.stores import node_fingerprint, service_fingerprint, slice_fingerprint
+from speaker.inputs.stores import node_fingerprint, service_fingerprint
 from speaker.reporting.status import L2_STATUS, Write, actions, status_fingerprint
 from speaker.reporting.status import service_of as about
 
@@ -94,7 +94,7 @@ def test_a_service_and_its_endpoints_lead_to_the_same_decisions():
         assert seen.transfer
         assert seen.allocated_from == "gold"
     assert service_fingerprint(our_service) != service_fingerprint(cache_transform.SERVICES.decode(b"{}"))
-    assert slice_fingerprint(our_slice) == slice_fingerprint(slice_)
+    assert (our_slice.service_name, our_slice.address_type, our_slice.ports) == ("web", slice_.address_type, slice_.ports)
     assert [(one.port, one.protocol) for one in our_service.spec.ports] == [(80, "TCP"), (53, "UDP")]
 
 
