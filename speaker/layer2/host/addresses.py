@@ -18,6 +18,7 @@ from typing import Final
 import msgspec
 
 from config.model import InterfaceAddress
+from speaker.timer import Timer
 
 # linux/netlink.h, linux/rtnetlink.h and linux/if_addr.h.
 NLMSG_ERROR, NLMSG_DONE, RTM_NEWADDR, RTM_DELADDR, RTM_GETADDR = 2, 3, 20, 21, 22
@@ -102,7 +103,7 @@ class AddressWatch:
     def __init__(self, publish: Callable[[Addresses, frozenset[InterfaceAddress]], None]) -> None:
         self._publish = publish
         self._known: dict[int, dict[tuple[bytes, int], tuple[AddressChange, InterfaceAddress]]] = {}
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = Timer(self._flush)
 
     async def run(self) -> None:
         """Watch until cancelled. If the kernel had to drop notifications, list everything again."""
@@ -113,8 +114,7 @@ class AddressWatch:
                 if error.errno != errno.ENOBUFS:
                     raise
             finally:
-                if self._timer is not None:
-                    self._timer.cancel()
+                self._timer.cancel()
             await asyncio.sleep(RESYNC_S)
 
     async def _watch(self) -> None:
@@ -126,9 +126,9 @@ class AddressWatch:
                 return
             async for kind, _, payload in receive(notifications):
                 self._apply(read_change(kind, payload))
-                if self._timer is None:
+                if self._timer.at is None:
                     delay_s = BATCH_S_PER_ADDRESS * sum(map(len, self._known.values()))
-                    self._timer = asyncio.get_running_loop().call_later(delay_s, self._flush)
+                    self._timer.set(asyncio.get_running_loop().time() + delay_s)
 
     async def _list(self) -> bool:
         """Read all addresses; return False if they changed meanwhile, so that the kernel may have skipped some."""
@@ -150,7 +150,6 @@ class AddressWatch:
                 del self._known[change.index]
 
     def _flush(self) -> None:
-        self._timer = None
         ranked = {
             index: sorted(known.values(), key=lambda one: (one[0].deprecated, one[0].temporary))
             for index, known in self._known.items()

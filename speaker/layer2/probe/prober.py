@@ -47,7 +47,6 @@ class Prober:
         self._targets: dict[_Key, list[bytes]] = {}
         self._errors: dict[_Key, str] = {}
         self._timer = Timer(self._step)
-        self._soon: asyncio.Handle | None = None
         self._filters_stale = False
 
     def probe(self, address: IPAddress, interfaces: Iterable[InterfaceName]) -> None:
@@ -68,21 +67,16 @@ class Prober:
     def close(self) -> None:
         """Stop probing and close the sockets."""
         self._timer.cancel()
-        if self._soon is not None:
-            self._soon.cancel()
         for key in list(self._sockets):
             self._close(key)
 
     def _step_soon(self) -> None:
-        """Defer the next step to the end of this event loop iteration, so that one filter covers all new probes."""
-        if self._soon is None:
-            self._soon = self._loop.call_soon(self._step)
+        """Defer the next step to the next event loop iteration, so that one filter covers all new probes."""
+        self._timer.no_later_than(self._loop.time())
 
     def _step(self) -> None:
-        self._soon = None
-        if (
-            self._filters_stale or not self._scheduler
-        ):  # A filter that is briefly too wide is cheaper than thousands of rebuilds.
+        # A filter that is briefly too wide is cheaper than thousands of rebuilds.
+        if self._filters_stale or not self._scheduler:
             self._filters_stale = False
             self._sync_sockets()
         self._apply_effects(self._scheduler.tick(self._loop.time()))
@@ -135,7 +129,7 @@ class Prober:
                     self._on_result(effect)
         if done:
             self._step_soon()
-        self._timer.set(self._scheduler.wake_at())
+        self._timer.no_later_than(self._scheduler.wake_at())
 
     def _send(self, one: Probe, mac: bytes | None) -> None:
         key = one.interface, _PROTOCOLS[one.address.version]

@@ -128,7 +128,7 @@ class Engine:
         self._open: dict[InterfaceName, dict[Protocol, _LinkSocket]] = {}
         self._unusable: dict[InterfaceName, tuple[Link, str]] = {}
         self._over_limit = False
-        self._retry: asyncio.TimerHandle | None = None
+        self._retry = Timer(self._retry_unusable)
         self._timer = Timer(self._tick)
         self._coarse: dict[tuple[InterfaceName, Protocol], None] = {}
         self._coarse_timer = Timer(self._refine_filter)
@@ -176,8 +176,8 @@ class Engine:
             remedy = "exclude Pod interfaces with announcedInterfacesToExclude"
             self._log.warning("too_many_interfaces", used=MAX_INTERFACES, left_out=left_out, remedy=remedy)
         self._over_limit = bool(left_out)
-        if self._unusable and self._retry is None:
-            self._retry = self._loop.call_later(RETRY_S, self._retry_unusable)
+        if self._unusable:
+            self._retry.no_later_than(self._loop.time() + RETRY_S)
 
     def _path_changed(self, before: Link, after: Link | None) -> bool:
         """Return whether clients or switches may now hold a MAC address or a port that no longer works."""
@@ -193,7 +193,6 @@ class Engine:
             self.announce(address for address, on in self.owned().items() if on & names)
 
     def _retry_unusable(self) -> None:
-        self._retry = None
         before = self.unusable_links()
         for link, _ in sorted(self._unusable.values(), key=lambda one: one[0].index):
             self._sync_sockets(link)
@@ -265,9 +264,7 @@ class Engine:
         """Close every socket and stop announcing."""
         self._timer.cancel()
         self._coarse_timer.cancel()
-        if self._retry is not None:
-            self._retry.cancel()
-            self._retry = None
+        self._retry.cancel()
         for name in sorted(self._open):
             self._close(name)
         self._responder.handle(SetInterfaces({}), self._loop.time())  # Later calls must send nothing.
