@@ -127,7 +127,7 @@ class Reconciler:
         if speakers.isolation:
             owned_at_isolation = before.owned_at_isolation if before.isolation else self._ownership.settled()
             if not speakers.carrier:  # They would be announced when carrier returns, although they may have a new holder.
-                owned_at_isolation = owned_at_isolation.difference(self._ownership.holders())
+                owned_at_isolation = owned_at_isolation.difference(self._ownership.sticky_table.holders)
         changes = self._observer.observe(
             members=speakers.members,
             all_ours=speakers.all_ours,
@@ -136,7 +136,7 @@ class Reconciler:
             socket_errors=self._ownership.unusable_links(),
             isolation=speakers.isolation,
             owned_at_isolation=owned_at_isolation,
-            holders=self._ownership.holders(),
+            holders=self._ownership.sticky_table.holders,
             health=speakers.health,
         )
         world = self._observer.world
@@ -181,7 +181,7 @@ class Reconciler:
             touched |= self.plan.forget(key) if after is None else self.plan.adopt(after)
             changed.append((key, before, after))
             if before is not None:
-                touched.update(address for address in before.addresses if self._ownership.is_handing_over(address))
+                touched.update(address for address in before.addresses if address in self._ownership.handover)
                 if after is not None and after.winner is not None and after.winner != world.me:
                     successors |= {address: after.winner for address in before.addresses if address in after.addresses}
                     patient.update(after.addresses if service and service.health_port and world.me in after.ranking else ())
@@ -332,12 +332,12 @@ class Reconciler:
             },
             "plan": {
                 "pending": len(self._backlog),
-                "handover": status_view.by_address(self._ownership.successors(), str),
+                "handover": status_view.by_address(self._ownership.handover.successors, str),
                 "services": {
                     key: status_view.decision(self._admission.explain(one)) for key, one in sorted(self.plan.decisions.items())
                 },
                 "conflicts": status_view.by_address(
-                    self._ownership.conflicts(now), lambda found: status_view.claims(found, speakers, now)
+                    self._ownership.defense.conflicts(now), lambda found: status_view.claims(found, speakers, now)
                 ),
                 "owned": status_view.by_address(self._ownership.owned(), sorted),
             },

@@ -22,7 +22,7 @@ PODS_LOGGED_MAX: Final = 16
 
 
 class Joiner:
-    """Runs join attempts. membership.py calls sync() when `wake` is set and at wake_at().
+    """Runs join attempts. membership.py calls sync() when `wake` is set and at state.wake_at().
 
     `port` is the memberlist port of all nodes. `members` returns the members, including this one. `others` returns the other
     running speaker Pods by IP, or None until they have been listed. `dirty` is set when this speaker may announce.
@@ -67,23 +67,9 @@ class Joiner:
 
     def reset(self) -> None:
         """Forget all join attempts, for a new agent."""
-        self._state = JoinState(random.Random())  # noqa: S311 - picks Pods, not a secret
+        self.state = JoinState(random.Random())  # noqa: S311 - picks Pods, not a secret
         self._listed: Mapping[IPAddress, NodeName] | None = None
         self._known = MembersChanged(frozenset())
-
-    @property
-    def join_wait(self) -> str:
-        """What joining waits for; empty once this speaker has joined or is alone."""
-        return self._state.join_wait
-
-    @property
-    def settled(self) -> bool:
-        """Whether the membership has stopped growing since this speaker joined."""
-        return self._state.settled
-
-    def wake_at(self) -> float | None:
-        """Return when sync() is due next."""
-        return self._state.wake_at()
 
     def sync(self, agent: Agent, group: asyncio.TaskGroup) -> None:
         """Feed changes to the state machine and carry out its effects."""
@@ -95,9 +81,9 @@ class Joiner:
             self.key_mismatches.listed(others)
             names = {"others": sorted(others.values())} if len(others) <= PODS_LOGGED_MAX else {}
             self._log.info("speaker_pods_listed", count=len(others), **names)
-            effects += self._state.handle(PodsListed(others), now)
-        self._perform([*effects, *self._state.tick(now)], agent, group)
-        join_wait = "" if self.released else self.join_wait
+            effects += self.state.handle(PodsListed(others), now)
+        self._perform([*effects, *self.state.tick(now)], agent, group)
+        join_wait = "" if self.released else self.state.join_wait
         if join_wait and join_wait != self._logged_join_wait:
             self._log.info("announcing_held_back", detail=join_wait)
         self._logged_join_wait = join_wait
@@ -120,7 +106,7 @@ class Joiner:
         if members is self._known.names and forming == self._known.forming:
             return []
         self._known = MembersChanged(members, forming, search=self._me in heapq.nsmallest(CHECKERS, members))
-        return self._state.handle(self._known, now)
+        return self.state.handle(self._known, now)
 
     def _perform(self, effects: Sequence[Effect], agent: Agent, group: asyncio.TaskGroup) -> None:
         for effect in effects:
@@ -160,10 +146,8 @@ class Joiner:
         now = asyncio.get_running_loop().time()
         if not self.key_mismatches.ended(seed, self._listed or {}) and not answered:
             self._log_unanswered(seed)
-        self._perform(
-            [*self._sync_members(now), *self._state.handle(JoinEnded(seed, answered=answered > 0), now)], agent, group
-        )
-        if not self._state.in_progress:
+        self._perform([*self._sync_members(now), *self.state.handle(JoinEnded(seed, answered=answered > 0), now)], agent, group)
+        if not self.state.in_progress:
             self._report_key_mismatches()
         self._wake.set()
 

@@ -164,12 +164,12 @@ class Membership:
         """The current snapshot; the same object as before if nothing has changed."""
         before, members, all_ours = self._speakers, self._speakers.members, self._speakers.all_ours
         unreached, lost_address = self._joiner.unreached, self._joiner.lost_address
-        if self._joiner.released and self._joiner.join_wait:  # After a restart, keep the old view until rejoined.
+        if self._joiner.released and self._joiner.state.join_wait:  # After a restart, keep the old view until rejoined.
             unreached, lost_address = unreached | before.unreached, lost_address or before.lost_address
         else:
             members, all_ours = self.view.names, bool(self._config.profile) and self.view.all_ours
-        isolation, macs, died = self._partition.isolation, self._peers.macs, self.view.died
-        carrier, healed = self._partition.carrier, self._peers.healed_partitions
+        isolation, macs, died = self._partition.guard.isolation, self._peers.macs, self.view.died
+        carrier, healed = self._partition.guard.carrier, self._peers.healed_partitions
         found = Speakers(members, all_ours, self._join_wait, isolation, macs, died, healed, unreached, carrier)
         found = replace(found, lost_address=lost_address)
         if found != before:
@@ -205,12 +205,14 @@ class Membership:
     def is_cut_off(self, now: float) -> bool:
         """Return whether this speaker seems to have no contact with the others."""
         heard_at = None if self._agent is None or not self.view.others else self._agent.heard_at
-        return bool(self._partition.isolation) or (heard_at is not None and now - heard_at >= self.patience_s - IN_FLIGHT_S)
+        return bool(self._partition.guard.isolation) or (
+            heard_at is not None and now - heard_at >= self.patience_s - IN_FLIGHT_S
+        )
 
     def set_dead_networks(self, networks: Iterable[Network]) -> None:
         """Record which subnets with a pool have no carrier. If memberlist uses one of them, this node is the one cut off."""
         carrier = not any(self._config.bind_address in network for network in networks)
-        if carrier != self._partition.carrier:
+        if carrier != self._partition.guard.carrier:
             self._partition.handle(CarrierChanged(carrier))
 
     def set_address(self, address: OwnAddress) -> None:
@@ -242,7 +244,7 @@ class Membership:
             return ""
         if self._bind_error is not None:
             return str(self._bind_error.strerror)
-        return "memberlist has not started yet" if self._agent is None else self._joiner.join_wait
+        return "memberlist has not started yet" if self._agent is None else self._joiner.state.join_wait
 
     def report(self) -> Mapping[str, object]:
         """Return the state of memberlist for /status."""
@@ -256,8 +258,8 @@ class Membership:
             "profile": self._config.profile if self._agent is None else self._agent.profile,
             "profile_configured": self._config.profile,
             "patience_requested": self._patience_reason,
-            "isolated": self._partition.isolated,
-            "takeovers_held": self._partition.isolation,
+            "isolated": self._partition.guard.active,
+            "takeovers_held": self._partition.guard.isolation,
             "detection": {} if self._agent is None else self._agent.counters(),
             "refused": {} if self._agent is None else self._agent.rejections(),
             "other_key": {
@@ -303,10 +305,10 @@ class Membership:
             while not self._may_move():
                 self._publish_local_info(agent)
                 self._joiner.sync(agent, group)
-                if self._joiner.settled and not self._settled:
+                if self._joiner.state.settled and not self._settled:
                     self._settled = True
                     self._publish_patience()
-                await wait_until(self._wake, self._joiner.wake_at())
+                await wait_until(self._wake, self._joiner.state.wake_at())
                 self._wake.clear()
             await self.leave(timeout_s=MOVE_LEAVE_S)
             await agent.stop()
@@ -366,7 +368,7 @@ class Membership:
             case effects.Joined(member=member):
                 if member.name in self._peers.missing:
                     self._local_info.repeat()
-                if self._partition.isolated and not self.view.died:
+                if self._partition.guard.active and not self.view.died:
                     self._partition.handle(IsolationEnded(all_back=True))
             case effects.Left(member=member, cause=effects.Cause.FAILED):
                 self._peers.lost(NodeName(member.name))
@@ -415,7 +417,7 @@ class Membership:
 
     def _on_user_data(self, data: bytes) -> None:
         """Handle another speaker's user messages: its SpeakerInfo, or sticky table entries."""
-        if self._joiner.join_wait:
+        if self._joiner.state.join_wait:
             self._wake.set()
         for line in data.splitlines():
             if self._peers.learn(line, self.view):

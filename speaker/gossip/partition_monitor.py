@@ -1,6 +1,6 @@
 """Reads this speaker's Node from the API server during a suspected partition: the I/O around partition_guard.py.
 
-membership.py runs it and passes it member events. The reconcile loop reads `isolation`; a change sets `dirty`.
+membership.py runs it and passes it member events. The reconcile loop reads the guard's `isolation`; a change sets `dirty`.
 """
 
 from __future__ import annotations
@@ -23,29 +23,14 @@ class PartitionMonitor:
         self._read = read
         self._dirty = dirty
         self._log = log
-        self._guard = PartitionGuard()
+        self.guard = PartitionGuard()
         self._logged_isolation = ""
         self._read_due = asyncio.Event()
         self._timer = Timer(self._tick)
 
-    @property
-    def isolation(self) -> str:
-        """Why this speaker must not take over IPs; empty if it may."""
-        return self._guard.isolation
-
-    @property
-    def isolated(self) -> bool:
-        """Whether this speaker suspects that it is partitioned."""
-        return self._guard.active
-
-    @property
-    def carrier(self) -> bool:
-        """Whether the network that clients and memberlist share has carrier."""
-        return self._guard.carrier
-
     def handle(self, event: Event) -> None:
         """Pass an event to the guard."""
-        self._perform(self._guard.handle(event, asyncio.get_running_loop().time()))
+        self._perform(self.guard.handle(event, asyncio.get_running_loop().time()))
 
     async def run(self) -> None:
         """Read the Node whenever the guard asks for it, until cancelled."""
@@ -55,18 +40,18 @@ class PartitionMonitor:
             await self._read_once()
 
     def _tick(self) -> None:
-        self._perform(self._guard.tick(asyncio.get_running_loop().time()))
+        self._perform(self.guard.tick(asyncio.get_running_loop().time()))
 
     def _perform(self, effects: Sequence[ReadNode]) -> None:
-        isolation = self._guard.isolation
+        isolation = self.guard.isolation
         if effects:
             self._read_due.set()
-        if self._guard.active and self._logged_isolation and not isolation:
+        if self.guard.active and self._logged_isolation and not isolation:
             self._log.info("takeovers_allowed", detail="this node is on the network, and the other speakers do not answer")
         elif isolation and not self._logged_isolation:
             self._log.warning("takeovers_held", detail=isolation)
         self._logged_isolation = isolation
-        self._timer.set(self._guard.wake_at())
+        self._timer.set(self.guard.wake_at())
         self._dirty.set()
 
     async def _read_once(self) -> None:

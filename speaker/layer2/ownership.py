@@ -16,7 +16,7 @@ from config.model import InterfaceName, IPAddress, NodeName
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.world import Link, Speakers
 from speaker.gossip.sticky import StickyTable
-from speaker.layer2.defense import Claim, Conflict, ConflictReport, Defend, Defense, Effect, Lost
+from speaker.layer2.defense import Claim, ConflictReport, Defend, Defense, Effect, Lost
 from speaker.layer2.handover import AnnouncementReceived, Begin, Cancel, Cause, Handover, Release
 from speaker.layer2.packets import sockets
 from speaker.layer2.responder import engine
@@ -86,20 +86,20 @@ class Ownership:
     ) -> None:
         self._plan = plan
         self._gossip = gossip
-        self._sticky_table = sticky_table
+        self.sticky_table = sticky_table
         self._counters = counters
         self._log = log
         self._dirty = dirty
         self._loop = asyncio.get_running_loop()
         self._engine = Engine(counters, log, open_socket, on_claim=self.on_claim, on_change=dirty.set, repeat_s=repeat_s)
-        self._handover = Handover()
+        self.handover = Handover()
         self._on_silent_successor = on_silent_successor
         self._moves = moves
         if moves is not None:
             self._engine.before_announcing, self._engine.is_held = moves.announcing, is_delayed
-            moves.attach(self._handover, self._engine.send_held)
+            moves.attach(self.handover, self._engine.send_held)
         self._handed_over = asyncio.Event()
-        self._defense = Defense(sticky_table.me)
+        self.defense = Defense(sticky_table.me)
         self._healed_partitions = 0
         self._timer = Timer(self._tick)
         self._conflict_reports: list[ConflictReport] = []
@@ -108,21 +108,9 @@ class Ownership:
         """Return the IPs that this node replies for, with their interfaces, including those being handed over."""
         return self._engine.owned()
 
-    def successors(self) -> Mapping[IPAddress, NodeName]:
-        """Return the successor of each IP that is being handed over."""
-        return self._handover.successors
-
     def settled(self) -> frozenset[IPAddress]:
         """Return the owned IPs that are not being handed over."""
-        return frozenset(self._engine.owned().keys() - self._handover.successors.keys())
-
-    def holders(self) -> Mapping[IPAddress, NodeName]:
-        """Return the holder of each IP with a sticky election."""
-        return self._sticky_table.holders
-
-    def conflicts(self, now: float) -> Mapping[IPAddress, Mapping[bytes, Conflict]]:
-        """Return the recent claims of owned IPs by other hosts, by MAC address."""
-        return self._defense.conflicts(now)
+        return frozenset(self._engine.owned().keys() - self.handover.successors.keys())
 
     def take_conflict_reports(self) -> Sequence[ConflictReport]:
         """Return and clear the pending conflict reports."""
@@ -139,10 +127,6 @@ class Ownership:
         self._engine.set_links(links)
         if self._engine.unusable_links() != before:
             self._dirty.set()  # The next reconcile picks it up.
-
-    def is_handing_over(self, address: IPAddress) -> bool:
-        """Return whether an IP is being handed over."""
-        return address in self._handover
 
     def apply(
         self,
@@ -162,7 +146,7 @@ class Ownership:
             interfaces = self._plan.interfaces_of(address)
             if not interfaces and address in owned and address in successors:
                 handovers[address] = successors[address]
-            elif interfaces != owned.get(address, frozenset()) or address in self._handover:
+            elif interfaces != owned.get(address, frozenset()) or address in self.handover:
                 changes[address] = interfaces
         if changes or handovers:
             self._change(changes, Begin(handovers, patient))
@@ -172,21 +156,21 @@ class Ownership:
     def _change(self, changes: Mapping[IPAddress, frozenset[InterfaceName]], handovers: Begin) -> None:
         """Take over and withdraw IPs; those with a successor are handed over instead."""
         now = self._loop.time()
-        reclaimed = [address for address, interfaces in changes.items() if interfaces and address in self._handover]
-        self._handover.handle(Cancel(frozenset(changes)), now)
+        reclaimed = [address for address, interfaces in changes.items() if interfaces and address in self.handover]
+        self.handover.handle(Cancel(frozenset(changes)), now)
         if changes:
             self._engine.own(changes)
         if reclaimed:
             self._engine.announce(reclaimed)
         lost = handovers.to.keys() | {address for address, interfaces in changes.items() if not interfaces}
-        self._defend(self._defense.handle(Lost(frozenset(lost)), now))
+        self._defend(self.defense.handle(Lost(frozenset(lost)), now))
         if handovers.to:
             self._start_handover(handovers)
 
     def _start_handover(self, handovers: Begin) -> None:
         self._engine.stop_announcing(handovers.to)
-        self._release(self._handover.handle(handovers, self._loop.time()))
-        self._timer.no_later_than(self._handover.wake_at())
+        self._release(self.handover.handle(handovers, self._loop.time()))
+        self._timer.no_later_than(self.handover.wake_at())
 
     async def hand_over(self, successors: Mapping[IPAddress, NodeName]) -> None:
         """Hand these IPs over; return when each is announced or has timed out. Replies for other IPs continue until close()."""
@@ -194,7 +178,7 @@ class Ownership:
         self._start_handover(
             Begin({address: successor for address, successor in successors.items() if address in self._engine.owned()})
         )
-        if self._handover:
+        if self.handover:
             await self._handed_over.wait()
 
     def close(self) -> None:
@@ -204,7 +188,7 @@ class Ownership:
 
     def observe_speakers(self, speakers: Speakers) -> None:
         """Follow the membership, so that a claim is attributed to a speaker that has just left."""
-        self._defend(self._defense.handle(speakers, self._loop.time()))
+        self._defend(self.defense.handle(speakers, self._loop.time()))
 
     def reannounce_after_partition(self, healed_partitions: int) -> None:
         """Announce all IPs once after a network partition heals, because the other side may have announced them too."""
@@ -215,15 +199,15 @@ class Ownership:
     def on_claim(self, claimed: Claimed) -> None:
         """Handle a claim of an owned IP by another host; called by the engine."""
         now, speakers = self._loop.time(), self._gossip.speakers
-        disputed = claimed.address not in self._handover
+        disputed = claimed.address not in self.handover
         by = speakers.node_of.get(claimed.mac)
         if claimed.to_all:  # A unicast reply may come from the previous owner, in response to our announcement.
-            self._release(self._handover.handle(AnnouncementReceived(claimed.address, by), now))
+            self._release(self.handover.handle(AnnouncementReceived(claimed.address, by), now))
         if disputed:
             if by is not None and self._moves is not None:
                 self._moves.claimed(claimed.address, by)
-            known = self._defense.handle(speakers, now)
-            self._defend([*known, *self._defense.handle(Claim(claimed.address, claimed.mac, claimed.interface), now)])
+            known = self.defense.handle(speakers, now)
+            self._defend([*known, *self.defense.handle(Claim(claimed.address, claimed.mac, claimed.interface), now)])
 
     def _defend(self, effects: Iterable[Effect]) -> None:
         """Send defending announcements and queue conflict reports."""
@@ -236,7 +220,7 @@ class Ownership:
                     self._counters.foreign_claims(one.address, one.new)
             self._conflict_reports += reports
             self._dirty.set()
-        self._timer.no_later_than(self._defense.wake_at())
+        self._timer.no_later_than(self.defense.wake_at())
 
     def _release(self, released: Sequence[Release]) -> None:
         if released:
@@ -253,30 +237,30 @@ class Ownership:
             )
         for node in sorted({one.to for one in released if one.cause is Cause.SUCCESSOR_SILENT}):
             self._on_silent_successor(node)
-        if not self._handover:
+        if not self.handover:
             self._handed_over.set()
 
     def _update_sticky(self, sticky: Sequence[Decision]) -> None:
         """Record the preferred node of each sticky IP, and claim those that this node announces."""
         now = self._loop.time()
         for one in sticky:
-            self._sticky_table.prefer(one.addresses[0], now, me=one.preferred == self._sticky_table.me)
+            self.sticky_table.prefer(one.addresses[0], now, me=one.preferred == self.sticky_table.me)
         self._claim_sticky([one.addresses[0] for one in sticky if one.announce is not None])
-        self._timer.no_later_than(self._sticky_table.wake_at())
+        self._timer.no_later_than(self.sticky_table.wake_at())
 
     def _claim_sticky(self, addresses: Iterable[IPAddress]) -> None:
         """Broadcast that this node holds these IPs, unless that is already known."""
-        if messages := self._sticky_table.take(addresses):
+        if messages := self.sticky_table.take(addresses):
             self._gossip.broadcast(messages)
             self._dirty.set()
 
     def _tick(self) -> None:
         """Run the timers of all state machines."""
         now = self._loop.time()
-        self._release(self._handover.tick(now))
-        self._defend(self._defense.handle(self._gossip.speakers, now))
-        if settled := self._sticky_table.settled(now):  # Claim only those for which this node is still preferred.
-            preferred = {one.addresses[0] for one in self._plan.decisions.values() if one.preferred == self._sticky_table.me}
+        self._release(self.handover.tick(now))
+        self._defend(self.defense.handle(self._gossip.speakers, now))
+        if settled := self.sticky_table.settled(now):  # Claim only those for which this node is still preferred.
+            preferred = {one.addresses[0] for one in self._plan.decisions.values() if one.preferred == self.sticky_table.me}
             self._claim_sticky([address for address in settled if address in preferred])
-        self._timer.no_later_than(self._handover.wake_at())
-        self._timer.no_later_than(self._sticky_table.wake_at())
+        self._timer.no_later_than(self.handover.wake_at())
+        self._timer.no_later_than(self.sticky_table.wake_at())

@@ -431,7 +431,7 @@ async def test_a_claim_of_the_new_owner_that_came_before_the_news_of_the_move_is
     stage.dirty.set()
     await until(lambda: not stage.ownership.owned(), "silence")
     assert stage.log.facts("address_handed_over")[0]["cause"] == "successorHeard"
-    assert stage.ownership._defense.wake_at() is None
+    assert stage.ownership.defense.wake_at() is None
     assert stage.reconciler.report()["plan"]["conflicts"] == {}
 
 
