@@ -21,6 +21,7 @@ from speaker.admission.runner import Admission
 from speaker.bgp.announcer import Announcer
 from speaker.decide import election
 from speaker.decide.backlog import Backlog
+from speaker.decide.health import NodeHealth
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.reason import Reason
 from speaker.decide.world import Speakers, World
@@ -184,7 +185,9 @@ class Reconciler:
                 touched.update(address for address in before.addresses if address in self._ownership.handover)
                 if after is not None and after.winner is not None and after.winner != world.me:
                     successors |= {address: after.winner for address in before.addresses if address in after.addresses}
-                    patient.update(after.addresses if service and service.health_port and world.me in after.ranking else ())
+                    restarting = world.cluster.health.get(after.winner, NodeHealth()).stand_in is not None
+                    if service and service.health_port and world.me in after.ranking and not restarting:
+                        patient.update(after.addresses)
         self._ownership.observe_speakers(speakers)
         if speakers.died:
             self._record_takeovers(changed, speakers.died)

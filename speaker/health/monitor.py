@@ -62,7 +62,7 @@ class HealthMonitor:
         """Check, probe and stand in, and exchange the results through memberlist."""
         self.source = self._exchange = HealthExchange(self._observer.world.me, membership, dirty)
         self._checks = HealthChecker(self._exchange, self._observer, links, dirty)
-        self._restarts = StandIns(self._exchange, hosts, plan, lambda: self._observer.world, self._metrics)
+        self._restarts = StandIns(self._exchange, hosts, plan, self._observer, self._metrics)
         self._restarts.enabled = stand_in
         # Joining with a fault that is about to end, or without one that is about to begin, would move this node's IPs.
         membership.prerequisites += [self._checks.proxy_known, self._checks.carrier_known]

@@ -49,7 +49,7 @@ class ProxyArp:
     def __init__(self, node: NodeName, request: StandInRequest, links: Sequence[Link], counters: Counters, log: Logger) -> None:
         self.node = node
         self._announced = request.services
-        self._owned = self._withheld = frozenset[IPAddress]()
+        self._owned = self._withheld = self._in_use = frozenset[IPAddress]()
         self._plan = Plan()
         gateways = (*map(ip_address, request.gateways), *(one for link in links for one in link.gateways))
         local = {one.name: link for one in request.interfaces if (link := _same_segment(one, links))}
@@ -69,12 +69,11 @@ class ProxyArp:
         )
         self._engine = Engine(counters, log, lambda name, protocol: _OwnSource(local[name], protocol), on_claim=lambda _: None)
 
-    def start(self, decisions: Mapping[ServiceKey, Decision], world: World) -> None:
-        """Begin to answer, without gratuitous ARP: nothing has moved. Raises CannotAnswerError."""
+    def start(self, decisions: Mapping[ServiceKey, Decision], world: World, in_use: Iterable[IPAddress]) -> None:
+        """Begin to answer, without gratuitous ARP: nothing has moved. IPs `in_use` need no conflict detection. Raises CannotAnswerError."""
         self._owned = frozenset(ip for key, one in decisions.items() if key in self._announced for ip in one.addresses)
-        self._withheld = (
-            frozenset(ip for one in decisions.values() if one.winner == self.node for ip in one.addresses) - self._owned
-        )
+        won = frozenset(ip for one in decisions.values() if one.winner == self.node for ip in one.addresses)
+        self._withheld, self._in_use = won - self._owned, self._owned.union(in_use)
         self.follow(decisions.items(), world)
         self._engine.stop_announcing(self._engine.owned())
         self._engine.set_links(self._links)
@@ -104,7 +103,7 @@ class ProxyArp:
     def _facts(self, address: IPAddress, world: World) -> Facts:
         """Only the node's own speaker can clear an IP that needs conflict detection, or one that it had won but did not announce."""
         pool = world.cluster.config.pool_of((address,))
-        unchecked = address in self._withheld or (address not in self._owned and (pool is None or pool.conflict_detection))
+        unchecked = address in self._withheld or (address not in self._in_use and (pool is None or pool.conflict_detection))
         return Facts(conflict_probe=None if unchecked else b"")
 
     def close(self) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
@@ -22,6 +23,8 @@ from speaker.failover.hosts import Hosts
 from speaker.health.exchange import HealthExchange
 from speaker.health.messages import Interface, Message, StandInRejected, StandInRequest
 from speaker.health.proxy_arp import CannotAnswerError, ProxyArp
+from speaker.inputs.conditions import never_announced
+from speaker.inputs.observe import Observer
 from speaker.layer2.responder.engine import Counters
 from telemetry.log import get_logger
 
@@ -58,13 +61,11 @@ def _steady_links(world: World) -> tuple[Link, ...]:
 class StandIns:
     """Finds a stand-in for this node, and stands in for one other node at a time."""
 
-    def __init__(
-        self, exchange: HealthExchange, hosts: Hosts, plan: Plan, world: Callable[[], World], counters: Counters
-    ) -> None:
+    def __init__(self, exchange: HealthExchange, hosts: Hosts, plan: Plan, observer: Observer, counters: Counters) -> None:
         self._exchange = exchange
         self._hosts = hosts
         self._plan = plan
-        self._world = world
+        self._observer = observer
         self._counters = counters
         self._log = get_logger("health")
         self.enabled = True
@@ -82,7 +83,7 @@ class StandIns:
     async def find_stand_in(self) -> bool:
         """Return whether a peer now answers for this node, so that this speaker may stop without handing its IPs over."""
         self._stopping = True
-        world = self._world()
+        world = self._observer.world
         health = world.cluster.health
         if not health or world.join_wait or any(one.check is Check.NODE_DRAINING for one in health[world.me].faults):
             return False
@@ -133,7 +134,7 @@ class StandIns:
                 self._exchange.send(sender, StandInRejected())
 
     def _begin(self, node: NodeName, request: StandInRequest) -> None:
-        world, last = self._world(), self._exchange.reports.get(node)
+        world, last = self._observer.world, self._exchange.reports.get(node)
         if (
             not self.enabled
             or self._stopping
@@ -149,8 +150,10 @@ class StandIns:
         self._ends_at = asyncio.get_running_loop().time() + STAND_IN_MAX_S
         self._began.set()
         self._log.info("restart_hold_started", node=node)
+        conditions = self._observer.stores.conditions
+        announced = (one for one in world.services.values() if not never_announced(conditions(one.key), time.time()))
         try:
-            self._proxy.start(self._plan.decisions, world)
+            self._proxy.start(self._plan.decisions, world, in_use=[ip for one in announced for ip in one.addresses])
         except CannotAnswerError as error:
             self._end(str(error))
         else:
@@ -165,7 +168,7 @@ class StandIns:
         """Apply changed decisions to the IPs that this node answers for as a stand-in."""
         if self._proxy is not None:
             try:
-                self._proxy.follow(changed, self._world())
+                self._proxy.follow(changed, self._observer.world)
             except CannotAnswerError as error:
                 self._end(str(error))
 
@@ -191,7 +194,7 @@ class StandIns:
             self._exchange.membership.repeat_meta()
 
     async def _watch(self, proxy: ProxyArp, host: Member) -> str:
-        cluster = self._world().cluster
+        cluster = self._observer.world.cluster
         addresses = cluster.health[proxy.node].addresses if proxy.node in cluster.health else ()
         further = [one.ip for one in addresses if one.ip != host.address and has_pool(one.network, cluster.config)]
         main, *others = self._hosts.follow(host, [host.address, *further])
