@@ -41,7 +41,6 @@ class ActiveNeighbors:
         self.blocked: frozenset[NeighborKey] = frozenset()
         """The sessions that BFD blocks."""
         self._present: frozenset[NeighborKey] = frozenset()
-        self.redials = 0
 
     @property
     def neighbors(self) -> tuple[Neighbor, ...]:
@@ -98,6 +97,5 @@ class ActiveNeighbors:
         for entry in self._entries.values():
             redial_at = entry.redial_at
             if redial_at is not None and redial_at <= now:
-                self.redials += 1
                 entry.excluded = True
         self._restore(now)

@@ -20,11 +20,6 @@ BGP = "bgp"
 FAILOVER_BUCKETS_S = (0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.3, 0.5, 0.7, 1.0, 1.5, 2.5, 5.0, 10.0)
 
 
-def new_registry() -> CollectorRegistry:
-    """Return an empty registry."""
-    return CollectorRegistry()
-
-
 class PlainCounter(Collector):
     """A counter with at most one label, exposed without the `_total` suffix."""
 
@@ -38,10 +33,6 @@ class PlainCounter(Collector):
     def increase(self, value: str = "", by: int = 1) -> None:
         """Increase the count of a label value."""
         self._values[value] = self._values.get(value, 0) + by
-
-    def value(self, value: str = "") -> int:
-        """Return the count of a label value."""
-        return self._values.get(value, 0)
 
     def describe(self) -> Iterable[Metric]:
         """Return the name, for the registry's duplicate check."""

@@ -259,11 +259,6 @@ class StatusReporter:
             str(key): one for key, one in self._writer.pending().items()
         }
 
-    @property
-    def is_idle(self) -> bool:
-        """Return whether everything is written and cleaned up, as far as this speaker knows."""
-        return not (self._pending or self._taken_over or self._writer.pending())
-
     def _count_failure(self, _: str, __: KubeError, ___: float) -> None:
         self._metrics.update_errors.increase()
 

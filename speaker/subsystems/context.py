@@ -6,11 +6,13 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 
+from prometheus_client import CollectorRegistry
+
 from kube.client import KubeClient
 from kube.error_isolation import Failures
 from speaker.decide.plan import Plan
 from speaker.layer2.host.links import LinkWatch
-from speaker.reporting.metrics import Metrics, new_registry
+from speaker.reporting.metrics import Metrics
 from speaker.settings import Settings
 from telemetry.log import get_logger
 
@@ -27,7 +29,7 @@ class Context:
         self.client = client
         self.namespace = namespace
         self.log = get_logger("speaker")
-        self.registry = new_registry()
+        self.registry = CollectorRegistry()
         self.metrics = Metrics(self.registry, self.me)
         self.failures = Failures(self.log)
         self.dirty = asyncio.Event()

@@ -34,9 +34,8 @@ def find(
 ) -> list[BoundIP]:
     """Return the IPs that the kernel replies for. With `any_interface` (arp_ignore 0) it does so for IPv4 on lo or a dummy too."""
     node = world.cluster.nodes.get(world.me)
-    own = (
-        () if node is None else node.addresses
-    )  # A pool of exactly a Node's IP is deliberate, and only that node announces it.
+    # A pool of exactly a Node's IP is deliberate, and only that node announces it.
+    own = () if node is None else node.addresses
     on_the_wire = {link.name for link in world.links if link.broadcast and not link.noarp}
     replied_for = {
         one.ip: name

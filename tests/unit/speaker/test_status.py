@@ -114,13 +114,18 @@ class Node:
             log=self.log,
         )
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether everything is written and cleaned up, as far as the speaker knows."""
+        return not (self.reporter.pending() or self.reporter._taken_over)
+
     async def idle(self) -> None:
         """Whether all writes are done and visible in the watch; a write in flight no longer counts as pending."""
 
         def so() -> bool:
             views = self.own.snapshot().values()
             shown = {service_of(view): {"interfaces": []} | (view.document.get("status") or {}) for view in views}
-            return self.own.synced and self.reporter.is_idle and shown == self.reporter._desired
+            return self.own.synced and self.is_idle and shown == self.reporter._desired
 
         await until(so, "idle")
 
@@ -156,7 +161,7 @@ async def test_an_announcement_costs_one_create_and_one_status_write(cluster: Cl
         node.reporter.plan_complete()
         node.reporter.changed(WEB, None, announcing("eth0"))
         await node.idle()
-        await until(lambda: node.own.snapshot() and node.reporter.is_idle, "the watch shows it")
+        await until(lambda: node.own.snapshot() and node.is_idle, "the watch shows it")
         (made,) = await cluster.statuses()
         assert made.metadata.name.startswith("l2-")
         assert made.document["status"] == STATUS
@@ -315,7 +320,7 @@ async def test_what_cannot_be_written_is_said_counted_and_tried_again(cluster: C
         node.reporter.plan_complete()
         node.reporter.changed(WEB, None, announcing("eth0"))
         await until(lambda: "status_not_written" in node.log.events(), "a warning")
-        assert node.metrics.update_errors.value() >= 1
+        assert node.metrics.update_errors._values[""] >= 1
         assert node.reporter.pending()[WEB]["state"] == "waiting to retry"
 
 

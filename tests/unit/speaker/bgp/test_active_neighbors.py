@@ -77,7 +77,6 @@ def test_a_session_that_does_not_come_up_is_dialled_anew_every_connect_time() ->
     assert made.wake_at() is None
     made.set_session_state(KEY, up=False, now=20.0)
     assert made.wake_at() == 25.0
-    assert made.redials == 2
 
 
 def test_a_neighbor_that_is_no_longer_wanted_is_forgotten() -> None:

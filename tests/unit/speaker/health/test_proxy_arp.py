@@ -3,11 +3,12 @@
 from contextlib import closing, nullcontext
 
 import pytest
+from prometheus_client import CollectorRegistry
 
 from speaker.decide.plan import decide
 from speaker.health.messages import Interface, StandInRequest
 from speaker.health.proxy_arp import CannotAnswerError, ProxyArp
-from speaker.reporting.metrics import Metrics, new_registry
+from speaker.reporting.metrics import Metrics
 from tests.builders_speaker import OTHER_MAC, a_service, a_world
 from tests.unit.speaker.health.builders import LINK, SUBNET
 from tests.wires import Lines
@@ -18,6 +19,6 @@ async def test_a_stand_in_needs_only_the_longest_prefix_that_contains_an_ip(othe
     world = a_world("a b", service := a_service(), members="b")
     interfaces = (Interface("eth0", OTHER_MAC, (SUBNET,), ()), Interface("tap0", OTHER_MAC, (other,), ()))
     request = StandInRequest(interfaces, frozenset({service.key}))
-    proxy = ProxyArp("b", request, [LINK], Metrics(new_registry(), "a"), Lines())
+    proxy = ProxyArp("b", request, [LINK], Metrics(CollectorRegistry(), "a"), Lines())
     with closing(proxy), nullcontext() if answers else pytest.raises(CannotAnswerError):
         proxy.follow([(service.key, decide(service, world))], world)

@@ -64,7 +64,7 @@ async def test_the_first_announcement_is_on_the_wire_when_own_returns(bench: Ben
     bench.engine.own({VIP: frozenset({ETH0})})
     assert bench.wires.open["eth0"].said() == ANNOUNCED
     assert bench.log.facts("first_garp_sent") == [{"address": str(VIP), "interface": "eth0"}]
-    assert bench.metrics._gratuitous.value(str(VIP)) == 2
+    assert bench.metrics._gratuitous._values[str(VIP)] == 2
 
 
 async def test_only_owned_addresses_pass_the_filter(bench: Bench) -> None:
@@ -82,7 +82,7 @@ async def test_a_question_is_answered(bench: Bench) -> None:
     wire.deliver(a_request())
     await until(lambda: wire.sent, "an answer")
     assert wire.said() == [(2, str(VIP))]
-    assert bench.metrics._received.value(str(VIP)) == bench.metrics._responses.value(str(VIP)) == 1
+    assert bench.metrics._received._values[str(VIP)] == bench.metrics._responses._values[str(VIP)] == 1
 
 
 async def test_what_is_no_question_is_not_answered(bench: Bench) -> None:
@@ -243,7 +243,7 @@ async def test_a_solicitation_is_answered(bench: Bench) -> None:
     wire.deliver(solicitation())
     await until(lambda: wire.sent, "an answer")
     assert wire.advertised() == [("fe80::aa", str(VIP6), 1, 0)]
-    assert bench.metrics._received.value(str(VIP6)) == bench.metrics._responses.value(str(VIP6)) == 1
+    assert bench.metrics._received._values[str(VIP6)] == bench.metrics._responses._values[str(VIP6)] == 1
 
 
 async def test_a_link_local_address_opens_and_closes_the_second_socket_alone(bench: Bench) -> None:

@@ -10,6 +10,7 @@ from ipaddress import IPv4Address
 from itertools import groupby
 
 import pytest
+from prometheus_client import CollectorRegistry
 from pyroute2.netlink.rtnl.marshal import MarshalRtnl
 from scapy.layers.l2 import Ether
 
@@ -19,7 +20,7 @@ from speaker.decide.world import Link
 from speaker.layer2.host.links import apply_message
 from speaker.layer2.packets.sockets import Protocol
 from speaker.layer2.responder.engine import Engine
-from speaker.reporting.metrics import Metrics, new_registry
+from speaker.reporting.metrics import Metrics
 from tests.recorded.netlink import messages
 from tests.wires import Lines, RecordingWire
 
@@ -77,7 +78,7 @@ async def test_announcements_follow_an_interface_that_changes() -> None:
         return Wire(name, protocol)
 
     names = frozenset(link.name for links in history() for link in links.values())
-    engine = Engine(Metrics(new_registry(), NodeName("a")), Lines(), a_wire, on_claim=lambda _: None)
+    engine = Engine(Metrics(CollectorRegistry(), NodeName("a")), Lines(), a_wire, on_claim=lambda _: None)
     engine.own({address: names})
     for links in history():
         engine.set_links(tuple(links.values()))
