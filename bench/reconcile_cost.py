@@ -25,7 +25,7 @@ from kube.store import Store
 from speaker.decide import election
 from speaker.decide.backlog import Backlog, Changes
 from speaker.decide.plan import Plan, decide
-from speaker.decide.world import Link
+from speaker.decide.world import Link, Speakers
 from speaker.inputs import cache_transform
 from speaker.inputs.observe import Observer
 from speaker.inputs.stores import (
@@ -118,7 +118,7 @@ class Speaker:
 
     def observe(self) -> Changes:
         """Observe the changes, as the reconcile loop does."""
-        changes = self.observer.observe(members=self.members, all_ours=True, join_wait="", links=self.links)
+        changes = self.observer.observe(Speakers(self.members, all_ours=True), links=self.links)
         world = self.observer.world
         self.backlog.add(changes, self.plan.decisions, world.services, world.me)
         return changes

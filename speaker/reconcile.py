@@ -130,15 +130,11 @@ class Reconciler:
             if not speakers.carrier:  # They would be announced when carrier returns, although they may have a new holder.
                 owned_at_isolation = owned_at_isolation.difference(self._ownership.sticky_table.holders)
         changes = self._observer.observe(
-            members=speakers.members,
-            all_ours=speakers.all_ours,
-            join_wait=speakers.join_wait,
+            speakers,
             links=self._links.links,
             socket_errors=self._ownership.unusable_links(),
-            isolation=speakers.isolation,
             owned_at_isolation=owned_at_isolation,
             holders=self._ownership.sticky_table.holders,
-            health=speakers.health,
         )
         world = self._observer.world
         changes = replace(changes, services=changes.services | self._admission.sync(world, speakers))

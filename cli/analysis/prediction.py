@@ -40,7 +40,7 @@ from kube.error_isolation import Failures
 from kube.objects import RawObject
 from speaker.decide import plan
 from speaker.decide.plan import Decision
-from speaker.decide.world import World
+from speaker.decide.world import Speakers, World
 from speaker.inputs.observe import Observer
 from speaker.inputs.stores import (
     Stores,
@@ -181,10 +181,7 @@ class ElectionSimulator:
         stores.advertisements.replace(facts.objects_of("L2Advertisement") or (), config_fingerprint)
         health = node_health.health(facts)
         self._observer.observe(
-            members=frozenset(health) or members(facts),
-            health=health,
-            all_ours=all_ours(facts),
-            join_wait="",
+            Speakers(frozenset(health) or members(facts), all_ours(facts), health=health),
             links=(),
             holders=holders(facts),
         )

@@ -40,9 +40,8 @@ from kube.objects import ObjectKey
 from kube.store import Store
 from speaker.decide import affected, interfaces, penalties
 from speaker.decide.backlog import Changes
-from speaker.decide.health import IGNORED, Health
 from speaker.decide.shares import DIRECT_RETURN
-from speaker.decide.world import NO_LABELS, NO_WEIGHTS, Cluster, Link, Node, Service, TrafficPolicy, World
+from speaker.decide.world import NO_LABELS, NO_WEIGHTS, Cluster, Link, Node, Service, Speakers, TrafficPolicy, World
 from speaker.inputs.stores import (
     COMMUNITIES,
     COMMUNITIES_MAX,
@@ -99,23 +98,19 @@ class Observer:
 
     def observe(
         self,
+        speakers: Speakers,
         *,
-        members: frozenset[NodeName] | None,
-        all_ours: bool = False,
-        join_wait: str,
         links: Sequence[Link],
         socket_errors: Mapping[InterfaceName, str] = MappingProxyType({}),
-        isolation: str = "",
         owned_at_isolation: frozenset[IPAddress] = frozenset(),
         holders: Mapping[IPAddress, NodeName] = MappingProxyType({}),
-        health: Health = IGNORED,
     ) -> Changes:
         """Update `world` and return what changed. Call it only after all stores have synced.
 
-        `socket_errors` has the error of each unusable interface. For the other arguments see World and Cluster.
+        `socket_errors` has the error of each unusable interface. For the other arguments see World.
         """
         before, resync = self.world, self._resync
-        cluster = self._observe_cluster(before.cluster, members, health, all_ours=all_ours)
+        cluster = self._observe_cluster(before.cluster, speakers)
         count_endpoints = any(one.weighted for one in cluster.config.bgp_advertisements)
         services, sharers, changed = self._observe_services(before, count_endpoints=count_endpoints)
         if cluster is not before.cluster:  # Their routes depend on the members and on other nodes' BGP sessions.
@@ -131,8 +126,8 @@ class Observer:
                 self.links = interfaces.without_cni(self.links, cluster.config)
             current_links = tuple(replace(link, socket_error=socket_errors.get(link.name, "")) for link in self.links)
         own = (
-            join_wait != before.join_wait
-            or (isolation, owned_at_isolation) != (before.isolation, before.owned_at_isolation)
+            speakers.join_wait != before.join_wait
+            or (speakers.isolation, owned_at_isolation) != (before.isolation, before.owned_at_isolation)
             or current_links != before.links
         )
         self._resync = False
@@ -144,8 +139,8 @@ class Observer:
             services,
             sharers,
             current_links,
-            join_wait,
-            isolation,
+            speakers.join_wait,
+            speakers.isolation,
             owned_at_isolation,
             holders,
             self._excluded,
@@ -161,9 +156,7 @@ class Observer:
             return Changes(changed, nodes.lost, all_services, own)
         return Changes(changed, nodes.lost, all_services, own, nodes.touched, penalties.demoted(cluster))
 
-    def _observe_cluster(
-        self, before: Cluster, members: frozenset[NodeName] | None, health: Health, *, all_ours: bool
-    ) -> Cluster:
+    def _observe_cluster(self, before: Cluster, speakers: Speakers) -> Cluster:
         config, nodes = before.config, before.nodes
         sources: tuple[Store[Any], ...] = (
             self.stores.pools,
@@ -185,9 +178,9 @@ class Observer:
         if stale:
             nodes = self._nodes(before.nodes, stale)
         known = before.config, before.nodes, before.members, before.all_ours, before.health
-        if (config, nodes, members, all_ours, health) == known:
+        if (config, nodes, speakers.members, speakers.all_ours, speakers.health) == known:
             return before
-        return Cluster(config, nodes, members, before.honour_exclude_label, all_ours, health)
+        return Cluster(config, nodes, speakers.members, before.honour_exclude_label, speakers.all_ours, speakers.health)
 
     def _nodes(self, before: Mapping[NodeName, Node], stale: Collection[str]) -> Mapping[NodeName, Node]:
         """Return all Nodes with the `stale` ones converted again; one that cannot be converted keeps its previous version."""

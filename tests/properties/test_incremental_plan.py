@@ -14,6 +14,7 @@ from kube.resources import L2_ADVERTISEMENTS
 from speaker.decide.backlog import Backlog
 from speaker.decide.health import Check, Fault, NodeHealth
 from speaker.decide.plan import NAMED_MAX, decide
+from speaker.decide.world import Speakers
 from speaker.inputs.observe import Observer
 from speaker.inputs.stores import Stores
 from tests.builders_speaker import a_link
@@ -87,11 +88,8 @@ class Speaker:
 
     def reconcile(self) -> None:
         changes = self.observer.observe(
-            members=frozenset(self.health),
-            all_ours=True,
-            join_wait="",
+            Speakers(frozenset(self.health), all_ours=True, health=self.health),
             links=(a_link(),),
-            health=self.health,
             holders=self.holders,
         )
         world = self.observer.world

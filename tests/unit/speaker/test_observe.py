@@ -17,7 +17,7 @@ from kube.resources import L2_ADVERTISEMENTS, resource_of
 from kube.store import Store
 from speaker.decide import interfaces, plan
 from speaker.decide.backlog import Changes
-from speaker.decide.world import Node, TrafficPolicy
+from speaker.decide.world import Node, Speakers, TrafficPolicy
 from speaker.inputs.cache_transform import endpoint_slice
 from speaker.inputs.observe import Observer, node_of, service_of
 from speaker.inputs.stores import (
@@ -69,7 +69,7 @@ class ObserverHarness:
         self.put(self.stores.slices, *views, by=slice_fingerprint)
 
     def observe(self) -> Changes:
-        return self.observer.observe(members=self.members, join_wait=self.join_wait, links=self.links)
+        return self.observer.observe(Speakers(self.members, join_wait=self.join_wait), links=self.links)
 
 
 def test_the_kinds_that_are_not_listed_yet_are_named() -> None:
