@@ -87,9 +87,6 @@ class NoMembership:
 
     speakers: Final = Speakers()
 
-    def broadcast(self, messages: Sequence[bytes]) -> None:
-        """Do nothing: there are no listeners."""
-
 
 class Membership:
     """Runs the memberlist agent and tracks the other speakers.

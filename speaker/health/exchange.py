@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 
 import msgspec
@@ -49,10 +49,6 @@ class HealthExchange:
             all_ours = plain.all_ours or agreed_rules(health) > Rules.FIRST  # With fixed timings, members have no marker.
             self._speakers = replace(plain, members=frozenset(health), health=health, all_ours=all_ours) if health else plain
         return self._speakers
-
-    def broadcast(self, messages: Sequence[bytes]) -> None:
-        """Broadcast messages."""
-        self.membership.broadcast(messages)
 
     def others(self) -> Iterator[Report]:
         """Yield the reports of the other members."""

@@ -49,9 +49,6 @@ class ApiMembership:
         self._present: frozenset[NodeName] = frozenset()
         self._gone_until: dict[NodeName, float] = {}
 
-    def broadcast(self, messages: Sequence[bytes]) -> None:
-        """Do nothing: there are no listeners."""
-
     async def run(self, changed: asyncio.Event) -> None:
         """Keep `speakers` up to date. `changed` is set when Pods change."""
         loop = asyncio.get_running_loop()

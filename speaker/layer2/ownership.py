@@ -15,6 +15,7 @@ from typing import Protocol
 from config.model import InterfaceName, IPAddress, NodeName
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.world import Link, Speakers
+from speaker.gossip.membership import Membership
 from speaker.gossip.sticky import StickyTable
 from speaker.layer2.defense import Claim, ConflictReport, Defend, Defense, Effect, Lost
 from speaker.layer2.handover import AnnouncementReceived, Begin, Cancel, Cause, Handover, Release
@@ -32,10 +33,6 @@ class SpeakerSource(Protocol):
     @property
     def speakers(self) -> Speakers:
         """The current view."""
-        ...
-
-    def broadcast(self, messages: Sequence[bytes]) -> None:
-        """Send messages to all other speakers."""
         ...
 
 
@@ -65,8 +62,7 @@ class MoveListener(Protocol):
 class Ownership:
     """The IPs of this node. `plan` gives the interfaces of each; `dirty` is set to wake the reconcile loop.
 
-    `repeat_s` is the interval of periodic announcements; 0 disables them. `on_silent_successor` is called when a handover has
-    timed out: after a partition the successor may not know that this node has announced its IPs.
+    `repeat_s` is the interval of periodic announcements; 0 disables them. `memberlist` is None if it is disabled.
     """
 
     def __init__(
@@ -82,7 +78,7 @@ class Ownership:
         repeat_s: float = 0,
         moves: MoveListener | None = None,
         is_delayed: Callable[[IPAddress], bool] = lambda _: False,
-        on_silent_successor: Callable[[NodeName], None] = lambda _: None,
+        memberlist: Membership | None = None,
     ) -> None:
         self._plan = plan
         self._gossip = gossip
@@ -93,7 +89,7 @@ class Ownership:
         self._loop = asyncio.get_running_loop()
         self._engine = Engine(counters, log, open_socket, on_claim=self.on_claim, on_change=dirty.set, repeat_s=repeat_s)
         self.handover = Handover()
-        self._on_silent_successor = on_silent_successor
+        self._memberlist = memberlist
         self._moves = moves
         if moves is not None:
             self._engine.before_announcing, self._engine.is_held = moves.announcing, is_delayed
@@ -236,7 +232,8 @@ class Ownership:
                 waited_s=round(one.waited_s, 4),
             )
         for node in sorted({one.to for one in released if one.cause is Cause.SUCCESSOR_SILENT}):
-            self._on_silent_successor(node)
+            if self._memberlist is not None:  # After a partition, it may not know that this node has announced its IPs.
+                self._memberlist.send_info(node)
         if not self.handover:
             self._handed_over.set()
 
@@ -251,7 +248,8 @@ class Ownership:
     def _claim_sticky(self, addresses: Iterable[IPAddress]) -> None:
         """Broadcast that this node holds these IPs, unless that is already known."""
         if messages := self.sticky_table.take(addresses):
-            self._gossip.broadcast(messages)
+            if self._memberlist is not None:
+                self._memberlist.broadcast(messages)
             self._dirty.set()
 
     def _tick(self) -> None:

@@ -66,7 +66,7 @@ class Layer2Subsystem:
             repeat_s=context.settings.gratuitous_interval_s,
             moves=steering,
             is_delayed=self.admission.is_delayed,
-            on_silent_successor=membership.send_info,
+            memberlist=membership.memberlist,
         )
         self.direct_return = DirectReturn(
             context.plan, self.proxy_gate.ask, api.l2_status.warn, context.metrics.steering.shares

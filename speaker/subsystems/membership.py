@@ -10,7 +10,6 @@ from typing import Any, Final
 
 import msgspec
 
-from config.model import NodeName
 from kube import resources
 from kube.informer import Reflector
 from kube.store import Store
@@ -48,11 +47,6 @@ class MembershipSubsystem:
         self.hosts = self._new_hosts()
         self.health = self._new_health_monitor()
         self.source: SpeakerSource = self.health.source or self.memberlist or NoMembership()
-
-    def send_info(self, node: NodeName) -> None:
-        """Send this speaker's SpeakerInfo to another one, unless memberlist is disabled."""
-        if self.memberlist is not None:
-            self.memberlist.send_info(node)
 
     def _new_memberlist(self) -> Membership | None:
         context = self._context

@@ -76,7 +76,7 @@ class Stage:
         self.admission = Admission(
             plan, self.dirty, SplitBrainGuard(prober, self._recheck), self.conflicts, ProxyGate(ME, list, bool, self._recheck)
         )
-        self.ownership = Ownership(plan, self, self.sticky_table, metrics, self.log, self.dirty, self.wires)
+        self.ownership = Ownership(plan, self, self.sticky_table, metrics, self.log, self.dirty, self.wires, memberlist=self)
         self.recorder = EventRecorder(client, "metallb-speaker", ME)
         self.statuses: Store[RawObject] = Store()
         self.reporter = StatusReporter(
@@ -118,6 +118,9 @@ class Stage:
     def speakers(self) -> Speakers:
         """The memberlist snapshot."""
         return Speakers(self.members, True, self.join_wait, self.isolation, self.macs, self.died, self.healed_partitions)
+
+    def send_info(self, node: NodeName) -> None:
+        """No other speaker runs."""
 
     def broadcast(self, messages: Sequence[bytes]) -> None:
         self.told += messages
