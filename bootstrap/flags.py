@@ -252,7 +252,7 @@ def parse_or_exit(program: str, table: Sequence[Flag], arguments: Sequence[str],
 
 
 @contextmanager
-def exit_on_error(program: str, table: Sequence[Flag]) -> Iterator[None]:
+def exit_on_error(program: str, table: Sequence[Flag], operands: str = "") -> Iterator[None]:
     """Exit with status 0 after printing --help or --version, and with status 1 after printing a FlagError."""
     try:
         yield
@@ -260,7 +260,7 @@ def exit_on_error(program: str, table: Sequence[Flag]) -> Iterator[None]:
         sys.stdout.write(f"metallb-py {program} {VERSION}\n")
         raise SystemExit(0) from None
     except HelpRequested:
-        sys.stdout.write(usage(program, table))
+        sys.stdout.write(usage(program + operands, table))
         raise SystemExit(0) from None
     except FlagError as error:
         exit_with_error(program, error)

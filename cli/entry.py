@@ -1,5 +1,5 @@
 #!/usr/bin/python3 -IS
-"""The entry point of the image's containers: `metallb-py controller|speaker|bgp|lbctl` replaces itself with that program.
+"""The entry point of the image's containers: `metallb-py controller|speaker|bgp|api-ip|lbctl` replaces itself with that program.
 
 With flags only, as in MetalLB's manifests, the environment decides which daemon to run. Called under the name of a program
 (/speaker, lbctl), it runs that program. It imports next to nothing, because every container starts through it.
@@ -15,6 +15,7 @@ MODULES = {
     "controller": ("controller",),
     "speaker": ("speaker",),
     "bgp": ("speaker.spawner", "/run/bgp/exabgp", "/run/bgp/starter.sock"),
+    "api-ip": ("api_ip",),
     "lbctl": ("cli",),
 }
 """Program → its module and default arguments."""
@@ -25,6 +26,7 @@ USAGE = """usage: metallb-py PROGRAM [...]
   controller  allocate IPs to LoadBalancer Services
   speaker     announce those IPs, on every node
   bgp         run BGP and BFD for the speaker in the same Pod
+  api-ip      keep a highly available IP for the API server, on every control plane node
   lbctl       inspect and troubleshoot an installation
   --version   print the version
 

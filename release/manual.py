@@ -17,6 +17,7 @@ import yaml
 from prometheus_client import CollectorRegistry
 from prometheus_client.metrics_core import Metric
 
+from api_ip import settings as api_ip_settings
 from bootstrap.flags import Flag
 from cli.commands import SUBCOMMANDS, build_parser
 from cli.options import add_common_flags, add_connection_flags
@@ -107,7 +108,7 @@ def flags_page() -> str:
     heads = ("flag, variable", "default", "meaning")
     controller, speaker = list(rows(controller_settings.FLAGS)), list(rows(speaker_settings.FLAGS))
     return page(
-        "controller/settings.py and speaker/settings.py",
+        "the settings.py of controller, speaker and api_ip",
         "# Flags and environment variables",
         "",
         "Set them on the containers in `manifests/base`, or through [Helm values](helm-values.md); `extraArgs` and `extraEnv` take those without a value of their own.",
@@ -128,6 +129,12 @@ def flags_page() -> str:
         "## Speaker",
         "",
         *table(heads, (row for row in speaker if row not in controller)),
+        "",
+        "## api-ip",
+        "",
+        "They follow the IP in [`metallb-py api-ip IP`](../how-to/api-server-ip.md). An unknown flag is an error.",
+        "",
+        *table(heads, rows(api_ip_settings.FLAGS)),
         "",
         "## Without effect",
         "",

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-PACKAGES = ("config", "controller", "speaker", "memberlist", "kube", "telemetry", "bootstrap", "cli", "lab")
+PACKAGES = ("api_ip", "config", "controller", "speaker", "memberlist", "kube", "telemetry", "bootstrap", "cli", "lab")
 
 
 @pytest.mark.parametrize("name", PACKAGES)

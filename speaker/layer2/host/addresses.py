@@ -12,24 +12,26 @@ import errno
 import socket
 import struct
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from ipaddress import IPv4Interface, IPv6Interface
+from ipaddress import IPv4Interface, IPv6Interface, ip_address
 from typing import Final
 
 import msgspec
 
-from config.model import InterfaceAddress
+from config.model import InterfaceAddress, IPAddress
 from speaker.timer import Timer
 
 # linux/netlink.h, linux/rtnetlink.h and linux/if_addr.h.
 NLMSG_ERROR, NLMSG_DONE, RTM_NEWADDR, RTM_DELADDR, RTM_GETADDR = 2, 3, 20, 21, 22
 NLM_F_REQUEST, NLM_F_ACK, NLM_F_DUMP_INTR, NLM_F_DUMP = 0x1, 0x4, 0x10, 0x300
 RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR = 0x10, 0x100
-IFA_ADDRESS, IFA_LOCAL = 1, 2
+IFA_ADDRESS, IFA_LOCAL, IFA_RT_PRIORITY = 1, 2, 9
 IFA_F_TEMPORARY, IFA_F_DADFAILED, IFA_F_DEPRECATED, IFA_F_TENTATIVE = 0x01, 0x08, 0x20, 0x40
 _NLMSGHDR: Final = struct.Struct("=IHH8x")
 _IFADDRMSG: Final = struct.Struct("=BBBxI")
 _RTATTR: Final = struct.Struct("=HH")
 
+API_IP_METRIC: Final = struct.pack("=I", 6443)
+"""The metric with which `metallb-py api-ip` marks its address."""
 MESSAGES_PER_TURN: Final = 256
 """How many messages to handle before ARP replies and memberlist get their turn."""
 BATCH_S_PER_ADDRESS: Final = 1e-4
@@ -49,6 +51,8 @@ class AddressChange(msgspec.Struct, frozen=True):
     deprecated: bool
     temporary: bool
     """An IPv6 privacy address (RFC 8981), or a secondary IPv4 address."""
+    api_ip: bool = False
+    """Whether it is the API server's IP. That moves between nodes, so it is never usable as this node's address."""
 
 
 def split_messages(datagram: bytes) -> Iterator[tuple[int, int, bytes]]:
@@ -70,7 +74,9 @@ def read_change(kind: int, payload: bytes) -> AddressChange | None:
     if packed is None or family not in {socket.AF_INET, socket.AF_INET6}:
         return None
     usable = kind == RTM_NEWADDR and not flags & (IFA_F_TENTATIVE | IFA_F_DADFAILED)
-    return AddressChange(index, (packed, prefix_length), usable, bool(flags & IFA_F_DEPRECATED), bool(flags & IFA_F_TEMPORARY))
+    api_ip = prefix_length == 8 * len(packed) and attributes.get(IFA_RT_PRIORITY) == API_IP_METRIC
+    deprecated, temporary = bool(flags & IFA_F_DEPRECATED), bool(flags & IFA_F_TEMPORARY)
+    return AddressChange(index, (packed, prefix_length), usable and not api_ip, deprecated, temporary, api_ip)
 
 
 def read_attributes(data: bytes) -> dict[int, bytes]:
@@ -101,6 +107,8 @@ class AddressWatch:
     """Calls `publish` with all addresses and the deprecated ones among them, once they are known, and after changes."""
 
     def __init__(self, publish: Callable[[Addresses, frozenset[InterfaceAddress]], None]) -> None:
+        self.api_ips: frozenset[IPAddress] = frozenset()
+        """The API server's IPs that this node holds. They are not among the published addresses."""
         self._publish = publish
         self._known: dict[int, dict[tuple[bytes, int], tuple[AddressChange, InterfaceAddress]]] = {}
         self._timer = Timer(self._flush)
@@ -125,22 +133,26 @@ class AddressWatch:
             if not consistent:
                 return
             async for kind, _, payload in receive(notifications):
-                self._apply(read_change(kind, payload))
-                if self._timer.at is None:
+                if self._apply(kind, read_change(kind, payload)) and self._timer.at is None:
                     delay_s = BATCH_S_PER_ADDRESS * sum(map(len, self._known.values()))
                     self._timer.set(asyncio.get_running_loop().time() + delay_s)
 
     async def _list(self) -> bool:
         """Read all addresses; return False if they changed meanwhile, so that the kernel may have skipped some."""
-        self._known, consistent = {}, True
+        self._known, self.api_ips, consistent = {}, frozenset(), True
         async for kind, flags, payload in dump(RTM_GETADDR, bytes(_IFADDRMSG.size)):
             consistent &= not flags & NLM_F_DUMP_INTR
-            self._apply(read_change(kind, payload))
+            self._apply(kind, read_change(kind, payload))
         return consistent
 
-    def _apply(self, change: AddressChange | None) -> None:
+    def _apply(self, kind: int, change: AddressChange | None) -> bool:
+        """Return whether to publish. The API server's IP is renewed twice a second, which changes nothing."""
         if change is None:
-            return
+            return False
+        if change.api_ip:
+            before, ip = self.api_ips, {ip_address(change.address[0])}
+            self.api_ips = before | ip if kind == RTM_NEWADDR else before - ip
+            return self.api_ips != before
         known = self._known.setdefault(change.index, {})
         if change.usable:
             known[change.address] = change, (IPv4Interface if len(change.address[0]) == 4 else IPv6Interface)(change.address)
@@ -148,6 +160,7 @@ class AddressWatch:
             known.pop(change.address, None)
             if not known:
                 del self._known[change.index]
+        return True
 
     def _flush(self) -> None:
         ranked = {

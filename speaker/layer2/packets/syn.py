@@ -51,12 +51,21 @@ def rst_frame(flow: Flow, sequence: int) -> bytes:
     return _frame(flow, sequence + 1 & 0xFFFFFFFF, _RST)
 
 
-def _frame(flow: Flow, sequence: int, flags: int) -> bytes:
+def syn_ack_segment(flow: Flow) -> bytes:
+    """Return a SYN-ACK that belongs to no handshake, without Ethernet and IP headers."""
+    return _segment(flow, 0, _SYN | _ACK)
+
+
+def _segment(flow: Flow, sequence: int, flags: int) -> bytes:
     ports = flow.source_port.to_bytes(2, "big") + flow.target_port.to_bytes(2, "big")
     head = ports + sequence.to_bytes(4, "big") + bytes(4) + bytes((0x50, flags)) + _WINDOW.to_bytes(2, "big")
     ends = flow.source.packed + flow.target.packed
     checksum = _checksum(ends + _TCP.to_bytes(2, "big") + (20).to_bytes(2, "big") + head + bytes(4))
-    segment = head + checksum + bytes(2)
+    return head + checksum + bytes(2)
+
+
+def _frame(flow: Flow, sequence: int, flags: int) -> bytes:
+    ends, segment = flow.source.packed + flow.target.packed, _segment(flow, sequence, flags)
     if flow.source.version == 4:
         begin = b"\x45\x00\x00\x28" + bytes(2) + b"\x40\x00" + bytes((_TTL, _TCP))
         packet = b"\x08\x00" + begin + _checksum(begin + ends) + ends + segment

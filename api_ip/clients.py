@@ -1,0 +1,70 @@
+"""Tracks which clients the holder lists in its heartbeats, and which ones its successor resets. Pure."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterable
+from ipaddress import ip_address
+from itertools import islice
+from math import inf
+from typing import Final
+
+from api_ip.election import INTERVAL_S
+from api_ip.heartbeat import Client
+from config.model import IPAddress
+
+MAX_CLIENTS: Final = 4096
+REMEMBER_S: Final = 60.0
+"""Longer than the holder needs to list MAX_CLIENTS."""
+RESETS_PER_INTERVAL: Final = 256
+ATTEMPTS: Final = 3
+
+
+class OwnClients:
+    """Takes turns among this node's clients, because a heartbeat is a single frame."""
+
+    def __init__(self) -> None:
+        self._listed_at: dict[Client, float] = {}
+
+    def next_page(self, now: float, connected: Iterable[Client], size: int) -> tuple[Client, ...]:
+        """Return the clients for a heartbeat: new ones first, then those that were listed longest ago."""
+        self._listed_at = {one: self._listed_at.get(one, -inf) for one in islice(connected, MAX_CLIENTS)}
+        page = tuple(sorted(self._listed_at, key=self._listed_at.__getitem__)[:size])
+        self._listed_at.update(dict.fromkeys(page, now))
+        return page
+
+
+class StrandedClients:
+    """The clients of other holders. Their lists are untrusted, so both memory and the rate of resets are bounded."""
+
+    def __init__(self) -> None:
+        self._queue: OrderedDict[Client, tuple[float, int]] = OrderedDict()  # Expiry and attempts left; the last goes first.
+        self._next_at = -inf
+
+    def remember(self, now: float, clients: Iterable[Client]) -> None:
+        """Take the clients from a heartbeat."""
+        for one in clients:
+            self._queue[one] = now + REMEMBER_S, ATTEMPTS
+            self._queue.move_to_end(one)
+        while len(self._queue) > MAX_CLIENTS:
+            self._queue.popitem(last=False)
+
+    def due(self, now: float) -> list[Client]:
+        """Return the clients that this node, as the holder, resets now."""
+        if now < self._next_at:
+            return []
+        self._next_at = now + INTERVAL_S
+        due = []
+        for _ in range(min(len(self._queue), RESETS_PER_INTERVAL)):
+            client, (expiry, attempts) = self._queue.popitem()
+            if now < expiry and is_remote_unicast(ip_address(client[:-2])):
+                due.append(client)
+                if attempts > 1:
+                    self._queue[client] = expiry, attempts - 1
+                    self._queue.move_to_end(client, last=False)
+        return due
+
+
+def is_remote_unicast(ip: IPAddress) -> bool:
+    """Return whether an IP can be one end of a connection between two hosts."""
+    return not (ip.is_multicast or ip.is_loopback or ip.is_unspecified or ip.is_link_local or ip.is_reserved)

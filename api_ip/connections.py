@@ -1,0 +1,62 @@
+"""Lists and aborts this node's TCP connections on the IP (sock_diag(7)), and resets those of a previous holder."""
+
+from __future__ import annotations
+
+import socket
+import struct
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import Final
+
+from api_ip import netlink
+from api_ip.heartbeat import Client
+from api_ip.interface import FAMILIES
+from config.model import IPAddress
+from speaker.layer2.packets.syn import Flow, syn_ack_segment
+
+# linux/sock_diag.h and linux/inet_diag.h.
+_NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, _SOCK_DESTROY = 4, 20, 21
+_ESTABLISHED, _SYN_SENT = 1 << 1, 1 << 2
+_REQUEST: Final = struct.Struct("=BBxxI48s")
+_MAPPED: Final = bytes(10) + b"\xff\xff"
+"""How an IPv4 address begins in an IPv6 socket, which is what the API server listens on."""
+
+
+def clients(ip: IPAddress, port: int) -> list[Client]:
+    """Return the clients that are connected to the IP and port, except this node's own."""
+    own = ip.packed
+    return [peer for _, _, peer in _sockets(ip, port, _ESTABLISHED) if peer[:-2] != own]
+
+
+def abort(ip: IPAddress) -> None:
+    """Abort every connection from or to the IP. That includes those of local clients, which no RST would reach after a move.
+
+    Raises:
+        OSError: the kernel lacks CONFIG_INET_DIAG_DESTROY.
+    """
+    for family, socket_id, _ in list(_sockets(ip, 0, _ESTABLISHED | _SYN_SENT)):
+        with suppress(FileNotFoundError):  # It has closed meanwhile.
+            netlink.request(_NETLINK_SOCK_DIAG, _SOCK_DESTROY, _REQUEST.pack(family, socket.IPPROTO_TCP, 0, socket_id))
+
+
+def reset(ip: IPAddress, port: int, stranded: Iterable[Client]) -> None:
+    """Send each client a SYN-ACK. It replies with an ACK (RFC 5961), which our kernel resets unless it has the connection."""
+    with socket.socket(FAMILIES[ip.version], socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_TCP) as raw:
+        raw.bind((str(ip), 0))
+        for client in stranded:
+            flow = Flow(b"", b"", ip, ip_address(client[:-2]), port, int.from_bytes(client[-2:]))
+            with suppress(OSError):  # There is no route to this client.
+                raw.sendto(syn_ack_segment(flow), (str(flow.target), 0))
+
+
+def _sockets(ip: IPAddress, port: int, states: int) -> Iterator[tuple[int, bytes, Client]]:
+    """Yield family, inet_diag_sockid and peer of the sockets that have the IP at either end, on a local port (0 is any)."""
+    size = len(ip.packed)
+    forms = {socket.AF_INET: ip.packed, socket.AF_INET6: _MAPPED + ip.packed} if size == 4 else {socket.AF_INET6: ip.packed}
+    for family, form in forms.items():
+        wanted = _REQUEST.pack(family, socket.IPPROTO_TCP, states, port.to_bytes(2))
+        for reply in netlink.dump(_NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, wanted):
+            socket_id = reply[4:52]  # Local and remote port, then local and remote address in 16 octets each.
+            if socket_id.startswith(form, 4) or socket_id.startswith(form, 20):
+                yield family, socket_id, socket_id[20 : 20 + len(form)][-size:] + socket_id[2:4]

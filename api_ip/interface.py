@@ -1,0 +1,130 @@
+"""Finds the interface for the IP, and binds the IP to it (rtnetlink(7)). Binding needs CAP_NET_ADMIN."""
+
+from __future__ import annotations
+
+import errno
+import socket
+import struct
+from ipaddress import ip_interface
+from typing import Final
+
+import msgspec
+
+from api_ip import netlink
+from config.model import IPAddress
+from speaker.layer2.host.addresses import (
+    API_IP_METRIC,
+    IFA_LOCAL,
+    IFA_RT_PRIORITY,
+    RTM_DELADDR,
+    RTM_GETADDR,
+    RTM_NEWADDR,
+    AddressChange,
+    attribute,
+    read_attributes,
+    read_change,
+)
+
+# linux/rtnetlink.h, linux/if_addr.h, linux/if_link.h, linux/if.h and linux/if_arp.h.
+_RTM_GETLINK, _NLM_F_REPLACE, _NLM_F_CREATE = 18, 0x100, 0x400
+_IFA_CACHEINFO, _IFA_FLAGS, _IFA_F_NODAD, _IFA_F_NOPREFIXROUTE = 6, 8, 0x2, 0x200
+_IFF_RUNNING, _IFF_NOARP, _ARPHRD_ETHER = 0x40, 0x80, 1
+_IFINFOMSG: Final = struct.Struct("=xxHiI4x")
+_IFLA_ADDRESS: Final = 1
+_LOOPBACK: Final = 1
+
+FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
+
+
+class Snapshot(msgspec.Struct, frozen=True):
+    """The state of the interface. `source` is one of the node's own addresses on it, packed."""
+
+    mac: bytes
+    carrier: bool
+    source: bytes | None
+    bound: bool
+    bound_first: bool
+    """Whether the IP is listed before all of the node's own addresses."""
+    bound_by_other_program: bool
+
+
+class Interface:
+    """The named interface, or else the one with the smallest subnet that contains the IP. Every method may raise OSError."""
+
+    def __init__(self, ip: IPAddress, name: str) -> None:
+        self._ip = ip
+        self.index = socket.if_nametoindex(name) if name else self._find()
+        self.name = socket.if_indextoname(self.index)
+
+    def snapshot(self) -> Snapshot:
+        """Read the current state."""
+        mac, carrier = _link(self.index)
+        if not mac:
+            raise OSError(f"{self.name} is not an Ethernet interface with ARP")
+        addresses = self._addresses(self.index)
+        same = [one for one in (*addresses, *self._addresses(_LOOPBACK)) if one.address[0] == self._ip.packed]
+        source = next((one.address[0] for one in addresses if one.usable and one not in same), None)
+        return Snapshot(
+            mac=mac,
+            carrier=carrier and (self._ip.version == 4 or source is not None),  # NDP needs a source address.
+            source=source,
+            bound=any(one.api_ip for one in same),
+            bound_first=source is not None and addresses[0] in same,
+            bound_by_other_program=not all(one.api_ip for one in same),
+        )
+
+    def bind(self, lifetime_s: int) -> None:
+        """Add the IP as a deprecated address, or renew its lifetime."""
+        flags = _IFA_F_NOPREFIXROUTE | (_IFA_F_NODAD if self._ip.version == 6 else 0)
+        message = (
+            self._message()
+            + attribute(_IFA_CACHEINFO, struct.pack("=II8x", 0, lifetime_s))
+            + attribute(_IFA_FLAGS, struct.pack("=I", flags))
+            + attribute(IFA_RT_PRIORITY, API_IP_METRIC)
+        )
+        netlink.request(socket.NETLINK_ROUTE, RTM_NEWADDR, message, _NLM_F_CREATE | _NLM_F_REPLACE)
+
+    def unbind(self) -> None:
+        """Remove the IP, unless it is gone already."""
+        try:
+            netlink.request(socket.NETLINK_ROUTE, RTM_DELADDR, self._message())
+        except OSError as error:
+            if error.errno != errno.EADDRNOTAVAIL:
+                raise
+
+    def _message(self) -> bytes:
+        header = struct.pack("=BBxxI", FAMILIES[self._ip.version], self._ip.max_prefixlen, self.index)
+        return header + attribute(IFA_LOCAL, self._ip.packed)
+
+    def _addresses(self, index: int = 0) -> list[AddressChange]:
+        """Return the addresses of the IP's family on one interface, or on all."""
+        replies = netlink.dump(socket.NETLINK_ROUTE, RTM_GETADDR, struct.pack("=B3xI", FAMILIES[self._ip.version], index))
+        return [one for data in replies if (one := read_change(RTM_NEWADDR, data)) and index in {0, one.index}]
+
+    def _find(self) -> int:
+        candidates = []
+        for one in self._addresses():
+            length = one.address[1]
+            if length < self._ip.max_prefixlen and self._ip in ip_interface(one.address).network:
+                mac, carrier = _link(one.index)
+                candidates += [(-length, not carrier, one.index)] if mac else []
+        if not candidates:
+            raise OSError(f"no Ethernet interface has a subnet that contains {self._ip}")
+        return min(candidates)[-1]
+
+
+def check_permission() -> None:
+    """Raise PermissionError without CAP_NET_ADMIN, so that a standby does not find out only when it is needed."""
+    try:
+        netlink.request(socket.NETLINK_ROUTE, RTM_NEWADDR, struct.pack("=B7x", socket.AF_INET))  # Invalid: it has no address.
+    except OSError as error:
+        if isinstance(error, PermissionError):
+            raise
+
+
+def _link(index: int) -> tuple[bytes, bool]:
+    """Return an interface's MAC address, which is empty unless it is Ethernet with ARP, and whether it has carrier."""
+    reply = netlink.request(socket.NETLINK_ROUTE, _RTM_GETLINK, _IFINFOMSG.pack(0, index, 0))
+    kind, _, flags = _IFINFOMSG.unpack_from(reply)
+    ethernet = kind == _ARPHRD_ETHER and not flags & _IFF_NOARP
+    return read_attributes(reply[_IFINFOMSG.size :])[_IFLA_ADDRESS] if ethernet else b"", bool(flags & _IFF_RUNNING)

@@ -1,0 +1,101 @@
+"""Checks /readyz of this node's API server over loopback.
+
+The connection is reused, because two TLS handshakes a second would cost more CPU than everything else. The server's certificate
+is not verified, so that the process needs no file of the cluster.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import ssl
+import time
+from http import HTTPStatus
+from pathlib import Path
+from typing import Final
+
+from api_ip.reporting import Reporter
+from api_ip.settings import Settings
+from config.api_ip import Problem
+
+RECONNECT_S: Final = 60.0
+"""A new connection picks up renewed credentials and certificates."""
+_ALIVE: Final = frozenset({HTTPStatus.OK, HTTPStatus.UNAUTHORIZED, HTTPStatus.TOO_MANY_REQUESTS})
+"""403 is missing because a starting API server answers with it."""
+_SAN_IP_TAG: Final = 0x87
+"""The DER tag of an iPAddress among a certificate's subject alternative names (RFC 5280 section 4.2.1.6)."""
+_FAILURES: Final = (OSError, EOFError, ValueError, asyncio.LimitOverrunError)
+
+
+class ReadinessCheck:
+    """A connection to the local API server."""
+
+    def __init__(self, settings: Settings, reporter: Reporter) -> None:
+        self._settings = settings
+        self._reporter = reporter
+        self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
+        self._connected_at = 0.0
+        self._authorization = b""
+
+    async def ready(self) -> bool:
+        """Check once, within the timeout, and report what is wrong."""
+        try:
+            async with asyncio.timeout(self._settings.timeout_s):
+                status = await self._status()
+        except _FAILURES as error:
+            self.close()
+            failure = "/readyz timed out" if isinstance(error, TimeoutError) else str(error) or type(error).__name__
+        else:
+            failure = "" if status in _ALIVE else f"/readyz answered {status}"
+            self._reporter.problem(Problem.UNAUTHORIZED, "/readyz answered 401" if status == HTTPStatus.UNAUTHORIZED else "")
+        self._reporter.problem(Problem.NOT_READY, failure)
+        self._reporter.status.api_server_ready = not failure
+        return not failure
+
+    def close(self) -> None:
+        """Close the connection, if there is one."""
+        if self._streams is not None:
+            self._streams[1].transport.abort()
+            self._streams = None
+
+    async def _status(self) -> int:
+        if self._streams is not None and time.monotonic() < self._connected_at + RECONNECT_S:
+            try:
+                return await self._request(*self._streams)
+            except _FAILURES:
+                pass  # A healthy server may close a connection too. Only a new one decides.
+        self.close()
+        ip = self._settings.ip
+        loopback = "127.0.0.1" if ip.version == 4 else "::1"
+        self._streams = await asyncio.open_connection(loopback, self._settings.api_port, ssl=self._load_credentials())
+        self._connected_at = time.monotonic()
+        if tls := self._streams[1].get_extra_info("ssl_object"):
+            named = bytes([_SAN_IP_TAG, len(ip.packed)]) + ip.packed in tls.getpeercert(binary_form=True)
+            self._reporter.problem(Problem.CERTIFICATE, "" if named else f"{ip} is not a subject alternative name")
+        return await self._request(*self._streams)
+
+    async def _request(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> int:
+        writer.write(
+            b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nUser-Agent: metallb-py-api-ip\r\n%b\r\n" % self._authorization
+        )
+        head = await reader.readuntil(b"\r\n\r\n")
+        if length := re.search(rb"(?i)\ncontent-length: *(\d{1,5})\r", head):
+            await reader.readexactly(int(length[1]))
+        else:
+            self.close()
+        return int(head.partition(b" ")[2][:3])
+
+    def _load_credentials(self) -> ssl.SSLContext:
+        """Read the token and the client certificate. If that fails the check is anonymous, which is better than none."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        settings, failure, self._authorization = self._settings, "", b""
+        try:
+            if settings.client_certificate:
+                context.load_cert_chain(settings.client_certificate, settings.client_key or None, password="")
+            if settings.token_file:
+                self._authorization = b"Authorization: Bearer %b\r\n" % b"".join(Path(settings.token_file).read_bytes().split())
+        except OSError as error:
+            failure = f"{', '.join(settings.files)}: {error.strerror}"
+        self._reporter.problem(Problem.CREDENTIALS, failure)
+        return context

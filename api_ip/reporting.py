@@ -1,0 +1,50 @@
+"""Keeps the process's status, logs its changes, and renders it as Prometheus metrics."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from config.api_ip import ADVICE, Problem, Status
+from telemetry.log_protocol import Logger
+
+PREFIX: Final = "metallb_api_ip_"
+
+
+class Reporter:
+    """The status, and the log of its changes."""
+
+    def __init__(self, ip: str, log: Logger) -> None:
+        self.status = Status(ip)
+        self._log = log
+
+    def problem(self, problem: Problem, detail: str) -> None:
+        """Set a problem, or clear it if `detail` is empty. Only its beginning and its end are logged."""
+        if detail:
+            if problem not in self.status.problems:
+                self._log.warning(problem.value, detail=detail, advice=ADVICE[problem])
+            self.status.problems[problem.value] = detail
+        elif self.status.problems.pop(problem, None):
+            self._log.info("problem_resolved", problem=problem.value)
+
+    def holder(self, reason: str, *, holding: bool) -> None:
+        """Record whether this node holds the IP."""
+        status = self.status
+        if holding != status.holder:
+            status.holder, status.reason = holding, reason
+            status.claims += holding
+            self._log.info("ip_claimed" if holding else "ip_released", ip=status.ip, interface=status.interface, reason=reason)
+
+
+def metrics(status: Status) -> str:
+    """Return the metrics in Prometheus' text format."""
+    problems = {f',problem="{one}"': one in status.problems for one in Problem}
+    lines = []
+    for name, kind, meaning, samples in (
+        ("holder", "gauge", "1 if this node holds the IP.", {"": status.holder}),
+        ("problem", "gauge", "1 while this node has the problem.", problems),
+        ("claims_total", "counter", "Times that this process claimed or adopted the IP.", {"": status.claims}),
+        ("resets_total", "counter", "Packets sent to reset a previous holder's connections.", {"": status.resets}),
+    ):
+        lines += [f"# HELP {PREFIX}{name} {meaning}", f"# TYPE {PREFIX}{name} {kind}"]
+        lines += [f'{PREFIX}{name}{{ip="{status.ip}"{labels}}} {value:d}' for labels, value in samples.items()]
+    return "\n".join(lines) + "\n"

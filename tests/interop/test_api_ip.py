@@ -1,0 +1,161 @@
+"""`metallb-py api-ip` against the kernel: addresses, ARP and NDP, and TCP resets."""
+
+import json
+import socket
+import subprocess
+import sys
+from contextlib import ExitStack, closing
+
+import pytest
+from prometheus_client.parser import text_string_to_metric_families
+
+from api_ip import heartbeat
+from api_ip.server import MAX_CONNECTIONS
+from api_ip.settings import HEALTH_PORTS
+from lab.api_ip.segment import built
+from lab.network import netns
+from lab.network.setns import inside
+from lab.network.topology import API_PORT, CLIENT
+from lab.waiting import TIMEOUT_S, wait_for
+from tests.interop.readyz_server import ReadyzServer
+
+pytestmark = pytest.mark.needs("root", "ip")
+both_families = pytest.mark.parametrize("lan", [4, 6], indirect=True)
+
+
+@pytest.fixture
+def lan(request, tmp_path):
+    with built(tmp_path, getattr(request, "param", 4)) as segment:
+        yield segment
+
+
+@pytest.fixture
+def servers(lan):
+    with ExitStack() as stack:
+        yield {node: stack.enter_context(closing(ReadyzServer(lan.topology.netns(node), str(lan.ip)))) for node in lan.nodes}
+
+
+def wait_holder(lan, node):
+    wait_for(lambda: lan.holder() == node, f"{node} to be the only holder")
+
+
+def wait_checks(server, count):
+    """Let the process's own time pass: it checks twice a second."""
+    target = server.requests + count
+    wait_for(lambda: server.requests >= target)
+
+
+def problems(lan, node):
+    return json.loads(wait_for(lambda: lan.get(node, "/status"), retry=OSError))["problems"]
+
+
+def start_two(lan, servers):
+    first, second, _ = lan.nodes
+    lan.start_api_ip(first)
+    wait_holder(lan, first)
+    lan.start_api_ip(second)
+    wait_checks(servers[second], 4)
+    return first, second
+
+
+def idle_client(lan, host):
+    return lan.connect(host, str(lan.ip), API_PORT, TIMEOUT_S)
+
+
+@both_families
+def test_the_ip_follows_readiness_and_power_and_idle_clients_learn_of_it(lan, servers):
+    first, second = start_two(lan, servers)
+    with idle_client(lan, CLIENT) as remote, idle_client(lan, first) as local:
+        servers[first].status = 500
+        wait_holder(lan, second)
+        for client in (remote, local):
+            with pytest.raises(ConnectionError):
+                client.recv(1)
+    servers[first].status = 200
+    with idle_client(lan, CLIENT) as remote, idle_client(lan, first) as on_successor:
+        wait_checks(servers[second], 4)
+        lan.power_off(second)
+        wait_holder(lan, first)
+        for client in (remote, on_successor):
+            with pytest.raises(ConnectionError):
+                client.recv(1)
+    neighbor = lan.topology.client.ip if lan.ip.version == 4 else lan.topology.client.ip6
+    assert f"src {lan.ip} " not in lan.run(first, f"ip route get {neighbor}")
+
+
+def test_sigterm_hands_the_ip_over_and_the_last_node_keeps_it_for_its_next_process(lan, servers):
+    first, second = start_two(lan, servers)
+    for node in (first, second):
+        lan.processes[node, "api-ip"].terminate()
+        assert lan.processes[node, "api-ip"].wait(TIMEOUT_S) == 0
+        wait_holder(lan, second)
+    lan.start_api_ip(second)
+    wait_for(lambda: len(lan.events(second, "ip_claimed")) == 2)
+    assert [one["reason"] for one in lan.events(second, "ip_claimed")] == ["holderOffered", "adoptedAfterRestart"]
+
+
+@both_families
+def test_an_ip_that_another_program_has_is_taken_only_when_that_gives_it_up(lan, servers):
+    first, second, _ = lan.nodes
+    lan.run(first, f"ip address add {lan.ip} dev eth0")
+    for node in (first, second):
+        lan.start_api_ip(node)
+    wait_checks(servers[second], 12)
+    assert wait_for(lambda: problems(lan, first)) == {"foreign_host_has_ip": "another program on this node"}
+    assert wait_for(lambda: problems(lan, second)) == {"foreign_host_has_ip": lan.topology.node(first).mac}
+    assert lan.events(first, "ip_claimed") == lan.events(second, "ip_claimed") == []
+    lan.run(first, f"ip address flush to {lan.ip}")
+    wait_for(lan.holder)
+
+
+@pytest.mark.usefixtures("servers")
+def test_it_waits_for_the_nodes_address_and_stays_behind_it(lan):
+    node = lan.topology.nodes[0]
+    lan.run(node.name, f"ip address del {node.address} dev eth0")
+    lan.start_api_ip(node.name)
+    wait_for(lambda: "interface_unusable" in problems(lan, node.name))
+    lan.run(node.name, f"ip address add {node.address} dev eth0")
+    wait_holder(lan, node.name)
+    for verb in ("del", "add"):
+        lan.run(node.name, f"ip address {verb} {node.address} dev eth0")
+    wait_for(lambda: f"{node.address} {lan.ip}/32" in lan.run(node.name, "ip -4 -brief address show dev eth0"))
+
+
+def test_missing_credentials_and_a_wrong_certificate_are_reported_once(lan, tmp_path):
+    node, token = lan.nodes[0], tmp_path / "token"
+    expected = {"readiness_unknown", "certificate_lacks_ip", "credentials_unreadable"}
+    with closing(ReadyzServer(lan.topology.netns(node), "192.0.2.1")) as server:
+        server.token = b"Authorization: Bearer opensesame\r\n"
+        lan.start_api_ip(node, f"--token-file={token}")
+        wait_checks(server, 3)
+        assert [len(lan.events(node, one)) for one in expected] == [1, 1, 1]
+        families = {one.name: one.samples for one in text_string_to_metric_families(lan.get(node, "/metrics"))}
+        assert {one.labels["problem"] for one in families["metallb_api_ip_problem"] if one.value} == expected
+        lan.kill(node)
+        token.write_text("opensesame\n")
+        lan.start_api_ip(node, f"--token-file={token}")
+        wait_for(lambda: lan.get(node, "/readyz") == "ok\n", retry=OSError)
+        assert set(problems(lan, node)) == {"certificate_lacks_ip"}
+
+
+def test_malformed_frames_and_idle_http_clients_do_no_harm(lan, servers):
+    first, second = start_two(lan, servers)
+    with ExitStack() as stack:
+        with inside(lan.topology.netns(CLIENT)):
+            sender = stack.enter_context(socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM))
+        for size in range(1400):
+            sender.sendto(heartbeat.prefix(lan.ip) + b"\xff" * size, ("eth0", heartbeat.ETHERTYPE, 0, 0, b"\xff" * 6))
+        for _ in range(2 * MAX_CONNECTIONS):
+            stack.enter_context(lan.connect(first, "127.0.0.1", HEALTH_PORTS[4], TIMEOUT_S))
+        assert lan.get(first, "/healthz") == "ok\n"
+    wait_checks(servers[second], 6)
+    assert lan.events(second, "ip_claimed") == []
+
+
+@pytest.mark.parametrize("capability", ["net_admin", "net_raw"])
+def test_without_a_capability_it_does_not_pretend_to_be_a_standby(lan, capability):
+    command = ["setpriv", f"--bounding-set=-{capability}", "--inh-caps=-all", sys.executable, "-m", "api_ip", str(lan.ip)]
+    entered = netns.enter(lan.topology.netns(lan.nodes[0]), command)
+    result = subprocess.run(entered, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+    assert result.returncode == 1
+    assert capability.upper() in result.stdout
