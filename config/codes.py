@@ -581,6 +581,19 @@ _ALL: Final = (
         "The client's address is outside the Service's spec.loadBalancerSourceRanges.",
         "Add the client's subnet to spec.loadBalancerSourceRanges. Behind NAT, add the translated address.",
     ),
+    Code(
+        "LB120",
+        "IP conflict with the API server",
+        "`metallb-py api-ip` holds the IP. A Service with the same IP could cut the nodes off from the API server.",
+        "Remove the IP from the pool, and request another one for the Service.",
+        ("ADDRESS_OF_API_SERVER",),
+    ),
+    Code(
+        "LB121",
+        "The API server's IP is not highly available",
+        "An api-ip Pod has a problem, or the IP lacks a single holder and a ready standby.",
+        "Run api-ip on every control plane node, and read `kubectl logs -n kube-system -l app.kubernetes.io/name=metallb-py-api-ip`.",
+    ),
 )
 
 CODES: Final[Mapping[str, Code]] = {one.number: one for one in _ALL}

@@ -13,7 +13,7 @@ import msgspec
 
 from config.bgp_sessions import BGP_SESSIONS
 from config.ip_conflicts import TAKEN_ADDRESSES
-from config.networks import GATEWAYS, NETWORKS
+from config.networks import API_IPS, GATEWAYS, NETWORKS
 from config.problem import Finding, Severity
 from config.reservations import RESERVED_FOR
 from config.retention import KEEP_AT_MOST, KEPT_FOR
@@ -131,6 +131,7 @@ ANNOTATIONS: Final[Mapping[str, tuple[Annotation, ...]]] = MappingProxyType(
         "ConfigurationState": (
             Annotation(BGP_SESSIONS, "tor-1=up,tor-2=down", "State of the node's BGP sessions.", managed=True),
             Annotation(GATEWAYS, "192.0.2.1", "The node's default gateways.", managed=True),
+            Annotation(API_IPS, "192.0.2.100", "The IPs that `metallb-py api-ip` holds on the node.", managed=True),
             Annotation(NETWORKS, '{"eth0": ["192.0.2.0/24"]}', "The node's subnets, by interface.", managed=True),
             Annotation(
                 TAKEN_ADDRESSES,

@@ -17,6 +17,7 @@ from config.rules import OWN_PREFIX
 
 NETWORKS: Final = f"{OWN_PREFIX}networks"
 GATEWAYS: Final = f"{OWN_PREFIX}default-gateways"
+API_IPS: Final = f"{OWN_PREFIX}api-server-ips"
 """Annotations of a speaker's ConfigurationState."""
 MAX_LENGTH: Final = 16 * 1024
 """A node with more subnets publishes none, because a partial list would mislead."""
@@ -51,11 +52,11 @@ def read(text: str) -> Networks | None:
         return None
 
 
-def write_gateways(gateways: Iterable[IPAddress]) -> str:
-    """Return the annotation value for these gateways: `192.0.2.1,2001:db8::1`."""
-    return ",".join(sorted(set(map(str, gateways)))[: ip_conflicts.MAX_ADDRESSES])
+def write_ips(ips: Iterable[IPAddress]) -> str:
+    """Return the annotation value for these IPs: `192.0.2.1,2001:db8::1`."""
+    return ",".join(sorted(set(map(str, ips)))[: ip_conflicts.MAX_ADDRESSES])
 
 
-def read_gateways(text: str) -> frozenset[IPAddress]:
-    """Return the gateways in an annotation value, skipping malformed entries."""
+def read_ips(text: str) -> frozenset[IPAddress]:
+    """Return the IPs in an annotation value, skipping malformed entries."""
     return ip_conflicts.read(text)

@@ -70,6 +70,7 @@ class StateView(msgspec.Struct, frozen=True):
     sessions: Mapping[str, bool] | None = None
     """BGPPeer name → established; None if the speaker does not publish it."""
     gateways: frozenset[IPAddress] = frozenset()
+    api_ips: frozenset[IPAddress] = frozenset()
 
 
 def node_view(node: objects.Node) -> NodeView:
@@ -86,8 +87,11 @@ def state_view(state: objects.RawObject) -> StateView:
     reported = networks.read(annotations.get(networks.NETWORKS, ""))
     conflicts = ip_conflicts.read(annotations.get(ip_conflicts.TAKEN_ADDRESSES, ""))
     node = NodeName(labels.get(LABEL_NODE_NAME, ""))
-    gateways = networks.read_gateways(annotations.get(networks.GATEWAYS, ""))
-    return StateView(state.key, state.uid, state.version, node, reported, conflicts, bgp_sessions.read(annotations), gateways)
+    gateways = networks.read_ips(annotations.get(networks.GATEWAYS, ""))
+    api_ips = networks.read_ips(annotations.get(networks.API_IPS, ""))
+    return StateView(
+        state.key, state.uid, state.version, node, reported, conflicts, bgp_sessions.read(annotations), gateways, api_ips
+    )
 
 
 REDUCED_NODES: Final = NODES.reduced(node_view)
@@ -101,20 +105,22 @@ def node_fingerprint(view: NodeView) -> object:
 
 def state_fingerprint(view: StateView) -> object:
     """Return the part of a ConfigurationState that decisions read."""
-    return view.node, view.networks, view.conflicts, view.gateways
+    return view.node, view.networks, view.conflicts, view.gateways, view.api_ips
 
 
 class NodeStores(msgspec.Struct):
     """The stores of Nodes and ConfigurationStates, and the subnets that speakers have reported.
 
     A node's subnets outlive its ConfigurationState, which is deleted with the Pod, so that a speaker restart changes nothing.
-    They are dropped with the Node. So are its gateways, which stay until it reports others.
+    They are dropped with the Node. So are its gateways, which stay until it reports others. The API server's IPs are never
+    dropped, because no node reports them during a failover.
     """
 
     nodes: Store[NodeView] = msgspec.field(default_factory=Store)
     states: Store[StateView] = msgspec.field(default_factory=Store)
     _networks: dict[NodeName, Networks | None] = msgspec.field(default_factory=dict)
     _gateways: dict[NodeName, frozenset[IPAddress]] = msgspec.field(default_factory=dict)
+    _api_ips: frozenset[IPAddress] = frozenset()
     _announcements_known: bool = False
 
     def take_facts(self, *, announcements_known: bool, resync: bool) -> Nodes | None:
@@ -128,6 +134,7 @@ class NodeStores(msgspec.Struct):
             if state.node:
                 self._networks[state.node] = state.networks
                 self._gateways[state.node] = state.gateways or self._gateways.get(state.node, frozenset())
+                self._api_ips |= state.api_ips
         for gone in [name for name in self._networks if nodes and ObjectKey(name) not in nodes]:
             del self._networks[gone], self._gateways[gone]
         own = node_addresses.owners((NodeName(view.key), view.addresses) for view in nodes.values())
@@ -136,7 +143,14 @@ class NodeStores(msgspec.Struct):
         everything = frozenset[tuple[InterfaceName, Network]]().union(*(one for one in reported if one))
         networks_complete = announcements_known and bool(reported) and None not in reported
         gateways = frozenset[IPAddress]().union(*self._gateways.values())
-        return Nodes(frozenset(own), everything, networks_complete=networks_complete, conflicts=conflicts, gateways=gateways)
+        return Nodes(
+            frozenset(own),
+            everything,
+            networks_complete=networks_complete,
+            conflicts=conflicts,
+            gateways=gateways,
+            api_ips=self._api_ips,
+        )
 
 
 class OptionalWatch(Generic[T]):

@@ -38,6 +38,7 @@ EVENT_REASONS: Final = (
         "Service",
         "The IP is a node's default gateway; the Service keeps it, but that node does not announce it.",
     ),
+    EventReason("AddressOfApiServer", "Service", "The IP is the API server's, so no Service may have it."),
     EventReason("NetworkAddress", "Service", "The IP is a network address and may be unreachable."),
     EventReason("BroadcastAddress", "Service", "The IP is a broadcast address and may be unreachable."),
     EventReason(

@@ -47,6 +47,8 @@ class Reason(StrEnum):
     """The requested IP belongs to a Node."""
     ADDRESS_OF_GATEWAY = "ADDRESS_OF_GATEWAY"
     """The IP is a node's default gateway, and assigned only on request."""
+    ADDRESS_OF_API_SERVER = "ADDRESS_OF_API_SERVER"
+    """`metallb-py api-ip` holds the IP. A Service that has it loses it."""
     NETWORK_ADDRESS = "NETWORK_ADDRESS"
     BROADCAST_ADDRESS = "BROADCAST_ADDRESS"
     """Clients cannot reach the requested IP over layer 2."""

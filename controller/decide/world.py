@@ -158,7 +158,7 @@ class Nodes(msgspec.Struct, frozen=True):
     `addresses` are the IPs that exactly one Node reports. An IP on several Nodes belongs to none: some nodes report Service
     IPs, which kube-proxy adds everywhere. `networks` are the subnets that speakers have reported; `networks_complete` means
     that all speakers have, and that the advertisements are synced. `conflicts` are IPs that speakers found in use outside the
-    cluster. `gateways` are the nodes' default gateways.
+    cluster. `gateways` are the nodes' default gateways. `api_ips` are those that `metallb-py api-ip` holds.
     """
 
     addresses: frozenset[IPAddress] = frozenset()
@@ -166,6 +166,7 @@ class Nodes(msgspec.Struct, frozen=True):
     networks_complete: bool = False
     conflicts: frozenset[IPAddress] = frozenset()
     gateways: frozenset[IPAddress] = frozenset()
+    api_ips: frozenset[IPAddress] = frozenset()
 
 
 NO_NODES = Nodes()

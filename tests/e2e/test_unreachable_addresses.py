@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from api_ip.interface import Interface
 from kube.objects import SERVICE_NAME_LABEL
 from kube.resources import ENDPOINT_SLICES, IP_ADDRESS_POOLS
+from lab.network.setns import inside
 from lab.scenarios.stage import SYSTEM
 from tests.e2e.conftest import Lab
 from tests.e2e.installed import HOME, install, opened
@@ -35,6 +37,22 @@ async def test_no_service_gets_an_address_that_cannot_work(installed: Lab) -> No
         assert "it is the broadcast address of the nodes' subnet" in await user.told("d", "AllocationFailed")
         await user.service("e")
         await user.has("e")
+
+
+async def test_a_service_loses_an_ip_that_api_ip_binds_and_does_not_get_it_back_during_a_failover(installed: Lab) -> None:
+    ip = installed.topology.network[9]  # No other test's pool has it: the controller remembers it.
+    namespace = installed.topology.netns(installed.topology.nodes[0].name)
+    async with opened(installed) as user:
+        await user.pool("lan", f"{ip}/32", "192.168.20.20/31")
+        await user.service("first")
+        await user.has("first", str(ip))
+        with inside(namespace):
+            Interface(ip, "").bind(lifetime_s=600)
+        await user.has("first", "192.168.20.20")
+        with inside(namespace):
+            Interface(ip, "").unbind()
+        await user.service("second")
+        await user.has("second", "192.168.20.21")
 
 
 async def test_the_default_gateway_is_assigned_only_on_request_and_never_announced(installed: Lab) -> None:

@@ -141,7 +141,9 @@ def assign(
         )
     bars = {address: why for address in addresses if (why := ledger.unusable_reason(address)) is not None}
     for address, why in bars.items():
-        if why is Reason.ADDRESS_OF_GATEWAY or (already_assigned and why is not Reason.ADDRESS_TAKEN):
+        if why is Reason.ADDRESS_OF_GATEWAY or (
+            already_assigned and why not in {Reason.ADDRESS_TAKEN, Reason.ADDRESS_OF_API_SERVER}
+        ):
             continue
         return Refusal(why, f"{address} cannot be assigned: {EXPLANATIONS[why]}")
     clash = ledger.conflict(service, addresses, sharing)

@@ -42,6 +42,7 @@ NO_UNUSABLE: Final[UnusableByPool] = MappingProxyType({})
 EXPLANATIONS: Final[Mapping[Reason, str]] = {
     Reason.ADDRESS_OF_NODE: "it is the address of a Node",  # Do not reword: lbctl up to 0.3 matches "of a Node".
     Reason.ADDRESS_OF_GATEWAY: "it is a node's default gateway",
+    Reason.ADDRESS_OF_API_SERVER: "it is the API server's IP",
     Reason.NETWORK_ADDRESS: "it is the network address of the nodes' subnet",
     Reason.BROADCAST_ADDRESS: "it is the broadcast address of the nodes' subnet",
     Reason.ADDRESS_TAKEN: "a host outside the cluster uses it",
@@ -71,6 +72,7 @@ def find_unusable(config: Config, nodes: Nodes) -> UnusableByPool:
         here = dict.fromkeys(_within(gateways, pool.ranges), Reason.ADDRESS_OF_GATEWAY)
         here |= dict.fromkeys(_within(taken, pool.ranges), Reason.ADDRESS_TAKEN)
         here |= dict.fromkeys(_within(own, (one for one in pool.ranges if one.size > 1)), Reason.ADDRESS_OF_NODE)
+        here |= dict.fromkeys(_within(sorted(nodes.api_ips, key=_order), pool.ranges), Reason.ADDRESS_OF_API_SERVER)
         outside: tuple[AddressRange, ...] = ()
         if (networks := by_layer2.get(pool.name)) is not None:
             coverage = coverages[networks]

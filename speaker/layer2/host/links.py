@@ -117,6 +117,8 @@ class LinkWatch:
         self._addresses: Addresses | None = None
         self.deprecated: frozenset[InterfaceAddress] = frozenset()
         """The addresses whose preferred lifetime has ended."""
+        self._address_watch = AddressWatch(self._set_addresses)
+        self.api_ips = self._address_watch.api_ips
         self._gateways: gateways.Gateways | None = frozenset()
         """None while they are being read for the first time."""
         self._bare: Mapping[int, Link] | None = None
@@ -146,7 +148,7 @@ class LinkWatch:
             self._gateways = None
         async with asyncio.TaskGroup() as group:
             group.create_task(self._retrying(self._watch_links), name="watch links")
-            group.create_task(self._retrying(AddressWatch(self._set_addresses).run), name="watch addresses")
+            group.create_task(self._retrying(self._address_watch.run), name="watch addresses")
             group.create_task(self._retrying(self._watch_gateways), name="watch gateways")
             while True:
                 await asyncio.sleep(ROUTE_CHECK_S)
@@ -190,8 +192,9 @@ class LinkWatch:
             return links
 
     def _set_addresses(self, addresses: Addresses, deprecated: frozenset[InterfaceAddress] = frozenset()) -> None:
-        if (addresses, deprecated) != (self._addresses, self.deprecated):
-            self._addresses, self.deprecated = addresses, deprecated
+        found = addresses, deprecated, self._address_watch.api_ips
+        if found != (self._addresses, self.deprecated, self.api_ips):
+            self._addresses, self.deprecated, self.api_ips = found
             self._publish(changed=True)
 
     async def _watch_gateways(self) -> None:

@@ -1,4 +1,4 @@
-"""Publishes this node's subnets and default gateways to the controller, because only the node knows them.
+"""Publishes this node's subnets, default gateways and API server IPs to the controller, because only the node knows them.
 
 They go into annotations of this speaker's ConfigurationState. Interfaces that are down or not yet usable count too, so that
 an unplugged cable causes no write.
@@ -37,11 +37,12 @@ async def run(watch: LinkWatch, state: StateWriter, excluded: re.Pattern[str] | 
     """Keep the annotations up to date until cancelled."""
     while True:
         if watch.synced:
-            gateways = networks.write_gateways(one for link in watch.links for one in link.gateways)
+            gateways = networks.write_ips(one for link in watch.links for one in link.gateways)
             state.annotate(
                 {
                     networks.NETWORKS: annotation_value(watch.links, watch.addresses, excluded),
                     networks.GATEWAYS: gateways or None,
+                    networks.API_IPS: networks.write_ips(watch.api_ips) or None,
                 }
             )
         watch.changed.clear()

@@ -141,3 +141,15 @@ def test_a_pool_of_one_nodes_ip_stays_usable_if_that_node_routes_for_the_others(
     edge = Nodes(ROUTED.gateways, gateways=ROUTED.gateways)
     web = planned(a_service(), config=a_config(a_pool("main", "192.168.20.10/32")), nodes=edge)["web"]
     assert (ips(web), web.warnings) == ("192.168.20.10", ())
+
+
+@pytest.mark.parametrize(
+    ("web", "expected"),
+    [
+        (a_service(), "192.168.20.11"),
+        (a_service(holds="192.168.20.10", pool="main"), "192.168.20.11"),
+        (a_service(wants="192.168.20.10"), ""),
+    ],
+)
+def test_no_service_gets_or_keeps_the_api_servers_ip(web: Service, expected: str) -> None:
+    assert ips(planned(web, nodes=Nodes(api_ips=frozenset(addresses("192.168.20.10"))))["web"]) == expected
