@@ -11,7 +11,8 @@ import asyncio
 import http.client
 import io
 import ssl
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from typing import Final, TypeVar
 
 import aiohttp
@@ -45,12 +46,28 @@ async def get(
     Raises:
         KubeError: the Pod is unreachable or returns an error status.
     """
+    async with _forwarded(client, namespace, pod, port, limit_s) as channel:
+        return await _TlsExchange(channel).get(path, token, body)
+
+
+async def get_plain(client: KubeClient, namespace: str, pod: str, port: int, path: str, *, limit_s: float = LIMIT_S) -> bytes:
+    """Like get(), for a port without TLS or authentication."""
+    async with _forwarded(client, namespace, pod, port, limit_s) as channel:
+        await channel.send(f"GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n".encode())
+        received = bytearray()
+        while len(received) < _length(received) and (chunk := await channel.receive()):
+            received += chunk
+        return _body(bytes(received))
+
+
+@asynccontextmanager
+async def _forwarded(client: KubeClient, namespace: str, pod: str, port: int, limit_s: float) -> AsyncIterator[_Channel]:
     where = PODS.path(namespace=namespace, name=pod, subresource="portforward")
     try:
         async with asyncio.timeout(limit_s):
             socket = await client.upgrade(Request("GET", where, [("ports", str(port))]), PROTOCOL)
             try:
-                return await _TlsExchange(_Channel(socket, f"{pod}:{port}")).get(path, token, body)
+                yield _Channel(socket, f"{pod}:{port}")
             finally:
                 await socket.close()
     except TimeoutError as error:

@@ -12,13 +12,14 @@ from collections.abc import Sequence
 from dataclasses import asdict, replace
 from itertools import groupby
 
-from cli.analysis import overview
+from cli.analysis import api_ip, overview
 from cli.analysis.changes import applied
 from cli.analysis.checks import CheckResult, run_checks
 from cli.analysis.explanation import Explanation
 from cli.analysis.probes import Probe, ProbeResult, evaluate, plan, uncontested
 from cli.commands.diff import read_objects
 from cli.facts import collect, environment, probe_client
+from cli.facts.api_ip import ApiIpPod, read_api_ip_pods
 from cli.facts.model import Facts
 from cli.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, add_common_flags
 from cli.output.formats import format_data, format_message
@@ -46,7 +47,9 @@ def services(facts: Facts, explained: Sequence[Explanation]) -> CheckResult:
     )
 
 
-def render(facts: Facts, output: str, *, before: bool, probe_results: Sequence[CheckResult] = ()) -> int:
+def render(
+    facts: Facts, output: str, *, before: bool, probe_results: Sequence[CheckResult] = (), api_ip_pods: Sequence[ApiIpPod] = ()
+) -> int:
     """Print all results; return the exit status: 0 no problem, 1 a problem, 2 too little could be checked."""
     results = run_checks(facts, before=before)
     conclusive = any(one.known for one in results)
@@ -54,6 +57,7 @@ def render(facts: Facts, output: str, *, before: bool, probe_results: Sequence[C
         explained = overview.explanations(facts)
         results += [services(facts, explained), *probe_results]
         conclusive = conclusive and not overview.unverified(facts, explained)
+    results += api_ip.results(facts, api_ip_pods)
     if output in {"json", "yaml"}:
         print(format_data([_data(one) for one in results], output))
     else:
@@ -123,8 +127,10 @@ def run(options: argparse.Namespace) -> int:
     if changes is None:
         return EXIT_ERROR
     probe_results: list[CheckResult] = []
+    api_ip_pods: list[ApiIpPod] = []
 
     async def read_extra(client: KubeClient, facts: Facts) -> Facts:
+        api_ip_pods.extend(await read_api_ip_pods(client))
         if not options.pre and not options.filename:
             result, addresses = await _probe(client, facts)
             probe_results.append(result)
@@ -133,7 +139,9 @@ def run(options: argparse.Namespace) -> int:
 
     return collect.run(
         "doctor",
-        lambda facts: render(applied(facts, changes), options.output, before=options.pre, probe_results=probe_results),
+        lambda facts: render(
+            applied(facts, changes), options.output, before=options.pre, probe_results=probe_results, api_ip_pods=api_ip_pods
+        ),
         options,
         read_extra,
     )

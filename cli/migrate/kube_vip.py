@@ -6,6 +6,7 @@ A ConfigMap key has the form SETTING-NAMESPACE or SETTING-global.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from ipaddress import ip_address
 from typing import Any, Final
 
 from cli.migrate.reading import FieldReader, reader_for
@@ -30,7 +31,9 @@ def write(documents: Sequence[Document], writer: ResourceWriter) -> Iterable[Fie
     for document, environment in announcers:
         found = reader_for(document)
         found.ignore("spec")
-        by_bgp = _peers(environment, found, writer) or by_bgp
+        if environment.get("cp_enable") == "true":
+            found.warn("spec", "kube-vip also announces the control plane VIP", _control_plane_advice(environment))
+        by_bgp = _peers(environment, writer) or by_bgp
         interface = interface or environment.get("vip_servicesinterface") or environment.get("vip_interface", "")
         yield found
     for document in documents:
@@ -85,11 +88,23 @@ def _containers(document: Document) -> Iterator[Mapping[str, str]]:
             yield {str(each.get("name")): str(each.get("value", "")) for each in listed if isinstance(each, Mapping)}
 
 
-def _peers(environment: Mapping[str, str], found: FieldReader, writer: ResourceWriter) -> bool:
+def _control_plane_advice(environment: Mapping[str, str]) -> str:
+    """Return how to replace kube-vip's control plane VIP."""
+    if environment.get("vip_arp") != "true" or environment.get("vip_ddns") == "true":
+        return "keep it running for that, with svc_enable=false: metallb-py api-ip needs layer 2 and a static IP"
+    try:
+        ip = str(ip_address(environment.get("address") or environment.get("vip_address", "")))
+    except ValueError:
+        ip = "IP"
+    port = _number(environment.get("port", ""))
+    flags = f" --api-port={port}" if isinstance(port, int) and port != 6443 else ""
+    return (
+        f"keep it with svc_enable=false, or replace it with the experimental `metallb-py api-ip {ip}{flags} --print-manifest`"
+    )
+
+
+def _peers(environment: Mapping[str, str], writer: ResourceWriter) -> bool:
     """Write the BGP peers in an environment; return whether it announces Services by BGP."""
-    if environment.get("cp_enable") == "true":
-        text = "kube-vip also announces the control plane VIP, which metallb-py does not"
-        found.warn("spec", text, "keep it running for that, with svc_enable=false")
     if environment.get("bgp_enable") != "true":
         return False
     named = [(*one.split(":"), "", "", "")[:4] for one in environment.get("bgp_peers", "").split(",") if one]

@@ -1,4 +1,4 @@
-# kube-vip-arp.yaml:9: warning: DaemonSet kube-system/kube-vip-ds: spec: kube-vip also announces the control plane VIP, which metallb-py does not (keep it running for that, with svc_enable=false)
+# kube-vip-arp.yaml:9: warning: DaemonSet kube-system/kube-vip-ds: spec: kube-vip also announces the control plane VIP (keep it with svc_enable=false, or replace it with the experimental `metallb-py api-ip 192.168.20.100 --print-manifest`)
 apiVersion: metallb.io/v1beta1
 kind: IPAddressPool
 metadata:

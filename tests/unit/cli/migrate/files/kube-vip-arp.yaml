@@ -19,5 +19,6 @@ spec:
         - {name: vip_arp, value: "true"}
         - {name: vip_interface, value: eth0}
         - {name: cp_enable, value: "true"}
+        - {name: address, value: 192.168.20.100}
         - {name: svc_enable, value: "true"}
         - {name: vip_nodename, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}

@@ -1,0 +1,49 @@
+"""Reads the Pods of `metallb-py api-ip`, and their /status by port-forward."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+
+import msgspec
+
+from cli.facts.daemons import TIMEOUT_S
+from cli.facts.environment import parse_pod
+from config.api_ip import NAME, NAME_LABEL, NAMESPACE, Status
+from config.text import MESSAGE_MAX, sanitize
+from kube import port_forward
+from kube.client import KubeClient
+from kube.errors import Forbidden, KubeError
+from kube.objects import RawObject
+from kube.resources import PODS
+
+
+@dataclass(frozen=True, slots=True)
+class ApiIpPod:
+    """One Pod. `status` is its /status, or why that could not be read."""
+
+    name: str
+    ready: bool
+    status: Status | str
+
+
+async def read_api_ip_pods(client: KubeClient) -> list[ApiIpPod]:
+    """Return the Pods; none if they cannot be listed, which environment.py reports."""
+    try:
+        pods = await client.list_all(PODS.raw(), namespace=NAMESPACE, label_selector=f"{NAME_LABEL}={NAME}")
+    except KubeError:
+        return []
+    return await asyncio.gather(*(_query(client, pod) for pod in pods.items))
+
+
+async def _query(client: KubeClient, pod: RawObject) -> ApiIpPod:
+    name, port = pod.metadata.name, min(parse_pod(pod).ports, default=0)
+    conditions = (pod.document.get("status") or {}).get("conditions") or ()
+    ready = any((one.get("type"), one.get("status")) == ("Ready", "True") for one in conditions)
+    try:
+        body = await port_forward.get_plain(client, NAMESPACE, name, port, "/status", limit_s=TIMEOUT_S)
+        return ApiIpPod(name, ready, msgspec.json.decode(body, type=Status))
+    except Forbidden:
+        return ApiIpPod(name, ready, f"no permission for pods/portforward in {NAMESPACE}")
+    except (KubeError, msgspec.DecodeError) as error:
+        return ApiIpPod(name, ready, sanitize(str(error), MESSAGE_MAX))
