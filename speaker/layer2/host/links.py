@@ -56,7 +56,7 @@ def read_link(message: Mapping[Any, Any]) -> Link:
     return Link(
         index=message["index"],
         name=InterfaceName(name.decode(errors="backslashreplace") if isinstance(name, bytes) else name),
-        mac=bytes.fromhex(address.replace(":", "")),
+        mac=bytes.fromhex(address.replace(":", "")) if isinstance(address, str) else b"",  # Or pyroute2 could not decode it.
         up=bool(flags & IFF_UP),
         carrier=bool(flags & IFF_LOWER_UP),
         broadcast=bool(flags & IFF_BROADCAST),
