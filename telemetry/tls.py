@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import ssl
+import tempfile
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -227,14 +228,13 @@ def server_context(options: TlsOptions) -> ssl.SSLContext:
 def load_from_memory(context: ssl.SSLContext, certificate: bytes, key: bytes) -> None:
     """Use this certificate (PEM) for connections from now on.
 
-    Python's ssl reads certificates only from paths, so this writes a file that exists in memory only.
+    Python's ssl reads certificates only from paths, so this writes a file that exists in memory only. Some builds of Python
+    have no memfd; there it is a temporary file without a name.
 
     Raises:
         ssl.SSLError: certificate and key do not match, or are not PEM.
     """
-    descriptor = os.memfd_create("tls.pem", os.MFD_CLOEXEC)
-    try:
-        os.write(descriptor, certificate + key)
-        context.load_cert_chain(f"/proc/self/fd/{descriptor}")
-    finally:
-        os.close(descriptor)
+    with os.fdopen(os.memfd_create("tls.pem"), "wb") if hasattr(os, "memfd_create") else tempfile.TemporaryFile() as file:
+        file.write(certificate + key)
+        file.flush()
+        context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")

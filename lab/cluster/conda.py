@@ -13,6 +13,7 @@ import os
 import platform
 import shutil
 import sys
+import urllib.error
 import urllib.request
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
@@ -142,6 +143,8 @@ def _download(url: str, sha256: str, file: Path, what: str) -> None:
             if output.tell() < total:
                 raise DownloadError(f"{url}: the connection ended after {output.tell()} of {total} bytes")
     except (OSError, HTTPException) as error:
+        if isinstance(error, urllib.error.HTTPError):
+            error.close()  # It holds the response.
         raise DownloadError(f"{url}: {error}") from error
     if digest.hexdigest() != sha256:
         raise DownloadError(f"{url} has the wrong checksum: SHA-256 {digest.hexdigest()} instead of {sha256}")

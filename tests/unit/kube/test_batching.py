@@ -88,9 +88,10 @@ async def test_a_busy_tls_stream_that_breaks_is_unreachable_at_whatever_moment(m
         for iterations in range(8):
             async with transport.stream(Request("GET", "/"), PATIENCE_S, batched=True) as pieces:
                 await anext(pieces)
-                writers.pop().transport.abort()
+                writers[-1].transport.abort()
                 for _ in range(iterations):
                     await asyncio.sleep(0)
                 with pytest.raises(Unreachable):
                     await anext(pieces)
+            writers.pop().close()
         await transport.close()

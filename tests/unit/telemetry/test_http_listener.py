@@ -96,6 +96,7 @@ async def test_hundreds_of_silent_connections_keep_nobody_out_and_do_not_pile_up
         readers = []
         for _ in range(CROWD):
             reader, writer = await port.connect(silent=silent)
+            crowd.callback(writer.close)
             crowd.callback(writer.transport.abort)
             readers.append(reader)
         assert await port.ask() == b"HTTP/1.1 200 OK\r\n"
@@ -108,6 +109,7 @@ async def test_those_who_have_been_answered_make_room_as_well(monkeypatch: pytes
     async with a_port(plain=True) as port, AsyncExitStack() as crowd:
         for _ in range(2 * http_listener.MAX_CONNECTIONS):
             reader, writer = await port.connect()
+            crowd.callback(writer.close)
             crowd.callback(writer.transport.abort)
             writer.write(ASK)
             assert await reader.readline() == b"HTTP/1.1 200 OK\r\n"
@@ -165,7 +167,7 @@ async def test_what_is_no_http_is_refused_and_fills_no_log(caplog: pytest.LogCap
 
 async def test_a_body_that_is_too_large_is_refused() -> None:
     async with a_port(largest=1000) as port:
-        assert await port.ask(bytes(1001)) == b"HTTP/1.1 413 Request Entity Too Large\r\n"
+        assert (await port.ask(bytes(1001))).startswith(b"HTTP/1.1 413 ")
         assert await port.ask(bytes(1000)) == b"HTTP/1.1 200 OK\r\n"
         assert port.bodies == [1000]
 
@@ -176,6 +178,7 @@ async def test_large_bodies_go_when_there_are_too_many_and_small_ones_are_heard(
         readers = []
         for _ in range(20):
             reader, writer = await port.connect()
+            crowd.callback(writer.close)
             crowd.callback(writer.transport.abort)
             writer.write(b"POST / HTTP/1.1\r\nHost: here\r\nContent-Length: 1000\r\n\r\n" + bytes(999))
             readers.append(reader)

@@ -107,6 +107,7 @@ async def test_metrics_and_probes_are_answered_while_hundreds_say_nothing_at_bot
         for port in (site.listeners.metrics_port, site.listeners.health_port):
             for _ in range(300):
                 _, writer = await asyncio.open_connection("127.0.0.1", port)
+                crowd.callback(writer.close)
                 crowd.callback(writer.transport.abort)
         assert (await site.get("/metrics", "good"))[0] == 200
         async with site.session.get(f"http://127.0.0.1:{site.listeners.health_port}/healthz") as response:
