@@ -1,5 +1,5 @@
 # Entry points for users and CI. The logic is in the modules that they call.
-.PHONY: demo demo-bgp test test-all test-long test-oldest test-nftables
+.PHONY: demo demo-bgp test test-quick test-all test-long test-oldest test-nftables
 .PHONY: test-code test-units test-parts test-lab test-cluster test-versions compare-apiserver lint lab cluster down clean
 .PHONY: bench generate docs parity image release
 
@@ -19,10 +19,11 @@ FIRST := $(OWN_LAB) $(INTEROP) $(LONGEST)
 IN_THE_LAB := $(FIRST) $(filter-out $(FIRST),$(wildcard tests/e2e/test_*.py tests/networks/test_*.py tests/interop/test_*.py))
 SET_UP := set-up-python set-up-demo set-up-demo-bgp set-up set-up-cluster set-up-cluster-tests set-up-tests
 SET_UP_DONE := $(addprefix --assume-old=,$(SET_UP))
+SIDE_BY_SIDE := $(PYTHON) -m tools.run_tests $(SET_UP_DONE)
 .PHONY: $(SET_UP)
 .DEFAULT_GOAL := set-up
 
-# Each makes .venv and installs these groups of requirements/debian.txt. Those for tests also download Kubernetes in advance.
+# Each makes .venv and installs these groups of requirements/debian.txt. Those for tests also make the downloads in advance.
 set-up-python:        PACKAGES :=
 set-up-demo:          PACKAGES := demo
 set-up-demo-bgp:      PACKAGES := demo routers
@@ -51,9 +52,11 @@ cluster: set-up-cluster  ## Kubernetes with containers, and metallb-py installed
 down: set-up-python
 	@$(PYTHON) -m lab down
 
-test: set-up-tests  ## lint, and all but the long tests and the upgrades; 30 minutes at most on two cores
-	@echo 'Running in parallel, with output as each part ends: the real cluster; the lab and interop tests; lint, unit and integration tests.'
-	@$(MAKE) --no-print-directory --jobs=3 --keep-going --output-sync=target $(SET_UP_DONE) test-cluster test-lab lint test-units test-parts
+test: set-up-tests  ## lint, and all but the long tests and the upgrades, as far as this machine allows
+	@$(SIDE_BY_SIDE) test-cluster test-lab lint test-units test-parts
+
+test-quick: set-up-python  ## the unit tests alone, without coverage; needs no root
+	@$(PYTHON) -m pytest --quiet $(TWO_BY_TWO) tests/unit
 
 test-all: set-up-tests  ## everything, in 90 minutes or more: the real cluster with the oldest Kubernetes and with nftables, then test-long
 	@$(MAKE) --no-print-directory --jobs=1 --keep-going $(SET_UP_DONE) test-oldest test-nftables test-long

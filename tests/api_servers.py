@@ -38,6 +38,7 @@ from lab.cluster.relay import Listen, bind, relay
 from lab.waiting import until
 from tests.builders import NAMESPACE
 from tests.ports import free_port
+from tests.programs import skip_if_missing
 
 RBAC: Final = "rbac.authorization.k8s.io"
 CUSTOM_RESOURCES: Final = Resource(
@@ -91,7 +92,8 @@ class Server:
 async def running_server(directory: Path, *, also_in: str = "") -> AsyncIterator[Server]:
     """Serve on a free loopback port while the body runs, and on the same port of the network namespace `also_in`."""
     if not _started:
-        _started.append(await _Shared.start())
+        with skip_if_missing():
+            _started.append(await _Shared.start())
     shared, port = _started[0], free_port()
     served, url = shared.served, f"https://127.0.0.1:{port}"
     directory.mkdir(parents=True, exist_ok=True)  # noqa: ASYNC240 - a test may block

@@ -17,6 +17,7 @@ from typing import Final
 from lab.cluster.binaries import CACHE
 from lab.cluster.conda import made_once
 from lab.supervision.lifecycle import PrerequisiteError
+from tests.needs import lacking
 
 QEMU: Final = "qemu-system-x86_64"
 METAPACKAGES: Final = {"debian": "linux-image-amd64", "ubuntu": "linux-image-generic"}
@@ -95,7 +96,7 @@ def _run(*command: str | Path, cwd: Path | None = None) -> bytes:
     return done.stdout
 
 
-if __name__ == "__main__":
+if __name__ == "__main__" and not lacking("root"):
     try:
         unpacked()
     except PrerequisiteError as problem:  # The tests that need it skip or fail.

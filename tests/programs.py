@@ -26,13 +26,18 @@ RELEASED: Final = "d77255b"
 """The first release: its speakers know one gossip key only."""
 
 
+def everything_required() -> bool:
+    """Whether a test that this machine cannot run fails, as in CI (.ci/run)."""
+    return os.environ.get("METALLB_REQUIRE_CLUSTER") == "1"
+
+
 @contextlib.contextmanager
 def skip_if_missing() -> Iterator[None]:
-    """Skip the test if this machine cannot download or run Kubernetes, or a guest kernel. In CI (.ci/run) that is a failure."""
+    """Skip the test if this machine cannot download or run Kubernetes, or a guest kernel. In CI that is a failure."""
     try:
         yield
     except PrerequisiteError as error:
-        if os.environ.get("METALLB_REQUIRE_CLUSTER") == "1":
+        if everything_required():
             raise
         pytest.skip(str(error))
 
@@ -40,7 +45,7 @@ def skip_if_missing() -> Iterator[None]:
 def has_history() -> bool:
     """Whether this clone reaches back to the first release; a shallow one does not."""
     words = ["git", "-C", str(ROOT), "cat-file", "-e", f"{RELEASED}^{{commit}}"]
-    return subprocess.run(words, capture_output=True, check=False).returncode == 0
+    return bool(shutil.which("git")) and subprocess.run(words, capture_output=True, check=False).returncode == 0
 
 
 def unpack_released(into: Path) -> Path:

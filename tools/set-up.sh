@@ -1,7 +1,8 @@
 #!/bin/sh
 # Set up whatever is missing for a make target: Debian packages from requirements/debian.txt and a virtual environment in .venv
 # from requirements/lock.txt. Idempotent; a second run only compares a stamp.
-# Arguments are groups of requirements/debian.txt. All of them are for the lab, which needs root.
+# Arguments are groups of requirements/debian.txt. They are for the lab, which needs root. With the group `tests` it does
+# what the machine allows, because the tests skip what they cannot run; METALLB_REQUIRE_CLUSTER=1 demands everything again.
 # Checks everything it needs before it changes anything: exit status 2 and one sentence when the machine cannot do it.
 set -eu
 cd "$(dirname "$0")/.."
@@ -18,7 +19,14 @@ command -v "$python3" >/dev/null 2>&1 || cannot "$python3 is missing; install it
 new_enough "$python3" ||
     cannot "Python 3.11 or newer is needed, this is $("$python3" -V 2>&1); use Debian 12, Ubuntu 24.04 or a newer python3 first in PATH"
 [ "$(uname -s)" = Linux ] || cannot 'Linux is needed (network namespaces, AF_PACKET); use a Linux machine or virtual machine'
-if [ $# -gt 0 ]; then
+best_effort=
+case " $* " in *" tests "*) [ "${METALLB_REQUIRE_CLUSTER:-}" = 1 ] || best_effort=yes ;; esac
+if [ -n "$best_effort" ]; then
+    if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null 2>&1; then
+        echo 'set-up: installing no Debian packages, because that needs root and apt-get'
+        set --
+    fi
+elif [ $# -gt 0 ]; then
     [ "$(id -u)" = 0 ] || cannot 'root is needed to make network namespaces; run it again with sudo'
     unshare --net true 2>/dev/null ||
         cannot 'this kernel or container does not allow network namespaces; use a machine or virtual machine where "unshare --net true" works as root'

@@ -55,14 +55,14 @@ def put(bin_dir: Path, name: str, script: str) -> None:
     path.chmod(0o755)
 
 
-def set_up(clone: Path, *groups: str) -> subprocess.CompletedProcess[str]:
+def set_up(clone: Path, *groups: str, **variables: str) -> subprocess.CompletedProcess[str]:
     environment = {"PATH": str(clone / "bin"), "HOME": os.environ.get("HOME", "/"), "PYTHON3": "python3"}
     command = [str(clone / "bin" / "sh"), str(clone / "tools" / "set-up.sh"), *groups]
-    return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    return subprocess.run(command, env=environment | variables, capture_output=True, text=True, check=False)
 
 
 def refused(clone: Path) -> str:
-    result = set_up(clone, "demo", "tests")
+    result = set_up(clone, "demo", "tests", METALLB_REQUIRE_CLUSTER="1")
     assert result.returncode == 2, result
     lines = result.stderr.splitlines()
     assert len(lines) == 1, lines
@@ -88,6 +88,17 @@ def test_without_root_the_remedy_is_sudo(clone: Path) -> None:
 def test_without_network_namespaces_the_machine_is_named_as_the_limit(clone: Path) -> None:
     put(clone / "bin", "unshare", "exit 1")
     assert "network namespaces" in refused(clone)
+
+
+@pytest.mark.parametrize(("tool", "script", "installs"), [("id", "echo 1000", False), ("unshare", "exit 1", True)])
+def test_the_tests_are_set_up_where_the_demo_cannot_be(clone: Path, tool: str, script: str, *, installs: bool) -> None:
+    put(clone / "bin", tool, script)
+    put(clone / "bin", "apt-get", "exit 0")
+    put(clone / "bin", "apt-cache", "exit 0")
+    assert set_up(clone, "demo").returncode == 2
+    said = set_up(clone, "demo", "tests").stdout
+    assert "making .venv" in said
+    assert ("serf" in said) is installs
 
 
 def test_a_package_that_no_source_offers_is_named(clone: Path) -> None:
@@ -135,4 +146,5 @@ def test_the_demos_install_only_what_they_run(clone: Path, machine: str, etcd: s
 
 
 def test_make_test_installs_every_listed_package(clone: Path) -> None:
+    put(clone / "bin", "uname", 'if [ "$1" = -m ]; then echo x86_64; else echo Linux; fi')
     assert packages_of("test", clone) == set(re.findall(r"(?m)^\w\S*", (ROOT / "requirements/debian.txt").read_text()))

@@ -66,8 +66,8 @@ def test_without_root_a_lab_says_what_to_do(
     assert not where.root.exists()
 
 
+@pytest.mark.needs("root")
 def test_a_missing_program_is_named_with_its_package(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setattr(shutil, "which", lambda program, **_: None if program == "nft" else "/somewhere")
     with pytest.raises(PrerequisiteError, match=r"needs nft; .*apt-get install nftables"):
         lifecycle.check_host("lab123456")
