@@ -10,6 +10,8 @@ fullnameOverride: ''
 loadBalancerClass: ''
 recommended:
   enabled: false
+  fastFailover: true
+  trafficSteering: true
 fastFailover:
   enabled: false
   scope: LoadBalancer

@@ -19,8 +19,12 @@ fullnameOverride: ""
 loadBalancerClass: ""
 
 recommended:
-  # -- The recommended install. Overrides the next three values with `true`, `All` and `true`. Needs Kubernetes 1.30.
+  # -- The recommended install. Turns on fast failover with the scope `All`, and traffic steering, whatever their own values say. Needs Kubernetes 1.30.
   enabled: false
+  # -- Set to `false` to let `fastFailover.enabled` and `fastFailover.scope` decide.
+  fastFailover: true
+  # -- Set to `false` to let `trafficSteering.enabled` decide, and with it whether speakers get `NET_ADMIN`.
+  trafficSteering: true
 
 fastFailover:
   # -- Detect a dead node in under a second and mark its Pods not ready. A node that pauses for half a second then loses its IPs, and without traffic steering their connections. Lets speakers patch `pods/status`; needs Kubernetes 1.30.
@@ -124,7 +128,7 @@ speaker:
     mlSecretKeyPath: /etc/ml_secret_key
   # -- Secret with the memberlist key; the controller creates it. Empty: `memberlist`, after the name prefix.
   secretName: ""
-  # -- Use memberlist's WAN timing, which takes over 30 s to detect a dead node. Excludes fast failover.
+  # -- Use memberlist's WAN timing, which takes over 30 s to detect a dead node. Fast failover has no effect with it.
   wanConfig: false
   nodeHealth:
     # -- Move IPs away from nodes that cannot serve traffic.

@@ -48,11 +48,14 @@ def _against_templates(release: Release) -> Iterator[Finding]:
     values = release.values
     if values.get("configInline"):
         yield _rejected("configInline", "convert it with lbctl migrate convert, apply the result and remove the key")
-    fast = next((path for path in ("recommended.enabled", "fastFailover.enabled") if at(values, path, default=False)), "")
+    switches = ("recommended.enabled",) if at(values, "recommended.fastFailover", default=True) else ()
+    fast = next((path for path in (*switches, "fastFailover.enabled") if at(values, path, default=False)), "")
     if fast and not at(values, "speaker.memberlist.enabled", default=True):
         yield _rejected(fast, "set speaker.memberlist.enabled: true")
     if fast and at(values, "speaker.wanConfig", default=False):
-        yield _rejected("speaker.wanConfig", f"it turns fast failover off; remove it or {fast}")
+        yield Finding(
+            "speaker.wanConfig", IGNORED, "it turns fast failover off", f"remove it or {fast}", severity=Severity.WARNING
+        )
     if at(values, path := "speaker.securityContext.runAsNonRoot", default=False) and at(values, "speaker.layer2", default=True):
         yield _rejected(path, "layer 2 needs root; remove it, or set speaker.layer2: false if you use only BGP")
     if at(values, path := "controller.securityContext.runAsUser", -1) == 0 and at(

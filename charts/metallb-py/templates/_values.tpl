@@ -8,9 +8,23 @@ are filled in again from defaults.yaml, a generated copy: templates cannot read 
 {{- $_ := set . "Ignored" dict }}
 {{- include "metallb-py.fillDefaults" (dict "values" .Values "defaults" .Defaults "path" "" "ignored" .Ignored) }}
 {{- include "metallb-py.translateValues" . }}
-{{- if .Values.recommended.enabled }}
-  {{- $_ := set .Values "fastFailover" (dict "enabled" true "scope" "All") }}
-  {{- $_ := set .Values "trafficSteering" (dict "enabled" true) }}
+{{- include "metallb-py.applyRecommended" . }}
+{{- end }}
+
+{{/* Turns the recommended features on. `.Overridden` gets the values that this changes, by feature. */}}
+{{- define "metallb-py.applyRecommended" -}}
+{{- $_ := set . "Overridden" dict }}
+{{- range $feature, $wanted := dict "fastFailover" (dict "enabled" true "scope" "All") "trafficSteering" (dict "enabled" true) }}
+  {{- if and $.Values.recommended.enabled (get $.Values.recommended $feature) }}
+    {{- $changed := list }}
+    {{- range $key, $value := $wanted }}
+      {{- if ne (toString $value) (toString (index $.Values $feature $key)) }}
+        {{- $changed = append $changed (printf "%s.%s=%v" $feature $key $value) }}
+      {{- end }}
+    {{- end }}
+    {{- if $changed }}{{ $_ := set $.Overridden $feature $changed }}{{ end }}
+    {{- $_ := set $.Values $feature (mergeOverwrite (deepCopy (get $.Values $feature)) $wanted) }}
+  {{- end }}
 {{- end }}
 {{- end }}
 

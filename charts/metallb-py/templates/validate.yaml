@@ -6,7 +6,7 @@
 {{- end }}
 
 {{- if .Values.fastFailover.enabled }}
-  {{- $switch := ternary "recommended.enabled" "fastFailover.enabled" .Values.recommended.enabled }}
+  {{- $switch := ternary "recommended.enabled" "fastFailover.enabled" (and .Values.recommended.enabled .Values.recommended.fastFailover) }}
   {{- if semverCompare "< 1.30.0-0" .Capabilities.KubeVersion.Version }}
     {{- fail (print $switch " needs ValidatingAdmissionPolicy: upgrade to Kubernetes 1.30 or turn it off") }}
   {{- else if not .Values.speaker.memberlist.enabled }}

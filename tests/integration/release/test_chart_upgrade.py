@@ -1,4 +1,4 @@
-"""Real Helm upgrades a release of chart 0.4.0 on a real API server."""
+"""Real Helm upgrades releases of the earlier charts."""
 
 from __future__ import annotations
 
@@ -11,23 +11,33 @@ from lab.apiserver.server import serving
 from lab.cluster.relay import Listen
 from release.chart import CHART
 from release.product import ROOT
-from tests.integration.release.helm import helm
+from tests.integration.release.helm import helm, ignored, template
 from tests.ports import free_port
 
-RELEASED = "16ee58ec"
+RELEASED = {"0.2": "367ed3f", "0.3": "b9672030", "0.4": "16ee58ec", "0.5": "532db756"}
+DOUBTFUL = (
+    "speaker.wanConfig=true",
+    "speaker.securityContext.runAsNonRoot=true",
+    "speaker.memberlist.mlBindAddrOverride=eth0",
+    "controller.securityContext.runAsUser=0",
+    "controller.livenessProbe.port=9443",
+    "tls.cipherSuites=TLS_AES_128_GCM_SHA256",
+    "tls.curvePreferences=X25519",
+)
+"""Chart 0.4 accepted these, and 0.5 did not."""
 ALONE = "fast failover is on without traffic steering"
 
 
-def released_chart(folder: Path) -> Path:
-    archive = subprocess.run(["git", "archive", RELEASED, "charts"], cwd=ROOT, capture_output=True, check=False)
+def released_chart(folder: Path, version: str) -> Path:
+    archive = subprocess.run(["git", "archive", RELEASED[version], "charts"], cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
-        pytest.skip(f"this checkout lacks commit {RELEASED}")
+        pytest.skip(f"this checkout lacks commit {RELEASED[version]}")
     subprocess.run(["tar", "--extract"], cwd=folder, input=archive.stdout, check=True)
     return folder / "charts" / CHART.name
 
 
 async def test_reused_values_keep_their_meaning_and_one_more_gives_the_recommended_install(tmp_path: Path) -> None:
-    program, old = helm(), released_chart(tmp_path)
+    program, old = helm(), released_chart(tmp_path, "0.4")
     async with serving([Listen("127.0.0.1", free_port())], tmp_path / "api") as server:
 
         def run(*words: str | Path, status: int = 0) -> str:
@@ -46,3 +56,21 @@ async def test_reused_values_keep_their_meaning_and_one_more_gives_the_recommend
         assert "WARNING" not in run("upgrade", "lb", CHART, "--reuse-values", "--set=recommended.enabled=true")
         assert features() == {"fast-failover", "fast-failover-scope=All", "traffic-steering"}
         assert "speaker.secretName" in run("upgrade", "lb", CHART, "--reuse-values", "--set=controller.enabled=false", status=1)
+
+        notes = run("upgrade", "lb", CHART, "--reuse-values", "--set=trafficSteering.enabled=false")
+        assert "with trafficSteering.enabled=true. This grants the speakers NET_ADMIN" in notes
+        assert "NET_ADMIN" not in run("upgrade", "lb", CHART, "--reuse-values", "--set=recommended.trafficSteering=false")
+        assert features() == {"fast-failover", "fast-failover-scope=All"}
+        assert "- NET_ADMIN" not in run("get", "manifest", "lb")
+
+        run("upgrade", "lb", old, f"--set=crds.enabled=false,fastFailover.enabled=true,{','.join(DOUBTFUL)}")
+        notes = run("upgrade", "lb", CHART, "--reuse-values")
+        assert [one for one in DOUBTFUL if one.partition("=")[0] not in notes] == []
+        assert "turns fast failover off" in notes
+
+
+@pytest.mark.parametrize("version", RELEASED)
+def test_the_values_of_every_released_chart_still_render(tmp_path: Path, version: str) -> None:
+    values = (released_chart(tmp_path, version) / "values.yaml").read_text()
+    assert ignored(template(values)) == []
+    assert "--ml-wan-config" in template(values, "--set=speaker.wanConfig=true,fastFailover.enabled=true")

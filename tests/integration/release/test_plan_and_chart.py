@@ -41,7 +41,6 @@ def predicted(text: str, code: str) -> list[str]:
         "crds: {enabled: 'true'}",
         "{fastFailover: {enabled: true}, speaker: {memberlist: {enabled: false}}}",
         "{recommended: {enabled: true}, speaker: {memberlist: {enabled: false}}}",
-        "{recommended: {enabled: true}, speaker: {wanConfig: true}}",
         "speaker: {securityContext: {runAsNonRoot: true, runAsUser: 999}}",
         "controller: {securityContext: {runAsUser: 0}}",
     ],
