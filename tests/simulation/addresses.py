@@ -124,6 +124,11 @@ class History:
         await self._during(self._phases)
 
     async def _phases(self, keeper: asyncio.Task[None]) -> None:
+        if self.rng.random() < 0.25:  # Random actions seldom leave two Services between which a transfer can succeed.
+            for name in NAMES[:2]:
+                self._write(name, 80, {})
+            await self._pause(20.0, keeper)
+            self._hand_over(*NAMES[:2])
         for phase in range(self.rng.randint(1, 3)):
             if phase:
                 await self._rest(keeper)

@@ -31,7 +31,7 @@ def test_no_history_breaks_a_promise() -> None:
         crashes += history.crashes
         handovers += history.reference.handovers
     assert crashes > len(SEEDS) / 4, "hardly anything died"
-    assert handovers, "no address went to another Service"
+    assert handovers > len(SEEDS) / 20, "hardly any address went to another Service"
 
 
 def test_a_history_follows_from_its_seed_whatever_was_played_before() -> None:
