@@ -6,31 +6,64 @@ import struct
 from collections.abc import Mapping
 from functools import lru_cache
 from hashlib import shake_128
-from math import log
+from heapq import heapify, heappop, heappush
+from math import ceil, floor, log
 from typing import Final, TypeAlias
 
 from config.model import NodeName
 
 BUCKETS: Final = 256
 ALL: Final = (1 << BUCKETS) - 1
+TOLERANCE: Final = 0.09
+"""How far a share may be from its exact size, before rounding. With less, more buckets would move when the weights change."""
 
 Assignment: TypeAlias = Mapping[NodeName, int]
 """The buckets of each node."""
+_Weights: TypeAlias = tuple[tuple[NodeName, int], ...]
 
 
-def assign(weights: Mapping[NodeName, int]) -> Assignment:
-    """Return the same assignment on every speaker, by weighted rendezvous hashing: a node that comes or goes changes only its share."""
-    return _assign(tuple(sorted(weights.items())))
+def assign(weights: Mapping[NodeName, int], absent: Mapping[NodeName, int] | None = None, *, even: bool = True) -> Assignment:
+    """Return the same assignment on every speaker, by weighted rendezvous hashing with bounded shares.
+
+    When the weights change, the bounds also move a few buckets between the other nodes. A failover must not wait for that. So
+    the `absent` nodes, which have endpoints but cannot serve, count at first, and then only their buckets are dealt again.
+    Unless `even`, there are no bounds, as in release 0.5.
+    """
+    return _assign(tuple(sorted(weights.items())), tuple(sorted((absent or {}).items())), even=even)
 
 
 @lru_cache(maxsize=64)
-def _assign(weights: tuple[tuple[NodeName, int], ...]) -> Assignment:
-    found: dict[NodeName, int] = {}
-    scores = ([score / weight for score in _scores(node)] for node, weight in weights)
-    for bucket, of_nodes in enumerate(zip(*scores, strict=True)):
-        node, _ = weights[of_nodes.index(min(of_nodes))]
-        found[node] = found.get(node, 0) | 1 << bucket
-    return dict(sorted(found.items()))
+def _assign(weights: _Weights, absent: _Weights, *, even: bool) -> Assignment:
+    before = _assign(tuple(sorted(weights + absent)), (), even=even) if absent else {}
+    found = {node: before.get(node, 0) for node, _ in weights}
+    if found:
+        _deal(found, dict(weights), even=even)
+    return {node: mask for node, mask in found.items() if mask}
+
+
+def _deal(found: dict[NodeName, int], weights: Mapping[NodeName, int], *, even: bool) -> None:
+    """Give each bucket that is not in `found` to the node with the lowest score that has room; the clearest choices first."""
+    unit, dealt = BUCKETS / sum(weights.values()), sum(found.values())
+    least = {node: floor(unit * weight * (1 - TOLERANCE)) if even else 0 for node, weight in weights.items()}
+    most = {node: ceil(unit * weight * (1 + TOLERANCE)) if even else BUCKETS for node, weight in weights.items()}
+    spare = BUCKETS - sum(max(least[node], mask.bit_count()) for node, mask in found.items())
+    scores = {node: _scores(node) for node in weights}
+
+    def has_room(node: NodeName) -> bool:
+        return found[node].bit_count() < (most if spare > 0 else least)[node]
+
+    def best(bucket: int) -> tuple[float, NodeName, int]:
+        return min((scores[node][bucket] / weight, node, bucket) for node, weight in weights.items() if has_room(node))
+
+    choices = [best(bucket) for bucket in range(BUCKETS) if not dealt >> bucket & 1]
+    heapify(choices)
+    while choices:
+        _, node, bucket = heappop(choices)
+        if has_room(node):
+            spare -= found[node].bit_count() >= least[node]
+            found[node] |= 1 << bucket
+        else:
+            heappush(choices, best(bucket))
 
 
 def _scores(node: NodeName) -> list[int]:

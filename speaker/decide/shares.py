@@ -17,7 +17,7 @@ from config.text import sanitize
 from speaker.decide import buckets
 from speaker.decide.buckets import Assignment
 from speaker.decide.evidence import Evidence, covers
-from speaker.decide.health import NodeHealth, Steers, evidence_counts
+from speaker.decide.health import NodeHealth, Rules, Steers, agreed_rules, evidence_counts
 from speaker.decide.plan import as_good_as
 from speaker.decide.world import Service, TrafficPolicy, World
 
@@ -37,11 +37,20 @@ class Shares(msgspec.Struct, frozen=True):
     left_out: Mapping[NodeName, str] = {}
     by_client: bool = False
     waiting: bool = False
+    absent: Mapping[NodeName, int] = {}
+    """The ready endpoints of the nodes that are left out."""
+    even: bool = True
+    """False while a speaker of release 0.5 runs, with which all others must agree."""
 
     @property
     def assignment(self) -> Assignment:
         """The buckets of each node."""
-        return buckets.assign(self.weights)
+        return buckets.assign(self.weights, self.absent, even=self.even)
+
+    def among(self, weights: Mapping[NodeName, int]) -> Assignment:
+        """Return the buckets of each node if only these nodes served."""
+        absent = {node: count for node, count in {**self.absent, **self.weights}.items() if node not in weights}
+        return buckets.assign(weights, absent, even=self.even)
 
 
 def obstacle(service: Service, announcer: NodeName, world: World) -> str:
@@ -88,7 +97,9 @@ def shares(service: Service, address: IPAddress, announcer: NodeName, world: Wor
         left_out |= dict.fromkeys(sorted(able & unrouted), NO_RETURN_ROUTE)
     weights = {node: count for node, count in sorted(service.weights.items()) if node not in left_out} or {announcer: 1}
     by_client = any(one.affinity for one in (service, *_sharers(service, world)))
-    return Shares(weights, {node: why for node, why in left_out.items() if node not in weights}, by_client)
+    absent = {node: service.weights[node] for node in left_out if node not in weights}
+    even = agreed_rules(health) >= Rules.ALL_PORTS  # Both came with release 0.6.
+    return Shares(weights, {node: left_out[node] for node in absent}, by_client, absent=absent, even=even)
 
 
 def _sharers(service: Service, world: World) -> list[Service]:

@@ -12,7 +12,6 @@ from ipaddress import ip_address
 from typing import Final
 
 from config.model import IPAddress, NodeName, ServiceKey
-from speaker.decide import buckets
 from speaker.decide.buckets import ALL, Assignment
 from speaker.decide.health import Check, NodeHealth
 from speaker.decide.plan import Decision, Plan
@@ -273,7 +272,7 @@ class Forwarder:
         for address, holders in ours.items():
             if address in self._shares:
                 others = {node: self._weights.get(node, 1) for node in holders.nodes() - {self._me}}
-                guesses = buckets.assign(others) if others else {}
+                guesses = self._shares[address].among(others)
             else:
                 guesses = dict.fromkeys(stand_ins[address], ALL)
             for node, mask in guesses.items():

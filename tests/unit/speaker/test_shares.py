@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from speaker.decide import buckets, shares
 from speaker.decide.buckets import ALL, BUCKETS
 from speaker.decide.evidence import EVERY_RANGE, Evidence
-from speaker.decide.health import Check, Fault, NodeHealth, Steers
+from speaker.decide.health import Check, Fault, NodeHealth, Rules, Steers
 from speaker.decide.world import Service, TrafficPolicy, World
 from tests.builders_speaker import VIP, a_service, a_world
 
@@ -28,11 +28,31 @@ def world(*services: Service, **health: NodeHealth) -> World:
 
 
 @given(st.dictionaries(st.text("abcdef", min_size=1, max_size=3), st.integers(1, 5), min_size=2, max_size=8))
-def test_every_bucket_has_one_node_and_a_node_that_goes_changes_only_its_own(weights: dict[str, int]) -> None:
-    before, (_, *rest) = buckets.assign(weights), weights
-    after = buckets.assign({node: weights[node] for node in reversed(rest)})
+def test_every_bucket_has_one_node_and_a_node_that_fails_changes_only_its_own(weights: dict[str, int]) -> None:
+    before, (first, *rest) = buckets.assign(weights), weights
+    after = buckets.assign({node: weights[node] for node in reversed(rest)}, {first: weights[first]})
     assert sum(before.values()) == sum(after.values()) == ALL
     assert all(before.get(node, 0) & ~after.get(node, 0) == 0 for node in rest)
+
+
+@pytest.mark.parametrize(("count", "ratio"), [(3, 1.25), (10, 1.25), (50, 1.5)])
+def test_shares_are_even_and_few_buckets_move_between_the_nodes_that_stay(count: int, ratio: float) -> None:
+    moved = 0
+    for cluster in range(10):
+        nodes = [f"rack{cluster}-node{one}" for one in range(count)]
+        before, after = (buckets.assign(dict.fromkeys(some, 1)) for some in (nodes, nodes[1:]))
+        sizes = [before[node].bit_count() for node in nodes]
+        assert max(sizes) <= ratio * min(sizes)
+        moved += sum((before[node] & ~mask).bit_count() for node, mask in after.items())
+    assert moved / 10 < 0.05 * BUCKETS
+
+
+def test_shares_are_bounded_only_once_no_speaker_of_release_0_5_is_left() -> None:
+    new, old = replace(HEALTHY, rules=max(Rules)), replace(HEALTHY, rules=Rules.BALANCE_ACROSS_POOLS)
+    found = [shares.shares(SERVICE, SERVICE.addresses[0], "a", world(a=new, b=new, c=last)) for last in (old, new)]
+    assert [one.even for one in found] == [False, True]
+    sizes = [[mask.bit_count() for mask in one.among({f"n{n}": 1 for n in range(1, 11)}).values()] for one in found]
+    assert [max(some) > 2 * min(some) for some in sizes] == [True, False]
 
 
 def test_shares_follow_the_weights_and_are_the_same_in_every_release() -> None:
