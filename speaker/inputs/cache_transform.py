@@ -100,7 +100,7 @@ def _endpoint(node: str | None, conditions: EndpointConditions) -> Endpoint:
 
 
 def node(view: Node) -> Node:
-    """Return a Node with its labels and addresses, and the conditions and taints that elections read."""
+    """Return a Node with its labels, addresses and Pod CIDRs, and the conditions and taints that elections read."""
     status = view.status
     conditions = tuple(
         Condition(type=one.type, status=one.status, message=SHUTTING_DOWN if SHUTTING_DOWN in one.message else "")
@@ -109,7 +109,9 @@ def node(view: Node) -> Node:
     )
     return Node(
         metadata=_metadata(view.metadata, view.metadata.labels),
-        spec=NodeSpec(taints=tuple(one for one in view.spec.taints or () if one.key in DRAINING_TAINTS)),
+        spec=NodeSpec(
+            pod_cidrs=view.spec.pod_cidrs, taints=tuple(one for one in view.spec.taints or () if one.key in DRAINING_TAINTS)
+        ),
         status=NodeStatus(addresses=status.addresses, conditions=conditions),
     )
 

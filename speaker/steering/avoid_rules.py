@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final
 
+from config.networks import Network
 from speaker.steering.endpoints import Backend, Frontend
 from speaker.steering.ruleset import EXPIRED, Kind, Ruleset, literal
 
 KIND: Final = Kind("inet", port=17474, lease_s=10, hook="type filter hook prerouting priority -310")
 MASQUERADE_MARK: Final = "0x4000"
-"""kube-proxy accepts and masquerades packets with this mark."""
+"""kube-proxy masquerades packets with this mark. With iptables it also accepts them; with nftables it opens no firewall at all."""
 
 _HOOKS: Final = {
     "arriving": "type nat hook prerouting priority -105",  # Before kube-proxy: the first DNAT wins.
@@ -21,8 +22,12 @@ _HOOKS: Final = {
 }
 
 
-def render(backends: Mapping[Frontend, tuple[Backend, ...]], own_only: AbstractSet[Frontend] = frozenset()) -> Ruleset:
-    """Return rules that send new connections to one of these backends; for `own_only`, just the node's own connections.
+def render(
+    backends: Mapping[Frontend, tuple[Backend, ...]],
+    own_only: AbstractSet[Frontend] = frozenset(),
+    pod_networks: Collection[Network] = (),
+) -> Ruleset:
+    """Return rules that send new connections to one of these backends; for `own_only`, just those of the node and its Pods.
 
     The rule for n takes one in n connections to the nth backend of every frontend that has one, so all get an equal share.
     """
@@ -48,4 +53,10 @@ def render(backends: Mapping[Frontend, tuple[Backend, ...]], own_only: AbstractS
             )
         ours = f"ct original {ip} daddr {literal({one.address for one in keys})}"
         chains["source-nat"].append(f"meta mark & {MASQUERADE_MARK} != 0 {ours} masquerade fully-random")
+        local = keys.keys() & own_only
+        for pods in (one for one in pod_networks if local and one.version == version):
+            # As with kube-proxy, a Pod keeps its source IP for network policies, unless it reaches itself.
+            chains["arriving"].append(f"{ip} saddr {pods} {match} {literal(keys[one] for one in local)} goto {choose}")
+            if hairpins := {f"{pod} . {pod}" for one in local for pod, _ in backends[one] if pod in pods}:
+                chains["source-nat"].append(f"{ours} {ip} saddr . {ip} daddr {literal(hairpins)} masquerade fully-random")
     return Ruleset(chains, _HOOKS, maps=maps, elements=elements)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from config.model import IPAddress, NodeName
-from kube.objects import EndpointSlice, ObjectKey, Service
+from kube.objects import EndpointSlice, Node, ObjectKey, Service
 from speaker.decide import election
 from speaker.decide.health import Check
 from speaker.decide.world import World
@@ -25,13 +25,14 @@ UDP_AFTER_S: Final = {SILENT: 3.0, NOT_FORWARDING: 13.0}
 class Avoider:
     """Call step() after every change, at `wake_at`, and regularly while `in_use` is not empty."""
 
-    def __init__(self) -> None:
+    def __init__(self, own_node: Callable[[], Node | None] = lambda: None) -> None:
         self.avoided: Mapping[NodeName, str] = {}
         """The reason for each node."""
         self.detours = Detours()
         self.in_use: set[str | None] = set()
-        """The missing or broken nodes that have a ready endpoint."""
+        """The missing or broken nodes that have an endpoint in use."""
         self.wake_at: float | None = None
+        self._own_node = own_node
         self._inputs: tuple[object, ...] = ()
         self._since: dict[NodeName, float] = {}
         self._deleted: set[tuple[Frontend, IPAddress]] = set()
@@ -61,7 +62,10 @@ class Avoider:
                 if isinstance(election.pool_for(one, world.cluster), str)
             )
             ips = {one.key: one.addresses for one in ours}
-            self.detours = endpoints.detours(self.avoided.keys(), ips, services(), slices().values()) if ips else Detours()
+            self.detours = (
+                endpoints.detours(self.avoided.keys(), ips, services(), slices().values(), self.detours) if ips else Detours()
+            )
+            self.detours.pod_networks = endpoints.pod_networks(self._own_node()) if self.detours.own_only else ()
         self._since = {node: now if hosts.cut_off else self._since.get(node, now) for node in self.avoided}
         ends = {(node, "udp"): at + UDP_AFTER_S[self.avoided[node]] for node, at in self._since.items()}
         dead = (node for node, why in self.avoided.items() if why == SILENT and node not in hosts.members)

@@ -5,14 +5,16 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from contextlib import suppress
 from functools import lru_cache
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 from typing import Final, TypeAlias
 
 import msgspec
 
 from config.model import IPAddress, NodeName, ServiceKey
-from kube.objects import EndpointSlice, ObjectKey, Service, ServicePort
+from config.networks import Network
+from kube.objects import Endpoint, EndpointSlice, Node, ObjectKey, Service, ServicePort
 
 OTHER_PROXY_LABEL: Final = "service.kubernetes.io/service-proxy-name"
 
@@ -35,17 +37,42 @@ class Detours(msgspec.Struct):
 
     backends: dict[Frontend, tuple[Backend, ...]] = {}
     own_only: set[Frontend] = set()
-    """Those with externalTrafficPolicy: Local. kube-proxy uses other nodes' endpoints only for the node's own connections."""
+    """Those with externalTrafficPolicy: Local. kube-proxy uses other nodes' endpoints only for the node itself and its Pods."""
+    pod_networks: tuple[Network, ...] = ()
+    """This node's Pod CIDRs, by which the rules recognize its Pods."""
     flows: dict[tuple[Frontend, IPAddress], NodeName] = {}
-    """The avoided endpoints, each with its node."""
+    """The avoided endpoints, each with its node. They stay while that is avoided, because kube-proxy may be slow to drop them."""
     steered: set[ServiceKey] = set()
     skipped: dict[ServiceKey, str] = {}
     """The Services that are left to kube-proxy, and why."""
 
+    def still_valid(self, wanted: Detours) -> bool:
+        """Return whether there are detours, and all lead only to endpoints that are still wanted."""
+        return bool(self.backends) and all({*some} <= {*wanted.backends.get(one, ())} for one, some in self.backends.items())
+
+
+def pod_networks(node: Node | None) -> tuple[Network, ...]:
+    """Return the Pod CIDRs of a Node."""
+    found = []
+    for text in (node.spec.pod_cidrs or ()) if node else ():
+        with suppress(ValueError):  # The API server accepts leading zeros.
+            found.append(ip_network(text, strict=False))
+    return tuple(found)
+
+
+def _is_last_resort(endpoint: Endpoint) -> bool:
+    """Return whether kube-proxy uses an endpoint if none is ready."""
+    return bool(endpoint.conditions.terminating) and endpoint.conditions.serving is not False
+
 
 def nodes_in_use(slices: Iterable[EndpointSlice]) -> set[str | None]:
-    """Return the nodes that have a ready endpoint."""
-    return {endpoint.node_name for one in slices for endpoint in one.endpoints or () if endpoint.is_ready}
+    """Return the nodes that have an endpoint which kube-proxy may use."""
+    return {
+        endpoint.node_name
+        for one in slices
+        for endpoint in one.endpoints or ()
+        if endpoint.is_ready or _is_last_resort(endpoint)
+    }
 
 
 def detours(
@@ -53,15 +80,24 @@ def detours(
     ips: Mapping[ServiceKey, Collection[IPAddress]],
     services: Mapping[ObjectKey, Service],
     slices: Iterable[EndpointSlice],
+    before: Detours | None = None,
 ) -> Detours:
-    """Return the detours for the Services in `ips`. An endpoint that is no longer ready counts too: kube-proxy may not know yet."""
+    """Return the detours for the Services in `ips`.
+
+    An endpoint that is no longer ready counts too, and so does one that was avoided `before` and is gone: kube-proxy may not know yet.
+    """
     by_service: dict[str, list[EndpointSlice]] = defaultdict(list)
     for one in slices:
         by_service[f"{one.metadata.namespace}/{one.service_name}"].append(one)
     found = Detours()
+    earlier = {flow: node for flow, node in before.flows.items() if node in avoided} if before else {}
+    affected = {(frontend.address, frontend.port) for frontend, _ in earlier}
     for key, addresses in ips.items():
         service, parts = services.get(ObjectKey(key)), by_service[key]
-        if service is None or not any(endpoint.node_name in avoided for one in parts for endpoint in one.endpoints or ()):
+        if service is None:
+            continue
+        was_affected = affected and any((ip, one.port) in affected for ip in addresses for one in service.spec.ports or ())
+        if not was_affected and not any(endpoint.node_name in avoided for one in parts for endpoint in one.endpoints or ()):
             continue
         objection = _objection(service)
         ports = () if objection else service.spec.ports or ()
@@ -72,6 +108,9 @@ def detours(
             found.steered.add(key)
         else:
             found.skipped[key] = objection or "no ready TCP or UDP endpoint would remain"
+    for (frontend, address), node in earlier.items():  # A new Pod may have got the IP of one that is gone.
+        if frontend in found.backends and all(address != ip for ip, _ in found.backends[frontend]):
+            found.flows.setdefault((frontend, address), node)
     return found
 
 
@@ -87,7 +126,8 @@ def _add(
     found: Detours, avoided: AbstractSet[str], ip: IPAddress, port: ServicePort, parts: Sequence[EndpointSlice]
 ) -> Frontend | None:
     """Add the detour for one port of one IP; return its frontend if there is one."""
-    live: dict[Backend, None] = {}
+    ready: dict[Backend, None] = {}
+    terminating: dict[Backend, None] = {}
     dead: dict[IPAddress, NodeName] = {}
     for part in parts:
         target = next((one.port for one in part.ports or () if (one.name or "", one.protocol) == (port.name, port.protocol)), 0)
@@ -101,7 +141,10 @@ def _add(
             if endpoint.node_name and endpoint.node_name in avoided:
                 dead[address] = NodeName(endpoint.node_name)
             elif endpoint.is_ready:
-                live[address, target] = None
+                ready[address, target] = None
+            elif _is_last_resort(endpoint):
+                terminating[address, target] = None
+    live = ready or terminating
     if not live or port.protocol not in {"TCP", "UDP"}:
         return None
     frontend = Frontend(ip, port.protocol.lower(), port.port)

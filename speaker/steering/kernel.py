@@ -42,6 +42,8 @@ class Kernel:
         """Whether a packet for a watched IP has arrived since the watch began; None before the first look."""
         self.doomed_flows: set[tuple[Frontend, IPAddress]] = set()
         self.detours_loaded = Detours()
+        self.avoidance_error = ""
+        """Why the last update failed, while the rules from before stay in effect."""
         self._forwarder = forwarder
         self._changed = changed
         self._now = asyncio.get_running_loop().time
@@ -199,19 +201,33 @@ class Kernel:
             self._changed()
             await asyncio.sleep(PAUSE_FACTOR * TICK_S)
 
+    async def _update_detours(self) -> None:
+        wanted, loaded = self._detours, self.detours_loaded
+        rules = wanted.backends, wanted.own_only, wanted.pod_networks
+        if not self._avoiding.renew() or rules != (loaded.backends, loaded.own_only, loaded.pod_networks):
+            await self._avoiding.load(avoid_rules.render(*rules))
+        self.detours_loaded = wanted
+        if doomed := self.doomed_flows:
+            self.doomed_flows = set()
+            await conntrack.delete_flows(doomed)
+
     async def _keep_avoiding(self) -> None:
+        """A failed update is tried again. The rules stay meanwhile, unless they have become wrong."""
         table = self._avoiding
         while True:
             self._avoid_wake.clear()
-            wanted, loaded = self._detours, self.detours_loaded
-            if not table.renew() or (wanted.backends, wanted.own_only) != (loaded.backends, loaded.own_only):
-                await table.load(avoid_rules.render(wanted.backends, wanted.own_only))
-            if wanted != loaded:
-                self.detours_loaded = wanted
+            before = self.detours_loaded, self.avoidance_error
+            try:
+                await self._update_detours()
+                self.avoidance_error = ""
+            except OSError as error:
+                if not self.detours_loaded.still_valid(self._detours) or not table.renew():
+                    raise
+                self.avoidance_error = str(error)
+            if (self.detours_loaded, self.avoidance_error) != before:
                 self._changed()
-            if doomed := self.doomed_flows:
-                self.doomed_flows = set()
-                await conntrack.delete_flows(doomed)
+            if self.avoidance_error:
+                await asyncio.sleep(TICK_S)
             await wait_until(self._avoid_wake, self._now() + TICK_S if table.loaded else None)
 
 

@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 
 from config.model import IPAddress, NodeName, ServiceKey
+from kube.objects import Node, ObjectKey
 from memberlist.effects import Joined, MemberEvent, MessageReceived
 from speaker.decide.evidence import Evidence
 from speaker.decide.health import Steers, evidence_counts
@@ -59,7 +60,7 @@ class Steering:
         self._now = asyncio.get_running_loop().time
         self._timer = Timer(self._step)
         self._forwarder = Forwarder(observer.world, plan)
-        self._avoider = Avoider()
+        self._avoider = Avoider(self._own_node)
         self.kernel = Kernel(self._forwarder, self._step)
         self.probes = Probes(observer.world, self._probed, enabled=probing)
         self._complete = self._ready = False
@@ -129,6 +130,9 @@ class Steering:
     def _step_soon(self) -> None:
         self._timer.no_later_than(self._now())
 
+    def _own_node(self) -> Node | None:
+        return self._observer.stores.nodes.get(ObjectKey(self._observer.world.me))
+
     def _presence(self) -> Presence:
         hosts = self._hosts
         cut_off = hosts.alone and (self.kernel.hears_clients is False or not self._forwarder.enabled)
@@ -151,7 +155,7 @@ class Steering:
         forwarder.step(hosts, now)
         self._send()
         if kernel.proxy_problem or kernel.avoidance_problem:
-            self._avoider = avoider = Avoider()
+            self._avoider = avoider = Avoider(self._own_node)
         else:
             changes = self._observer.endpoint_changes
             kernel.doomed_flows |= avoider.step(world, stores.services.snapshot, stores.slices.snapshot, changes, hosts, now)
@@ -186,7 +190,7 @@ class Steering:
         if kernel.checked.is_set():
             self._reporter.problems(
                 cannot_keep,
-                kernel.avoidance_problem or kernel.proxy_problem,
+                kernel.avoidance_problem or kernel.avoidance_error or kernel.proxy_problem,
                 quietly=kernel.proxy_starting and cannot_keep == kernel.proxy_problem,
             )
         self._reporter.untested = probed.untested

@@ -10,6 +10,7 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator
 from contextlib import suppress
+from ipaddress import ip_network
 from pathlib import Path
 
 import pytest
@@ -234,6 +235,11 @@ async def test_new_flows_of_clients_and_the_node_reach_live_endpoints_and_old_on
     own, last = listener("c", 54), listener("c", 55)
     await net.load("a", avoiding, avoid_rules.render({frontend: ((net.address(3), 54),)}, {frontend}))
     await until(lambda: bool(arrives(net.open("a", UDP), own)), "the node's own flow")
+    pod_ip = net.address(4)  # The router's.
+    for host, backend, source in (("c", net.address(3), pod_ip), ("router", pod_ip, net.address(1))):
+        await net.load("a", avoiding, avoid_rules.render({frontend: ((backend, 56),)}, {frontend}, [ip_network(pod_ip)]))
+        pod = listener(host, 56)
+        await until(lambda: arrives(net.open("router", UDP), pod) == str(source), f"a Pod's flow to {host}")  # noqa: B023
     await net.load("a", avoiding, avoid_rules.render({frontend: ((net.address(3), 55),)}))
     with inside("a"):
         await conntrack.delete_flows([(frontend, net.address(2))])

@@ -21,7 +21,7 @@ KEY = "shop/web"
 
 
 def cached(nodes: str, labels: dict[str, str] | None = None, **spec: Any) -> tuple[dict, dict]:
-    """Return a Service and its EndpointSlice. The Pod on node N is 198.18.0.N, and not ready if N is followed by "!"."""
+    """Return a Service and its EndpointSlice. The Pod on node N is 198.18.0.N. "N!" is not ready; "N!~" terminates, but serves."""
     ports = [{"name": "web", "port": 80}, {"name": "dns", "protocol": "UDP", "port": 53}]
     service = {"metadata": {"name": "web", "namespace": "shop", "labels": labels}, "spec": {"ports": ports, **spec}}
     part = {
@@ -29,7 +29,11 @@ def cached(nodes: str, labels: dict[str, str] | None = None, **spec: Any) -> tup
         "addressType": "IPv4",
         "ports": [{"name": "dns", "protocol": "UDP", "port": 5353}, {"name": "web", "protocol": "TCP", "port": 8080}],
         "endpoints": [
-            {"nodeName": one[0], "addresses": [f"198.18.0.{one[0]}"], "conditions": {"ready": "!" not in one}}
+            {
+                "nodeName": one[0],
+                "addresses": [f"198.18.0.{one[0]}"],
+                "conditions": {"ready": "!" not in one, "terminating": "~" in one},
+            }
             for one in nodes.split()
         ],
     }
@@ -43,8 +47,8 @@ def detours(nodes: str, **settings: Any) -> Detours:
     return endpoints.detours({"1"}, {KEY: (VIP, ip_address("2001:db8::1"))}, services, slices.values())
 
 
-@pytest.mark.parametrize("nodes", ["1 2 3!", "1! 2"])
-def test_each_port_goes_to_the_ready_endpoints_of_its_family_on_other_nodes(nodes: str) -> None:
+@pytest.mark.parametrize("nodes", ["1 2 3!", "1! 2", "1 2 3!~", "1 2!~ 3!"])
+def test_each_port_goes_to_the_ready_or_else_terminating_endpoints_of_its_family_on_other_nodes(nodes: str) -> None:
     found, live, dns = detours(nodes), ip_address("198.18.0.2"), Frontend(VIP, "udp", 53)
     assert found.backends == {Frontend(VIP, "tcp", 80): ((live, 8080),), dns: ((live, 5353),)}
     assert found.flows == {(one, ip_address("198.18.0.1")): "1" for one in found.backends}
@@ -99,3 +103,27 @@ def test_a_node_that_does_not_forward_is_avoided_but_not_most_nodes() -> None:
     assert steps([0], everyone, {"1": broken})[0].avoided == {"1": NOT_FORWARDING}
     assert not steps([0], everyone, dict.fromkeys("123", broken))[0].avoided
     assert not steps([0], everyone, dict.fromkeys("15", broken))[0].avoided
+
+
+def test_an_endpoint_that_is_gone_is_avoided_and_its_flows_are_deleted_as_long_as_its_node_is_dead() -> None:
+    world, avoider = a_world("1 2 3", replace(a_service(), key=KEY), me="3"), Avoider()
+    dead = Presence(members={"2"}, missing={"1"}, silent={"1"})
+
+    def step(nodes: str, hosts: Presence, now: int) -> set[str]:
+        services, slices = cached(nodes)
+        return {str(ip) for _, ip in avoider.step(world, lambda: services, lambda: slices, now, hosts, now)}
+
+    assert [step("1 2", dead, 0), step("2", dead, 1), step("3", dead, 2)] == [set(), set(), {"198.18.0.1"}]
+    assert avoider.detours.backends[Frontend(VIP, "tcp", 80)] == ((ip_address("198.18.0.3"), 8080),)
+    step("3", Presence(members={"1", "2"}), 3)
+    assert avoider.detours == Detours()
+
+
+def test_rules_outlast_a_failed_update_only_while_all_their_endpoints_are_wanted() -> None:
+    assert [detours("1 2").still_valid(detours(now)) for now in ("1 2 3", "1 3", "2")] == [True, False, False]
+
+
+def test_the_pods_of_a_node_are_known_by_its_cidrs() -> None:
+    cidrs = ["198.18.5.0/24", "2001:db8:5::/64"]
+    node = cache_transform.NODES.from_mapping({"metadata": {"name": "5"}, "spec": {"podCIDRs": cidrs}})
+    assert list(map(str, endpoints.pod_networks(node))) == cidrs
