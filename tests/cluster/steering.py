@@ -96,11 +96,11 @@ class Connections:
         self.pods: dict[HTTPConnection, str] = {}
         self.sources: set[str] = set()
 
-    def open(self, count: int) -> Counter[str]:
-        """Open more connections; return how many each node serves."""
+    def open(self, count: int, port: int = 0) -> Counter[str]:
+        """Open more connections, from any port or this one; return how many each node serves."""
         served = Counter[str]()
         for _ in range(count):
-            connection = HTTPConnection(self._ip, 80, timeout=120)
+            connection = HTTPConnection(self._ip, 80, timeout=120, source_address=("", port) if port else None)
             self._stack.callback(connection.close)
             with inside(self._netns):
                 connection.connect()

@@ -9,6 +9,8 @@ from typing import Any
 
 import pytest
 
+from controller.observe import KEEP_ADDRESS_FOR
+from lab.clients.kubectl import CommandError
 from lab.clients.open_connections import OpenConnections
 from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster
 from lab.cluster.images import Release
@@ -18,9 +20,12 @@ from lab.network.topology import CLIENT
 from lab.paths import REPO_ROOT
 from lab.waiting import wait_for
 from release.product import product
+from speaker.decide import buckets
+from speaker.decide.shares import DIRECT_RETURN
+from tests.cluster import steering
 from tests.cluster.services import unbroken_connections
 from tests.cluster.speakers import marked
-from tests.cluster.steering import owner
+from tests.cluster.steering import connections, owner
 from tests.e2e.wire import questions
 from tests.house.manifests import RECOMMENDED
 
@@ -28,8 +33,7 @@ pytestmark = pytest.mark.timeout(1800)
 TARGETS = ("l2-local", "l2-cluster", "l2-elsewhere", "l2-third")
 """Every node announces at least one of them."""
 TIMEOUT_S = 5
-RECOMMENDED_VALUES = ("--set=fastFailover.enabled=true,fastFailover.scope=All,trafficSteering.enabled=true",)
-"""As the previous release has them."""
+RECOMMENDED_VALUES = ("--set=recommended.enabled=true",)
 
 
 def tag(image: str) -> str:
@@ -103,9 +107,10 @@ def test_upgrade_and_rollback_keep_every_ip_the_connections_and_the_permissions(
 
     roll_out("install", previous.source, previous.image)
     ips = {"web": cluster.deploy_web()}
+    retained = {name: steering.expose(cluster, name, {KEEP_ADDRESS_FOR: "24h"}) for name in ("kept-upgrade", "kept-rollback")}
     expose("deleted")
     ips["after-gap"] = expose("after-gap")  # A controller that allocated from scratch would move it into the gap.
-    cluster.kubectl("delete", "service/deleted")
+    cluster.kubectl("delete", "service", "deleted", *retained)
     bed = Testbed(cluster, TARGETS)
     ips |= bed.ips
     key, granted = cluster.get("secret/memberlist", "-n", NAMESPACE)["data"], permissions(cluster)
@@ -119,6 +124,7 @@ def test_upgrade_and_rollback_keep_every_ip_the_connections_and_the_permissions(
             wait_for(lambda: client.all_answered(began), "the open connections")  # noqa: B023
             roll_out(step, source, image)
             ips[step] = expose(step)
+            assert expose(f"kept-{step}") == retained[f"kept-{step}"]
             wait_for(lambda: all(map(cluster.curl, ips.values())), f"every Service after the {step}")
             ended = time.monotonic()
             wait_for(lambda: client.all_answered(ended), "the open connections")  # noqa: B023
@@ -137,6 +143,48 @@ def test_upgrade_and_rollback_keep_every_ip_the_connections_and_the_permissions(
         logs = cluster.kubectl("logs", "-n", NAMESPACE, "--selector=!none", "--tail=-1", "--ignore-errors")
         assert "forbidden" not in logs.lower()
         assert (failed, broken) == ([], 0)
+
+
+@pytest.mark.parametrize("recommended", [True], indirect=True, ids=["recommended"])
+def test_upgrade_and_rollback_keep_the_connections_of_direct_server_return_although_buckets_move(
+    previous_release: Release, empty_cluster: Cluster, *, recommended: bool
+) -> None:
+    cluster, previous = empty_cluster, previous_release
+    install(cluster, previous.source, previous.image, recommended=recommended)
+    cluster.deploy_web()
+    spec = cluster.get("deployment/web")["spec"] | {"replicas": 1}
+    spec["template"]["spec"]["nodeName"] = "n3"
+    cluster.apply({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "extra"}, "spec": spec})
+    ip = steering.expose(cluster, "shared", {DIRECT_RETURN: "true"}, externalTrafficPolicy="Local")
+    owner(cluster, ip)
+    old, new = (buckets.assign({"n1": 1, "n2": 1, "n3": 2}, even=even) for even in (False, True))
+    moving = [one for one in range(buckets.BUCKETS) if any((old[node] ^ new[node]) >> one & 1 for node in old)]
+    assert moving
+    first_ports = iter(range(1024, 32768, buckets.BUCKETS))
+
+    def served_as(assignment: buckets.Assignment) -> bool:
+        """Open a connection in each bucket that moves, and hold it."""
+        assert not held.broken()
+        time.sleep(1.5)  # So that the ports last as long as the wait.
+        first = next(first_ports)
+        reached = {bucket: node for bucket in moving for node in held.open(1, first + bucket)}
+        return all(assignment[node] >> bucket & 1 for bucket, node in reached.items())
+
+    def rolled_out() -> bool:
+        assert not held.broken()
+        time.sleep(1)  # Paces the new connections.
+        held.open(1)
+        return cluster.rolled_out(NAMESPACE)
+
+    cluster.wait_installed("default")
+    with connections(cluster, ip) as held:
+        wait_for(lambda: served_as(old), "the shares of the previous release")
+        for source, image, shares in ((REPO_ROOT, product().image, new), (previous.source, previous.image, old)):
+            held.open(40)
+            apply_manifests(cluster, *RECOMMENDED, manifests=source / "manifests", tag=tag(image))
+            wait_for(rolled_out, f"the rollout of {image}", retry=CommandError, timeout_s=600)
+            wait_for(lambda: served_as(shares), f"the shares of {image}")  # noqa: B023
+            assert not held.broken()
 
 
 def test_old_and_new_speakers_agree_on_members_and_owners_and_take_over_from_each_other(
