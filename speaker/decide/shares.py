@@ -6,6 +6,7 @@ Like the election, it uses only what all speakers know, so all get the same resu
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Final
 
 import msgspec
@@ -19,7 +20,7 @@ from speaker.decide.buckets import Assignment
 from speaker.decide.evidence import Evidence, covers
 from speaker.decide.health import NodeHealth, Rules, Steers, agreed_rules, evidence_counts
 from speaker.decide.plan import as_good_as
-from speaker.decide.world import Service, TrafficPolicy, World
+from speaker.decide.world import Cluster, Service, TrafficPolicy, World
 
 DIRECT_RETURN: Final = f"{OWN_PREFIX}direct-server-return"
 NO_RETURN_ROUTE: Final = (
@@ -66,7 +67,7 @@ def obstacle(service: Service, announcer: NodeName, world: World) -> str:
         return "it needs memberlist and node health on all speakers, and none of MetalLB's"
     if world.cluster.health[announcer].steers is Steers.NO:
         return f"traffic steering is off or does not work on {announcer}; turn it on, and see lbctl doctor"
-    unproven = _evidence(world).get(announcer, Evidence()).unproven
+    unproven = _evidence(world.cluster).get(announcer, Evidence()).unproven
     if any(covers(unproven, one, world.cluster.config) for one in service.addresses):
         return f"no probe has shown that the network lets {announcer} forward to other nodes; see lbctl doctor"
     return ""
@@ -75,8 +76,8 @@ def obstacle(service: Service, announcer: NodeName, world: World) -> str:
 def shares(service: Service, address: IPAddress, announcer: NodeName, world: World) -> Shares:
     """Return the shares of an IP without an obstacle."""
     health, fit = world.cluster.health, as_good_as(announcer, service, world)
-    evidence = _evidence(world)
-    neighbors = _neighbors(address, announcer, evidence, world)
+    evidence = _evidence(world.cluster)
+    segment = _segment(address, announcer, world)
 
     def objection(node: NodeName) -> str:
         own = health.get(node, NodeHealth())
@@ -86,7 +87,8 @@ def shares(service: Service, address: IPAddress, announcer: NodeName, world: Wor
             return "its speaker is starting" if own.steers is Steers.LOADING else "its speaker does not steer"
         if node in evidence and covers(evidence[node].unproven, address, world.cluster.config):
             return "no probe has shown that the network passes its frames; see lbctl doctor"
-        if node != announcer and node not in neighbors:
+        in_subnet = node == announcer or (segment is not None and own.address_in(segment) is not None)
+        if not in_subnet and not all(_is_on_link(one, address, world.cluster) for one in (node, announcer)):
             return f"it is not on the network of {announcer}"
         return ""
 
@@ -106,20 +108,20 @@ def _sharers(service: Service, world: World) -> list[Service]:
     return [world.services[key] for key in world.sharers.get(service.addresses[0], ()) if key != service.key]
 
 
-def _evidence(world: World) -> Mapping[NodeName, Evidence]:
-    health = world.cluster.health
+@lru_cache(maxsize=2)  # A Cluster is compared by identity.
+def _evidence(cluster: Cluster) -> Mapping[NodeName, Evidence]:
+    health = cluster.health
     return {node: one.evidence for node, one in health.items() if one.evidence is not None} if evidence_counts(health) else {}
 
 
-def _neighbors(address: IPAddress, announcer: NodeName, evidence: Mapping[NodeName, Evidence], world: World) -> set[NodeName]:
-    """Return the nodes on the segment where the announcing node gets an IP's packets, with or without an address."""
-    health, segment = world.cluster.health, _segment(address, announcer, world)
-    found = {node for node, one in health.items() if segment is not None and one.address_in(segment)}
-    unnumbered = {node for node, one in evidence.items() if covers(one.unnumbered, address, world.cluster.config)}
-    on_link = unnumbered | {
-        node for node in evidence if unnumbered and any(address in one.network for one in health[node].addresses)
-    }
-    return found | on_link if announcer in on_link else found
+def _is_on_link(node: NodeName, address: IPAddress, cluster: Cluster) -> bool:
+    """Return whether a node is in an IP's subnet, or has found peers without an address on a link that announces it."""
+    evidence = _evidence(cluster).get(node)
+    if evidence is None:
+        return False
+    return covers(evidence.unnumbered, address, cluster.config) or any(
+        address in one.network for one in cluster.health[node].addresses
+    )
 
 
 def _segment(address: IPAddress, announcer: NodeName, world: World) -> Network | None:

@@ -68,10 +68,8 @@ class Steering:
         self._gap_inputs: tuple[object, ...] = ()
         hosts.listeners.append(self._step_soon)
         membership.listeners.append(self._on_event)
-        membership.prerequisites += [
-            self.kernel.checked,
-            self.probes.settled,
-        ]  # The first announcements may already need rules.
+        # The first announcements may already need rules.
+        membership.prerequisites += [self.kernel.checked, self.probes.settled]
 
     def decided(
         self,

@@ -6,6 +6,7 @@ from itertools import permutations
 
 import pytest
 
+from speaker.decide.health import Steers
 from speaker.layer2.host.return_route import ReturnRoute
 from speaker.steering.probe.frames import Kind
 from speaker.steering.probe.path import PERIOD_S
@@ -71,6 +72,20 @@ def test_a_filter_turns_steering_off_for_its_node_and_link_until_it_is_removed(k
             site.dropped["n3", "eth1"] = kinds
             await asyncio.sleep(PERIOD_S + 40)
             assert problems(site).keys() == {"n3"}
+
+    run(scenario)
+
+
+def test_an_older_speaker_is_told_that_a_node_with_a_filter_does_not_steer_at_all(monkeypatch):
+    async def scenario():
+        async with a_site(monkeypatch, dropped={("n2", "eth1"): {Kind.PROBE}}) as site:
+            older = site.hosts["n3"].speaker
+            publish = older.membership.health.publish_steers
+            older.steering.steering._publish = lambda steers, _: publish(steers, None)
+            publish(Steers.READY, None)
+            await asyncio.sleep(3)
+            assert older.reconciler.world.cluster.health["n2"].steers is Steers.NO
+            assert serving(site, "n3", "eth1") == serving(site, "n1") == {"n1", "n3"}
 
     run(scenario)
 

@@ -104,14 +104,12 @@ class Path:
         pause_s = FAST_S if self._attempts <= FAST_ATTEMPTS else SLOW_S if self._attempts <= SLOW_ATTEMPTS else UNANSWERED_S
         self._sent_at, self.due_at = now, now + (pause_s if expected or self._attempts <= FAST_ATTEMPTS else PERIOD_S)
 
-        destination, asked = (
-            BROADCAST,
-            list(dict.fromkeys((*self._probed, *([] if last is None else [last.sender]))))[:ASKED_MAX],
-        )
+        answered = list(self._probed) or ([] if last is None else [last.sender])
+        kept = ASKED_MAX if self._attempts <= FAST_ATTEMPTS else ASKED_MAX - 1  # They may all have died since.
+        destination, asked = BROADCAST, answered[:kept]
         if last is not None and routine and self.verdict is Verdict.PASSES:
-            destination = (
-                BROADCAST if self.macs else last.source
-            )  # A broadcast also reaches a peer that lacks this MAC address.
+            # A broadcast also reaches a peer that has missed this node's MAC address.
+            destination = BROADCAST if self.macs else last.source
         elif peers:
             count = ASKED_MAX - len(asked)
             asked += (peers[((self._number - 1) * count + one) % len(peers)] for one in range(count))
@@ -140,11 +138,9 @@ class Path:
             self.due_at = self._sent_at + PERIOD_S
         elif frame.kind is Kind.HERE:
             self.due_at = self._sent_at + FAST_S
-        return (
-            None
-            if reply is None
-            else Frame(frame.source, self.link.mac, reply, self.version, self.unnumbered, frame.number, me)
-        )
+        if reply is None:
+            return None
+        return Frame(frame.source, self.link.mac, reply, self.version, self.unnumbered, frame.number, me)
 
     def _answered(self, frame: Frame) -> bool:
         """Record that a peer is there; return whether to send it a probe."""

@@ -105,6 +105,13 @@ def test_one_peer_that_gets_no_probes_is_not_this_nodes_fault() -> None:
         assert segment.path.verdict is Verdict.PASSES
 
 
+def test_other_peers_are_asked_if_all_that_have_answered_die() -> None:
+    segment = Segment(6)
+    segment.run(0.05, is_probe)
+    segment.run(10, lambda frame: frame.sender in {2, 3, 4})
+    assert segment.path.verdict is Verdict.PASSES
+
+
 def test_older_speakers_are_not_expected_to_answer_and_delay_the_start_by_a_second() -> None:
     segment = Segment()
     segment.run(1.05, lambda _: True, expected=False)
