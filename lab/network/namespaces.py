@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import fcntl
 import os
 import socket
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -28,6 +30,17 @@ def _mount(source: Path | None, target: Path, flags: int) -> None:
     check(result, f"mount {target}")
 
 
+@contextlib.contextmanager
+def _one_at_a_time() -> Iterator[None]:
+    """Keep one lab from removing /run/netns while another puts its first namespace there."""
+    descriptor = os.open(RUN_DIR.parent, os.O_RDONLY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
+
+
 def create(name: str) -> None:
     """Create a namespace.
 
@@ -35,14 +48,15 @@ def create(name: str) -> None:
         FileExistsError: it exists.
         OSError: a system call failed.
     """
-    RUN_DIR.mkdir(exist_ok=True)
-    try:
-        _mount(None, RUN_DIR, _MS_SHARED | _MS_REC)
-    except OSError:  # Not a mount point yet: this is the first namespace of the host.
-        _mount(RUN_DIR, RUN_DIR, _MS_BIND | _MS_REC)
-        _mount(None, RUN_DIR, _MS_SHARED | _MS_REC)
-    path = RUN_DIR / name
-    path.touch(mode=0o444, exist_ok=False)
+    with _one_at_a_time():
+        RUN_DIR.mkdir(exist_ok=True)
+        try:
+            _mount(None, RUN_DIR, _MS_SHARED | _MS_REC)
+        except OSError:  # Not a mount point yet: this is the first namespace of the host.
+            _mount(RUN_DIR, RUN_DIR, _MS_BIND | _MS_REC)
+            _mount(None, RUN_DIR, _MS_SHARED | _MS_REC)
+        path = RUN_DIR / name
+        path.touch(mode=0o444, exist_ok=False)
     with restoring_namespace():
         check(libc.unshare(CLONE_NEWNET), "make a network namespace")
         _mount(Path("/proc/thread-self/ns/net"), path, _MS_BIND)
@@ -79,6 +93,7 @@ def remove(name: str) -> None:
         path.unlink()
 
 
+@_one_at_a_time()
 def remove_directory() -> None:
     """Unmount and remove /run/netns once it is empty; the kernel prevents this while it is in use."""
     if RUN_DIR.is_dir() and not any(RUN_DIR.iterdir()):
