@@ -26,7 +26,7 @@ async def split(lab: Lab) -> AsyncIterator[tuple[Stage, Mapping[str, str]]]:
         try:
             yield stage, addresses
         finally:
-            lab.command("heal")
+            lab.handle.heal()
 
 
 def answering(stage: Stage, address: str, asker: str = "client") -> frozenset[str]:

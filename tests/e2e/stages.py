@@ -26,7 +26,7 @@ async def a_stage(lab: Lab, *services: str) -> AsyncIterator[Stage]:
             yield stage
         finally:
             stage.client.stop()
-            lab.command("heal")
+            lab.handle.heal()
             for name in await addresses(stage):
                 await stage.delete_service(name)
 
