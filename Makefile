@@ -1,6 +1,6 @@
 # Entry points for users and CI. The logic is in the modules that they call.
 .PHONY: demo demo-bgp test test-quick test-all test-long test-oldest test-nftables
-.PHONY: test-code test-units test-parts test-lab test-cluster test-versions compare-apiserver lint lab cluster down clean
+.PHONY: test-code test-units test-parts test-lab test-kernel test-cluster test-helm test-versions compare-apiserver lint lab cluster down clean
 .PHONY: bench generate docs parity image release
 
 PYTHON := .venv/bin/python
@@ -10,13 +10,16 @@ FOUR_BY_FOUR := --numprocesses 4 --dist worksteal
 FILE_BY_FILE := --numprocesses 4 --dist loadfile --no-loadscope-reorder
 # Tests are compiled once, not by each of the processes that run them.
 unexport PYTHONDONTWRITEBYTECODE
-# Files that need no shared lab come first, so that none idles, and the first boots the guest kernel for all that need it.
+# Files that need no shared lab come first, so that none idles.
 # In each group the longest lead, so that no process works alone at the end. Each is named once, or pytest sorts them again.
-OWN_LAB := tests/networks/test_bonds.py $(patsubst %,tests/e2e/test_%.py,migration wheel tutorial teardown speaker_process)
-INTEROP := $(filter-out %_vrf.py,$(wildcard tests/interop/test_*.py))
+OWN_LAB := $(patsubst %,tests/e2e/test_%.py,migration wheel tutorial teardown speaker_process)
+INTEROP := $(wildcard tests/interop/test_*.py)
 LONGEST := $(patsubst %,tests/e2e/test_%.py,metallb_bgp handover service_address bgp doctor partition troubleshooting)
 FIRST := $(OWN_LAB) $(INTEROP) $(LONGEST)
-IN_THE_LAB := $(FIRST) $(filter-out $(FIRST),$(wildcard tests/e2e/test_*.py tests/networks/test_*.py tests/interop/test_*.py))
+IN_THE_LAB := $(FIRST) $(filter-out $(FIRST),$(wildcard tests/e2e/test_*.py tests/networks/test_*.py))
+# In `make test`, the guest kernel holds up no worker of the lab, and Helm's rollouts are awaited on a second cluster.
+# The long variants of those need a quiet machine, so they stay at the end of the first, as they do on a cluster of the user's.
+OWN_PARTS := test-kernel $(if $(METALLB_LONG_TESTS)$(METALLB_CLUSTER),,test-helm)
 SET_UP := set-up-python set-up-demo set-up-demo-bgp set-up set-up-cluster set-up-cluster-tests set-up-tests
 SET_UP_DONE := $(addprefix --assume-old=,$(SET_UP))
 SIDE_BY_SIDE := $(PYTHON) -m tools.run_tests $(SET_UP_DONE)
@@ -53,7 +56,7 @@ down: set-up-python
 	@$(PYTHON) -m lab down
 
 test: set-up-tests  ## lint, and all but the long tests and the upgrades, as far as this machine allows
-	@$(SIDE_BY_SIDE) test-cluster test-lab lint test-units test-parts
+	@SPLIT_OFF='$(OWN_PARTS)' $(SIDE_BY_SIDE) test-cluster test-lab $(OWN_PARTS) lint test-units test-parts
 
 test-quick: set-up-python  ## the unit tests alone, without coverage; needs no root
 	@$(PYTHON) -m pytest --quiet $(TWO_BY_TWO) tests/unit
@@ -80,10 +83,16 @@ test-parts: set-up-tests
 	@nice $(PYTHON) -m pytest $(FOUR_BY_FOUR) tests/integration tests/properties tests/simulation tests/fuzz
 
 test-lab: set-up-tests
-	@$(PYTHON) -m pytest $(FILE_BY_FILE) $(IN_THE_LAB)
+	@$(PYTHON) -m pytest $(FILE_BY_FILE) $(if $(filter test-kernel,$(SPLIT_OFF)),-m 'not kernel') $(IN_THE_LAB)
+
+test-kernel: set-up-tests  ## those of test-lab that may need the guest kernel
+	@$(PYTHON) -m pytest -m kernel $(IN_THE_LAB)
 
 test-cluster: set-up-cluster-tests  ## on the real cluster; every failure costs a new cluster, so it gives up after three
-	@$(PYTHON) -m pytest --maxfail=3 tests/cluster
+	@$(PYTHON) -m pytest --maxfail=3 $(if $(filter test-helm,$(SPLIT_OFF)),--ignore=tests/cluster/test_helm.py) tests/cluster
+
+test-helm: set-up-cluster-tests  ## those of test-cluster that upgrade a Helm release
+	@$(PYTHON) -m pytest tests/cluster/test_helm.py
 
 test-versions: set-up-cluster-tests  ## the same on the oldest and newest Kubernetes, with iptables and nftables, plus upgrade and rollback
 	@$(PYTHON) -m tools.version_matrix
