@@ -287,9 +287,8 @@ _ALL: Final = (
     Code(
         "LB043",
         "Service not advertised to a peer",
-        "The advertisement or the peer's nodeSelectors exclude the peer, or its session cannot carry the routes.",
-        "Correct the field that the message names. For a missing address family, enable it on the router and give the node "
-        "an IP of that family.",
+        "The advertisement or the peer's nodeSelectors exclude the peer, or its session cannot carry the routes. A session carries the other IP family only with dualStackAddressFamily, a router that accepts it, and a node address of that family.",
+        "Correct the BGPAdvertisement or BGPPeer as the message says. `lbctl peers` shows the sessions.",
         (
             "PEER_NOT_LISTED",
             "PEER_ELSEWHERE",
@@ -465,7 +464,7 @@ _ALL: Final = (
         "LB072",
         "Service port unreachable",
         "The right node answers for the IP, but connections are refused or time out.",
-        "Check kube-proxy and the firewall on that node, the NetworkPolicies, and that the Pods listen on the targetPort.",
+        "Check that the Pods listen on the targetPort in that IP family, then the NetworkPolicies, and kube-proxy and the firewall on the announcing node.",
     ),
     Code(
         "LB073",

@@ -14,7 +14,7 @@ from bootstrap.signals import stop_event
 from kube.auth import Credentials
 from kube.client import KubeClient
 from kube.informer import Reflector
-from speaker.layer2.host import reverse_path
+from speaker.layer2.host import reverse_path, strict_arp
 from speaker.reconcile import Reconciler
 from speaker.settings import Settings
 from speaker.subsystems.api import ApiSubsystem
@@ -121,6 +121,7 @@ class Speaker:
             "fast_failover": self.membership.fast_failover_report(),
             "bfd": self.bgp.bfd.report(),
             "interfaces": reverse_path.report(self.reconciler.world.links),
+            "strict_arp_off": strict_arp.is_off(self.context.links.addresses, self.reconciler.world.sharers),
             "bound_ips": [
                 {"service": one.service, "address": str(one.address), "interface": one.interface}
                 for one in self.layer2.find_bound_ips()

@@ -40,6 +40,11 @@ class Announcers:
     def __bool__(self) -> bool:
         return bool(self.layer2 or self.routers)
 
+    @property
+    def nodes(self) -> frozenset[str]:
+        """The nodes that announce it in either way."""
+        return frozenset(self.layer2).union(*self.routers.values())
+
 
 def service_report(key: str, status: Status) -> Mapping[str, Any] | None:
     """Return a Service's entry in a daemon's /status."""
@@ -131,7 +136,8 @@ def advertised(service: str, statuses: Iterable[Status]) -> list[Claim]:
         Claim(str(status.get("node", "?")), peer)
         for status in statuses
         for peer, decision in status.get("bgp", {}).get("services", {}).get(service, {}).items()
-        if decision["prefixes"] and status["bgp"]["peers"].get(peer, {}).get("up")
+        if (session := status["bgp"]["peers"].get(peer, {})).get("up")
+        if any(one not in session.get("unsendable", ()) for one in decision["prefixes"])
     ]
 
 

@@ -46,6 +46,8 @@ def reported(key: str, facts: Facts) -> Cause | None:
             session = bgp["peers"].get(peer, {})
             if verdict["prefixes"] and not session.get("up"):
                 return Cause(SESSION_DOWN, f"the BGP session between {node} and {peer} is down: {down_reason(session)}")
+            if verdict["prefixes"] and all(one in session.get("unsendable", ()) for one in verdict["prefixes"]):
+                causes.append(Cause(Reason.FAMILY_NOT_CARRIED.value, f"{node} cannot send its routes to {peer}"))
             if not verdict["prefixes"] and verdict["reason"] != Reason.NO_MATCHING_BGP_ADVERTISEMENT:
                 causes.append(Cause(verdict["reason"], f"{node} does not advertise it to {peer}: {verdict['detail']}"))
     return max(causes, key=_rank, default=None)

@@ -6,7 +6,7 @@ speakers that have no other cause.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from functools import lru_cache
 from ipaddress import ip_address, ip_network
 
@@ -26,19 +26,23 @@ def pod_findings(facts: Facts) -> Iterator[Finding]:
     elif not any(one.ready for one in controllers):
         yield Finding("LB050", no_controller(facts))
     if not facts.daemons_of("speaker"):
-        yield Finding("LB054", f"no speaker Pod found in namespace {facts.lb_namespace}")
+        yield Finding(
+            "LB054",
+            f"no speaker Pod found in namespace {facts.lb_namespace}",
+            f"Run `kubectl describe daemonsets -n {facts.lb_namespace}`, and check the Events, tolerations and nodeSelector.",
+        )
     yield from _unready_speakers(facts)
 
 
-def speaker_findings(facts: Facts, nodes: Collection[str] | None = None) -> list[Finding]:
-    """Return why speakers, or those on `nodes`, are not members or not ready."""
-    return list(dict.fromkeys((*memberlist_findings(facts, nodes), *_unready_speakers(facts, nodes))))
+def speaker_findings(facts: Facts) -> list[Finding]:
+    """Return why speakers are not members or not ready."""
+    return list(dict.fromkeys((*memberlist_findings(facts), *_unready_speakers(facts))))
 
 
-def _unready_speakers(facts: Facts, nodes: Collection[str] | None = None) -> Iterator[Finding]:
+def _unready_speakers(facts: Facts) -> Iterator[Finding]:
     for one in facts.daemons_of("speaker"):
-        if not one.ready and (nodes is None or one.home in nodes):
-            yield visible(facts).get(one.home) or _not_ready(one, facts)
+        if not one.ready:
+            yield visible(facts).get(one.home) or _not_ready(one, facts).on(one.home)
 
 
 def no_controller(facts: Facts) -> str:
@@ -63,17 +67,17 @@ def bind_errors(facts: Facts) -> list[Finding]:
     return [one for one in visible(facts).values() if one.code == "LB061"]
 
 
-def memberlist_findings(facts: Facts, nodes: Collection[str] | None = None) -> list[Finding]:
-    """Return why speakers, or those on `nodes`, are missing from the memberlist cluster."""
+def memberlist_findings(facts: Facts) -> list[Finding]:
+    """Return why speakers are missing from the memberlist cluster."""
     causes = visible(facts)
     keyless = {node for status in facts.statuses for node in status.get("gossip", {}).get("other_key", {})}
-    found = [cause for node, cause in causes.items() if nodes is None or node in nodes]
+    found = list(causes.values())
     found += (Finding("LB053", text) for text in key_mismatches(facts.statuses))
     explained = causes.keys() | keyless
     for one in members(facts):
         # A speaker that is cut off itself misses all others, which says nothing about them.
-        if one.node not in explained and _missed_by(one, facts) - explained and (nodes is None or one.node in nodes):
-            found.append(Finding("LB055", f"memberlist state of {one.node}: {one.state}"))
+        if one.node not in explained and _missed_by(one, facts) - explained:
+            found.append(Finding("LB055", f"memberlist state of {one.node}: {one.state}").on(one.node))
     return found
 
 
@@ -98,7 +102,7 @@ def visible(facts: Facts) -> Mapping[str, Finding]:
         if cause is None and missed and pod is not None:
             cause = _not_running(pod, facts)
         if cause is not None:
-            found[name] = cause
+            found[name] = cause.on(name)
     return found
 
 

@@ -10,8 +10,9 @@ from dataclasses import dataclass, replace
 from ipaddress import ip_address, ip_network
 from typing import Final
 
-from cli.analysis import aggregation, causes, fast_failover, node_health, peers, steering
+from cli.analysis import aggregation, causes, fast_failover, node_health, peers, steering, writes
 from cli.analysis import findings as general
+from cli.analysis.advice import fitted
 from cli.analysis.findings import Finding
 from cli.analysis.pools import all_known, pools
 from cli.analysis.pools import findings as pool_findings
@@ -94,7 +95,7 @@ def _result(check: Check, facts: Facts) -> CheckResult:
     )
     if isinstance(output, str):
         return replace(result, known=False, skipped=output)
-    found = tuple(output or ())
+    found = tuple(fitted(one, facts) for one in output or ())
     if check.advisory:
         return replace(result, warnings=found)
     return replace(result, findings=found, warnings=tuple(check.warnings(facts)))
@@ -119,11 +120,14 @@ def installation_findings(facts: Facts) -> list[Finding]:
 
 
 def _check_kube_proxy(facts: Facts) -> CheckOutput:
+    only_bgp = facts.objects_of("BGPAdvertisement") and facts.objects_of("L2Advertisement") == ()
+    if not only_bgp and (nodes := sorted(node for node, one in facts.speakers.items() if one.get("strict_arp_off"))):
+        return [Finding("LB060", f"strictARP is off on {join_limited(nodes, 3)}: the kernel answers ARP for kube-proxy's IPs")]
     if facts.environment is None or facts.environment.proxy is None:
         return None
     if not facts.environment.proxy:
         return "kube-proxy mode not checked: ConfigMap kube-system/kube-proxy not found"
-    if facts.objects_of("BGPAdvertisement") and facts.objects_of("L2Advertisement") == ():
+    if only_bgp:
         return "kube-proxy mode not checked: strictARP matters only for layer 2"
     ipvs = facts.environment.proxy.get("ipvs")
     strict = isinstance(ipvs, dict) and ipvs.get("strictARP")
@@ -228,23 +232,36 @@ def _check_exclude_label(facts: Facts) -> CheckOutput:
 def _check_pods(facts: Facts) -> CheckOutput:
     if facts.daemons is None:
         return None
-    found = list(causes.pod_findings(facts))
+    advice = "Match the speaker DaemonSet's tolerations and nodeSelector to that node's taints and labels."
+    missing = (Finding("LB054", f"node {node} has no speaker Pod", advice).on(node) for node in _without_speaker(facts))
+    return [*causes.pod_findings(facts), *missing]
+
+
+def _without_speaker(facts: Facts) -> Iterator[str]:
+    """Yield the Linux nodes that have no speaker Pod while others do."""
     with_speaker = {one.home for one in facts.daemons_of("speaker")}
     for node in facts.nodes or ():
         system = (node.metadata.labels or {}).get("kubernetes.io/os", "linux")
         if with_speaker and system == "linux" and node.metadata.name not in with_speaker:
-            found.append(Finding("LB054", f"node {node.metadata.name} has no speaker Pod"))
-    return found
+            yield node.metadata.name
 
 
 def _check_admission(facts: Facts) -> CheckOutput:
     if facts.events is None or facts.daemons is None:
         return None
-    if facts.daemons_of("controller") and facts.daemons_of("speaker"):
-        return []
-    owners = (f"DaemonSet {facts.lb_namespace}/", f"ReplicaSet {facts.lb_namespace}/")
-    rejected = [one for one in facts.events if one.reason == "FailedCreate" and one.object.startswith(owners)]
-    return [Finding("LB056", rejected[-1].note)] if rejected else []
+    missing = {
+        "ReplicaSet": not facts.daemons_of("controller"),
+        "DaemonSet": not facts.daemons_of("speaker") or any(_without_speaker(facts)),
+    }
+    owners = tuple(f"{kind} {facts.lb_namespace}/" for kind, lacks_pod in missing.items() if lacks_pod)
+    attempts = (one for one in facts.events if one.reason in {"FailedCreate", "SuccessfulCreate"})
+    last = {one.object: one for one in attempts if one.object.startswith(owners)}
+    advice = "Change the quota, admission webhook or policy that the message names."
+    return [
+        Finding("LB056", one.note, "" if "PodSecurity" in one.note else advice)
+        for one in last.values()
+        if one.reason == "FailedCreate"
+    ]
 
 
 def _all_queried(facts: Facts) -> bool:
@@ -332,28 +349,28 @@ CHECKS: Final = (
         "kube-proxy leaves ARP to the speakers",
         _check_kube_proxy,
         before=True,
-        title="kube-proxy does not answer ARP for external IPs",
+        title="kube-proxy's ConfigMap does not select IPVS without strictARP",
     ),
     Check(
         "cluster",
         "the ports 7946 and 179 are free on the nodes",
         _check_host_ports,
         before=True,
-        title="no other Pod uses host port 7946 or 179, and no speaker reports them taken",
+        title="no other Pod declares a host port that the speakers need, and no speaker reports one taken",
     ),
     Check(
         "cluster",
         "no other load balancer serves the Services",
         _check_other_load_balancers,
         before=True,
-        title="no other load balancer is running",
+        title="no other Pod runs ServiceLB, kube-vip for Services, PureLB, OpenELB or MetalLB",
     ),
     Check(
         "cluster",
         "pools and the cluster's own networks do not overlap",
         _check_overlaps,
         before=True,
-        title="pools do not overlap node IPs, Pod CIDRs or cluster IPs",
+        title="pool ranges overlap no Node's IPs or podCIDR, and no assigned cluster IP",
     ),
     Check("cluster", "no old configuration is left", _check_legacy_config, before=True, title="no legacy MetalLB ConfigMap"),
     Check(
@@ -361,33 +378,65 @@ CHECKS: Final = (
         "some node may announce",
         _check_exclude_label,
         before=True,
-        title="at least one node is eligible to announce",
+        title="not all nodes are excluded from load balancing by their label",
     ),
-    Check("processes", "Kubernetes lets the Pods start", _check_admission, title="Pods pass admission"),
+    Check(
+        "processes",
+        "Kubernetes lets the Pods start",
+        _check_admission,
+        title="controller and speaker Pods pass admission, according to their Events",
+    ),
     Check(
         "processes",
         "the controller and a speaker on every node are ready",
         _check_pods,
-        title="controller and speaker Pods are ready",
+        title="a controller Pod is ready, and a speaker Pod on every Linux node",
     ),
     Check("processes", "speakers hear each other", _check_memberlist, title="all speakers are in the memberlist cluster"),
-    Check("processes", "everybody hears from the API server", _check_watches, title="API server watches are current"),
+    Check(
+        "processes",
+        "everybody hears from the API server",
+        _check_watches,
+        title="API server watches are current in the daemons that responded",
+    ),
     Check("processes", "BGP sessions are up", _check_sessions, title="BGP sessions are established"),
     Check(
-        "configuration", "everything that is configured is in force", _check_configuration, title="all configuration is valid"
+        "configuration",
+        "everything that is configured is in force",
+        _check_configuration,
+        title="the configuration is valid, according to the ConfigurationStates",
     ),
     Check(
         "configuration",
         "pools have free addresses and are advertised",
         _check_pools,
-        title="pools are advertised, and no Service waits for a full one",
+        title="an advertisement selects every pool, and no Service waits for a full one",
         warnings=lambda facts: pool_warnings(pools(facts), facts),
     ),
     Check("configuration", "Gateways have the IPs that they request", _check_gateways),
     Check("processes", "nodes pass their health checks", _check_health, unverified=node_health.not_checked),
     Check("processes", "traffic steering works on every node", steering.check, advisory=True, unverified=steering.not_checked),
-    Check("configuration", "BGP peers use BFD", _check_bfd, title="BGP peers use BFD or a short hold time", advisory=True),
-    Check("configuration", "Local Services have host routes", _check_aggregation, advisory=True),
-    Check("processes", "fast failover can act", fast_failover.check, advisory=True),
+    Check(
+        "configuration",
+        "BGP peers use BFD",
+        _check_bfd,
+        title="every BGPPeer sets a bfdProfile or a short hold time",
+        advisory=True,
+    ),
+    Check(
+        "configuration",
+        "Local Services have host routes",
+        _check_aggregation,
+        title="no Local Service is advertised only as an aggregate",
+        advisory=True,
+    ),
+    Check(
+        "processes",
+        "fast failover can act",
+        fast_failover.check,
+        title="fast failover can act: enough speakers vote, may mark Pods, and reach their peers",
+        advisory=True,
+    ),
     Check("processes", "traffic steering is turned on with fast failover", fast_failover.check_steering, advisory=True),
+    Check("processes", "no daemon that responded reports a rejected write", writes.check, advisory=True),
 )

@@ -5,19 +5,21 @@ Facts that could not be read are omitted; the others stay valid.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from cli.analysis import aggregation, bgp_reason, causes, node_health, reachability, steering
+from cli.analysis import bgp_families, bgp_reason, causes, endpoints, node_health, service_causes, steering, writes
+from cli.analysis.advice import fitted
 from cli.analysis.announcements import Announcers, advertised, announcers, by_peer, condition, service_report, speaker_state
 from cli.analysis.bgp_reason import NOT_REPORTED, SESSION_DOWN
 from cli.analysis.findings import Finding
 from cli.analysis.prediction import NO_PREDICTION, Prediction, lb_class
+from cli.analysis.service_causes import Cause, Label, Subject
 from cli.facts.model import Facts, Status
-from config import codes
+from config import codes, node_addresses
 from config.lb_class import serves
-from config.model import ServiceKey
+from config.model import IPAddress, ServiceKey
 from config.text import join_limited
 from controller.decide.decision import Outcome
 from controller.decide.reason import Reason
@@ -31,10 +33,6 @@ _WARNINGS_UP_TO_0_3: Final = {
     "of a Node": "ADDRESS_OF_NODE",
     "outside the cluster": "ADDRESS_TAKEN",
 }
-_ABOUT_ITS_NODES: Final = frozenset({"LB036", "LB041", "LB044"})
-_ABOUT_ANY_NODE: Final = frozenset({"LB032", "LB033", "LB037"})
-"""Findings whose cause lies with the speakers: with those that announce the Service or are elected, or with any."""
-CAUSES_MAX: Final = 3
 _SHARES: Final = "direct server return"
 
 
@@ -69,6 +67,8 @@ class Explanation:
     announced: bool = False
     warnings: tuple[Finding, ...] = ()
     """Possible problems that may be harmless, such as an IP outside the nodes' subnets."""
+    broken: bool = False
+    """Whether one of its IPs fails for clients, even if the Service is announced."""
 
     @property
     def shares(self) -> list[str]:
@@ -97,16 +97,17 @@ def explain(key: str, facts: Facts, prediction: Prediction = NO_PREDICTION) -> E
     if view is None and report is None and not speakers:
         return None
     if view is not None and (unmanaged := _unmanaged(key, view, facts)) is not None:
-        return _with_spec(unmanaged, view)
+        return with_causes(_with_spec(unmanaged, view), (), facts)
     address = _address(view, report, next(iter(speakers.values()), None))
     if not address.addresses:
-        return _with_spec(_without_address(key, address, facts, prediction), view)
+        return with_causes(_with_spec(_without_address(key, address, facts, prediction), view), (), facts)
     if report is None and facts.has_all_config and (planned := prediction.allocated.get(ServiceKey(key))) is not None:
         address = replace(address, warnings={reason.value: text for reason, text in planned.warnings})
     announcing_nodes = announcers(key, facts)
+    subject = Subject(key, view, _parsed(address.addresses), announcing_nodes)
     if not announcing_nodes and not announcing_nodes.known:
         found = _unknown_announcers(key, address, announcing_nodes, facts, prediction.elected.get(ServiceKey(key)), speakers)
-        return _with_ports(_with_aggregation(found, view, facts), view, facts)
+        return with_causes(found, service_causes.find(subject, facts), facts)
     reason, detail = _reason(key, announcing_nodes, prediction, speakers)
     if not announcing_nodes:
         if reason == "NO_MATCHING_ADVERTISEMENT":  # That is only the layer 2 election's reason.
@@ -114,73 +115,35 @@ def explain(key: str, facts: Facts, prediction: Prediction = NO_PREDICTION) -> E
         reason, detail = (
             bgp_reason.reported(key, facts) or _stale_status_reason(announcing_nodes, reason, facts) or (reason, detail)
         )
-    chain = _chain(key, view, address, announcing_nodes, facts)
-    explanation = _with_health(_with_address(key, address, announcing_nodes, reason, detail, chain), announcing_nodes, facts)
-    explanation = _with_ports(_with_aggregation(explanation, view, facts), view, facts)
-    return _with_network(explanation, announcing_nodes, facts)
+    return with_causes(_with_address(subject, address, reason, detail, facts), service_causes.find(subject, facts), facts)
 
 
-def with_causes(explanation: Explanation, facts: Facts) -> Explanation:
-    """Add what is wrong with the speakers, if that matters to the Service. Overviews list it once for all Services."""
-    found = {one.code for one in explanation.findings}
-    if not found & (_ABOUT_ITS_NODES | _ABOUT_ANY_NODE):
-        return explanation
-    reports = (service_report(explanation.service, one) or {} for one in facts.speakers.values())
-    own = {one["winner"] for one in reports if one.get("winner")} | set(announcers(explanation.service, facts).layer2)
-    for cause in causes.speaker_findings(facts, None if found & _ABOUT_ANY_NODE or not own else own)[:CAUSES_MAX]:
-        explanation = _with_finding(explanation, cause, "No cause is visible" if cause.code == "LB055" else "Cause")
-    return explanation
-
-
-def _with_network(explanation: Explanation, announcing_nodes: Announcers, facts: Facts) -> Explanation:
-    """Add other hosts that have one of the IPs, and announcements from outside the IP's subnet."""
-    key, addresses = explanation.service, explanation.addresses
-    for one in reachability.bound_ips(key, facts):
-        explanation = _with_finding(explanation, one, "Conflict")
-    for one, ongoing in reachability.conflicts(key, addresses, announcing_nodes.layer2, facts):
-        explanation = _with_finding(explanation, one, "Conflict") if ongoing else _with_warning(explanation, one)
-    if not any(one.code == "LB009" for one in explanation.warnings):
-        for one in reachability.outside_subnet(key, addresses, announcing_nodes, facts):
-            explanation = _with_warning(explanation, one)
-    return explanation
-
-
-def _with_ports(explanation: Explanation, view: objects.Service | None, facts: Facts) -> Explanation:
-    """Add the ports that no endpoint has: warnings while another port works."""
-    if view is None:
-        return explanation
-    unserved = reachability.unserved_ports(view, facts)
-    some_work = len(unserved) < len(view.spec.ports or ())
-    for port in unserved[:CAUSES_MAX]:
-        one = reachability.port_finding(view, port)
-        explanation = _with_warning(explanation, one) if some_work else _with_finding(explanation, one, "Broken")
-    return explanation
-
-
-def _with_finding(explanation: Explanation, finding: Finding, label: str) -> Explanation:
-    known = explanation.detail and finding.text.endswith(explanation.detail)
-    sentence = explanation.sentence if known else f"{explanation.sentence} {label}: {finding.text.rstrip('.')}."
-    return replace(explanation, sentence=sentence, findings=(*explanation.findings, finding))
-
-
-def _with_aggregation(explanation: Explanation, view: objects.Service | None, facts: Facts) -> Explanation:
-    found = aggregation.warnings([view], facts) if view is not None and facts.has_all_config else []
-    return _with_warning(explanation, found[0]) if found else explanation
-
-
-def _with_warning(explanation: Explanation, warning: Finding) -> Explanation:
+def with_causes(explanation: Explanation, found: Iterable[Cause], facts: Facts) -> Explanation:
+    """Add causes to an explanation, and fit all its remedies to the Service."""
+    sentence, broken = explanation.sentence, explanation.broken
+    findings, warnings = list(explanation.findings), list(explanation.warnings)
+    for label, one in found:
+        if one.code == "LB068" and any(other.code == "LB009" for other in warnings):
+            continue  # The controller has said the same about all nodes.
+        (warnings if label is Label.WARNING else findings).append(one)
+        broken |= label is Label.BROKEN or (label is Label.CONFLICT and one.code != "LB091")
+        if one.text not in sentence and not (
+            label is Label.CAUSE and explanation.detail and one.text.endswith(explanation.detail)
+        ):
+            sentence += f" {label}: {one.text.rstrip('.')}."
+    view = facts.service(explanation.service)
     return replace(
-        explanation, sentence=f"{explanation.sentence} Warning: {warning.text}.", warnings=(*explanation.warnings, warning)
+        explanation,
+        sentence=sentence,
+        broken=broken,
+        findings=tuple(fitted(one, facts, view) for one in dict.fromkeys(findings)),
+        warnings=tuple(fitted(one, facts, view) for one in dict.fromkeys(warnings) if one not in findings),
     )
 
 
-def _with_health(explanation: Explanation, announcing_nodes: Announcers, facts: Facts) -> Explanation:
-    """Add a warning if an announcing node is unhealthy: it keeps the IP when no healthier node is eligible."""
-    announcing = set(announcing_nodes.layer2).union(*announcing_nodes.routers.values())
-    for name, node in node_health.health(facts).items():
-        if name in announcing and (problems := node_health.problems(node)):
-            return _with_warning(explanation, Finding("LB075", f"{name} is unhealthy: {'; '.join(problems)}"))
-    return explanation
+def _parsed(addresses: Iterable[str]) -> tuple[IPAddress, ...]:
+    """Return the IPs among a Service's addresses, which may also be host names."""
+    return tuple(node_addresses.read(("ExternalIP", one) for one in addresses))
 
 
 def _unmanaged(key: str, view: objects.Service, facts: Facts) -> Explanation | None:
@@ -305,7 +268,18 @@ def _ip_summary(key: str, address: _Allocation) -> str:
 
 
 def _without_address(key: str, address: _Allocation, facts: Facts, prediction: Prediction) -> Explanation:
-    if not address.detail:
+    chosen = (service_report(key, facts.controller or {}) or {}).get("addresses")
+    if chosen and (rejection := writes.of_service(key, facts)):
+        address = replace(address, reason="WRITE_FAILED", detail=rejection)
+    elif chosen:
+        address = replace(
+            address,
+            reason="UNDECIDED",
+            detail=f"the controller has chosen {' and '.join(chosen)}, but has not written the status yet",
+        )
+    elif facts.controller is None and (rejection := writes.from_events(key, facts)):
+        address = replace(address, reason="WRITE_FAILED", detail=rejection, by="Event")
+    elif not address.detail:
         planned, ready = prediction.allocated.get(ServiceKey(key)), any(one.ready for one in facts.daemons_of("controller"))
         if facts.daemons is not None and not ready:
             address = replace(
@@ -373,9 +347,8 @@ def _by_bgp(announcing_nodes: Announcers) -> str:
     return "; ".join(f"advertised to {peer} by {' and '.join(nodes)}" for peer, nodes in announcing_nodes.routers.items())
 
 
-def _with_address(
-    key: str, address: _Allocation, announcing_nodes: Announcers, reason: str, detail: str, chain: tuple[Step, ...]
-) -> Explanation:
+def _with_address(subject: Subject, address: _Allocation, reason: str, detail: str, facts: Facts) -> Explanation:
+    key, announcing_nodes = subject.key, subject.announcers
     by_bgp, names, findings = _by_bgp(announcing_nodes), " and ".join(announcing_nodes.layer2), []
     if len(announcing_nodes.layer2) > 1:
         announced = f"announced by {names} (split brain, or memberlist has not converged)"
@@ -387,7 +360,12 @@ def _with_address(
     else:
         announced = "but is not announced"
         code = codes.of_reason(reason)
-        findings.append(Finding("LB044" if code is None else code.number, detail))
+        if reason in {"FAMILY_NOT_CARRIED", "NO_NEXT_HOP"}:
+            findings += filter(None, (bgp_families.for_unannounced(key, one, facts) for one in subject.addresses))
+        findings = findings or [Finding("LB044" if code is None else code.number, detail)]
+        detail = "; ".join(one.text for one in findings)
+    if missing := service_causes.unannounced(subject, facts):
+        announced += f" except for {' and '.join(map(str, missing))}"
     rest = f" BGP: {by_bgp}." if announcing_nodes.layer2 and by_bgp else ""
     warnings: list[Finding] = []
     for why, text in address.warnings.items():
@@ -405,7 +383,7 @@ def _with_address(
         detail=detail,
         sentence=f"{_ip_summary(key, address)}, {announced}: {detail}.{rest}",
         routers=announcing_nodes.routers,
-        chain=chain,
+        chain=_chain(key, subject.view, address, announcing_nodes, facts),
         findings=tuple(findings),
         announced=bool(announcing_nodes),
         warnings=tuple(warnings),
@@ -434,9 +412,7 @@ def _chain(
     if address.detail:
         steps.append(Step("address", address.detail, address.by))
     if view is not None and facts.has_read("slices", key):
-        ready = [one.node_name or "no node" for part in facts.about(key).slices for one in part.endpoints or () if one.is_ready]
-        where = f" on {', '.join(sorted(set(ready)))}" if ready else ""
-        steps.append(Step("endpoints", f"{len(ready)} ready{where}", "EndpointSlice"))
+        steps.append(Step("endpoints", endpoints.summary(view, _parsed(address.addresses), facts), "EndpointSlice"))
     steps += _spec_steps(view)
     for one in facts.about(key).layer2:
         on = f" on {', '.join(one.where)}" if one.where else " on all interfaces"
@@ -453,7 +429,7 @@ def _chain(
         steps += (Step("BGP", f"{peer} from {', '.join(nodes)}{state}", source) for peer, nodes in by_peer(claims).items())
     health = sorted(node_health.service_notes(key, facts).items(), key=lambda one: one[0] not in announcing_nodes.layer2)
     steps += (Step("health", f"{node}: {text}", "/status") for node, text in health)
-    announcing = set(announcing_nodes.layer2).union(*announcing_nodes.routers.values())
+    announcing = announcing_nodes.nodes
     shares = steering.share_notes(key, address.addresses, announcing_nodes.layer2, facts)
     steps += (Step(_SHARES, text, "/status") for text in shares)
     steps += (Step("steering", text, "/status") for text in steering.service_notes(key, address.addresses, announcing, facts))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from cli.facts.model import Facts, Status
@@ -26,6 +26,10 @@ class Finding:
     def remedy(self) -> str:
         """What to do about it."""
         return self.advice or CODES[self.code].remedy
+
+    def on(self, node: str) -> Finding:
+        """Return the finding, limited to one node."""
+        return replace(self, nodes=frozenset({node}))
 
     def as_data(self) -> Mapping[str, str]:
         """Return the finding for JSON and YAML output."""

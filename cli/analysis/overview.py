@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from cli.analysis import peers
 from cli.analysis.checks import installation_findings
@@ -42,7 +42,7 @@ class Overview:
             return "WARN", f"warnings: {len(self.warnings)}"
         if self.read_failures:
             return "WARN", "no problems found, but some data could not be read"
-        return "OK", "no problems found"
+        return "OK", "no problems found in what the cluster reports; `lbctl probe` tests an IP from a client"
 
 
 def explanations(facts: Facts) -> list[Explanation]:
@@ -61,12 +61,12 @@ def explanations(facts: Facts) -> list[Explanation]:
 
 def service_findings(explained: Sequence[Explanation]) -> list[Finding]:
     """Return the problems of Services."""
-    return [Finding(one.code, f"{each.service}: {one.text}") for each in explained for one in each.findings]
+    return [replace(one, text=f"{each.service}: {one.text}") for each in explained for one in each.findings]
 
 
 def warnings(explained: Sequence[Explanation]) -> tuple[Finding, ...]:
     """Return the warnings about Services."""
-    return tuple(Finding(one.code, f"{each.service}: {one.text}") for each in explained for one in each.warnings)
+    return tuple(replace(one, text=f"{each.service}: {one.text}") for each in explained for one in each.warnings)
 
 
 def unverified_services(facts: Facts, explained: Sequence[Explanation]) -> list[str]:

@@ -8,22 +8,23 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Container, Iterator, Mapping, Sequence
-from dataclasses import dataclass
-from ipaddress import ip_address, ip_network
+from dataclasses import dataclass, replace
+from ipaddress import ip_address
 from typing import Any
 
-from cli.analysis import reachability
+from cli.analysis import endpoints, interfaces, reachability
+from cli.analysis.advice import fitted
 from cli.analysis.checks import CheckResult
 from cli.analysis.findings import Finding
 from cli.facts.model import Facts
 from config.networks import Networks
 from config.text import join_limited
-from kube.objects import Service
+from kube.objects import Service, ServicePort
 from speaker.layer2.probe.policy import MAX_TARGETS
 
 ProbeResult = Mapping[str, Any]
 GROUP, CLAIM = "Services", "the right node answers for each address, and its port accepts connections"
-TITLE = "external IPs resolve to the announcing node, and their TCP ports accept connections"
+TITLE = "from another node, layer 2 IPs resolve to the announcing node, and their TCP ports accept connections"
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,8 +45,8 @@ class ProbePlan:
     left_out: tuple[str, ...] = ()
 
 
-def plan(facts: Facts, probers: Sequence[str]) -> ProbePlan:
-    """Distribute the layer 2 IPs over the nodes that can probe. No node probes an IP that it announces."""
+def plan(facts: Facts, probers: Sequence[str], only: str | None = None) -> ProbePlan:
+    """Distribute the layer 2 IPs, or `only` those of one Service, over the nodes that can probe. None probes its own IPs."""
     if facts.layer2 is None or facts.services is None:
         return ProbePlan({}, ("cannot read Services or ServiceL2Statuses",))
     announcing = Counter(one.service for one in facts.layer2)
@@ -56,10 +57,11 @@ def plan(facts: Facts, probers: Sequence[str]) -> ProbePlan:
     wanted: list[tuple[int, Probe]] = []
     untested: dict[str, list[str]] = {}
     for service in facts.services:
-        if (owner := owners.get(service.key)) is not None:
-            ports = _ports(service, facts, untested) or [0]
-            addresses = [one.ip for one in service.status.load_balancer.ingress or () if one.ip]
-            wanted += ((rank, Probe(service.key, ip, port, owner)) for ip in addresses for rank, port in enumerate(ports))
+        if (owner := owners.get(service.key)) is not None and only in {None, service.key}:
+            for ip in filter(None, (one.ip for one in service.status.load_balancer.ingress or ())):
+                unserved = endpoints.unserved_ports(service, 6 if ":" in ip else 4, owner, facts)
+                ports = _ports(service, unserved, untested) or [0]
+                wanted += ((rank, Probe(service.key, ip, port, owner)) for rank, port in enumerate(ports))
     probes: dict[str, list[Probe]] = {}
     unreachable: set[str] = set()
     too_many: list[int] = []
@@ -77,13 +79,13 @@ def plan(facts: Facts, probers: Sequence[str]) -> ProbePlan:
         left_out += [f"{count} more {what}: each node probes at most {MAX_TARGETS}"] if count else []
     if wanted and (routed := sorted({one.service for one in facts.bgp or ()} - announcing.keys())):
         untested["advertised only over BGP"] = routed
-    left_out += (f"{join_limited(some, 5)}: {why}" for why, some in untested.items())
+    left_out += (f"{join_limited(list(dict.fromkeys(some)), 5)}: {why}" for why, some in untested.items())
     return ProbePlan(probes, tuple(left_out))
 
 
-def _ports(service: Service, facts: Facts, untested: dict[str, list[str]]) -> list[int]:
+def _ports(service: Service, unserved: Container[ServicePort], untested: dict[str, list[str]]) -> list[int]:
     """Return the ports of a Service that a node can try, and add the others to `untested` under their reason."""
-    found, unserved = [], reachability.unserved_ports(service, facts)
+    found = []
     for one in service.spec.ports or ():
         if one in unserved:
             why = "no endpoint has the port (LB067)"
@@ -122,7 +124,7 @@ def evaluate(facts: Facts, probed: Sequence[tuple[str, Probe, ProbeResult]], lef
             if timed_out and (doubt := _doubt_about_timeout(facts, node, probe, answered)):
                 inconclusive[f"{probe.service}: port {probe.port} did not answer node {node}, but {doubt}"] += 1
             else:
-                findings += found
+                findings += (fitted(one, facts, facts.service(probe.service)) for one in found)
     missing = (*left_out, *inconclusive)
     skipped = "" if probed or missing else "no IP is announced over layer 2"
     return CheckResult(
@@ -145,6 +147,11 @@ def uncontested(probed: Sequence[tuple[str, Probe, ProbeResult]]) -> frozenset[s
     )
 
 
+def accepted(probed: Sequence[tuple[str, Probe, ProbeResult]]) -> frozenset[tuple[str, int]]:
+    """Return the IPs and ports that accepted a connection."""
+    return frozenset((probe.address, probe.port) for _, probe, result in probed if _said(result) == "accepted")
+
+
 def _said(result: ProbeResult) -> str | None:
     return (result.get("connection") or {}).get("said")
 
@@ -162,19 +169,13 @@ def _endpoint_nodes(facts: Facts, service: str) -> set[str | None]:
     return {one.node_name for part in facts.about(service).slices for one in part.endpoints or () if one.is_ready}
 
 
-def _macs(facts: Facts, node: str) -> frozenset[str]:
-    """Return the MAC addresses of a node; none if its speaker was not queried."""
-    links = facts.speakers.get(node, {}).get("world", {}).get("links", ())
-    return frozenset(str(one.get("mac")) for one in links)
-
-
 def _is_conclusive(facts: Facts, probe: Probe, result: ProbeResult) -> bool:
-    known = result.get("all_known") or _macs(facts, probe.owner)
+    known = result.get("all_known") or interfaces.macs(probe.owner, facts)
     return bool(known) or all(one.get("node") for one in result["replies"])
 
 
 def _findings(facts: Facts, node: str, probe: Probe, result: ProbeResult) -> Iterator[Finding]:
-    owner, own = probe.owner, _macs(facts, probe.owner)
+    owner, own = probe.owner, interfaces.macs(probe.owner, facts)
     about = f"{probe.service}: {probe.address}"
     replies: Sequence[ProbeResult] = result["replies"]
     if not replies:
@@ -189,48 +190,23 @@ def _findings(facts: Facts, node: str, probe: Probe, result: ProbeResult) -> Ite
         yield Finding("LB071", f"{about} is announced by node {owner}, but {who} replies {'too' if expected else 'instead'}")
     failure = {"refused": "refuses connections", "nothing": "times out"}.get(str(_said(result)))
     if failure and not unexpected:
-        filtered = _rp_filter(facts, probe, expected[0]["mac"]) if _said(result) == "nothing" else None
+        filtered = _dropped(facts, probe, expected[0]["mac"]) if _said(result) == "nothing" else None
         yield filtered or Finding("LB072", f"{about} port {probe.port} {failure} (probed from node {node})")
-
-
-def _interfaces(facts: Facts, node: str) -> Mapping[str, ProbeResult]:
-    """Return a node's interfaces as its speaker reports them; older speakers report none."""
-    return facts.speakers.get(node, {}).get("interfaces") or {}
-
-
-def _announcing(facts: Facts, probe: Probe) -> Mapping[str, ProbeResult]:
-    """Return the interfaces on which the owner announces the IP."""
-    names = facts.speakers.get(probe.owner, {}).get("plan", {}).get("owned", {}).get(probe.address, ())
-    return {name: one for name, one in _interfaces(facts, probe.owner).items() if name in names}
-
-
-def _contains(subnets: Sequence[str], address: str) -> bool:
-    return any(ip_address(address) in ip_network(one) for one in subnets)
 
 
 def _no_carrier(facts: Facts, prober: str, probe: Probe) -> Finding | None:
     """Explain an unanswered probe by a lost link, on the owner or on the node that probed."""
-    for node, interfaces in ((probe.owner, _announcing(facts, probe)), (prober, _interfaces(facts, prober))):
-        facing = {name: one for name, one in interfaces.items() if _contains(one["subnets"], probe.address)}
-        facing = facing or {name: one for name, one in interfaces.items() if not one["subnets"]} or dict(interfaces)
+    announcing = interfaces.announcing(probe.owner, probe.address, facts)
+    for node, some in ((probe.owner, announcing), (prober, interfaces.of_node(prober, facts))):
+        facing = interfaces.facing(some, probe.address)
         if facing and not any(one["carrier"] for one in facing.values()):
             cause = f"{', '.join(facing)} of node {node} has no carrier"
             return Finding("LB073", f"{probe.service}: {probe.address} is unreachable from node {prober}: {cause}")
     return None
 
 
-def _rp_filter(facts: Facts, probe: Probe, mac: str) -> Finding | None:
-    """Explain an unanswered SYN by reverse path filtering. The probe came from the IP's own subnet."""
-    address = probe.address
-    answering = {name: one for name, one in _announcing(facts, probe).items() if one["mac"] == mac}
-
-    def drops(interface: ProbeResult) -> bool:
-        if interface["rp_filter"] == 1:
-            return not _contains(interface["subnets"], address) or _contains(interface["routed_elsewhere"], address)
-        return bool(interface["rp_filter"]) and all(ip_network(one).version != 4 for one in interface["subnets"])
-
-    if ip_address(address).version != 4 or not answering or not all(map(drops, answering.values())):
-        return None
-    where = ", ".join(f"{name} (rp_filter={one['rp_filter']})" for name, one in answering.items())
-    cause = f"node {probe.owner} answers ARP on {where}, but its route to that subnet uses another interface"
-    return Finding("LB074", f"{probe.service}: packets to {address} are dropped: {cause}")
+def _dropped(facts: Facts, probe: Probe, mac: str) -> Finding | None:
+    """Explain an unanswered SYN by a setting of the interface that answered ARP or NDP."""
+    used = {name: one for name, one in interfaces.announcing(probe.owner, probe.address, facts).items() if one["mac"] == mac}
+    found = interfaces.drops(probe.owner, probe.address, used, facts, from_subnet=True)
+    return found and replace(found, text=f"{probe.service}: {found.text}")

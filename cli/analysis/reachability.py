@@ -10,11 +10,9 @@ from typing import Final
 from cli.analysis.announcements import Announcers
 from cli.analysis.findings import Finding
 from cli.facts.model import Facts
-from config import node_addresses
 from config.model import InterfaceName, IPAddress
-from config.networks import Networks
+from config.networks import Network, Networks
 from controller.node_networks import node_view, state_view
-from kube.objects import Service, ServicePort
 
 CONFLICT_RECENT_S: Final = 300.0
 """An older claim is only a warning: the host may have given the IP up."""
@@ -45,14 +43,14 @@ def conflicts(key: str, addresses: Collection[str], nodes: Sequence[str], facts:
                     yield Finding("LB020", f"{text}, {one['seconds_ago']:.0f} s ago"), ongoing
 
 
-def outside_subnet(key: str, addresses: Collection[str], announcing: Announcers, facts: Facts) -> Iterator[Finding]:
+def outside_subnet(key: str, addresses: Collection[IPAddress], announcing: Announcers, facts: Facts) -> Iterator[Finding]:
     """Yield the IPs that a node announces over layer 2 from outside their subnet."""
     known = networks(facts)
     for node in announcing.layer2:
         if node not in known:
             continue
         named = {name for one in facts.about(key).layer2 if one.node == node for name in one.where}
-        for address in node_addresses.read(("ExternalIP", one) for one in addresses):
+        for address in addresses:
             own = [net for name, net in known[node] if net.version == address.version and (not named or name in named)]
             # An interface that an L2Advertisement names needs no address.
             if any(address in net for net in own) or (named and not own) or address in _node_ips(facts):
@@ -62,6 +60,23 @@ def outside_subnet(key: str, addresses: Collection[str], announcing: Announcers,
                 where = f" on {', '.join(sorted(named))}" if named else ""
                 hint = f", unlike {min(inside)}" if inside else ""
                 yield Finding("LB068", f"{node} announces {address}, but has no address in its subnet{where}{hint}")
+
+
+def routed_in_subnet(addresses: Collection[IPAddress], announcing: Announcers, facts: Facts) -> Iterator[Finding]:
+    """Yield the IPs in a subnet of the nodes that are advertised over BGP, but not announced over layer 2."""
+    if announcing.layer2 or not announcing.routers or not announcing.known:
+        return
+    for address in addresses:
+        subnet = next((one for one in _subnets(facts) if address in one), None)
+        if subnet is not None and address not in _node_ips(facts):
+            yield Finding(
+                "LB047", f"{address} is advertised only over BGP, so hosts in its own subnet {subnet} cannot reach it"
+            )
+
+
+@lru_cache(maxsize=2)
+def _subnets(facts: Facts) -> Sequence[Network]:
+    return sorted({net for some in networks(facts).values() for _, net in some}, key=str)
 
 
 @lru_cache(maxsize=2)
@@ -79,19 +94,3 @@ def networks(facts: Facts) -> Mapping[str, Networks]:
 @lru_cache(maxsize=2)
 def _node_ips(facts: Facts) -> frozenset[IPAddress]:
     return frozenset(address for one in facts.nodes or () for address in node_view(one).addresses)
-
-
-def unserved_ports(service: Service, facts: Facts) -> list[ServicePort]:
-    """Return the ports that none of the Service's ready endpoints has; none if it has no ready endpoint at all."""
-    slices = [part for part in facts.about(service.key).slices if any(one.is_ready for one in part.endpoints or ())]
-    served = {(one.name or "", one.protocol or "TCP") for part in slices for one in part.ports or ()}
-    return [one for one in service.spec.ports or () if slices and (one.name, one.protocol) not in served]
-
-
-def port_finding(service: Service, port: ServicePort) -> Finding:
-    """Return the finding for a port that no endpoint has."""
-    if service.spec.selector and isinstance(port.target_port, str):
-        why = f'no ready Pod has a {port.protocol} container port named "{port.target_port}"'
-    else:
-        why = f'no EndpointSlice has a {port.protocol} port named "{port.name}"'
-    return Finding("LB067", f"port {port.port}/{port.protocol} has no endpoint: {why}")

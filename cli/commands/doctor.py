@@ -6,25 +6,23 @@ Without --pre or -f, it also has speakers probe the announced IPs (cli.analysis.
 from __future__ import annotations
 
 import argparse
-import asyncio
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import asdict, replace
 from itertools import groupby
 
+from cli import network_probes
 from cli.analysis import api_ip, overview
 from cli.analysis.changes import applied
 from cli.analysis.checks import CheckResult, run_checks
 from cli.analysis.explanation import Explanation
-from cli.analysis.probes import Probe, ProbeResult, evaluate, plan, uncontested
 from cli.commands.diff import read_objects
-from cli.facts import collect, environment, probe_client
+from cli.facts import collect, environment
 from cli.facts.api_ip import ApiIpPod, read_api_ip_pods
 from cli.facts.model import Facts
 from cli.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, add_common_flags
 from cli.output.formats import format_data, format_message
 from cli.output.terminal import colour_status
-from config.codes import CODES
 from config.text import join_limited
 from kube.client import KubeClient
 
@@ -42,7 +40,7 @@ def services(facts: Facts, explained: Sequence[Explanation]) -> CheckResult:
         known=not unverified,
         left_out=(join_limited(unverified, 5),) if unverified else (),
         warnings=overview.warnings(explained),
-        title="every Service has an external IP and is announced",
+        title="every Service has an external IP and is announced, according to the speakers",
         skipped="" if explained or unverified else "no LoadBalancer Services to check",
     )
 
@@ -72,23 +70,6 @@ def render(
     return EXIT_OK if conclusive else EXIT_ERROR
 
 
-async def _probe(client: KubeClient, facts: Facts) -> tuple[CheckResult, frozenset[str]]:
-    """Have the speakers probe the announced IPs; return the result, and the IPs that no foreign host has."""
-    found = await probe_client.connect(client, facts)
-    if isinstance(found, str):
-        return evaluate(facts, (), [found]), frozenset()
-    facts, senders = found
-    wanted = plan(facts, sorted(senders))
-
-    async def on(node: str, probes: Sequence[Probe]) -> list[tuple[str, Probe, ProbeResult]] | str:
-        replies = await probe_client.probe(node, senders[node], [(one.address, one.port) for one in probes])
-        return replies if isinstance(replies, str) else [(node, *pair) for pair in zip(probes, replies, strict=True)]
-
-    results = await asyncio.gather(*(on(node, probes) for node, probes in wanted.probes.items()))
-    probed = [one for some in results if not isinstance(some, str) for one in some]
-    return evaluate(facts, probed, [*wanted.left_out, *(one for one in results if isinstance(one, str))]), uncontested(probed)
-
-
 def _data(result: CheckResult) -> object:
     return asdict(result) | {
         "title": result.title or result.claim,
@@ -101,8 +82,9 @@ def _data(result: CheckResult) -> object:
 def _print(result: CheckResult) -> None:
     print(colour_status(f"  {result.status:7}  {result.skipped or result.title or result.claim}"))
     details: list[str] = []
-    for code, found in groupby(sorted((*result.findings, *result.warnings)), key=lambda one: one.code):
-        details += [*(f"{code}: {one.text}" for one in found), f"Fix:   {CODES[code].remedy}"]
+    problems = sorted((*result.findings, *result.warnings), key=lambda one: (one.code, one.remedy, one.text))
+    for (code, remedy), found in groupby(problems, key=lambda one: (one.code, one.remedy)):
+        details += [*(f"{code}: {one.text}" for one in found), f"Fix:   {remedy}"]
     for line in (*details, *(f"not checked: {one}" for one in result.left_out)):
         print(format_message(" " * 11 + line, " " * 18))
 
@@ -132,9 +114,9 @@ def run(options: argparse.Namespace) -> int:
     async def read_extra(client: KubeClient, facts: Facts) -> Facts:
         api_ip_pods.extend(await read_api_ip_pods(client))
         if not options.pre and not options.filename:
-            result, addresses = await _probe(client, facts)
-            probe_results.append(result)
-            facts = replace(facts, uncontested=addresses)
+            probed = await network_probes.run(client, facts)
+            probe_results.append(probed.result)
+            facts = replace(facts, uncontested=probed.uncontested)
         return await environment.read(client, facts)
 
     return collect.run(

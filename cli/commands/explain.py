@@ -5,22 +5,24 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 
-from cli.analysis.explanation import Explanation, explain, with_causes
+from cli import network_probes
+from cli.analysis.explanation import Explanation, explain
 from cli.analysis.findings import key_mismatches, stale_caches
 from cli.analysis.prediction import predict
-from cli.facts import collect
+from cli.analysis.related import with_related
+from cli.analysis.service_causes import Cause
+from cli.facts import collect, environment
 from cli.facts.model import Facts
 from cli.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, add_common_flags, complete_names
 from cli.output.formats import format_data, format_message
 from config import codes
 from config.text import LINE_MAX
+from kube.client import KubeClient
 
 SOURCES = {"worked out here": "computed by lbctl"}
 """The text for a source whose JSON value must stay."""
-UNREACHABLE = frozenset({"LB020", "LB067"})
-"""The findings with which an announced Service fails: another host claims its IP, or none of its ports has an endpoint."""
 
 
 def service_key(name: str, namespace: str) -> str:
@@ -36,7 +38,7 @@ def namespace_of(options: argparse.Namespace) -> str | None:
     return service_key(options.service, options.namespace or "").partition("/")[0] or None
 
 
-def render(facts: Facts, service: str, namespace: str, output: str) -> int:
+def render(facts: Facts, service: str, namespace: str, output: str, probed: Sequence[Cause] = ()) -> int:
     """Print the explanation; return the exit status: 0 announced, 1 no IP, not announced or unreachable, 2 unknown."""
     key = service_key(service, namespace)
     explanation = explain(key, facts, predict(facts))
@@ -48,7 +50,7 @@ def render(facts: Facts, service: str, namespace: str, output: str) -> int:
         print(format_message(f"lbctl: {message}"))
         print(*map(format_message, daemon_warnings), sep="\n", end="\n" if daemon_warnings else "")
         return EXIT_ERROR if unread else EXIT_PROBLEM
-    explanation = with_causes(explanation, facts)
+    explanation = with_related(explanation, facts, probed)
     if output in {"json", "yaml"}:
         print(format_data(_data(explanation, facts), output, indent=2 if sys.stdout.isatty() else None))
     else:
@@ -59,7 +61,7 @@ def render(facts: Facts, service: str, namespace: str, output: str) -> int:
 def exit_status(explanation: Explanation) -> int:
     """Return the exit status for an explanation."""
     if explanation.announced:
-        return EXIT_PROBLEM if any(one.code in UNREACHABLE for one in explanation.findings) else EXIT_OK
+        return EXIT_PROBLEM if explanation.broken else EXIT_OK
     return EXIT_PROBLEM if explanation.certain else EXIT_ERROR
 
 
@@ -84,7 +86,7 @@ def _print(explanation: Explanation, daemon_warnings: Sequence[str], *, wide: bo
     for step in explanation.chain:
         by = f" ({SOURCES.get(step.by, step.by)})" if wide or step.by != "Service" else ""
         print(format_message(f"  {step.what:{width}}  {step.fact}{by}", " " * (width + 4)))
-    for code, remedy in {one.code: one.remedy for one in explanation.findings + explanation.warnings}.items():
+    for code, remedy in dict.fromkeys((one.code, one.remedy) for one in explanation.findings + explanation.warnings):
         print(format_message(f"{code}: {remedy}"))
 
 
@@ -103,6 +105,22 @@ def run(options: argparse.Namespace) -> int:
         print("\n\n".join(format_message(part, "") for part in codes.page(code).split("\n\n")))
         return EXIT_OK
     options.namespace = namespace_of(options)
+    probed: list[Cause] = []
+
+    async def read_extra(client: KubeClient, facts: Facts) -> Facts:
+        """Read what doctor reads, as far as the user may. All Pods are listed only for a Service that is in trouble."""
+        key = service_key(options.service, options.namespace)
+        about = facts.about(key)
+        if about.layer2:
+            found = await network_probes.run(client, facts, key)
+            probed.extend(found.causes)
+            facts = replace(facts, uncontested=found.uncontested)
+        troubled = not (about.layer2 or about.bgp) or any(one.type == "Warning" for one in about.events)
+        return replace(facts, environment=(await environment.read(client, facts, with_pods=troubled)).environment)
+
     return collect.run(
-        "explain", lambda facts: render(facts, options.service, options.namespace or "default", options.output), options
+        "explain",
+        lambda facts: render(facts, options.service, options.namespace or "default", options.output, probed),
+        options,
+        read_extra,
     )

@@ -1,4 +1,4 @@
-"""Reads the facts that `lbctl doctor` and `report` add: kube-proxy's configuration, other Pods and the legacy ConfigMap."""
+"""Reads the facts that `lbctl doctor`, `explain` and `report` add: kube-proxy's configuration, other Pods and the legacy ConfigMap."""
 
 from __future__ import annotations
 
@@ -39,8 +39,8 @@ def parse_pod(pod: RawObject) -> PodInfo:
     )
 
 
-async def read(client: KubeClient, facts: Facts) -> Facts:
-    """Return the facts with their environment."""
+async def read(client: KubeClient, facts: Facts, *, with_pods: bool = True) -> Facts:
+    """Return the facts with their environment. Listing all Pods is slow in a large cluster."""
     read_failures: list[ReadFailure] = []
 
     async def config_map(namespace: str, name: str) -> ConfigMap | None:
@@ -54,7 +54,7 @@ async def read(client: KubeClient, facts: Facts) -> Facts:
 
     async def list_pods() -> tuple[PodInfo, ...] | None:
         try:
-            return tuple((await client.list_all(PODS.raw().reduced(parse_pod))).items)
+            return tuple((await client.list_all(PODS.raw().reduced(parse_pod))).items) if with_pods else None
         except KubeError as error:
             read_failures.append(ReadFailure("Pods of other namespaces", _reason(error)))
             return None

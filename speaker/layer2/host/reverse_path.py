@@ -1,4 +1,4 @@
-"""Reads the settings of reverse path filtering: the route back to a client, and rp_filter."""
+"""Reads the settings by which the kernel drops a client's packets: the route back to it, rp_filter and forwarding."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from config.networks import Network
 from speaker.decide.world import Link
 
 IPV4_SETTINGS: Final = Path("/proc/sys/net/ipv4/conf")
+IPV6_SETTINGS: Final = Path("/proc/sys/net/ipv6/conf")
 
 
 def source_address(subnet: Network, own: Collection[IPAddress]) -> IPAddress | None:
@@ -36,13 +37,33 @@ def rp_filter(interface: str) -> int | None:
         return None
 
 
+def forwarding(interface: str) -> Mapping[str, bool | None]:
+    """Return for each family whether packets from an interface are forwarded; None if that cannot be read.
+
+    For IPv6, the interface's own `forwarding` does not decide that.
+    """
+    return {
+        "ipv4": _is_on(IPV4_SETTINGS / interface / "forwarding"),
+        "ipv6": _is_on(IPV6_SETTINGS / interface / "force_forwarding") or _is_on(IPV6_SETTINGS / "all" / "forwarding"),
+    }
+
+
+def _is_on(setting: Path) -> bool | None:
+    try:
+        return int(setting.read_text()) != 0
+    except (OSError, ValueError):
+        return None
+
+
 def report(links: Iterable[Link]) -> Mapping[str, object]:
-    """Describe the interfaces for /status, from which `lbctl doctor` tells why a probe failed."""
+    """Describe the interfaces for /status, from which lbctl tells why traffic is dropped."""
     return {
         link.name: {
             "mac": link.mac.hex(":"),
             "carrier": link.carrier,
             "rp_filter": rp_filter(link.name),
+            "forwarding": forwarding(link.name),
+            "default_routes": sorted({one.version for one in link.gateways}),
             "subnets": list(map(str, link.subnets)),
             "routed_elsewhere": list(map(str, link.routed_elsewhere)),
         }

@@ -37,6 +37,11 @@ def kernel_replies(arp_ignore: Path = ARP_IGNORE) -> bool:
         return False
 
 
+def is_off(interfaces: Mapping[InterfaceName, Iterable[InterfaceAddress]], services: Container[IPAddress]) -> bool:
+    """Return whether the kernel replies for a Service IP on kube-proxy's interface."""
+    return bool(find_bound_ip(interfaces, services)) and kernel_replies()
+
+
 async def run(log: Logger, warn: Callable[[str, str], None], find_ip: Callable[[], str], arp_ignore: Path = ARP_IGNORE) -> None:
     """Check periodically; each time the problem appears, log it and call `warn` with an Event reason and message."""
     reported = False

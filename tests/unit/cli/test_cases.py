@@ -8,7 +8,6 @@ import pytest
 
 from cli.analysis.explanation import explain
 from cli.analysis.prediction import predict
-from config.codes import CODES
 from config.model import EXCLUDE_LABEL
 from tests.unit.cli.clusters import (
     a_cluster,
@@ -224,12 +223,11 @@ CASES: dict[str, tuple[str, str, tuple[dict[str, Any], ...]]] = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_each_case_has_its_cause_and_a_remedy(case: str) -> None:
+def test_each_case_has_its_cause(case: str) -> None:
     code, words, documents = CASES[case]
     facts = a_cluster(*documents)
     found = explain("default/web", facts, predict(facts))
     assert found is not None
     assert (code in {one.code for one in found.findings}, found.findings) == (True, found.findings)
     assert words in found.sentence
-    assert all(one.remedy == CODES[one.code].remedy for one in found.findings)
     assert not found.routers

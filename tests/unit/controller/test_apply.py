@@ -14,6 +14,7 @@ from controller import observe
 from controller.apply import reference, replacement, status_patch
 from controller.decide.world import AssignedCondition, Recorded
 from controller.decide.writes import Write
+from kube.errors import Forbidden
 from kube.objects import ObjectReference, RawObject, Service
 from kube.resources import IP_ADDRESS_POOLS, SERVICES
 from kube.store import generation_fingerprint
@@ -249,6 +250,23 @@ class TestFailures:
             assert await until(written)
             assert (reconciler.counters.update_errors, heard.lines.count("status_write_failed")) == (3, 3)
             assert heard.events == [("web", "IPAllocated")]
+
+    async def test_a_rejection_gets_one_event_once_it_lasts(self) -> None:
+        async def answer(_: Request, line: Line) -> None:
+            await line.answer(403, {"kind": "Status", "code": 403, "message": "no"})
+
+        async with (
+            responding(answer) as server,
+            connected(server.url) as client,
+            by_hand(client) as (reconciler, stores, heard),
+        ):
+            stores.pools.put(self.pool(), generation_fingerprint)
+            put(stores, self.service())
+            reconciler.reconcile()
+            write = reconciler.next_write(ServiceKey("default/web"))
+            for backoff_s, events in ((1, 0), (8, 1), (16, 1)):
+                reconciler.failed(write, Forbidden("no", status=403), backoff_s)
+                assert heard.events == [("web", "StatusWriteFailed")] * events
 
     async def test_a_write_whose_answer_was_lost_is_announced_when_it_is_seen(self) -> None:
         async def answer(_: Request, line: Line) -> None:

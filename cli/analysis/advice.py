@@ -1,0 +1,86 @@
+"""Fits the remedy of a code to one Service, so that it names only fields and objects that the Service has. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from cli.analysis import endpoints
+from cli.analysis.findings import Finding
+from cli.analysis.prediction import compiled
+from cli.facts.model import Facts
+from controller import observe
+from controller.decide.announced import advertisements_of
+from kube.objects import Service
+
+
+def fitted(finding: Finding, facts: Facts, service: Service | None = None) -> Finding:
+    """Return the finding with a remedy for this installation, and for the Service that it is about."""
+    text = finding.advice or (service is not None and _advice(finding.code, service, facts)) or finding.remedy
+    return replace(finding, advice=text.replace("-n metallb-system", f"-n {facts.lb_namespace}"))
+
+
+def _advice(code: str, service: Service, facts: Facts) -> str:
+    """Return the remedy for this Service; empty if that of the code fits."""
+    spec = service.spec
+    pool = _annotation(service, observe.ADDRESS_POOL)
+    request = "spec.loadBalancerIP" if spec.load_balancer_ip else _annotation(service, observe.LOAD_BALANCER_IPS)
+    local = spec.external_traffic_policy == "Local"
+    match code:
+        case "LB003" if pool:
+            return f"Use a name from `lbctl pools`, or remove {pool}."
+        case "LB005" if request:
+            where = f"the pool that {pool} names" if pool else "one pool"
+            return f"Set {request} to IPs from {where}, or add the IPs to that pool."
+        case "LB010" if request and spec.ip_families:
+            return f"Set {request} to an {' and an '.join(spec.ip_families)} address, or change spec.ipFamilies and spec.ipFamilyPolicy."
+        case "LB012":
+            return endpoints.advice(service, facts)
+        case "LB014" if spec.ip_family_policy != "RequireDualStack" and spec.ip_families:
+            return f"Provide a pool with {spec.ip_families[0]} addresses whose autoAssign and serviceAllocation admit this Service, or request one with metallb.io/address-pool."
+        case "LB016" if "None" not in {spec.cluster_ip, *(spec.cluster_ips or ())}:
+            return "Recreate the Service with IP families that the cluster has."
+        case "LB017" if not spec.load_balancer_class:
+            return "Recreate the Service with the class that the controller and speakers have in --lb-class."
+        case "LB030" if facts.has_all_config:
+            return _advertisement(service, facts)
+        case "LB031" if not spec.selector:
+            return "Set the nodeName of the endpoints to nodes that may announce, or set externalTrafficPolicy: Cluster."
+        case "LB032" if local:
+            return "Only a node with a ready endpoint may announce this Service. Resolve the cause on such a node, or set externalTrafficPolicy: Cluster."
+        case "LB038" if facts.has_all_config and not _lists_interfaces(service, facts):
+            return "Repair the interface that the message names. IPv6 needs a link-local address on it."
+        case "LB039" if not local:
+            return "Select all Services that share the IP with one L2Advertisement, without serviceSelectors."
+        case "LB068" if not local or not spec.selector:
+            return "Limit the L2Advertisement to nodes and interfaces in that subnet."
+        case "LB069" if not spec.selector:
+            return "Add an EndpointSlice of that address type, or remove the family from the Service."
+        case "LB072" if not spec.selector:
+            return "Check that the endpoints listen on the EndpointSlice's port, then kube-proxy and the firewall on the announcing node."
+        case _:
+            return ""
+
+
+def _annotation(service: Service, name: str) -> str:
+    """Return the key under which the Service has an annotation; empty if it has none."""
+    keys = (prefix + name for prefix in (observe.PREFIX, observe.DEPRECATED_PREFIX))
+    return next((key for key in keys if key in (service.metadata.annotations or {})), "")
+
+
+def _lists_interfaces(service: Service, facts: Facts) -> bool:
+    return any(one.interfaces for one in advertisements_of(observe.service(service), compiled(facts).config).layer2)
+
+
+def _advertisement(service: Service, facts: Facts) -> str:
+    """Return which field keeps the advertisements from selecting a Service."""
+    config, reduced = compiled(facts).config, observe.service(service)
+    pool = config.pool_of(reduced.recorded.addresses)
+    if pool is None:
+        return ""
+    layer2, bgp = advertisements_of(reduced, config)
+    if names := [one.name for some in (layer2, bgp) for one in some if one.node_selectors]:
+        return f"Correct the nodeSelectors of the advertisement {names[0]}, or label a node to match them."
+    every = (one for some in (config.l2_advertisements, config.bgp_advertisements) for one in some)
+    if names := [one.name for one in every if pool.name in one.pools and one.service_selectors]:
+        return f"Correct the serviceSelectors of the advertisement {names[0]}, or label the Service to match them."
+    return f"Select pool {pool.name} in an L2Advertisement or BGPAdvertisement in namespace {facts.lb_namespace}."

@@ -1,0 +1,82 @@
+"""Finds the IPs that no BGP session carries because of their family, and which end of the session is the cause. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from ipaddress import ip_network
+
+from cli.analysis.announcements import Announcers
+from cli.analysis.findings import Finding
+from cli.analysis.prediction import compiled
+from cli.facts.model import Facts, Status
+from config.model import IPAddress
+from speaker.decide.reason import Reason
+
+
+def unadvertised(key: str, address: IPAddress, announcing: Announcers, facts: Facts) -> Finding | None:
+    """Return why no session carries an IP; None if one does, or if the Service is kept from all of them for other reasons."""
+    obstacles = list(_obstacles(key, address, announcing, facts))
+    return None if None in obstacles else next(iter(obstacles), None)
+
+
+def for_unannounced(key: str, address: IPAddress, facts: Facts) -> Finding | None:
+    """Return the same for a Service that is not announced because of its family. Without /status, the BGPPeers show why."""
+    configured = (_not_offered(address, one.name, facts) for one in compiled(facts).config.peers)
+    return unadvertised(key, address, Announcers(), facts) or next(filter(None, configured), None)
+
+
+def _not_offered(address: IPAddress, peer: str, facts: Facts) -> Finding | None:
+    """Return a finding if a BGPPeer's own settings leave out the family of an IP."""
+    one = next((one for one in compiled(facts).config.peers if one.name == peer), None)
+    if one is None or one.dual_stack or one.address is None or one.address.version == address.version:
+        return None
+    return _single_stack(address, peer)
+
+
+def _obstacles(key: str, address: IPAddress, announcing: Announcers, facts: Facts) -> Iterator[Finding | None]:
+    """Yield for each session that is meant for the Service why it lacks the IP, or None if it carries it."""
+    reports = [
+        (node, peer, verdict, status["bgp"]["peers"].get(peer, {}))
+        for node, status in sorted(facts.speakers.items())
+        for peer, verdict in status.get("bgp", {}).get("services", {}).get(key, {}).items()
+        if verdict["reason"] in {Reason.BGP_ANNOUNCED, Reason.FAMILY_NOT_CARRIED, Reason.NO_NEXT_HOP}
+    ]
+    others = []
+    for node, peer, verdict, session in reports:
+        if prefixes := [one for one in verdict["prefixes"] if ip_network(one).version == address.version]:
+            yield _not_sent(address, prefixes, node, peer, session)
+        elif Reason.NO_NEXT_HOP.sentence in verdict["detail"]:
+            yield _no_next_hop(address, node, peer)
+        elif Reason.FAMILY_NOT_CARRIED.sentence in verdict["detail"] or _not_offered(address, peer, facts):
+            others.append(_single_stack(address, peer))
+        else:
+            others.append(_finding(address, f"{node} reports for {peer}: {verdict['detail']}", ""))
+    yield from others  # Last, because a session of the other family is not at fault while there is one of this family.
+    yield from (_not_offered(address, one.peer, facts) for one in announcing.evidence.confirmed if one.peer)
+
+
+def _not_sent(address: IPAddress, prefixes: list[str], node: str, peer: str, session: Status) -> Finding | None:
+    if not session.get("up"):
+        return _finding(address, f"the session between {node} and {peer} is down", "", "LB042")
+    if any(one not in session.get("unsendable", ()) for one in prefixes):
+        return None
+    family = f"IPv{address.version} unicast"
+    if family.lower() in session.get("families", ()):
+        return _no_next_hop(address, node, peer)
+    advice = f"On the router, activate the address family {family} for the nodes."
+    return _finding(address, f"{node} offers {family} to {peer}, but the router does not accept that family", advice)
+
+
+def _single_stack(address: IPAddress, peer: str) -> Finding:
+    family = f"IPv{address.version}"
+    advice = f"Set spec.dualStackAddressFamily: true on BGPPeer {peer}, or add a BGPPeer with the router's {family} address."
+    return _finding(address, f"BGPPeer {peer} has neither an {family} address nor dualStackAddressFamily", advice)
+
+
+def _no_next_hop(address: IPAddress, node: str, peer: str) -> Finding:
+    advice = f"Give the nodes an IPv{address.version} address on the interface that leads to the router."
+    return _finding(address, f"{node} has no IPv{address.version} address to give {peer} as the next hop", advice)
+
+
+def _finding(address: IPAddress, why: str, advice: str, code: str = "LB043") -> Finding:
+    return Finding(code, f"{address} is advertised to no BGP peer: {why}", advice)

@@ -1,0 +1,104 @@
+"""Judges a Service's endpoints for each IP family, port and announcing node, as kube-proxy uses them. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterator, Sequence
+
+from cli.analysis.findings import Finding
+from cli.facts.model import Facts
+from config.model import IPAddress
+from config.text import join_limited
+from kube.objects import EndpointSlice, Service, ServicePort
+
+
+def summary(service: Service, addresses: Sequence[IPAddress], facts: Facts) -> str:
+    """Return how many endpoints are ready, and where. A dual-stack Pod is in a slice of each family, and counts once."""
+    pods: dict[str, str] = {}
+    others: dict[str, Counter[str]] = {}
+    for part in facts.about(service.key).slices:
+        for one in part.endpoints or ():
+            if one.is_ready and one.target_ref is not None:
+                pods[one.target_ref.name] = one.node_name or "no node"
+            elif one.is_ready:
+                others.setdefault(part.address_type, Counter())[one.node_name or "no node"] += 1
+    count = len(pods) + max((one.total() for one in others.values()), default=0)
+    if not count:
+        return "0 ready"
+    missing = "".join(f"; none for IPv{one.version}" for one in addresses if not _serving(service, facts, one.version))
+    return f"{count} ready on {', '.join(sorted(set(pods.values()).union(*others.values())))}{missing}"
+
+
+def unserved_ports(service: Service, version: int, node: str | None, facts: Facts) -> list[ServicePort]:
+    """Return the ports for which a node (None: every node) has no endpoint of an IP version.
+
+    A Service or node without any endpoint has none: the speakers judge that, and may know more, as during a handover.
+    """
+    node = node if service.spec.external_traffic_policy == "Local" else None
+    if not _serving(service, facts, node=node):
+        return []
+    slices = _serving(service, facts, version, node)
+    served = {(one.name or "", one.protocol or "TCP") for part in slices for one in part.ports or ()}
+    return [one for one in service.spec.ports or () if (one.name, one.protocol) not in served]
+
+
+def gaps(
+    service: Service, addresses: Sequence[IPAddress], nodes: Collection[str], facts: Facts
+) -> Iterator[tuple[Finding, bool]]:
+    """Yield each family and port that lacks an endpoint, and whether that leaves an IP without any working port on a node."""
+    places: Sequence[str | None] = sorted(nodes) if nodes and service.spec.external_traffic_policy == "Local" else [None]
+    for node in places:
+        unserved = {one: unserved_ports(service, one.version, node, facts) for one in addresses}
+        for address, ports in unserved.items():
+            if ports and not _serving(service, facts, address.version, node):
+                where = f" on {node}" if _serving(service, facts, address.version) else ""
+                yield Finding("LB069", f"{address} has no ready IPv{address.version} endpoint{where}"), True
+                continue
+            for port in ports:
+                family = "" if all(port in some for some in unserved.values()) else f"IPv{address.version} "
+                nowhere = port in unserved_ports(service, address.version, None, facts)
+                yield (
+                    _port_finding(service, port, family, None if nowhere else node),
+                    len(ports) == len(service.spec.ports or ()),
+                )
+
+
+def _serving(service: Service, facts: Facts, version: int | None = None, node: str | None = None) -> list[EndpointSlice]:
+    """Return the slices with an endpoint that gets traffic. kube-proxy falls back to terminating ones that still serve."""
+    return [
+        part
+        for part in facts.about(service.key).slices
+        if version is None or part.address_type in {f"IPv{version}", ""}
+        if any((one.is_ready or one.conditions.serving) and node in {None, one.node_name} for one in part.endpoints or ())
+    ]
+
+
+def _port_finding(service: Service, port: ServicePort, family: str, node: str | None) -> Finding:
+    """Return the finding for a port without an endpoint; on `node` only, if one is given."""
+    text = f"port {port.port}/{port.protocol} has no {family}endpoint"
+    if node is not None:
+        fix = "Give all selected Pods that port, narrow the selector" if service.spec.selector else "Add an endpoint there"
+        text += f" on {node}, which announces the IP and uses only its own endpoints"
+        return Finding("LB067", text, f"{fix}, or set externalTrafficPolicy: Cluster.")
+    if service.spec.selector and isinstance(port.target_port, str):
+        text += f': no ready Pod has a {port.protocol} container port named "{port.target_port}"'
+        return Finding("LB067", text, "Match the Service's targetPort and protocol to a container port.")
+    text += f': no EndpointSlice has a {port.protocol} port named "{port.name}"'
+    return Finding("LB067", text, "Give the EndpointSlice's port the name and protocol of the Service's port.")
+
+
+def advice(service: Service, facts: Facts) -> str:
+    """Return what to do about a Service without a ready endpoint; empty if too little is known."""
+    name, selector = service.metadata.name, service.spec.selector
+    if not selector:
+        return f"Kubernetes creates no endpoints for this Service. Provide an EndpointSlice with a ready endpoint and the label kubernetes.io/service-name={name}."
+    if not facts.has_read("slices", service.key):
+        return ""
+    listed = [one for part in facts.about(service.key).slices for one in part.endpoints or ()]
+    if not listed:
+        labels = ",".join(f"{key}={value}" for key, value in sorted(selector.items()))
+        return f"No running Pod in namespace {service.metadata.namespace} has the labels {labels}. Start one, or correct the Service's selector."
+    pods = sorted({one.target_ref.name for one in listed if one.target_ref is not None and not one.is_ready})
+    if not pods:
+        return ""
+    return f"Find out why these Pods are not ready: {join_limited(pods, 3)}. Run `kubectl describe pod {pods[0]} -n {service.metadata.namespace}`."

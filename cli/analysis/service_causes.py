@@ -1,0 +1,141 @@
+"""Lists what keeps clients from the IPs and ports of one Service. Pure.
+
+`explain`, `doctor`, `status`, `probe` and the dashboard all show these. To add a cause, add a function to CAUSES.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from enum import StrEnum
+from itertools import islice
+from typing import Final
+
+from cli.analysis import aggregation, bgp_families, endpoints, interfaces, node_health, reachability, writes
+from cli.analysis.announcements import Announcers, service_report
+from cli.analysis.findings import Finding
+from cli.facts.model import Facts
+from config import codes
+from config.model import IPAddress
+from kube.objects import Service
+
+SHOWN_MAX: Final = 3
+"""The most causes of one kind for a Service, which may have hundreds of ports and nodes."""
+
+
+class Label(StrEnum):
+    """How an explanation introduces a cause. All but WARNING fail `lbctl doctor`."""
+
+    WARNING = "Warning"
+    BROKEN = "Broken"
+    CONFLICT = "Conflict"
+    CAUSE = "Cause"
+    GUESS = "No cause is visible"
+
+
+Cause = tuple[Label, Finding]
+
+
+@dataclass(frozen=True, slots=True)
+class Subject:
+    """A Service with external IPs. `view` is None if only the daemons could be read."""
+
+    key: str
+    view: Service | None
+    addresses: tuple[IPAddress, ...]
+    announcers: Announcers
+
+
+def find(subject: Subject, facts: Facts) -> list[Cause]:
+    """Return the causes that apply to a Service."""
+    return [one for causes in CAUSES for one in islice(dict.fromkeys(causes(subject, facts)), SHOWN_MAX)]
+
+
+def unannounced(subject: Subject, facts: Facts) -> dict[IPAddress, Finding]:
+    """Return the IPs of an announced Service that no node answers for or advertises, each with the reason."""
+    found, announcers = {}, subject.announcers
+    for address in subject.addresses:
+        reasons = [_not_answered(subject.key, address, node, facts) for node in announcers.layer2]
+        if announcers.routers:
+            reasons.append(bgp_families.unadvertised(subject.key, address, announcers, facts))
+        if reasons and all(reasons):
+            found[address] = next(filter(None, reasons))
+    return found
+
+
+def _not_answered(key: str, address: IPAddress, node: str, facts: Facts) -> Finding | None:
+    """Return the speaker's own reason, if it announces the Service without this IP."""
+    status = facts.speakers.get(node, {})
+    report, owned = service_report(key, status), status.get("plan", {}).get("owned")
+    if report is None or owned is None or not report["announcing"] or str(address) in owned:
+        return None
+    _, _, no_interface = report["detail"].partition(f"{address} is not announced: ")
+    code = getattr(codes.of_reason(report["reason"]), "number", "LB038" if no_interface else "LB044")
+    return Finding(code, f"{node} does not answer for {address}: {no_interface or report['detail']}")
+
+
+def _unannounced_ips(subject: Subject, facts: Facts) -> Iterator[Cause]:
+    yield from ((Label.BROKEN, one) for one in unannounced(subject, facts).values())
+
+
+def _rejected_write(subject: Subject, facts: Facts) -> Iterator[Cause]:
+    if text := writes.of_service(subject.key, facts):
+        yield Label.CAUSE, Finding("LB024", text)
+
+
+def _unhealthy_nodes(subject: Subject, facts: Facts) -> Iterator[Cause]:
+    """An unhealthy node keeps an IP while no healthier node is eligible."""
+    nodes = subject.announcers.nodes
+    for name, node in node_health.health(facts).items():
+        if name in nodes and (problems := node_health.problems(node)):
+            yield Label.WARNING, Finding("LB075", f"{name} is unhealthy: {'; '.join(problems)}")
+
+
+def _aggregation(subject: Subject, facts: Facts) -> Iterator[Cause]:
+    if subject.view is not None and facts.has_all_config:
+        yield from ((Label.WARNING, one) for one in aggregation.warnings([subject.view], facts))
+
+
+def _missing_endpoints(subject: Subject, facts: Facts) -> Iterator[Cause]:
+    """A missing port is a warning while another port works."""
+    if subject.view is not None:
+        gaps = endpoints.gaps(subject.view, subject.addresses, subject.announcers.nodes, facts)
+        for one, total in sorted(gaps, key=lambda gap: not gap[1]):
+            yield Label.BROKEN if total else Label.WARNING, one
+
+
+def _bound_ips(subject: Subject, facts: Facts) -> Iterator[Cause]:
+    yield from ((Label.CONFLICT, one) for one in reachability.bound_ips(subject.key, facts))
+
+
+def _foreign_hosts(subject: Subject, facts: Facts) -> Iterator[Cause]:
+    found = reachability.conflicts(subject.key, list(map(str, subject.addresses)), subject.announcers.layer2, facts)
+    for one, ongoing in sorted(found, key=lambda conflict: not conflict[1]):
+        yield Label.CONFLICT if ongoing else Label.WARNING, one
+
+
+def _wrong_subnet(subject: Subject, facts: Facts) -> Iterator[Cause]:
+    outside = reachability.outside_subnet(subject.key, subject.addresses, subject.announcers, facts)
+    inside = reachability.routed_in_subnet(subject.addresses, subject.announcers, facts)
+    yield from ((Label.WARNING, one) for one in (*outside, *inside))
+
+
+def _interface_settings(subject: Subject, facts: Facts) -> Iterator[Cause]:
+    """These are warnings until a probe confirms them: an eBPF data plane or a routing rule may get around the setting."""
+    for node in subject.announcers.layer2:
+        for address in subject.addresses:
+            if (one := interfaces.obstacle(node, str(address), facts)) is not None:
+                yield Label.WARNING, one
+
+
+CAUSES: Final = (
+    _unannounced_ips,
+    _rejected_write,
+    _unhealthy_nodes,
+    _aggregation,
+    _missing_endpoints,
+    _bound_ips,
+    _foreign_hosts,
+    _wrong_subnet,
+    _interface_settings,
+)

@@ -1,0 +1,47 @@
+"""Has the speakers probe announced IPs: cli.analysis.probes plans and evaluates, and cli.facts.probe_client sends."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from cli.analysis.checks import CheckResult
+from cli.analysis.probes import Probe, ProbeResult, accepted, evaluate, plan, uncontested
+from cli.analysis.service_causes import Cause, Label
+from cli.facts import probe_client
+from cli.facts.model import Facts
+from kube.client import KubeClient
+
+
+@dataclass(frozen=True, slots=True)
+class Probed:
+    """The result of the probes, the IPs that no foreign host has, and the IPs and ports that accepted a connection."""
+
+    result: CheckResult
+    uncontested: frozenset[str] = frozenset()
+    accepted: frozenset[tuple[str, int]] = frozenset()
+
+    @property
+    def causes(self) -> list[Cause]:
+        """The findings of one Service's probes. Except for a conflict, they are warnings while some port works."""
+        label = Label.WARNING if self.accepted else Label.BROKEN
+        return [(Label.CONFLICT if one.code == "LB071" else label, one) for one in self.result.findings]
+
+
+async def run(client: KubeClient, facts: Facts, only: str | None = None) -> Probed:
+    """Probe the IPs of all Services, or `only` those of one."""
+    found = await probe_client.connect(client, facts)
+    if isinstance(found, str):
+        return Probed(evaluate(facts, (), [found]))
+    facts, senders = found
+    wanted = plan(facts, sorted(senders.keys() - facts.silent), only)
+
+    async def on(node: str, probes: Sequence[Probe]) -> list[tuple[str, Probe, ProbeResult]] | str:
+        replies = await probe_client.probe(node, senders[node], [(one.address, one.port) for one in probes])
+        return replies if isinstance(replies, str) else [(node, *pair) for pair in zip(probes, replies, strict=True)]
+
+    results = await asyncio.gather(*(on(node, probes) for node, probes in wanted.probes.items()))
+    probed = [one for some in results if not isinstance(some, str) for one in some]
+    left_out = [*wanted.left_out, *(one for one in results if isinstance(one, str))]
+    return Probed(evaluate(facts, probed, left_out), uncontested(probed), accepted(probed))
