@@ -23,6 +23,7 @@ GROUPS: Final[Mapping[str, Mapping[str, tuple[str, str]]]] = {
         "dashboard": ("cli.commands.dashboard", "serve a read-only dashboard on localhost"),
     },
     "Troubleshoot": {
+        "probe": ("cli.commands.probe", "test an external IP from this machine, as a client sees it"),
         "explain": ("cli.commands.explain", "explain a Service's external IP and announcement, or an error code"),
         "doctor": ("cli.commands.doctor", "check the cluster for known problems, before or after installing"),
         "report": ("cli.commands.report", "create a support bundle (secrets omitted)"),

@@ -5,6 +5,7 @@ The last line is machine-readable: `demo: ok service=<ip> ingress=<ip> failover_
 
 from __future__ import annotations
 
+import sys
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
@@ -51,7 +52,20 @@ async def _show_service(stage: Stage, reporter: Reporter) -> str:
     reporter.print(f"client$ ip neigh show {address}    {stage.run_on('client', 'ip', 'neigh', 'show', address).strip()}")
     owner = await until(lambda: stage.owner_by_mac(stage.client.mac_of(address)), f"the MAC address of a node for {address}")
     reporter.print(f"That MAC address belongs to node {owner}")
+    await _show_probe(stage, reporter)
     return address
+
+
+async def _show_probe(stage: Stage, reporter: Reporter) -> None:
+    words = "probe", f"svc/{SERVICE}", "-n", SYSTEM
+    lbctl = "env", f"KUBECONFIG={stage.paths.kubeconfig}", f"METALLB_LAB={stage.paths.root}", sys.executable, "-m", "cli"
+
+    def passes() -> str | None:
+        done = stage.execute("client", *lbctl, *words)
+        return done.stdout if done.returncode == 0 else None
+
+    reporter.print(f"client$ lbctl {' '.join(words)}")
+    reporter.print(await until(passes, "`lbctl probe` to reach the Service"))
 
 
 async def _show_ingress(stage: Stage, reporter: Reporter) -> str:

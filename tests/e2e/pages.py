@@ -24,7 +24,7 @@ MARK = "----8<----"
 COMMAND_LIMIT_S = 60
 LOOKS = re.compile(
     r"^kubectl [^|]*\b(get|describe|rollout status|wait) [^|]*$"
-    r"|^\S*lbctl (explain|pools|doctor)\b|(^|-- )(curl|ip|vtysh) |routers show$"
+    r"|^\S*lbctl (explain|probe|pools|doctor)\b|(^|-- )(curl|ip|vtysh) |routers show$"
 )
 """Commands that change nothing."""
 STATUS = re.compile(r"  # status (\d+)$")

@@ -16,7 +16,9 @@ MACHINES = (
     'curl() { case "$*" in *//10.96.*) on=n2 ;; *) on=client ;; esac; lab exec $on -- curl "$@"; }',
     'vtysh() { lab router r1 "${@:2}"; }',
     'ip() { lab exec client -- ip "$@"; }',
-    f'lbctl() {{ verb=$1; shift; {ROOT}/.venv/bin/lbctl "$verb" --kubeconfig "$KUBECONFIG" "$@" 2> /dev/null; [ $? -le 1 ]; }}',
+    f'probe() {{ lab exec client -- env KUBECONFIG="$KUBECONFIG" METALLB_LAB="$METALLB_LAB" {ROOT}/.venv/bin/lbctl probe "$@"; }}',
+    f'inspect() {{ {ROOT}/.venv/bin/lbctl "$@" --kubeconfig "$KUBECONFIG" 2> /dev/null; }}',
+    'lbctl() { case $1 in probe) "$@" ;; *) inspect "$@" ;; esac; [ $? -le 1 ]; }',
 )  # fmt: skip
 """The reader's commands, each on the machine that the page names. lbctl ends with 1 where it has found what is wrong."""
 CLUSTER = (

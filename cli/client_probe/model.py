@@ -1,0 +1,67 @@
+"""What a client sees of an IP. None always means that something was not checked."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+from config.model import IPAddress
+
+
+class Path(StrEnum):
+    """How this machine reaches an IP."""
+
+    ON_LINK = "on-link"
+    ROUTED = "routed"
+    LOCAL = "local"
+    NONE = "none"
+
+
+class Outcome(StrEnum):
+    """How an attempt to connect ended."""
+
+    ACCEPTED = "accepted"
+    REFUSED = "refused"
+    SILENT = "silent"
+    UNREACHABLE = "unreachable"
+
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    """The kernel's route to an IP."""
+
+    path: Path
+    interface: str = ""
+    source: str = ""
+    gateway: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Neighbor:
+    """An entry of the neighbor cache. `mac` is empty if the IP is not resolved, and `state` too if there is no entry."""
+
+    mac: str = ""
+    state: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Observation:
+    """All results for one IP. `replies` are the MAC addresses that answered ARP or NDP."""
+
+    address: IPAddress
+    route: Route | None = None
+    neighbor: Neighbor | None = None
+    replies: tuple[str, ...] | None = None
+    ports: Mapping[int, tuple[Outcome, ...]] = field(default_factory=dict)
+    skipped: tuple[str, ...] = ()
+
+    @property
+    def protocol(self) -> str:
+        """The protocol that resolves the IP."""
+        return "ARP" if self.address.version == 4 else "NDP"
+
+    @property
+    def outcomes(self) -> frozenset[Outcome]:
+        """The outcomes of all ports together."""
+        return frozenset(one for some in self.ports.values() for one in some)

@@ -1,0 +1,135 @@
+"""`lbctl probe` on the lab's client tells the faults between it and the cluster apart, in both families."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sys
+from contextlib import contextmanager
+
+import pytest
+
+from cli.facts.sockets import find_sockets
+from lab.scenarios.stage import NAMESPACE, Stage
+from lab.waiting import WaitTimeoutError, wait_for
+from tests.e2e.installed import clear, install
+
+pytestmark = [pytest.mark.needs("root", "nginx", "nft")]
+
+IPS = ("192.168.20.77", "2001:db8:20::1077")
+LBCTL = (sys.executable, "-m", "cli")
+
+
+@pytest.fixture(scope="module")
+def served(lab):
+    """The lab with a dual-stack Service. Nothing listens behind its port 81."""
+
+    async def prepare():
+        async with Stage.opened(lab.paths) as stage:
+            await stage.add_layer2_pool("both", addresses=[f"{ip}-{ip}" for ip in IPS])
+            await stage.add_web_servers()
+            ports = [{"name": "open", "port": 80}, {"name": "closed", "port": 81}]
+            await stage.create_service("web", ipFamilyPolicy="RequireDualStack", ports=ports)
+            await stage.settled_owner(f"{NAMESPACE}/web")
+
+    install(lab)
+    clear(lab)
+    asyncio.run(prepare())
+    yield lab
+    clear(lab)
+
+
+def probe(lab, status, code=None, *, port=80, lbctl=LBCTL, subject=None):
+    """Probe until every IP has this result, since a busy machine may miss a timeout; return the probes."""
+    sockets = (f"--socket={path}" for path in find_sockets({}, lab.paths.pods))
+    subject = subject or (f"{NAMESPACE}/web", f"--kubeconfig={lab.paths.kubeconfig}", *sockets)
+    runs = []
+
+    def as_expected():
+        runs.append(done := lab.run_on("client", *lbctl, "probe", *subject, f"--port={port}", "--timeout=1", "-o", "json"))
+        assert done.stdout, done.stderr
+        probes = json.loads(done.stdout)["probes"]
+        results = {(one["status"], next((found["code"] for found in one["findings"]), None)) for one in probes}
+        return results == {(status, code)} and probes
+
+    try:
+        probes = wait_for(as_expected)
+    except WaitTimeoutError:
+        raise AssertionError(runs[-1].stdout) from None
+    assert runs[-1].returncode == (status == "FAIL")
+    return probes
+
+
+@contextmanager
+def changed(lab, machine, do, undo):
+    lab.handle.execute(machine, "sh", "-ec", do, check=True)
+    try:
+        yield
+    finally:
+        lab.handle.execute(machine, "sh", "-ec", undo, check=True)
+        for ip in IPS:
+            lab.run_on("client", "ip", "neighbour", "flush", "to", ip)
+
+
+def for_both(command):
+    return "; ".join(command.format(ip) for ip in IPS)
+
+
+def dropping(lab, rules):
+    table = f"table netdev lossy {{ chain in {{ type filter hook ingress device eth0 priority 0; {rules}; }}; }}"
+    return changed(lab, "client", f"nft '{table}'", "nft delete table netdev lossy")
+
+
+def test_a_healthy_service_is_answered_by_its_node(served):
+    probes = probe(served, "OK")
+    assert tuple(one["address"] for one in probes) == IPS
+    for one in probes:
+        assert one["replies"] == [{"mac": served.topology.node(one["announced_by"]).mac, "node": one["announced_by"]}]
+        assert (one["route"]["path"], one["neighbor"]["agrees"]) == ("on-link", True)
+
+
+def test_nobody_answers(served):
+    with dropping(served, f"arp saddr ip {IPS[0]} drop; icmpv6 type nd-neighbor-advert drop"):
+        assert [one["replies"] for one in probe(served, "FAIL", "LB070")] == [[], []]
+
+
+def test_a_stale_neighbor_entry(served):
+    stale = for_both("ip neighbour replace {} dev eth0 lladdr 02:00:00:00:00:99")
+    with changed(served, "client", stale, for_both("ip neighbour del {} dev eth0")):
+        assert [one["neighbor"]["agrees"] for one in probe(served, "FAIL", "LB101")] == [False, False]
+
+
+def test_a_closed_port(served):
+    assert all("refused" in one["ports"]["81"] for one in probe(served, "FAIL", "LB072", port=81))
+
+
+def test_lost_replies(served):
+    with dropping(served, "tcp sport 80 drop"):
+        assert all(set(one["ports"]["80"]) == {"silent"} for one in probe(served, "FAIL", "LB102"))
+
+
+@pytest.mark.parametrize(
+    ("lbctl", "skipped"),
+    [
+        (
+            (
+                sys.executable,
+                "-c",
+                "import runpy, sys; sys.modules['scapy'] = None; runpy.run_module('cli', run_name='__main__')",
+            ),
+            "scapy",
+        ),
+        (("setpriv", "--bounding-set=-net_raw", *LBCTL), "CAP_NET_RAW"),
+    ],
+    ids=["scapy", "root"],
+)
+def test_ports_are_tried_without_a_kubeconfig_and_without(served, lbctl, skipped, tmp_path):
+    (one,) = probe(served, "WARN", lbctl=lbctl, subject=(IPS[0], f"--kubeconfig={tmp_path}/none"))
+    assert (one["replies"], set(one["ports"]["80"])) == (None, {"accepted"})
+    assert skipped in one["skipped"][0]
+
+
+def test_a_foreign_host(served):
+    with changed(served, "r1", for_both("ip address add {} dev eth0 nodad"), for_both("ip address del {} dev eth0")):
+        for one in probe(served, "FAIL", "LB071"):
+            assert {"mac": served.topology.machine("r1").mac, "node": None} in one["replies"]
