@@ -46,6 +46,9 @@ EVENT_REASONS: Final = (
         "Service",
         "A foreign host uses the IP, so it is not announced. Includes the MAC address.",
     ),
+    EventReason(
+        "StatusWriteFailed", "Service", "The API server keeps rejecting the controller's status update. Quotes the error."
+    ),
     EventReason("StatusOverwritten", "Service", "Another client overwrote the IP, which was restored. Names the client."),
     EventReason("HandedOver", "Service", "The IP was transferred to another Service."),
     EventReason("TookOver", "Service", "The IP was transferred from another Service."),
