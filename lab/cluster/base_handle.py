@@ -13,7 +13,8 @@ from lab.clients.kubectl import Kubectl
 from lab.cluster.host import Host
 from lab.faults.model import AnyFault
 from lab.network import netns
-from lab.network.topology import CONTROL_PLANE
+from lab.network.topology import API_PORT, CONTROL_PLANE
+from lab.observation.daemons import sockets_below
 from lab.paths import Paths
 from lab.routers.model import Router
 from lab.supervision import control, lifecycle
@@ -39,6 +40,12 @@ class Handle:
         host = self.hosts.get(machine) if self.containers else None
         entered = host.enter(command) if host else netns.enter(self.topology.netns(machine), command)
         return self.user.execute(entered, stdin, check=check)
+
+    def lbctl_flags(self) -> list[str]:
+        """Return the flags with which lbctl on one of the lab's machines reaches the API server and the daemons."""
+        server = f"https://{self.topology.control_plane.ip}:{API_PORT}"
+        sockets = (f"--socket={path}" for path in sockets_below(self.paths.pods))
+        return [f"--kubeconfig={self.paths.kubeconfig}", f"--server={server}", *sockets]
 
     def owner_by_mac(self, mac: str | None) -> str | None:
         """Return the node with a MAC address."""

@@ -58,10 +58,9 @@ async def _show_service(stage: Stage, reporter: Reporter) -> str:
 
 async def _show_probe(stage: Stage, reporter: Reporter) -> None:
     words = "probe", f"svc/{SERVICE}", "-n", SYSTEM
-    lbctl = "env", f"KUBECONFIG={stage.paths.kubeconfig}", f"METALLB_LAB={stage.paths.root}", sys.executable, "-m", "cli"
 
     def passes() -> str | None:
-        done = stage.execute("client", *lbctl, *words)
+        done = stage.execute("client", sys.executable, "-m", "cli", *words, *stage.lbctl_flags())
         return done.stdout if done.returncode == 0 else None
 
     reporter.print(f"client$ lbctl {' '.join(words)}")

@@ -25,19 +25,19 @@ TIMEOUT = aiohttp.ClientTimeout(total=2.0)
 async def statuses(paths: Paths) -> list[dict[str, Any]]:
     """Return the /status document of every daemon that answers."""
     folders = (paths.pods, *paths.hosts.glob("*/lib/kubelet/pods"))
-    found = [await _read(path) for folder in folders for path in _sockets(folder)]
+    found = [await _read(path) for folder in folders for path in sockets_below(folder)]
     return [status for status in found if status is not None]
 
 
 async def status_below(directory: Path) -> dict[str, Any] | None:
     """Return the /status document of the daemon whose socket is in a Pod's directory; None if none answers."""
-    for path in _sockets(directory):
+    for path in sockets_below(directory):
         if (status := await _read(path)) is not None:
             return status
     return None
 
 
-def _sockets(directory: Path) -> list[Path]:
+def sockets_below(directory: Path) -> list[Path]:
     """Return the status sockets, without those of the speakers' ExaBGP spawners. Pods may disappear meanwhile."""
     names = {f"{name}.sock" for name in DAEMONS}
     return sorted(Path(folder, name) for folder, _, files in os.walk(directory) for name in names & set(files))

@@ -9,7 +9,6 @@ from contextlib import contextmanager
 
 import pytest
 
-from cli.facts.sockets import find_sockets
 from lab.scenarios.stage import NAMESPACE, Stage
 from lab.waiting import WaitTimeoutError, wait_for
 from tests.e2e.installed import clear, install
@@ -41,8 +40,7 @@ def served(lab):
 
 def probe(lab, status, code=None, *, port=80, lbctl=LBCTL, subject=None):
     """Probe until every IP has this result, since a busy machine may miss a timeout; return the probes."""
-    sockets = (f"--socket={path}" for path in find_sockets({}, lab.paths.pods))
-    subject = subject or (f"{NAMESPACE}/web", f"--kubeconfig={lab.paths.kubeconfig}", *sockets)
+    subject = subject or (f"{NAMESPACE}/web", *lab.handle.lbctl_flags())
     runs = []
 
     def as_expected():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from pathlib import Path
 
 import pytest
@@ -16,7 +17,6 @@ MACHINES = (
     'curl() { case "$*" in *//10.96.*) on=n2 ;; *) on=client ;; esac; lab exec $on -- curl "$@"; }',
     'vtysh() { lab router r1 "${@:2}"; }',
     'ip() { lab exec client -- ip "$@"; }',
-    f'probe() {{ lab exec client -- env KUBECONFIG="$KUBECONFIG" METALLB_LAB="$METALLB_LAB" {ROOT}/.venv/bin/lbctl probe "$@"; }}',
     f'inspect() {{ {ROOT}/.venv/bin/lbctl "$@" --kubeconfig "$KUBECONFIG" 2> /dev/null; }}',
     'lbctl() { case $1 in probe) "$@" ;; *) inspect "$@" ;; esac; [ $? -le 1 ]; }',
 )  # fmt: skip
@@ -38,7 +38,8 @@ def test_every_step_prints_what_the_page_shows(lab: Lab, tmp_path: Path) -> None
     assert len(todo) > 20
     install(lab)
     clear(lab)
-    run([*unchecked(*MACHINES, *CLUSTER), *todo], tmp_path, limit_s=580, lab=lab.paths)
+    probe = f'probe() {{ lab exec client -- {ROOT}/.venv/bin/lbctl probe "$@" {shlex.join(lab.handle.lbctl_flags())}; }}'
+    run([*unchecked(*MACHINES, probe, *CLUSTER), *todo], tmp_path, limit_s=580, lab=lab.paths)
     lab.user.delete("Deployment", "web", namespace="default")
     clear(lab)
     lab.command("routers", "stop")
