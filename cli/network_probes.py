@@ -16,17 +16,19 @@ from kube.client import KubeClient
 
 @dataclass(frozen=True, slots=True)
 class Probed:
-    """The result of the probes, the IPs that no foreign host has, and the IPs and ports that accepted a connection."""
+    """The result of the probes, the IPs that no foreign host has, and the IPs that accepted a connection."""
 
     result: CheckResult
     uncontested: frozenset[str] = frozenset()
-    accepted: frozenset[tuple[str, int]] = frozenset()
+    accepted: frozenset[str] = frozenset()
 
     @property
     def causes(self) -> list[Cause]:
-        """The findings of one Service's probes. Except for a conflict, they are warnings while some port works."""
-        label = Label.WARNING if self.accepted else Label.BROKEN
-        return [(Label.CONFLICT if one.code == "LB071" else label, one) for one in self.result.findings]
+        """The findings of one Service's probes. Except for a conflict, they are warnings while another port of the IP works."""
+        labelled = (
+            (Label.WARNING if any(map(one.names, self.accepted)) else Label.BROKEN, one) for one in self.result.findings
+        )
+        return [(Label.CONFLICT if one.code == "LB071" else label, one) for label, one in labelled]
 
 
 async def run(client: KubeClient, facts: Facts, only: str | None = None) -> Probed:

@@ -15,8 +15,12 @@ from speaker.decide.reason import Reason
 
 def unadvertised(key: str, address: IPAddress, announcing: Announcers, facts: Facts) -> Finding | None:
     """Return why no session carries an IP; None if one does, or if the Service is kept from all of them for other reasons."""
-    obstacles = list(_obstacles(key, address, announcing, facts))
-    return None if None in obstacles else next(iter(obstacles), None)
+    first = None
+    for obstacle in _obstacles(key, address, announcing, facts):
+        if obstacle is None:
+            return None
+        first = first or obstacle
+    return first
 
 
 def for_unannounced(key: str, address: IPAddress, facts: Facts) -> Finding | None:
@@ -35,12 +39,12 @@ def _not_offered(address: IPAddress, peer: str, facts: Facts) -> Finding | None:
 
 def _obstacles(key: str, address: IPAddress, announcing: Announcers, facts: Facts) -> Iterator[Finding | None]:
     """Yield for each session that is meant for the Service why it lacks the IP, or None if it carries it."""
-    reports = [
+    reports = (
         (node, peer, verdict, status["bgp"]["peers"].get(peer, {}))
         for node, status in sorted(facts.speakers.items())
         for peer, verdict in status.get("bgp", {}).get("services", {}).get(key, {}).items()
         if verdict["reason"] in {Reason.BGP_ANNOUNCED, Reason.FAMILY_NOT_CARRIED, Reason.NO_NEXT_HOP}
-    ]
+    )
     others = []
     for node, peer, verdict, session in reports:
         if prefixes := [one for one in verdict["prefixes"] if ip_network(one).version == address.version]:

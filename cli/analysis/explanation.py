@@ -125,6 +125,7 @@ def with_causes(explanation: Explanation, found: Iterable[Cause], facts: Facts) 
     for label, one in found:
         if one.code == "LB068" and any(other.code == "LB009" for other in warnings):
             continue  # The controller has said the same about all nodes.
+        sentence = sentence.replace(f" {Label.WARNING}: {one.text}", f" {label}: {one.text}")  # A probe confirms a warning.
         (warnings if label is Label.WARNING else findings).append(one)
         broken |= label is Label.BROKEN or (label is Label.CONFLICT and one.code != "LB091")
         if one.text not in sentence and not (

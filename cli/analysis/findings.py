@@ -31,6 +31,10 @@ class Finding:
         """Return the finding, limited to one node."""
         return replace(self, nodes=frozenset({node}))
 
+    def names(self, address: str) -> bool:
+        """Return whether its message names an IP."""
+        return any(word in {address, f"{address}:"} for word in self.text.replace(",", " ").replace(";", " ").split())
+
     def as_data(self) -> Mapping[str, str]:
         """Return the finding for JSON and YAML output."""
         return {"code": self.code, "finding": self.text, "remedy": self.remedy}

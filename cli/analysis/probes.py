@@ -59,6 +59,9 @@ def plan(facts: Facts, probers: Sequence[str], only: str | None = None) -> Probe
     for service in facts.services:
         if (owner := owners.get(service.key)) is not None and only in {None, service.key}:
             for ip in filter(None, (one.ip for one in service.status.load_balancer.ingress or ())):
+                if ip not in facts.speakers.get(owner, {}).get("plan", {}).get("owned", {ip}):
+                    untested.setdefault("its node does not answer for it", []).append(ip)
+                    continue
                 unserved = endpoints.unserved_ports(service, 6 if ":" in ip else 4, owner, facts)
                 ports = _ports(service, unserved, untested) or [0]
                 wanted += ((rank, Probe(service.key, ip, port, owner)) for rank, port in enumerate(ports))
@@ -147,9 +150,9 @@ def uncontested(probed: Sequence[tuple[str, Probe, ProbeResult]]) -> frozenset[s
     )
 
 
-def accepted(probed: Sequence[tuple[str, Probe, ProbeResult]]) -> frozenset[tuple[str, int]]:
-    """Return the IPs and ports that accepted a connection."""
-    return frozenset((probe.address, probe.port) for _, probe, result in probed if _said(result) == "accepted")
+def accepted(probed: Sequence[tuple[str, Probe, ProbeResult]]) -> frozenset[str]:
+    """Return the IPs that accepted a connection."""
+    return frozenset(probe.address for _, probe, result in probed if _said(result) == "accepted")
 
 
 def _said(result: ProbeResult) -> str | None:

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from itertools import islice
 from typing import Final
@@ -47,8 +47,11 @@ class Subject:
 
 
 def find(subject: Subject, facts: Facts) -> list[Cause]:
-    """Return the causes that apply to a Service."""
-    return [one for causes in CAUSES for one in islice(dict.fromkeys(causes(subject, facts)), SHOWN_MAX)]
+    """Return the causes that apply to a Service. An IP that is left out of the announcement needs no further cause."""
+    missing = unannounced(subject, facts)
+    rest = replace(subject, addresses=tuple(one for one in subject.addresses if one not in missing))
+    found = [(Label.BROKEN, one) for one in missing.values()]
+    return found + [one for causes in CAUSES for one in islice(dict.fromkeys(causes(rest, facts)), SHOWN_MAX)]
 
 
 def unannounced(subject: Subject, facts: Facts) -> dict[IPAddress, Finding]:
@@ -72,10 +75,6 @@ def _not_answered(key: str, address: IPAddress, node: str, facts: Facts) -> Find
     _, _, no_interface = report["detail"].partition(f"{address} is not announced: ")
     code = getattr(codes.of_reason(report["reason"]), "number", "LB038" if no_interface else "LB044")
     return Finding(code, f"{node} does not answer for {address}: {no_interface or report['detail']}")
-
-
-def _unannounced_ips(subject: Subject, facts: Facts) -> Iterator[Cause]:
-    yield from ((Label.BROKEN, one) for one in unannounced(subject, facts).values())
 
 
 def _rejected_write(subject: Subject, facts: Facts) -> Iterator[Cause]:
@@ -129,7 +128,6 @@ def _interface_settings(subject: Subject, facts: Facts) -> Iterator[Cause]:
 
 
 CAUSES: Final = (
-    _unannounced_ips,
     _rejected_write,
     _unhealthy_nodes,
     _aggregation,

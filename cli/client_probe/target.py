@@ -49,8 +49,7 @@ def target(address: IPAddress, explained: Sequence[Explanation], facts: Facts) -
 
     def applies(finding: Finding) -> bool:
         """Leave out what names only the other IP of a dual-stack Service."""
-        words = {word.rstrip(":,;") for word in finding.text.split()}
-        return str(address) in words or siblings.isdisjoint(words)
+        return finding.names(str(address)) or not any(map(finding.names, siblings))
 
     return Target(
         address,

@@ -42,6 +42,8 @@ def judge(seen: Observation, target: Target) -> Verdict:
     first = _route(seen, target) or _resolution(seen, target) or (None if Outcome.ACCEPTED in seen.outcomes else stale)
     findings = [first] if first else list(dict.fromkeys(filter(None, (_port(one, seen, target) for one in seen.ports))))
     warnings = (stale,) if stale and first is None else ()
+    if not seen.ports:  # Nothing here can confirm or refute what the cluster reports.
+        findings = findings or list(target.findings)
     if findings:
         return Verdict("FAIL", f"Likely cause: {findings[0].text}", tuple(findings), warnings, skipped)
     passed = [f"{who(seen.replies[0], target)} answers {seen.protocol}"] if seen.replies else []

@@ -9,7 +9,6 @@ from dataclasses import asdict
 from typing import Final
 
 from cli.analysis.explanation import explain
-from cli.analysis.pools import services_by_address
 from cli.analysis.prediction import predict
 from cli.analysis.related import with_related
 from cli.client_probe.model import Observation, Path
@@ -17,6 +16,7 @@ from cli.client_probe.observe import observe
 from cli.client_probe.target import Target, target
 from cli.client_probe.verdict import Verdict, judge, who
 from cli.commands.explain import namespace_of, service_key
+from cli.commands.who import look_up
 from cli.facts.collect import collect_facts
 from cli.facts.model import Facts
 from cli.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, CommandError, add_common_flags, complete_names
@@ -136,7 +136,7 @@ def _of_service(options: argparse.Namespace, facts: Facts) -> list[Target] | Ver
 
 
 def _of_address(address: IPAddress, facts: Facts) -> Target:
-    found = (explain(key, facts, predict(facts)) for key in services_by_address(facts).get(address, ()))
+    found = (explain(key, facts, predict(facts)) for key in look_up(address, facts).services)
     return target(address, [with_related(one, facts) for one in found if one is not None], facts)
 
 

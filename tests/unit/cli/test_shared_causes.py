@@ -242,8 +242,10 @@ def test_a_dual_stack_pod_counts_once(slices, fact, capsys):
     assert [one["fact"] for one in said["chain"] if one["what"] == "endpoints"] == [fact]
 
 
-@pytest.mark.parametrize(("accepted", "expected"), [((), 1), ([(ADDRESS, 443)], 0)])
+@pytest.mark.parametrize(("accepted", "expected"), [([], 1), ([SIX], 1), ([ADDRESS], 0)])
 def test_a_failed_probe_fails_explain_unless_another_port_works(accepted, expected, capsys):
-    probed = Probed(CheckResult("", "", (Finding("LB072", "default/web: port 80 times out"),)), accepted=frozenset(accepted))
+    probed = Probed(
+        CheckResult("", "", (Finding("LB072", f"default/web: {ADDRESS} port 80 times out"),)), accepted=frozenset(accepted)
+    )
     status, said = explained(cluster_with(), capsys, probed.causes)
-    assert (status, said["sentence"].endswith(": port 80 times out.")) == (expected, True)
+    assert (status, said["sentence"].endswith(f": {ADDRESS} port 80 times out.")) == (expected, True)
