@@ -103,7 +103,7 @@ class Admission:
             return
         self._elections.pop(ip, None)
         self._previous_owners.pop(ip, None)
-        self._split_brain.watch(ip, frozenset())
+        self._split_brain.keep_probing(ip, frozenset())
         self._conflicts.release(ip, key)
 
     def _verdict(self, ip: IPAddress) -> Verdict:
@@ -127,7 +127,7 @@ class Admission:
             one.announce for one in self._elections[ip].values() if one.announce and verdict.answer is not Answer.NO
         )
         interfaces = frozenset(name for one in announcements for name in one.interfaces)
-        self._split_brain.watch(ip, interfaces)
+        self._split_brain.keep_probing(ip, interfaces)
         if verdict.reason is Reason.ASKING_FIRST:
             self._conflicts.probe(ip, interfaces)
         if verdict.reason is Reason.WAITING_FOR_KUBE_PROXY:

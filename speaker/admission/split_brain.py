@@ -53,7 +53,7 @@ class SplitBrainGuard:
         assumed = b"" if answering and not self._lost_address else None
         return self._results.get(address, assumed) if self.unreached else b""
 
-    def watch(self, address: IPAddress, interfaces: frozenset[InterfaceName]) -> None:
+    def keep_probing(self, address: IPAddress, interfaces: frozenset[InterfaceName]) -> None:
         """Keep probing an IP on these interfaces; with none, stop."""
         if interfaces and self.unreached:
             if address not in self._watched:
