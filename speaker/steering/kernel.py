@@ -70,8 +70,10 @@ class Kernel:
             problem = await support.proxy_obstacle()
             if not problem:
                 self._proxy_seen_at = self._now()
+        elif result is Result.TIMEOUT and (self.proxy_starting or not self.proxy_problem):
+            problem = ""  # It is only slow, as on a booting node. That node can win an IP, and must then pass its packets on.
         else:
-            problem = "" if result is Result.TIMEOUT and not self.proxy_problem else support.NO_KUBE_PROXY
+            problem = support.NO_KUBE_PROXY
         self.proxy_problem = problem if self._now() - self._proxy_seen_at >= DOWN_S else ""
         self.proxy_starting = starting
         self._proxy_known.set()

@@ -1,0 +1,27 @@
+"""What traffic steering concludes from a kube-proxy that does not answer."""
+
+import pytest
+
+from speaker.decide.plan import Plan
+from speaker.health.kube_proxy import STARTUP_S, ProxyCheck, Result
+from speaker.health.report import KubeProxyState
+from speaker.steering.forwarder import Forwarder
+from speaker.steering.kernel import Kernel
+from tests.builders_speaker import a_world
+
+
+@pytest.mark.parametrize(
+    ("polls", "steers"),
+    [
+        ({0: Result.TIMEOUT, 3: Result.TIMEOUT}, True),
+        ({0: Result.REFUSED, 1: Result.TIMEOUT}, True),
+        ({0: Result.REFUSED}, False),
+        ({STARTUP_S: Result.REFUSED, 2 * STARTUP_S: Result.TIMEOUT}, False),
+    ],
+)
+async def test_a_kube_proxy_that_is_slow_at_boot_does_not_turn_steering_off(polls, steers):
+    kernel, check = Kernel(Forwarder(a_world("a"), Plan()), lambda: None), ProxyCheck(0)
+    for now, result in polls.items():
+        check.polled(result, now, endpoints=0, works_elsewhere=True)
+        await kernel.proxy_polled(result, check.state is KubeProxyState.STARTING)
+    assert (not kernel.proxy_problem) is steers
