@@ -593,6 +593,18 @@ _ALL: Final = (
         "An api-ip Pod has a problem, or the IP lacks a single holder and a ready standby.",
         "Run api-ip on every control plane node, and read `kubectl logs -n kube-system -l app.kubernetes.io/name=metallb-py-api-ip`.",
     ),
+    Code(
+        "LB130",
+        "Asymmetric routing",
+        "Replies to clients behind a router follow the node's default route, which uses another interface. A firewall drops them.",
+        "Set the annotation lb.metallb-py.io/gateway of the L2Advertisement to the router in the pool's VLAN.",
+    ),
+    Code(
+        "LB131",
+        "Replies do not use the gateway",
+        "The L2Advertisement names a gateway, but a node cannot use it, and routes its replies as without one.",
+        "Check the gateway's address and the node's VLAN interface. The speakers need NET_ADMIN: turn on traffic steering.",
+    ),
 )
 
 CODES: Final[Mapping[str, Code]] = {one.number: one for one in _ALL}

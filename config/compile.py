@@ -325,7 +325,7 @@ def _config(
     admit("Community", community_validator, lambda _: None)
     aliases = community_validator.aliases
     pools = admit("IPAddressPool", pool_validator, lambda one: to_model.pool(one, namespaces))
-    l2 = admit("L2Advertisement", L2Validator(), lambda one: to_model.l2_advertisement(one, labels))
+    l2 = admit("L2Advertisement", L2Validator(context, pools), lambda one: to_model.l2_advertisement(one, labels))
     peers = admit("BGPPeer", PeerValidator(context, profile_validator.profiles), lambda one: to_model.peer(one, profiles))
     validator = AdvertisementValidator(context, labels, pool_validator.pools, aliases)
     bgp = admit("BGPAdvertisement", validator, lambda one: to_model.bgp_advertisement(one, labels, aliases))

@@ -6,12 +6,13 @@ DEPENDENCY_CODES concerns a referenced object, and invalidates only new or chang
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from enum import StrEnum
 from typing import Final, Generic, Protocol, TypeVar
 
 import msgspec
 
+from config import gateway
 from config.check import show
 from config.kinds.bfd_profile import BFDProfile
 from config.kinds.bgp_advertisement import BGPAdvertisement
@@ -20,7 +21,7 @@ from config.kinds.community import Community as CommunityKind
 from config.kinds.ip_address_pool import IPAddressPool
 from config.kinds.l2_advertisement import L2Advertisement
 from config.kinds.meta import Labels, LabelSelector
-from config.model import Community, ObjectRef
+from config.model import Community, ObjectRef, Pool
 from config.problem import Finding, Severity
 from config.rules import ALLOWED_COMMUNITIES, RangeIndex, overlap
 from config.selectors import compile_selector, matches_any
@@ -118,7 +119,20 @@ class _AcceptAll(Generic[T]):
 
 
 class L2Validator(_AcceptAll[L2Advertisement]):
-    """L2Advertisements never conflict with each other."""
+    """Checks the gateways of L2Advertisements against the pools in effect."""
+
+    def __init__(self, context: ValidationContext, pools: Sequence[Pool]) -> None:
+        self._pools = pools
+        # A daemon that refused the advertisement would withdraw all of its IPs.
+        self._severity = Severity.WARNING if context.references is ReferencePolicy.CHECK else Severity.ERROR
+
+    def findings(self, ref: ObjectRef, revision: L2Advertisement) -> Iterator[Finding]:
+        """Report a gateway that a Service could get as its IP."""
+        for one in gateway.gateways(revision.metadata.annotations):
+            for pool in (pool for pool in self._pools if one.ip in pool):
+                message = f"the gateway {one.ip} is inside IPAddressPool {pool.name}"
+                remedy = "take it out of the pool's spec.addresses, or correct the annotation"
+                yield Finding(gateway.FIELD, "overlap", message, remedy, show(str(one.ip)), severity=self._severity)
 
 
 class ProfileValidator(_AcceptAll[BFDProfile]):

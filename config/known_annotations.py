@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from config.bgp_sessions import BGP_SESSIONS
+from config.gateway import GATEWAY
 from config.ip_conflicts import TAKEN_ADDRESSES
 from config.networks import API_IPS, GATEWAYS, NETWORKS
 from config.problem import Finding, Severity
@@ -113,6 +114,9 @@ ANNOTATIONS: Final[Mapping[str, tuple[Annotation, ...]]] = MappingProxyType(
                 ELECTION,
                 "balanced",
                 "Election mode: compatible (default), balanced or sticky.",
+            ),
+            Annotation(
+                GATEWAY, "192.0.2.1,2001:db8::1", "Router through which replies leave, one per family. Needs NET_ADMIN."
             ),
         ),
         "BGPAdvertisement": (

@@ -151,6 +151,7 @@ class L2Advertisement(msgspec.Struct, frozen=True):
     interfaces: frozenset[InterfaceName] = frozenset()
     preferences: tuple[NodePreference, ...] = ()
     election: Election = Election.COMPATIBLE
+    gateways: tuple[InterfaceAddress, ...] = ()
 
 
 class Community(msgspec.Struct, frozen=True, order=True):

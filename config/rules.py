@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import Final
 
-from config import reservations, retention
+from config import gateway, reservations, retention
 from config.check import show
 from config.kinds.bgp_advertisement import EXCLUSIVE, LENGTH_V4, LENGTH_V6, LOCAL_PREF_MAX, BGPAdvertisement
 from config.kinds.bgp_peer import BGPPeer
@@ -83,6 +83,10 @@ def l2_advertisement_rules(advertisement: L2Advertisement) -> Iterator[Finding]:
         yield Finding(
             f'metadata.annotations["{ELECTION}"]', "enum", f"unknown election mode {quoted(election)}", remedy, show(election)
         )
+    try:
+        gateway.gateways(advertisement.metadata.annotations)
+    except TextError as error:
+        yield Finding(gateway.FIELD, "format", str(error), gateway.REMEDY)
     yield from duplicates(spec.ip_address_pools, "spec.ipAddressPools", "pool")
     yield from check_selectors(spec.ip_address_pool_selectors, "spec.ipAddressPoolSelectors")
     yield from check_selectors(spec.node_selectors, "spec.nodeSelectors")

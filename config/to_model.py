@@ -10,6 +10,7 @@ from types import MappingProxyType
 
 from config import reservations, retention
 from config.cross_validation import selected_pools
+from config.gateway import gateways
 from config.kinds.bfd_profile import BFDProfile
 from config.kinds.bgp_advertisement import BGPAdvertisement
 from config.kinds.bgp_peer import BGPPeer
@@ -87,6 +88,7 @@ def l2_advertisement(resource: L2AdvertisementKind, pools: Mapping[str, Labels])
             NodePreference(one.weight, compile_selector(one.preference)) for one in spec.preferred_node_selectors
         ),
         election=Election((resource.metadata.annotations or {}).get(ELECTION, Election.COMPATIBLE)),
+        gateways=gateways(resource.metadata.annotations),
     )
 
 

@@ -55,7 +55,7 @@ POINT_TO_POINT_PREFIX: Final = 31
 
 def relevant(config: Config) -> object:
     """Return the part of a configuration that allocation depends on: the pools, and how they are advertised."""
-    by_layer2 = frozenset((one.pools, one.interfaces) for one in config.l2_advertisements)
+    by_layer2 = frozenset((one.pools, one.interfaces, one.gateways) for one in config.l2_advertisements)
     return config.pools, config.broken_pools, by_layer2, frozenset(one.pools for one in config.bgp_advertisements)
 
 
@@ -67,6 +67,7 @@ def find_unusable(config: Config, nodes: Nodes) -> UnusableByPool:
     by_bgp = frozenset(name for one in config.bgp_advertisements for name in one.pools)
     everywhere = frozenset(network for _, network in nodes.networks)
     coverages = {networks: _NetworkCoverage(networks) for networks in {*by_layer2.values(), everywhere}}
+    vlans = {gateway.network for one in config.l2_advertisements for gateway in one.gateways}
     found: dict[PoolName, Unusable] = {}
     for pool in config.pools.values():
         here = dict.fromkeys(_within(gateways, pool.ranges), Reason.ADDRESS_OF_GATEWAY)
@@ -79,7 +80,8 @@ def find_unusable(config: Config, nodes: Nodes) -> UnusableByPool:
             here |= {address: coverage.edges[address] for address in _within(coverage.in_order, pool.ranges)}
             if nodes.networks_complete and pool.name not in by_bgp:
                 # Interfaces without a subnet, such as lo or a misspelt name, say nothing about the IPs.
-                outside = tuple(coverages[networks or everywhere].outside(pool))
+                uncovered = coverages[networks or everywhere].outside(pool)
+                outside = tuple(one for one in uncovered if not any(one.first in net and one.last in net for net in vlans))
         if here or outside:
             found[pool.name] = Unusable(
                 MappingProxyType({address: here[address] for address in sorted(here, key=_order)}), outside

@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from config.cross_validation import ReferencePolicy, ValidationContext
+from config.gateway import FIELD, GATEWAY
 from controller.webhooks.admission import (
     VALIDATORS,
     BadReviewError,
@@ -258,3 +259,25 @@ class TestReviews:
 def test_peers_are_listed_in_the_version_that_is_stored() -> None:
     assert resource_of("BGPPeer").path(namespace="n") == "/apis/metallb.io/v1beta2/namespaces/n/bgppeers"
     assert isinstance(KINDS["BGPPeer"], Validator)
+
+
+def with_gateway(text: str) -> dict[str, Any]:
+    document = a_document("L2Advertisement", "dmz")
+    document["metadata"]["annotations"] = {GATEWAY: text}
+    return document
+
+
+@pytest.mark.parametrize(
+    "text", ["", "router", "192.0.2.1,192.0.2.2", "192.0.2.1/33", "192.0.2.1/", "224.0.0.1", "::", "fe80::1%e"]
+)
+def test_a_malformed_gateway_is_rejected(text: str) -> None:
+    verdict = admit(with_gateway(text), old=a_document("L2Advertisement", "dmz"))
+    assert not verdict.allowed
+    assert FIELD in verdict.message
+
+
+def test_a_gateway_inside_a_pool_is_rejected_whichever_comes_first() -> None:
+    pool, inside = a_document("IPAddressPool", "lan", addresses=["192.0.2.0/28"]), with_gateway("192.0.2.1")
+    assert admit(with_gateway(" 192.0.2.17/26, fe80::1"), pool) == ALLOWED
+    for verdict in (admit(inside, pool), admit(pool, inside)):
+        assert "192.0.2.1 is inside IPAddressPool lan" in verdict.message

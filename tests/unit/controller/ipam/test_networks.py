@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from ipaddress import ip_network
+from ipaddress import ip_interface, ip_network
 
 import msgspec
 
@@ -142,3 +142,9 @@ def test_thousands_of_networks_are_no_burden() -> None:
     found = limits(announced("10.0.0.0/8"), nodes)
     assert len(found.unusable) == 10_000
     assert [str(one.first) for one in found.outside] == ["10.19.136.0"]
+
+
+def test_the_subnet_of_an_advertisements_gateway_needs_no_node_address() -> None:
+    advertisement = L2Advertisement("ad", frozenset({MAIN}), gateways=(ip_interface("198.51.100.1/24"),))
+    config = msgspec.structs.replace(announced("198.51.100.16/28", "203.0.113.16/28"), l2_advertisements=(advertisement,))
+    assert [str(one.first) for one in limits(config, LAN).outside] == ["203.0.113.16"]
