@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
 from bootstrap.signals import stop_event
@@ -40,6 +41,7 @@ async def run(settings: Settings, credentials: Credentials, namespace: str) -> N
             for task in tasks:
                 task.cancel()
         await speaker.steering.stop(replaced=replaced)
+        await speaker.layer2.return_paths.stop(replaced=replaced)
     finally:
         await client.close()
 
@@ -87,6 +89,7 @@ class Speaker:
         return {
             "links": self.context.links.run,
             **self.layer2.tasks(),
+            "return-paths": partial(self.layer2.return_paths.run, self.reconciler.caches_synced),
             "reconcile": self.reconciler.run,
             **self.api.tasks(),
             **self.bgp.tasks(),
@@ -117,6 +120,7 @@ class Speaker:
             "gossip": self.membership.report(),
             "steering": self.steering.report(),
             "direct_server_return": self.layer2.direct_return.status(),
+            "return_paths": self.layer2.return_paths.report(),
             "probes": self.membership.health.probe_status(),
             "fast_failover": self.membership.fast_failover_report(),
             "bfd": self.bgp.bfd.report(),

@@ -108,6 +108,23 @@ FLAGS: Final = (
         help="Steer traffic without testing that the network passes foreign source IPs and that each node has a route to the clients.",
     ),
     Flag(
+        name="return-path-mark-shift",
+        default=0,
+        low=0,
+        high=25,
+        help="Lowest of the 7 mark bits for replies through an L2Advertisement's gateway.",
+    ),
+    Flag(
+        name="return-path-priority",
+        default=4700,
+        low=1,
+        high=32762,
+        help="First of the 4 routing rule priorities for those replies.",
+    ),
+    Flag(
+        name="return-path-table", default=4700, low=256, high=1 << 31, help="First of the 16 routing tables for those replies."
+    ),
+    Flag(
         name="disable-node-health",
         default=False,
         help="Elect nodes as MetalLB does: no health checks or data path probes, and IPs move when a speaker restarts.",
@@ -174,6 +191,14 @@ class MemberlistSettings(msgspec.Struct, frozen=True):
         return f"MemberlistSettings({self.bind_address}, {self.bind_port}, {self.labels!r})"
 
 
+class ReturnPathNumbers(msgspec.Struct, frozen=True):
+    """Where the marks, routing rules and routing tables of speaker/return_path/ begin."""
+
+    mark_shift: int
+    priority: int
+    table: int
+
+
 class Settings(msgspec.Struct, frozen=True):
     """All settings. `gossip` is None if memberlist is disabled; an empty `namespace` means that of the credentials."""
 
@@ -193,6 +218,7 @@ class Settings(msgspec.Struct, frozen=True):
     metrics_cert_dir: Path | None
     tls: TlsOptions
     not_in_effect: tuple[Flag, ...]
+    return_path: ReturnPathNumbers
     kubeconfig: str = ""
     gratuitous_interval_s: int = 0
     fast_failover: bool = False
@@ -243,6 +269,7 @@ def read(arguments: Sequence[str], environment: Mapping[str, str]) -> Settings:
         metrics_cert_dir=Path(certificates) if certificates else None,
         tls=tls,
         not_in_effect=parsed.not_in_effect,
+        return_path=ReturnPathNumbers(*(parsed.integer(f"return-path-{one}") for one in ("mark-shift", "priority", "table"))),
         kubeconfig=parsed.text("kubeconfig"),
         gratuitous_interval_s=parsed.integer("gratuitous-arp-interval"),
         fast_failover=parsed.boolean("fast-failover"),

@@ -23,9 +23,10 @@ class Kind(msgspec.Struct, frozen=True):
     port: int
     lease_s: int
     hook: str
+    name: str = NAME
 
     def __str__(self) -> str:
-        return f"{self.family} {NAME}"
+        return f"{self.family} {self.name}"
 
 
 class Ruleset(msgspec.Struct, frozen=True):

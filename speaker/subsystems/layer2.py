@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from config.model import Config, IPAddress
+from config.model import Config, IPAddress, ObjectRef
 from speaker.admission.conflict_detection import ConflictDetector
 from speaker.admission.proxy_gate import ProxyGate
 from speaker.admission.runner import Admission
@@ -19,6 +19,7 @@ from speaker.layer2.responder.ping import PingResponder
 from speaker.layer2.responder.request_sampler import RequestSampler
 from speaker.reporting import node_events
 from speaker.reporting.probe_api import ProbeApi
+from speaker.return_path.runner import ReturnPaths
 from speaker.steering.direct_return import DirectReturn
 from speaker.steering.runner import Steering
 from speaker.subsystems.api import ApiSubsystem
@@ -71,12 +72,21 @@ class Layer2Subsystem:
         self.direct_return = DirectReturn(
             context.plan, self.proxy_gate.ask, api.l2_status.warn, context.metrics.steering.shares
         )
+        self.return_paths = ReturnPaths(lambda: api.observer.world, context.settings.return_path, self._return_path_failed)
+        if membership.memberlist is not None:
+            membership.memberlist.prerequisites.append(self.return_paths.settled)
         self.probe_api = ProbeApi(
             api.stores.services, links, self.ownership, lambda: api.observer.world, lambda: source.speakers, log
         )
 
     def _recheck(self, address: IPAddress) -> None:
         self.admission.recheck(address)
+
+    def _return_path_failed(self, advertisement: str, text: str) -> None:
+        self._context.log.warning("return_path_unavailable", advertisement=advertisement, detail=text)
+        ref = ObjectRef("L2Advertisement", self._context.namespace, advertisement)
+        if (raw := self._api.stores.configuration_object(ref)) is not None:
+            self._api.l2_status.about(ref, raw, "ReturnPathUnavailable", text)
 
     def _own_ips(self) -> list[IPAddress]:
         """Return the Node's InternalIPs, and then its address in each of its subnets."""

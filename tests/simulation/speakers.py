@@ -52,7 +52,7 @@ SUBNETS6 = {"eth0": "2001:db8:1:", "eth1": "2001:db8:2:"}
 LEFT_OUT = {
     *("events", "status", "bgp-status", "configuration-state", "configuration-state-watch", "fast-failover"),
     *("bgp", "bgp-routers", "bgp-sessions", "bgp-extras", "bfd"),
-    *("links", "overheard", "pings", "bound-ips", "strict-arp", "data-path-probes", "telemetry"),
+    *("links", "overheard", "pings", "bound-ips", "strict-arp", "return-paths", "data-path-probes", "telemetry"),
 }
 """The tasks that need an API server, a router or the kernel."""
 _HOST: ContextVar[Host] = ContextVar("host")

@@ -1,0 +1,38 @@
+"""Finds the L2Advertisements without a gateway whose replies to remote clients would leave by another interface."""
+
+from __future__ import annotations
+
+import socket
+
+from speaker.decide.world import World
+from speaker.layer2.host import return_route
+from speaker.return_path import netlink, paths
+from speaker.steering.probe.frames import FOREIGN
+
+
+async def find(world: World) -> list[dict[str, object]]:
+    """Describe them for /status. It needs no capability, and sends nothing."""
+    found: list[dict[str, object]] = []
+    advertisements = paths.own_advertisements(world)
+    for version, client in FOREIGN.items():
+        if (route := return_route.look_up(client)) is None:
+            continue
+        routed: set[int] | None = None
+        for one in advertisements:
+            for span in () if any(ip.version == version for ip in one.gateways) else paths.ranges_of(one, version, world):
+                links = paths.expected_links(one, span.first, world)
+                if not links or any(link.index == route[0] for link in links):
+                    continue
+                routed = await _routed_by_the_user(version) if routed is None else routed
+                if routed.isdisjoint(link.index for link in links):
+                    found.append(paths.describe(one, span, interface=links[0].name, leaves_by=socket.if_indextoname(route[0])))
+    return found
+
+
+async def _routed_by_the_user(version: int) -> set[int]:
+    """Return the interfaces with a static route or policy routing. A second default route in the main table is never used."""
+    return {
+        one.link
+        async for one in netlink.routes()
+        if one.gateway and one.network.version == version and (one.network.prefixlen or one.table != netlink.RT_TABLE_MAIN)
+    }

@@ -1,0 +1,176 @@
+"""Replies leave by the interface on which their connection came in, with the real kernel. See dmz.py."""
+
+import asyncio
+import contextlib
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from config.gateway import GATEWAY, gateways
+from lab.waiting import until
+from speaker import settings
+from speaker.layer2.host.links import LinkWatch
+from speaker.return_path.runner import ReturnPaths
+from tests.builders_speaker import a_config, a_pool, a_world, an_advertisement
+from tests.networks import dmz
+from tests.networks.dmz import VLANS, connects, nft
+from tests.networks.rack import CLIENT, MAC1, NODE, SWITCH, ip, sysctl
+from tests.wires import Lines, at_work
+
+pytestmark = pytest.mark.needs("root", "nft")
+IPS = [f"{net}20" for nets in VLANS.values() for net in nets]
+BOTH = {nic: ",".join(f"{net}1" for net in nets) for nic, nets in VLANS.items()}
+with_and_without_address = pytest.mark.parametrize("numbered", [True, False], ids=["with address", "without address"])
+
+
+@pytest.fixture(autouse=True)
+def _soon(monkeypatch):
+    monkeypatch.setattr("speaker.return_path.runner.INTERVAL_S", 0.05)
+
+
+@contextlib.asynccontextmanager
+async def speaker(annotations, *flags, replaced=False, named=True):
+    """Run the return paths for an L2Advertisement per VLAN. `annotations` has their gateways, and may change."""
+    watch, synced, warnings = LinkWatch(asyncio.Event(), Lines()), asyncio.Event(), []
+    pools = tuple(a_pool(net, f"{net}20", f"{net}29") for nets in VLANS.values() for net in nets)
+
+    def advertisement(nic):
+        plain = an_advertisement(nic, pools=" ".join(VLANS[nic]), interfaces=f"{nic}*" * named)
+        return replace(plain, gateways=gateways({GATEWAY: annotations[nic]} if nic in annotations else {}))
+
+    def world():
+        return a_world("a", config=a_config(*map(advertisement, VLANS), pools=pools), links=watch.links)
+
+    paths = ReturnPaths(world, settings.read(["--node-name=a", *flags], {}).return_path, lambda *one: warnings.append(one))
+    paths.warnings = warnings
+    try:
+        async with at_work(watch.run()), at_work(paths.run(synced)):
+            await until(lambda: sum(bool(one.link_local) for one in watch.links) >= 5, "the interfaces")
+            synced.set()
+            await paths.settled.wait()
+            yield paths
+    finally:
+        await paths.stop(replaced=replaced)
+
+
+async def all_connect(*addresses, **options):
+    for address in addresses or IPS:
+        await until(lambda address=address: connects(address, **options), f"a connection to {address}")
+
+
+def node_state():
+    routing = "".join(ip(NODE, "rule; route show table all type unicast", family) for family in ("-4", "-6"))
+    neighbors = ip(NODE, ";".join(f"neighbor show nud all to {net}1" for nets in VLANS.values() for net in nets))
+    sysctls = {one: one.read_text() for one in Path("/proc/sys/net/ipv4/conf").glob("*/*")}
+    return (
+        [line for line in routing.replace(" linkdown", "").splitlines() if "fe80" not in line],
+        neighbors,
+        sysctls,
+        nft(NODE, "list ruleset"),
+    )
+
+
+@with_and_without_address
+async def test_two_vlans_reply_through_their_gateways_and_removing_the_annotations_leaves_nothing(numbered):
+    dmz.build(numbered=numbered)
+    sysctl(NODE, "ipv4/conf/eth2/src_valid_mark", 1)
+    before = node_state()
+    assert not any(map(connects, IPS))
+    async with speaker(annotations := dict(BOTH)) as paths:
+        await all_connect()
+        await all_connect(port=81)
+        for address in IPS:
+            for size in (10, 1400):
+                await until(
+                    lambda one=(address, size): dmz.gets_icmp_error(*one), f"an ICMP error about {size} bytes to {address}"
+                )
+        await all_connect("192.168.20.11", "2001:db8:20::11", port=22)
+        assert not connects("198.51.100.11", port=22), "only the pools' IPs change their path"
+        del annotations["eth2"]
+        await until(lambda: not any(map(connects, IPS[2:])), "the second VLAN to lose its path")
+        await all_connect(*IPS[:2])
+        annotations.clear()
+        await until(lambda: node_state()[0] == before[0], "the rules to go")
+        assert node_state() == before
+        assert paths.report()["problems"] == []
+
+
+@with_and_without_address
+async def test_a_client_in_the_vlan_is_answered_directly_and_one_in_the_nodes_subnet_through_the_gateway(numbered):
+    dmz.build(numbered=numbered)
+    async with speaker(BOTH, named=False):
+        ip(CLIENT, "address add 192.168.20.3/32 dev eth0")
+        ip(SWITCH, "route add 192.168.20.3 via 192.0.2.3")
+        await all_connect(IPS[0], source="192.168.20.3")
+
+        nft(SWITCH, "add rule inet firewall forward drop")
+        ip(SWITCH, f"link add inside link port1 netns {CLIENT} type macvlan")
+        sysctl(CLIENT, "ipv4/conf/all/rp_filter", 0)
+        neighbors = [f"neighbor add {one} dev inside lladdr {MAC1}" for one in IPS[:2]]
+        ip(CLIENT, ";".join([dmz.addresses("inside", *VLANS["eth1"], 200), *neighbors]))
+        await all_connect(*IPS[:2])
+
+
+async def test_deleted_rules_come_back_and_a_new_mac_address_of_the_gateway_is_followed():
+    dmz.build(numbered=False)
+    sysctl(NODE, "ipv4/conf/all/src_valid_mark", 1)  # As WireGuard sets it.
+    async with speaker(BOTH, "--return-path-mark-shift=8", "--return-path-priority=300", "--return-path-table=900"):
+        await all_connect()
+        for family in ("-4", "-6"):
+            ip(NODE, "rule delete priority 300; rule delete priority 301; rule delete priority 302", family)
+        ip(NODE, "route flush table all via 198.51.100.1")
+        nft(NODE, "delete table inet metallb-py-replies")
+        assert not connects(IPS[0])
+        await all_connect()
+        sysctl(SWITCH, "ipv4/conf/port1/arp_notify", 1)
+        sysctl(SWITCH, "ipv6/conf/port1/ndisc_notify", 1)
+        neighbors = [f"neighbor replace {one} dev port1 lladdr {MAC1}" for one in IPS[:2]]
+        ip(SWITCH, ";".join(["link set port1 address 02:00:00:00:00:99", *neighbors]))
+        await all_connect()
+
+
+@pytest.mark.parametrize("annotations", [BOTH, {}], ids=["uninstall", "annotation removed meanwhile"])
+async def test_paths_outlast_a_replaced_speaker_and_the_next_one_cleans_up(annotations):
+    dmz.build(numbered=False)
+    before = node_state()
+    async with speaker(BOTH, replaced=True):
+        await all_connect()
+    await all_connect()
+    assert "NOARP" in ip(NODE, "neighbor show nud all to 198.51.100.1")
+    async with speaker(annotations, replaced=not annotations):
+        assert "NOARP" not in ip(NODE, "neighbor show nud all to 198.51.100.1")
+    assert node_state() == before
+
+
+async def test_a_silent_gateway_is_reported_once_and_leaves_the_traffic_as_it_is():
+    dmz.build(numbered=True)
+    ip(NODE, "route add 192.0.2.0/24 via 198.51.100.1")
+    async with speaker({"eth1": "198.51.100.2"}) as paths:
+        await until(lambda: paths.report()["problems"], "the report")
+        await all_connect(IPS[0])
+        ip(SWITCH, "address add 198.51.100.2/24 dev port1")
+        await until(lambda: not paths.report()["problems"], "the gateway to answer")
+        assert paths.warnings == [("eth1", 'node "a" does not reply through 198.51.100.2: the gateway does not answer on eth1')]
+
+
+async def test_without_the_annotation_a_vlan_is_reported_unless_the_user_routes_its_replies():
+    dmz.build(numbered=True)
+    ip(NODE, "route add default via 198.19.0.1 metric 200")
+    async with speaker({}, named=False) as paths:
+
+        def reported():
+            return {(one["first"], one["leaves_by"]) for one in paths.report()["asymmetric"]}
+
+        await until(lambda: reported() == {(one, "eth0") for one in IPS}, "both VLANs")
+        ip(NODE, "route add default via 198.51.100.1 table 20; route add default via fe80::1 dev eth1 table 20")
+        ip(NODE, "route add 192.0.2.0/24 via 198.19.0.1")
+        await until(lambda: reported() == {(IPS[3], "eth0")}, "only the last family")
+
+
+@pytest.mark.kernel("vlan")
+async def test_replies_leave_by_an_802_1q_interface():
+    dmz.build(numbered=False, tag=".20")
+    async with speaker({"eth1": BOTH["eth1"]}):
+        await all_connect(*IPS[:2])
+        assert not connects(IPS[2])
