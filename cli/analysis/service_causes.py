@@ -11,7 +11,7 @@ from enum import StrEnum
 from itertools import islice
 from typing import Final
 
-from cli.analysis import aggregation, bgp_families, endpoints, interfaces, node_health, reachability, writes
+from cli.analysis import aggregation, bgp_families, endpoints, interfaces, node_health, reachability, return_path, writes
 from cli.analysis.announcements import Announcers, service_report
 from cli.analysis.findings import Finding
 from cli.facts.model import Facts
@@ -127,6 +127,11 @@ def _interface_settings(subject: Subject, facts: Facts) -> Iterator[Cause]:
                 yield Label.WARNING, one
 
 
+def _return_paths(subject: Subject, facts: Facts) -> Iterator[Cause]:
+    if subject.announcers.layer2:
+        yield from ((Label.WARNING, one) for one in return_path.findings(facts, subject.addresses))
+
+
 CAUSES: Final = (
     _rejected_write,
     _unhealthy_nodes,
@@ -136,4 +141,5 @@ CAUSES: Final = (
     _foreign_hosts,
     _wrong_subnet,
     _interface_settings,
+    _return_paths,
 )

@@ -1,0 +1,43 @@
+"""What the speakers report about the way that replies take from a service VLAN. Pure."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator
+from ipaddress import ip_address
+
+from cli.analysis.findings import Finding
+from cli.facts.model import Facts, Status
+from config.gateway import GATEWAY
+from config.model import AddressRange, IPAddress
+from config.text import join_limited
+
+NODES_SHOWN = 5
+
+
+def findings(facts: Facts, addresses: Collection[IPAddress]) -> Iterator[Finding]:
+    """Yield the findings about the L2Advertisements of these IPs."""
+    for (name, gateway, problem), nodes in _grouped(facts, addresses, "problems", "gateway", "problem"):
+        yield Finding("LB131", f"replies for L2Advertisement {name} do not go through {gateway} on {nodes}: {problem}")
+    for (name, interface, other), nodes in _grouped(facts, addresses, "asymmetric", "interface", "leaves_by"):
+        command = f"kubectl annotate --overwrite l2advertisement -n {facts.lb_namespace} {name} {GATEWAY}=ROUTER_IP"
+        yield Finding(
+            "LB130",
+            f"requests for L2Advertisement {name} arrive on {interface} of {nodes}, but replies to remote clients would leave by {other}",
+            advice=f"If clients come through a router on {interface}, name it, with one IP per family: `{command}`",
+        )
+
+
+def _grouped(facts: Facts, addresses: Collection[IPAddress], kind: str, *fields: str) -> list[tuple[tuple[str, ...], str]]:
+    """Return the advertisement and these fields of each distinct report, with the nodes that make it."""
+    nodes: dict[tuple[str, ...], set[str]] = defaultdict(set)
+    for node, status in facts.speakers.items():
+        for one in status.get("return_paths", {}).get(kind, ()):
+            if _covers(one, addresses):
+                nodes[tuple(one[name] for name in ("advertisement", *fields))].add(node)
+    return [(key, join_limited(sorted(names), NODES_SHOWN)) for key, names in sorted(nodes.items())]
+
+
+def _covers(report: Status, addresses: Collection[IPAddress]) -> bool:
+    span = AddressRange(ip_address(report["first"]), ip_address(report["last"]))
+    return any(one in span for one in addresses)
