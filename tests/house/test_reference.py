@@ -36,7 +36,7 @@ def test_everything_in_a_page_has_a_meaning(name: str) -> None:
     assert len(rows) > 10
 
 
-TELLING = {"emit", "_emit", "ServiceEvent", "_tell", "inform", "warn"}
+TELLING = {"emit", "_emit", "ServiceEvent", "_tell", "inform", "warn", "about"}
 NO_REASONS = {"Normal", "Warning", "layer2", "bgp", "the session is established", "All load balancer health checks pass"}
 
 
