@@ -11,7 +11,6 @@ import msgspec
 
 from config.model import IPAddress, NodeName
 from speaker.decide.buckets import ALL
-from speaker.steering.flows import Flow
 from speaker.steering.moves import Holders
 
 CENSUS_S: Final = 2.0
@@ -131,18 +130,13 @@ class Census:
         buckets = {str(ip): f"{mask:x}" for ip, mask in masks.items()}
         self.outbox.append((to, Answer(self._me, counts, buckets, tuple(sorted(others - {self._me, to})))))
 
-    def counted(
-        self, addresses: Iterable[IPAddress], flows: Iterable[Flow], more: Container[IPAddress], began: float, now: float
-    ) -> None:
-        """Record the flows to these IPs that were in use on this node at `began`. Some IPs may get `more` yet.
+    def counted(self, counts: Mapping[IPAddress, Counter[int]], more: Container[IPAddress], began: float, now: float) -> None:
+        """Record how many flows this node had in each bucket at `began`. Some IPs may get `more` yet.
 
         A node without any says so a while before it leaves the rings, as packets for the other nodes still pass through it.
         """
-        draining = {ip: one for ip in addresses if (one := self._holders.get(ip)) and self._me in one.draining}
-        self._counts = {ip: Counter() for ip in draining}
-        for flow in flows:
-            if flow.address in draining:
-                self._counts[flow.address][flow.bucket(by_client=draining[flow.address].by_client)] += 1
+        draining = {ip: one for ip in counts if (one := self._holders.get(ip)) and self._me in one.draining}
+        self._counts = {ip: counts[ip] for ip in draining}
         for address, holders in draining.items():
             own = holders.draining[self._me]
             own.heard_at = now

@@ -18,9 +18,9 @@ PROTOCOLS: Final = {"tcp": 6, "udp": 17}
 """The number also seeds the fingerprints."""
 
 _ENTRY: Final = re.compile(
-    rb"^(tcp|udp) +\d+ \d+ (?:(\w+) )?src=(\S+) dst=(\S+) sport=(\d+) dport=(\d+) .*?src=(\S+)", re.MULTILINE
+    rb"^(tcp|udp) +\d+ (?:\d+ )?(?:(\w+) )?src=(\S+) dst=(\S+) sport=(\d+) dport=(\d+) .*?src=(\S+)", re.MULTILINE
 )
-_ENDED: Final = frozenset({b"TIME_WAIT", b"CLOSE"})
+"""The second number is the timeout, which a flow lacks while it is offloaded to a flowtable. It may lack the state too."""
 _MIX: Final = (4, 6, 8, 16, 19, 4)
 _FINAL: Final = (14, 11, 25, 16, 4, 14, 24)
 
@@ -36,6 +36,11 @@ class Flow(msgspec.Struct, frozen=True, gc=False):
     port: int
     endpoint: str = ""
 
+    @property
+    def ended(self) -> bool:
+        """Whether the connection was closed or reset."""
+        return self.state in {"TIME_WAIT", "CLOSE"}
+
     def bucket(self, *, by_client: bool) -> int:
         """Return the last byte of the client's port, or of its IP for UDP, whose fragments have no ports, and for affinity."""
         return self.client.packed[-1] if by_client or self.protocol == "udp" else self.client_port & 0xFF
@@ -44,22 +49,22 @@ class Flow(msgspec.Struct, frozen=True, gc=False):
     def fingerprint(self) -> int:
         """What `jhash` computes from the addresses and ports."""
         key = self.client.packed + self.address.packed + struct.pack("!HxxHxx", self.client_port, self.port)
-        return _jhash(key, PROTOCOLS[self.protocol]) * MODULUS >> 32
+        return jhash(key, PROTOCOLS[self.protocol])
 
 
 def parse(lines: bytes, addresses: Mapping[bytes, IPAddress]) -> Iterator[Flow]:
     """Yield the flows in the output of `conntrack --dump` that go to these IPs, which are given by their text."""
     for protocol, state, client, address, client_port, port, endpoint in _ENTRY.findall(lines):
-        if address in addresses and state not in _ENDED:
+        if address in addresses:
             source = ip_address(client.decode())
             yield Flow(
                 protocol.decode(), state.decode(), source, int(client_port), addresses[address], int(port), endpoint.decode()
             )
 
 
-def _jhash(key: bytes, initial: int) -> int:
-    """Bob Jenkins' lookup3, as in the kernel, for keys of whole words."""
-    words = struct.unpack(f"={len(key) // 4}I", key)
+def jhash(key: bytes, initial: int) -> int:
+    """Return what nft's `jhash KEY mod MODULUS seed INITIAL` computes, which is Bob Jenkins' lookup3."""
+    words = struct.unpack(f"={(len(key) + 3) // 4}I", key + bytes(-len(key) % 4))
     a = b = c = 0xDEADBEEF + len(key) + initial
     for start in range(0, len(words), 3):
         first, second, third, *_ = (*words[start : start + 3], 0, 0)
@@ -68,7 +73,7 @@ def _jhash(key: bytes, initial: int) -> int:
             a, b, c = b, (c + b) & MODULUS, ((a - c) & MODULUS) ^ _rotated(c, bits)
     for bits in _FINAL:
         a, b, c = b, ((c ^ b) - _rotated(b, bits)) & MODULUS, a
-    return b
+    return b * MODULUS >> 32
 
 
 def _rotated(word: int, bits: int) -> int:

@@ -5,19 +5,28 @@ It is in the netdev family, so it acts before conntrack and firewalls. It knows 
 
 A packet first goes to the holder of its bucket. If that does not know the connection, the packet goes round the bucket's
 ring, and back to the holder, whose stack accepts or resets it. Its TTL says how far it has got, and is only ever lowered.
+
+IPs with the same routes share one rule and one map, from bucket to route. The packet's `meta priority` serves as the variable for
+that lookup, and is 0 afterwards. A verdict map would need none, but release 0.5 could not replace such a table after a rollback.
 """
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
+from functools import cache
+from hashlib import shake_128
+from ipaddress import ip_address
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from config.model import IPAddress
 from speaker.decide.buckets import ALL, BUCKETS
-from speaker.steering.flows import MODULUS, PROTOCOLS, Flow
+from speaker.steering.flows import MODULUS, PROTOCOLS, Flow, jhash
 from speaker.steering.moves import RING_MAX
 from speaker.steering.routes import Device, Hop, Policy, Route
 from speaker.steering.ruleset import EXPIRED, Kind, Ruleset, literal
@@ -38,6 +47,8 @@ SHARED_IDLE_S: Final = 3 * 3600
 """The same with direct server return, where buckets move without a fault. It exceeds TCP's default keepalive time."""
 BRIEF_S: Final = 120
 """The same for UDP, and for TCP connections that are opening or closing."""
+LINGER_MS: Final = 1000
+"""How long a closing connection counts as open after each packet. Later, its ports may belong to a connection of another node."""
 
 FLOWS_MAX: Final = 1 << 20
 _SET: Final = "typeof numgen inc mod 2; flags dynamic, timeout; size {size}; timeout {timeout}s"
@@ -98,35 +109,56 @@ _FAMILIES: Final = {
 }
 
 
-def recording(policies: Mapping[IPAddress, Policy], seeds: Iterable[tuple[Flow, int]] = ()) -> Ruleset:
-    """Return only the chains that note this node's connections. They must be in effect before conntrack is read."""
-    table = _Table()
-    for policy, addresses in _groups(policies):
-        table.record(policy, addresses)
-    return table.ruleset(policies, seeds)
+class _Group(msgspec.Struct, frozen=True):
+    """IPs that share their chains. `policy` has their options, but no routes."""
+
+    family: _Family
+    device: Device
+    policy: Policy
+    tracks: bool
 
 
 def render(
     policies: Mapping[IPAddress, Policy],
-    seeds: Iterable[tuple[Flow, int]] = (),
+    recorded: Mapping[IPAddress, Policy] | None = None,
     watched: Collection[tuple[Device, IPAddress]] = (),
 ) -> Ruleset:
-    """Return all rules. `seeds` are this node's flows with their fingerprints. Packets for the `watched` IPs are counted."""
+    """Return all rules. They also note the connections to the `recorded` IPs, and count the packets for the `watched` ones."""
     table = _Table()
     for device in sorted({device for device, _ in watched}, key=lambda one: one.name):
         for version in sorted({address.version for _, address in watched}):
             table.hook("pass", device, [ip for on, ip in watched if on == device and ip.version == version], "counter")
-    for policy, addresses in _groups(policies):
-        table.record(policy, addresses)
-        table.forward(policy, addresses)
-    return table.ruleset(policies, seeds)
+    for group, members in _groups({**(recorded or {}), **{ip: one for ip, one in policies.items() if one.tracks}}).items():
+        table.hook("record", group.device, [ip for some in members.values() for ip in some], table.record(group))
+    for group, members in _groups(policies).items():
+        table.hook("pass", group.device, [ip for some in members.values() for ip in some], table.forward(group, members))
+    return table.ruleset()
 
 
-def _groups(policies: Mapping[IPAddress, Policy]) -> Iterator[tuple[Policy, list[IPAddress]]]:
-    groups: dict[tuple[int, Policy], list[IPAddress]] = defaultdict(list)
+def element(flow: Flow, policy: Policy) -> tuple[str, str]:
+    """Return the set and the element that make one of this node's flows known to the rules."""
+    name = "opening" if flow.state.startswith("SYN") else "closing" if flow.state in _CLOSING else "open"
+    return name, f"{flow.fingerprint} timeout {_idle_s(policy) if (name, flow.protocol) == ('open', 'tcp') else BRIEF_S}s"
+
+
+def addresses_in(listing: str) -> set[Hop]:
+    """Return the external IPs in a listing of the table, and the neighbors that it passes packets to."""
+    found: set[Hop] = {bytes.fromhex(one.replace(":", "")) for one in re.findall(r"ether daddr set (\S+)", listing)}
+    for text in re.findall(r"[\da-f]*[.:][\da-f.:]+", re.sub(r"saddr (\{[^}]*\}|\S+) accept", "", listing)):
+        with suppress(ValueError):
+            found.add(ip_address(text))
+    return found
+
+
+def _groups(policies: Mapping[IPAddress, Policy]) -> Mapping[_Group, Mapping[tuple[Route, ...], list[IPAddress]]]:
+    alike: dict[tuple[int, Policy], list[IPAddress]] = defaultdict(list)
     for address, policy in policies.items():
-        groups[address.version, policy].append(address)
-    return ((policy, addresses) for (_, policy), addresses in groups.items())
+        alike[address.version, policy].append(address)
+    groups: dict[_Group, dict[tuple[Route, ...], list[IPAddress]]] = defaultdict(lambda: defaultdict(list))
+    for (version, policy), addresses in alike.items():
+        for device, routes in policy.routes:
+            groups[_Group(_FAMILIES[version], device, replace(policy, routes=()), bool(policy.tracks))][routes] += addresses
+    return groups
 
 
 def _idle_s(policy: Policy) -> int:
@@ -141,15 +173,11 @@ class _Table:
         self._names: dict[tuple[str, ...], str] = {}
         self._hooks: dict[str, str] = {}
         self._sets: dict[str, str] = {}
+        self._maps: dict[str, _RouteMap] = {}
 
-    def ruleset(self, policies: Mapping[IPAddress, Policy], seeds: Iterable[tuple[Flow, int]]) -> Ruleset:
-        elements: dict[str, list[str]] = defaultdict(list)
-        for flow, fingerprint in seeds:
-            idle_s = _idle_s(policies[flow.address]) if flow.state == "ESTABLISHED" else BRIEF_S
-            name = "opening" if flow.state.startswith("SYN") else "closing" if flow.state in _CLOSING else "open"
-            if len(elements[name]) < FLOWS_MAX // 2:
-                elements[name].append(f"{fingerprint} timeout {idle_s}s")
-        return Ruleset(self._chains, self._hooks, self._sets, elements=elements)
+    def ruleset(self) -> Ruleset:
+        maps = dict.fromkeys(self._maps, "typeof meta priority : meta priority")
+        return Ruleset(self._chains, self._hooks, self._sets, maps, self._maps, constant=maps.keys())
 
     def hook(self, stage: str, device: Device, addresses: list[IPAddress], action: str) -> None:
         """Apply an action to the frames for these IPs. Flooded frames and those of a VLAN above the device do not count."""
@@ -167,81 +195,99 @@ class _Table:
         self._chains[name] = list(key[1:])
         return f"{verdict} {name}"
 
-    def record(self, policy: Policy, addresses: list[IPAddress]) -> None:
-        """Add the rules that follow the connections which stay on this node."""
-        if not policy.tracks:
-            return
-        family = _FAMILIES[addresses[0].version]
-        tcp, udp = family.fingerprint("tcp"), family.fingerprint("udp")
-        keep_open = f"update @open {{ {tcp} timeout {_idle_s(policy)}s }}"
+    def record(self, group: _Group) -> str:
+        """Return a verdict that follows the connections which stay on this node."""
+        tcp, udp = group.family.fingerprint("tcp"), group.family.fingerprint("udp")
+        keep_open = f"update @open {{ {tcp} timeout {_idle_s(group.policy)}s }}"
+        linger = f"update @open {{ {tcp} timeout {LINGER_MS}ms }}"
         rules = (
             f"meta l4proto udp update @open {{ {udp} timeout {BRIEF_S}s }}",
             "meta l4proto != tcp accept",
+            _reopen(tcp),
             f"{_SYN} update @opening {{ {tcp} }} accept",
-            f"tcp flags & (fin | rst) != 0 delete @open {{ {tcp} }} update @closing {{ {tcp} }} accept",
-            f"{tcp} @open {keep_open} accept",
-            f"{tcp} @closing update @closing {{ {tcp} }} accept",
-            f"{tcp} @opening {keep_open} delete @opening {{ {tcp} }}",
+            f"tcp flags & (fin | rst) != 0 {tcp} @open {linger}",
+            f"tcp flags & (fin | rst) != 0 delete @opening {{ {tcp} }} update @closing {{ {tcp} }} accept",
+            f"{tcp} @closing update @closing {{ {tcp} }} {linger} accept",
+            f"{tcp} @opening {keep_open} delete @opening {{ {tcp} }} accept",
+            f"{tcp} @open {keep_open}",
         )
         self._sets |= dict.fromkeys(_KNOWN, _SET.format(size=FLOWS_MAX, timeout=BRIEF_S))
-        for device, _ in policy.routes:
-            self.hook("record", device, addresses, self._chain("record", rules))
+        return self._chain("record", rules)
 
-    def forward(self, policy: Policy, addresses: list[IPAddress]) -> None:
-        """Add the rules that pass packets on."""
-        family = _FAMILIES[addresses[0].version]
+    def forward(self, group: _Group, members: Mapping[tuple[Route, ...], list[IPAddress]]) -> str:
+        """Return a verdict that passes the packets for these IPs on."""
+        family, nodes = group.family, group.policy.nodes
         self._sets["fragments"] = _SET.format(size=1 << 16, timeout=2)
-        for device, routes in policy.routes:
-            rules = [f"{family.ip} saddr {literal(policy.nodes)} accept"] if policy.nodes else []  # Data path probes.
-            rules.append(f"{family.ttl} {FROM_RELEASE_0_4} accept")
-            rules.append(f"{family.later_fragment} {self._later_fragments(family, device, routes)}")
-            rules += self._by_protocol(family, device, routes, policy, quoted=False)
-            rules.append(
-                f"{family.error} {self._chain('icmp', self._by_protocol(family, device, routes, policy, quoted=True))}"
-            )
-            self.hook("pass", device, addresses, self._chain("steer", rules))
+        lookups = (
+            f"{family.ip} daddr {literal(ips)} meta priority set {self._map(one)} return" for one, ips in members.items() if one
+        )
+        find = self._chain("find-route", lookups, "jump")
+        routes = list(dict.fromkeys(replace(route, buckets=0) for some in members for route in some))
+        rules = [f"{family.ip} saddr {literal(nodes)} accept"] if nodes else []  # Data path probes.
+        rules.append(f"{family.ttl} {FROM_RELEASE_0_4} accept")
+        rules.append(f"{family.later_fragment} {self._later_fragments(group, routes, find)}")
+        rules += self._by_protocol(group, routes, find, quoted=False)
+        rules.append(f"{family.error} {self._chain('icmp', self._by_protocol(group, routes, find, quoted=True))}")
+        return self._chain("steer", rules)
 
-    def _by_protocol(
-        self, family: _Family, device: Device, routes: tuple[Route, ...], policy: Policy, *, quoted: bool
-    ) -> list[str]:
-        """Return rules that keep the packets of known connections, and send the others down their bucket's route."""
-        found = []
+    def _map(self, routes: tuple[Route, ...]) -> str:
+        """Return an expression for the number of a bucket's route."""
+        if routes[0].buckets == ALL:
+            return str(_number(routes[0]))
+        name = f"routes-{shake_128(repr(routes).encode()).hexdigest(8)}"
+        self._maps[name] = _RouteMap(routes)
+        return f"meta priority map @{name}"
+
+    def _by_bucket(self, byte: str, find: str, verdicts: Mapping[Route, str]) -> list[str]:
+        """Return rules that end with the verdict for the bucket's route. The hash only widens the byte to the variable's 32 bits."""
+        rules = [f"meta priority {_number(route)} meta priority set 0 {verdict}" for route, verdict in verdicts.items()]
+        return [
+            f"meta priority set jhash {byte} mod {MODULUS} seed 1 {find}",
+            self._chain("take-route", [*rules, "meta priority set 0"]),
+        ]
+
+    def _by_protocol(self, group: _Group, routes: list[Route], find: str, *, quoted: bool) -> list[str]:
+        """Return rules that keep the packets of open connections, and send the others down their bucket's route."""
+        family, found = group.family, []
         for protocol in PROTOCOLS:
             fingerprint, rules = family.fingerprint(protocol, quoted=quoted), []
-            if policy.tracks:
-                rules += [f"{_SYN} delete @closing {{ {fingerprint} }}"] if protocol == "tcp" and not quoted else []
-                rules += [f"{fingerprint} @{name} accept" for name in (_KNOWN if protocol == "tcp" else _KNOWN[:1])]
-            if protocol == "udp" or policy.by_client:
+            if group.tracks:
+                known = ("open",) if protocol == "udp" else _KNOWN if quoted else ("open", "opening")
+                rules += [_reopen(fingerprint)] if protocol == "tcp" and not quoted else []
+                rules += [f"{fingerprint} @{name} accept" for name in known]
+            if protocol == "udp" or group.policy.by_client:
                 bucket = family.quoted_client_byte if quoted else family.client_byte
             else:
                 bucket = family.quoted_port_byte if quoted else "@th,8,8"
-            for route in routes:
-                onward = self._route(family, device, route, policy, protocol)
-                rules.append(f"{_in(bucket, route.buckets)} {onward}")
+            rules += self._by_bucket(bucket, find, {route: self._route(group, route, protocol) for route in routes})
             match = f"{family.quoted_protocol} {PROTOCOLS[protocol]}" if quoted else f"meta l4proto {protocol}"
             found.append(f"{match} {self._chain(protocol, rules)}")
         return found
 
-    def _route(self, family: _Family, device: Device, route: Route, policy: Policy, protocol: str) -> str:
-        """Return the verdict for a packet whose connection is not known here."""
-        rules, ttl, shared, search = [], family.ttl, policy.shared, protocol == "tcp" or policy.udp
-        # A node in the ring takes the new connections that reach it, of a share only if its holder returns them.
-        if route.size:
+    def _route(self, group: _Group, route: Route, protocol: str) -> str:
+        """Return the verdict for a packet whose connection is not open here."""
+        rules, ttl, shared, search = [], group.family.ttl, group.policy.shared, protocol == "tcp" or group.policy.udp
+        # Every new UDP flow goes round, so just once. TCP has a second lap for closing connections, and allows for views that differ.
+        most = max(RING_MAX, 2 * route.size - 2)
+        following, hops = (route.next, most) if protocol == "tcp" else (route.udp_next, route.udp_size)
+        if route.size and protocol == "tcp":
+            # A node in the ring takes the new connections that reach it, of a share only if its holder returns them.
             rules.append(f"{_SYN} {ttl} < {TO_HOLDER - 1} accept" if shared and route.holder else f"{_SYN} accept")
+            # The client may have reused the ports of a closing connection, so the others come first, if they return packets.
+            after_a_lap = f"{ttl} <= {ROUND_THE_RING - route.size + 1}" if route.udp_next else ""
+            rules.append(f"{after_a_lap} {group.family.fingerprint('tcp')} @closing accept")
         if route.holder is not None and (shared or search):
-            rules.append(f"{ttl} >= {TO_HOLDER - 1} {self._pass(family, device, route.holder, TO_HOLDER)}")
-        following = route.next if protocol == "tcp" else route.udp_next
-        if following is not None and search:  # Every new UDP flow goes round, so just once. TCP allows for views that differ.
-            last = ROUND_THE_RING - (RING_MAX if protocol == "tcp" else route.udp_size) + 1
-            onward = self._pass(family, device, following, ROUND_THE_RING)
-            rules.append(f"{ttl} {last}-{255 if route.holder is None else TO_HOLDER} {onward}")
+            rules.append(f"{ttl} >= {TO_HOLDER - 1} {self._pass(group, route.holder, TO_HOLDER)}")
+        if following is not None and search:
+            onward = self._pass(group, following, ROUND_THE_RING)
+            rules.append(f"{ttl} {ROUND_THE_RING - hops + 1}-{255 if route.holder is None else TO_HOLDER} {onward}")
         if route.holder is not None:
-            back = self._pass(family, device, route.holder, ROUND_THE_RING)
-            rules.append(f"{ttl} {ROUND_THE_RING - RING_MAX}-{TO_HOLDER} {back}")
+            rules.append(f"{ttl} {ROUND_THE_RING - most}-{TO_HOLDER} {self._pass(group, route.holder, ROUND_THE_RING)}")
         return self._chain("route", rules)
 
-    def _pass(self, family: _Family, device: Device, to: Hop, ttl: int) -> str:
+    def _pass(self, group: _Group, to: Hop, ttl: int) -> str:
         """Return a verdict that sends the packet to a neighbor, and remembers it for the further fragments of its datagram."""
+        family, device = group.family, group.device
         rules = [
             f"{family.first_fragment} add @fragments {{ {_datagram(family, to, ttl)} }}",
             f"{family.ttl} > {ttl} {family.ttl} set {ttl}",
@@ -254,18 +300,20 @@ class _Table:
             rules.append(f'fwd {family.ip} to {to} device "{device.name}"')
         return self._chain("to", rules)
 
-    def _later_fragments(self, family: _Family, device: Device, routes: tuple[Route, ...]) -> str:
+    def _later_fragments(self, group: _Group, routes: list[Route], find: str) -> str:
         """They have no ports, and follow the first fragment. Of UDP they may overtake it, unless a node drains."""
+        family = group.family
         hops = dict.fromkeys(to for route in routes for to in (route.holder, route.next, route.udp_next) if to is not None)
         rules = [
-            f"{_datagram(family, to, ttl)} @fragments {self._pass(family, device, to, ttl)}"
+            f"{_datagram(family, to, ttl)} @fragments {self._pass(group, to, ttl)}"
             for to in hops
             for ttl in (TO_HOLDER, ROUND_THE_RING)
         ]
-        for route in routes:
-            if route.holder is not None and not route.size:
-                from_client = f"meta l4proto udp {family.ttl} >= {TO_HOLDER} {_in(family.client_byte, route.buckets)}"
-                rules.append(f"{from_client} {self._pass(family, device, route.holder, TO_HOLDER)}")
+        if direct := {
+            one: self._pass(group, one.holder, TO_HOLDER) for one in routes if one.holder is not None and not one.size
+        }:
+            by_client = self._chain("fragment", self._by_bucket(family.client_byte, find, direct))
+            rules.append(f"meta l4proto udp {family.ttl} >= {TO_HOLDER} {by_client}")
         return self._chain("fragment", rules)
 
 
@@ -275,5 +323,27 @@ def _datagram(family: _Family, to: Hop, ttl: int) -> str:
     return f"jhash {key} mod {MODULUS} seed {(number << 8 | ttl) % MODULUS}"
 
 
-def _in(byte: str, buckets: int) -> str:
-    return "" if buckets == ALL else f"{byte} {literal(one for one in range(BUCKETS) if buckets >> one & 1)}"
+def _reopen(fingerprint: str) -> str:
+    """Return the rule that forgets a closed connection when a new one has its ports."""
+    return f"{_SYN} {fingerprint} @closing delete @closing {{ {fingerprint} }} delete @open {{ {fingerprint} }}"
+
+
+class _RouteMap(msgspec.Struct, frozen=True):
+    """The elements of a map. They are computed only if the table lacks it."""
+
+    routes: tuple[Route, ...]
+
+    def __iter__(self) -> Iterator[str]:
+        for route in self.routes:
+            number = _number(route)
+            yield from (f"{key} : {number}" for bucket, key in enumerate(_bucket_keys()) if route.buckets >> bucket & 1)
+
+
+@cache
+def _bucket_keys() -> list[int]:
+    return [jhash(bytes([bucket]), 1) for bucket in range(BUCKETS)]
+
+
+def _number(route: Route) -> int:
+    """Return a number that depends only on where a route leads, so that a map stays valid when others change."""
+    return int.from_bytes(shake_128(repr(replace(route, buckets=0)).encode()).digest(4))

@@ -6,7 +6,7 @@ A move that this speaker has seen needs no confirmation. When it starts or was c
 
 from __future__ import annotations
 
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Container, Iterable, Mapping
 from ipaddress import ip_address
 from typing import Final
@@ -19,13 +19,12 @@ from speaker.decide.shares import Shares
 from speaker.decide.world import TrafficPolicy, World
 from speaker.steering import routes
 from speaker.steering.census import CENSUS_S, Answer, Census, Query
-from speaker.steering.flows import Flow
 from speaker.steering.forward_rules import IDLE_S
 from speaker.steering.moves import Draining, Holders
 from speaker.steering.neighbors import Neighbors
 from speaker.steering.presence import Presence
 from speaker.steering.probe.results import Results
-from speaker.steering.routes import Policy
+from speaker.steering.routes import Hop, Policy
 
 GRACE_S: Final = 1.8
 """How long packets still go to a node that is lost. With detection that outlasts a pause of 2 s, and ends before TCP
@@ -48,10 +47,10 @@ class Forwarder:
         """The IPs that are shared, or that drain here or behind this node."""
         self.policies: Mapping[IPAddress, Policy] | None = None
         self.loaded: Mapping[IPAddress, Policy] = {}
-        self.inherited: Collection[IPAddress] = ()
+        self.inherited: Collection[Hop] = ()
         """The addresses in the rules of this node's previous speaker. Those stay in effect until the first plan is complete."""
-        self.fresh: set[IPAddress] = set()
-        """The IPs whose rings this node has just joined. It should have no connections to them, so their rules need not wait for conntrack."""
+        self.fresh: dict[IPAddress, int] = {}
+        """The buckets whose rings this node has joined. It should have no older connections there, so they need not wait for conntrack."""
         self.held: dict[IPAddress, float] = {}
         """The IPs that may not be announced yet, each with its deadline."""
         self.handing_over: Container[IPAddress] = ()
@@ -61,6 +60,10 @@ class Forwarder:
         self.census = Census(world.me, self.holders)
         self._me, self._world, self._plan = world.me, world, plan
         self._hosts = Presence()
+        self._begun: Mapping[IPAddress, Policy] = {}
+        self._unserved: set[IPAddress] = set()
+        """The held IPs whose previous owner has failed."""
+        self._orphaned: set[IPAddress] = set()
         self._winners: dict[IPAddress, NodeName] = {}
         self._shares: Mapping[IPAddress, Shares] = {}
         self._weights: dict[NodeName, int] = {}
@@ -96,6 +99,8 @@ class Forwarder:
             if after.announce is not None and (before is None or before.announce is None):
                 seen = self._planned if before is None else before.winner != self._me
                 (taken if seen else unseen).extend(after.announce.addresses)
+                if before is not None and before.winner is not None and seen:
+                    self._unserved.update(ip for ip in after.addresses if self._fault(before.winner, ip))
         if shares is not self._shares or shares.keys() - self.holders.keys():
             self._share(shares, now)
         self._guess(unseen, now)
@@ -158,18 +163,13 @@ class Forwarder:
             if one := found.draining.get(node):
                 one.heard_at, one.confirmed, one.connections = now, True, message.connections.get(str(address))
 
-    def has_loaded(self, policies: Mapping[IPAddress, Policy], now: float) -> None:
-        """Record that these policies are in effect."""
-        self.loaded, self.inherited, self.census.due_at = policies, (), now
-        self.fresh -= {ip for ip, one in policies.items() if one.tracks}
+    def has_loaded(self, policies: Mapping[IPAddress, Policy], now: float, *, planned: Mapping[IPAddress, Policy]) -> None:
+        """Record that these policies are in effect. They differ from the `planned` ones in the buckets that wait for conntrack."""
+        self.loaded, self._begun, self.inherited, self.census.due_at = policies, planned, (), now
 
-    def to_count(self) -> set[IPAddress]:
-        """Return the IPs that drain here."""
-        return {ip for ip, one in self.holders.items() if self._me in one.draining and self._is_loaded(ip)}
-
-    def counted(self, addresses: Collection[IPAddress], flows: Iterable[Flow], began: float, now: float) -> None:
-        """Record the flows to these IPs that were in use on this node at `began`."""
-        self.census.counted(addresses, flows, self.handing_over, began, now)
+    def counted(self, counts: Mapping[IPAddress, Counter[int]], began: float, now: float) -> None:
+        """Record how many flows this node had in each bucket at `began`."""
+        self.census.counted(counts, self.handing_over, began, now)
 
     # Outputs
 
@@ -188,12 +188,13 @@ class Forwarder:
                     holders.remove(node, now)
         for address in [ip for ip, one in self.holders.items() if not one.draining and ip not in self._shares]:
             del self.holders[address]
-        self.fresh = {ip for ip in self.fresh if ip in self.holders and self.holders[ip].draining}
+        self.fresh = {ip: mask & self.holders[ip].contested() for ip, mask in self.fresh.items() if ip in self.holders}
         self.census.flush(hosts.members, now)
         waiting = self.census.asking or (self.inherited and not self._planned)
         self.policies = None if waiting else {ip: found for ip, one in self.holders.items() if (found := self._policy(ip, one))}
         self.census.take(self._is_loaded, now)
-        self.held = {ip: until for ip, until in self.held.items() if until > now and not self._is_loaded(ip)}
+        self.held = {ip: until for ip, until in self.held.items() if until > now and not self._may_announce(ip)}
+        self._unserved &= self.held.keys()
 
     def wake_at(self) -> float | None:
         """Return when step() is due next."""
@@ -204,6 +205,18 @@ class Forwarder:
             *(one.fault_at + GRACE_S for one in draining if one.fault),
         ]
         return min([*times, self.census.due_at] if draining else times, default=None)
+
+    def to_count(self) -> dict[IPAddress, int]:
+        """Return the buckets that drain here."""
+        return {
+            ip: one.drained_by(self._me) for ip, one in self.holders.items() if self._me in one.draining and self._is_loaded(ip)
+        }
+
+    def take_orphaned(self) -> set[IPAddress]:
+        """Return, once, the IPs for which this node will get the packets of a failed node's connections."""
+        found = self._orphaned - self.held.keys()  # Their announcement comes first.
+        self._orphaned -= found
+        return found
 
     def forwarded(self) -> dict[IPAddress, Mapping[NodeName, int | None]]:
         """Return how many connections each node has in the buckets that this one holds; None while they are not counted."""
@@ -237,8 +250,7 @@ class Forwarder:
         """A node that joins a ring knows only its last holder. It asks that one who else is in it, and those also tell it."""
         holders = self.holders[address]
         before, joined = holders.rings, assignment.get(self._me, 0) & ~holders.buckets_of(self._me)
-        if joined and not holders.buckets_of(self._me):
-            self.fresh.add(address)
+        self.fresh[address] = self.fresh.get(address, 0) | joined
         holders.assign(assignment, now)
         self._ask({ring[0]: [address] for ring, buckets in before.items() if buckets & joined}, now)
         if holders.rings != before:
@@ -253,6 +265,8 @@ class Forwarder:
             if self._planned:
                 self._holders(address)
             holders = self.holders.setdefault(address, Holders(self._me, one.assignment))
+            if holders.by_client != one.by_client:
+                self.fresh.pop(address, None)
             holders.rehash(by_client=one.by_client, now=now)
             # A share that this node cannot serve yet stays with its last holder, the only one that expects it back.
             taken = {node: mask for node, mask in one.assignment.items() if node != self._me or not one.waiting}
@@ -284,7 +298,8 @@ class Forwarder:
 
     def _adopt(self, now: float) -> None:
         """Go on draining where the previous speaker was, and ask the nodes that it passed packets to."""
-        known = {ip: holders for ip in self.inherited if self.enabled and (holders := self._holders(ip))}
+        ips = (one for one in self.inherited if not isinstance(one, bytes))
+        known = {ip: holders for ip in ips if self.enabled and (holders := self._holders(ip))}
         for holders in known.values():
             holders.add(self._me, ALL, now)
         nodes = [
@@ -300,10 +315,17 @@ class Forwarder:
     def _is_loaded(self, address: IPAddress) -> bool:
         return self.policies is not None and self.policies.get(address) == self.loaded.get(address)
 
+    def _may_announce(self, address: IPAddress) -> bool:
+        """While another node serves an IP, there is time to wait for all of its buckets."""
+        begun = self.policies is not None and self.policies.get(address) == self._begun.get(address)
+        return self._is_loaded(address) or (begun and address in self._unserved)
+
     def _lasts(self, node: NodeName, one: Draining, address: IPAddress, now: float) -> bool:
         fault = "" if node == self._me or self._hosts.cut_off else self._fault(node, address)
         if fault != one.fault:
             one.fault, one.fault_at = fault, now
+            if fault:
+                self._orphaned.add(address)
         return now < one.heard_at + IDLE_S and not (fault and now >= one.fault_at + GRACE_S)
 
     def _fault(self, node: NodeName, address: IPAddress) -> str:

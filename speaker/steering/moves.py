@@ -59,6 +59,10 @@ class Holders:
         """Return the buckets that a node drains; only those of one holder, if that is given."""
         return sum(buckets for ring, buckets in self.rings.items() if node in ring[1:] and holder in {None, ring[0]})
 
+    def contested(self) -> int:
+        """Return the buckets in which both this node and another may have connections."""
+        return sum(buckets for ring, buckets in self.rings.items() if len(ring) > 1)
+
     def nodes(self) -> set[NodeName]:
         """Return the nodes of all rings."""
         return {node for ring in self.rings for node in ring}

@@ -6,7 +6,8 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from functools import lru_cache
+from functools import lru_cache, reduce
+from operator import or_
 from typing import TypeAlias
 
 import msgspec
@@ -64,9 +65,9 @@ class Policy(msgspec.Struct, frozen=True):
     nodes: frozenset[IPAddress] = frozenset()
 
     @property
-    def tracks(self) -> bool:
-        """Whether the rules must know this node's connections."""
-        return any(one.size for _, routes in self.routes for one in routes)
+    def tracks(self) -> int:
+        """The buckets in which the rules must know this node's connections."""
+        return reduce(or_, (one.buckets for _, routes in self.routes for one in routes if one.size), 0)
 
 
 def announcing_links(pool: Pool | None, world: World) -> list[Link]:

@@ -32,14 +32,15 @@ class Kind(msgspec.Struct, frozen=True):
 class Ruleset(msgspec.Struct, frozen=True):
     """The rules of each chain and the hook of each base chain; the declaration of each set or map, and elements for them.
 
-    Loading replaces the elements of a map, and adds to those of a set.
+    Loading replaces the elements of a map, and adds to those of a set. A `constant` map is named after its content, and filled only once.
     """
 
     chains: Mapping[str, Collection[str]] = {}
     hooks: Mapping[str, str] = {}
     sets: Mapping[str, str] = {}
     maps: Mapping[str, str] = {}
-    elements: Mapping[str, Collection[object]] = {}
+    elements: Mapping[str, Iterable[object]] = {}
+    constant: Collection[str] = ()
 
 
 def script(kind: Kind, listing: str, ruleset: Ruleset, *, partial: bool = False) -> str:
@@ -54,18 +55,26 @@ def script(kind: Kind, listing: str, ruleset: Ruleset, *, partial: bool = False)
     sets = {**ruleset.sets, "lease": f"typeof meta mark; flags dynamic, timeout; timeout {kind.lease_s}s; size 64"}
     wanted: dict[str, Mapping[str, object]] = {"chain": chains, "set": sets, "map": ruleset.maps}
     present = [(what, name) for what, name in _OBJECT.findall(listing) if name in wanted[what] or not partial]
+    filled = {name for what, name in present if what == "map" and name in ruleset.constant}
+    refilled = ruleset.maps.keys() - filled
     lines = [f"add table {kind}"]
     lines += [f"add {what} {kind} {name} {{ {text}; }}" for what in ("set", "map") for name, text in wanted[what].items()]
-    lines += [f"flush {what} {kind} {name}" for what, name in sorted(present) if what == "chain" or name in ruleset.maps]
+    lines += [f"flush {what} {kind} {name}" for what, name in sorted(present) if what == "chain" or name in refilled]
     lines += [f"delete {what} {kind} {name}" for what, name in sorted(present) if name not in wanted[what]]
     lines += [f"add chain {kind} {name}" + (f" {{ {hooks[name]}; }}" if name in hooks else "") for name in chains]
     lines += [
-        f"add element {kind} {name} {{ {', '.join(map(str, some))} }}"
+        f"add element {kind} {name} {literal(some)}"
         for name, some in {**ruleset.elements, "lease": [0]}.items()
-        if some
+        if some and name not in filled
     ]
     lines += [f"add rule {kind} {name} {rule}" for name, rules in chains.items() for rule in rules]
     return "\n".join((*lines, f"list set {kind} lease", ""))
+
+
+def edit(kind: Kind, name: str, declaration: str, elements: Collection[object], verbs: Iterable[str]) -> str:
+    """Return a transaction that adds or deletes elements. It declares the set, because its last command keeps nft from reading that."""
+    lines = [f"{verb} element {kind} {name} {literal(elements)}" for verb in verbs]
+    return "\n".join((f"add set {kind} {name} {{ {declaration}; }}", *lines, f"list set {kind} lease", ""))
 
 
 def literal(elements: Iterable[object]) -> str:

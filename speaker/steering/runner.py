@@ -25,7 +25,8 @@ from speaker.inputs.observe import Observer
 from speaker.steering import census
 from speaker.steering.avoider import Avoider
 from speaker.steering.forwarder import Forwarder
-from speaker.steering.kernel import TICK_S, Kernel
+from speaker.steering.kernel import Kernel
+from speaker.steering.loader import TICK_S
 from speaker.steering.presence import Presence
 from speaker.steering.probe.runner import Probes
 from speaker.steering.reporter import Reporter
@@ -133,7 +134,7 @@ class Steering:
 
     def _presence(self) -> Presence:
         hosts = self._hosts
-        cut_off = hosts.alone and (self.kernel.hears_clients is False or not self._forwarder.enabled)
+        cut_off = hosts.alone and (self.kernel.loader.hears_clients is False or not self._forwarder.enabled)
         return Presence(
             hosts.members.keys(), hosts.missing.keys(), hosts.answering, set(hosts.silent_since), hosts.alone, cut_off
         )
@@ -174,7 +175,8 @@ class Steering:
 
     def _report(self) -> None:
         forwarder, kernel, world = self._forwarder, self.kernel, self._observer.world
-        self._ready = forwarder.enabled and (self._ready or (self._complete and forwarder.policies == forwarder.loaded))
+        works = forwarder.enabled and not kernel.loader.problem
+        self._ready = works and (self._ready or (self._complete and forwarder.policies == forwarder.loaded))
         probed, steers = self.probes.results, Steers.READY if self._ready else Steers.LOADING
         if not forwarder.enabled or (probed.problem and not evidence_counts(world.cluster.health)):
             steers = Steers.NO  # Older speakers understand nothing finer.
@@ -182,7 +184,8 @@ class Steering:
         if self._complete and self._gap_inputs != (world.cluster, world.links):
             self._gap_inputs, self._gap = (world.cluster, world.links), forwarder.gap()
         pending = probed.untested if probed.evidence.unproven else ""
-        cannot_keep = kernel.forwarding_problem or kernel.proxy_problem or probed.problem or ("" if pending else self._gap)
+        broken = kernel.forwarding_problem or kernel.loader.problem or kernel.proxy_problem
+        cannot_keep = broken or probed.problem or ("" if pending else self._gap)
         doubt = cannot_keep or pending
         self._membership.request_patience(doubt and f"traffic steering cannot keep connections: {doubt}")
         if kernel.checked.is_set():

@@ -29,7 +29,7 @@ async def proxy_obstacle() -> str:
 async def forwarding_obstacle(table: Table) -> str:
     """Return why packets cannot be passed to other nodes, or an empty string."""
     loopback = Device(InterfaceName("lo"), bytes(6), ((1, InterfaceName("lo")),))
-    policy = Policy(((loopback, (Route(1, _IP, _IP, 2),)),), shared=True, udp=True, nodes=frozenset({_IP}))
+    policy = Policy(((loopback, (Route(1, _IP, bytes(6), 2),)),), shared=True, udp=True, nodes=frozenset({_IP}))
     return await _obstacle(table, forward_rules.render({_IP: policy}), "the netdev family, nft_fwd_netdev and nft_hash")
 
 

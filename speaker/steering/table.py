@@ -6,19 +6,21 @@ Its lease is renewed by a datagram, because every commit makes iptables-save and
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import re
+import signal
 import socket
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from subprocess import PIPE
 from typing import Final
 
-from speaker.steering import ruleset
+from speaker.steering import ruleset, set_lookup
 from speaker.steering.ruleset import Kind, Ruleset
 
 ENVIRONMENT: Final = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C"}
 TIMEOUT_S: Final = 60.0
-ELEMENTS_AT_ONCE: Final = 5000
 
 
 class NftError(OSError):
@@ -32,23 +34,23 @@ class Table:
         self.loaded = False
         self._absent = False
         self._kind = kind
+        self._sets: Mapping[str, str] = {}
+        self._lists_family = kind.family == "netdev"
+        self._writing = asyncio.Lock()
         self._socket: socket.socket | None = None
 
     async def check(self, rules: Ruleset) -> None:
         """Let the kernel verify rules without committing them, and send a datagram as for the lease."""
-        listing = await self.listing()
-        await self._run("--check", "--file=-", script=ruleset.script(self._kind, listing, rules))
-        self._absent = not listing
+        self._absent = not await self._apply(rules, "--check")
         if self._socket is None:
             self._socket = self._bind()
         self._send(b"")
 
     async def load(self, rules: Ruleset, *, partial: bool = False) -> None:
         """Replace the table's content; no rules remove the table. If `partial`, other chains and sets stay."""
-        listing, self._absent = "" if self._absent else await self.listing(), False
-        if script := ruleset.script(self._kind, listing, rules, partial=partial):
-            await self._run("--file=-", script=script)
-        self.loaded, self._absent = bool(rules.chains), not rules.chains
+        async with self._writing:
+            await self._apply(rules, partial=partial)
+            self.loaded, self._absent, self._sets = bool(rules.chains), not rules.chains, rules.sets
         if not self.renew() and not self.renew():  # The first may find a datagram from before.
             raise OSError(f"the table {self._kind} does not get the datagrams that renew it")
 
@@ -57,27 +59,60 @@ class Table:
         return not self.loaded or not self._send(b"lease")
 
     async def listing(self) -> str:
-        """Return the table without the elements of its named sets; nothing if it does not exist."""
-        with suppress(NftError):
-            return await self._run("--handle", f"list table {self._kind}")
-        return ""
+        """Return the table without the elements of its named sets; nothing if it does not exist.
 
-    async def elements(self, name: str) -> set[int]:
-        """Return the numbers in a set; none if it does not exist."""
-        found: set[int] = set()
-        with suppress(NftError):
-            listed = await self._run(f"list set {self._kind} {name}", terse=False)
-            for count, one in enumerate(re.finditer(r"[{,]\s+(0x\w+|\d+) (?:timeout|expires)", listed)):
-                found.add(int(one[1], 0))
-                if count % ELEMENTS_AT_ONCE == 0:
-                    await asyncio.sleep(0)
-        return found
+        For `list table`, nft 1.0.6 fetches all elements nevertheless. For `list ruleset` it does not, but may crash on another table.
+        """
+        if self._lists_family:
+            with suppress(NftError):
+                tables = await self._run("--handle", f"list ruleset {self._kind.family}")
+                return "".join(re.findall(rf"^table {self._kind} {{.*?^}}", tables, re.MULTILINE | re.DOTALL))
+        try:
+            return await self._run("--handle", f"list table {self._kind}")
+        except NftError as error:
+            if os.strerror(errno.ENOENT) in str(error):
+                return ""
+            raise
+
+    def contains(self, name: str, numbers: Iterable[int]) -> set[int]:
+        """Return those of the numbers that are in a set."""
+        return set_lookup.contains(self._kind, name, numbers)
+
+    async def add(self, name: str, elements: Collection[object]) -> None:
+        """Add elements to a set, unless it has no room for them."""
+        try:
+            await self._edit(name, elements, "add")
+        except NftError as error:
+            if os.strerror(errno.ENFILE) not in str(error):
+                raise
+
+    async def discard(self, name: str, elements: Collection[object]) -> None:
+        """Remove elements from a set."""
+        await self._edit(name, elements, "add", "delete")  # Deleting one that has just expired would fail.
 
     def close(self) -> None:
         """Stop renewing the lease."""
         if self._socket is not None:
             self._socket.close()
         self._socket, self.loaded = None, False
+
+    async def _apply(self, rules: Ruleset, *options: str, partial: bool = False) -> str:
+        """Run the transaction, and once more if nft rejects it. Return the listing from before."""
+
+        async def attempt() -> str:
+            listing, self._absent = "" if self._absent else await self.listing(), False
+            if script := ruleset.script(self._kind, listing, rules, partial=partial):
+                await self._run(*options, "--file=-", script=script)
+            return listing
+
+        with suppress(NftError):
+            return await attempt()
+        return await attempt()
+
+    async def _edit(self, name: str, elements: Collection[object], *verbs: str) -> None:
+        async with self._writing:
+            if elements and name in self._sets:
+                await self._run("--file=-", script=ruleset.edit(self._kind, name, self._sets[name], elements, verbs))
 
     def _bind(self) -> socket.socket:
         made = socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
@@ -106,14 +141,13 @@ class Table:
                 arrived |= bool(self._socket.recv(8))
         return arrived
 
-    async def _run(self, *arguments: str, script: str = "", terse: bool = True) -> str:
-        options = ("--terse",) if terse else ()
+    async def _run(self, *arguments: str, script: str = "") -> str:
         try:
             with os.fdopen(os.memfd_create("nft"), "w+") as file:  # With a pipe, nft would wait for a busy event loop.
                 file.write(script)
                 file.seek(0)
                 nft = await asyncio.create_subprocess_exec(
-                    "nft", *options, *arguments, stdin=file, stdout=PIPE, stderr=PIPE, env=ENVIRONMENT
+                    "nft", "--terse", *arguments, stdin=file, stdout=PIPE, stderr=PIPE, env=ENVIRONMENT
                 )
         except OSError as error:
             raise OSError(f"cannot run nft: {error.strerror}") from error
@@ -125,6 +159,7 @@ class Table:
             if nft.returncode is None:
                 nft.kill()
         if nft.returncode:
+            self._lists_family &= nft.returncode != -signal.SIGSEGV
             text = errors.decode(errors="replace").strip()
             found = re.search(r"Error: (.*)", text)
             raise NftError(f"nft: {found[1] if found else text[:200] or f'exit status {nft.returncode}'}")

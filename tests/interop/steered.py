@@ -14,7 +14,7 @@ from pyroute2 import netns
 
 from config.model import IPAddress
 from speaker.decide.buckets import ALL
-from speaker.steering import conntrack, forward_rules, routes
+from speaker.steering import connections, forward_rules, routes
 from speaker.steering.routes import Device, Policy
 from speaker.steering.ruleset import Ruleset
 from speaker.steering.table import Table
@@ -113,8 +113,10 @@ class Network:
             policies = {self.vip: Policy(((self.devices[node], found),), **{"udp": True, **options})} if found else {}
             with inside(node):
                 await self.tables[node].check(forward_rules.render(policies))
-                seeds = await conntrack.flows_to([self.vip]) if found and policies[self.vip].tracks else []
-                await self.tables[node].load(forward_rules.render(policies, [(one, one.fingerprint) for one in seeds]))
+                if tracked := {ip: one for ip, one in policies.items() if one.tracks}:
+                    await self.tables[node].load(forward_rules.render({}, tracked), partial=True)
+                    await connections.seed(self.tables[node], {self.vip: ALL}, tracked)
+                await self.tables[node].load(forward_rules.render(policies))
 
     async def load(self, node: str, table: Table, rules: Ruleset) -> None:
         self.stack.callback(table.close)

@@ -134,8 +134,8 @@ async def test_a_syn_flood_costs_no_connection(net: Network, monkeypatch: pytest
     assert await ask(new) == "b"
     for port in range(1000, 1100):
         raw.sendto(struct.pack("!HHIIBBHI", port, 80, 1, 0, 5 << 4, 0x02, 1000, 0), (str(net.vip), 0))
-    with inside("b"):
-        assert len(await net.tables["b"].elements("opening")) in {15, 16}  # A deleted element takes room for a moment.
+    opening = nft("b", f"list set {forward_rules.KIND} opening").count("expires")
+    assert opening in {15, 16}  # A deleted element takes room for a moment.
     assert (await ask(old), await ask(new)) == ("a", "b")
     await net.steer("ba", "a")
     assert await ask(await net.connect()) == "b"
@@ -339,7 +339,7 @@ async def test_rules_are_loaded_and_removed_beside_the_sets_of_a_later_nft(net: 
     avoiding = await fill_both_tables(net)
     with inside("a"):
         for one in (avoiding, net.tables["a"]):
-            assert await one.elements("lease") == {0}
+            assert one.contains("lease", [0, 1]) == {0}
             assert await one.listing()
             await one.load(Ruleset())
             assert not await one.listing()
@@ -353,7 +353,11 @@ async def test_old_and_new_nft_read_what_the_other_wrote(net: Network, writer: s
     programs = {suite: debian_releases.nft(suite) for suite in ("bullseye", "bookworm", "trixie")}
     monkeypatch.setitem(table.ENVIRONMENT, "PATH", f"{programs[writer].parent}:{table.ENVIRONMENT['PATH']}")
     await fill_both_tables(net)
+    await net.steer(THIRDS, shared=True)
+    assert [await ask(await net.connect(port)) for port in PORTS.values()] == list(NODES)
+    net.by_mac = True
+    await net.steer({"ab": THIRDS["a"], "ba": THIRDS["b"], "c": THIRDS["c"]}, shared=True)
     with inside("a"):
-        assert await net.tables["a"].elements("lease") == {0}
+        assert net.tables["a"].contains("lease", [0]) == {0}
         for program in programs.values():
-            assert "fwd ip" in subprocess.check_output([program, "list ruleset"], text=True)  # noqa: ASYNC221 - nothing else runs
+            assert "fwd to" in subprocess.check_output([program, "list ruleset"], text=True)  # noqa: ASYNC221 - nothing else runs

@@ -60,8 +60,13 @@ class Table:
         hears = self._host.reachable() and self._host in self._site.owner.values()
         return self._site.tables.get(self._host, "").replace(" counter", f" counter packets {hears:d}")
 
-    async def elements(self, name: str) -> set[int]:
-        return {0} if name == "lease" else {flow.fingerprint for flow in self._site.flows[self._host]}
+    def contains(self, name: str, numbers) -> set[int]:
+        return set(numbers) if self._host in self._site.tables else set()
+
+    async def add(self, _name, _elements) -> None:
+        await asyncio.sleep(0.005)
+
+    discard = add
 
     def close(self) -> None:
         self.loaded = False
@@ -107,13 +112,16 @@ class SteeredSite(Site):
         patch.setattr("speaker.layer2.host.return_route.check", lambda _: self.routes[this_host().name])
         self.tables: dict[Host, str] = {}
         self.flows: dict[Host, set[Flow]] = defaultdict(set)
+        self.dump_s = 0.02
         self.commits, self.dumps = Counter(), Counter()
         self._policies: dict[Host, dict] = {}
         self._ports = count(1024, 7)
-        conntrack = SimpleNamespace(flows_to=self._dump, check=partial(asyncio.sleep, 0))
+        conntrack = SimpleNamespace(
+            flows_to=self._dump, delete_closed=partial(asyncio.sleep, 0), check=partial(asyncio.sleep, 0)
+        )
         patch.setattr("speaker.steering.kernel.Table", partial(Table, self))
-        patch.setattr("speaker.steering.kernel.conntrack", conntrack)
-        patch.setattr("speaker.steering.support.conntrack", conntrack)
+        for module in ("kernel", "loader", "connections", "support"):
+            patch.setattr(f"speaker.steering.{module}.conntrack", conntrack)
         patch.setattr("speaker.health.proxy_client.is_kube_proxy", partial(asyncio.sleep, 0, result=True))
         patch.setattr("speaker.steering.reporter.get_logger", self._logger)
 
@@ -154,10 +162,10 @@ class SteeredSite(Site):
             for known in (self.tables, self.flows, self._policies):
                 known.pop(host, None)
 
-    async def _dump(self, addresses) -> list[Flow]:
+    async def _dump(self, addresses):
         self.dumps[this_host().name] += 1
-        await asyncio.sleep(0.02)
-        return [flow for flow in self.flows[this_host()] if flow.address in addresses]
+        await asyncio.sleep(self.dump_s)
+        yield [flow for flow in self.flows[this_host()] if flow.address in addresses]
 
     def policies(self, host: Host) -> dict:
         """Return what the host's rules say. Those of a speaker stay until the next one has loaded its own."""

@@ -97,6 +97,25 @@ def test_a_crash_and_a_rollout_break_nothing_and_without_shares_make_no_rules_an
     run(scenario)
 
 
+@pytest.mark.parametrize("shared", [False, True])
+def test_a_failover_does_not_wait_for_a_large_conntrack_table(shared, monkeypatch):
+    async def scenario():
+        async with a_site(1, monkeypatch, shared=shared) as (site, clients, host):
+            site.dump_s = 6
+            clients.connect(30)
+            served = sum(one is host for one in clients.open.values())
+            await site.kill(host, Power.HOST_GONE)
+            await asyncio.sleep(1.2)
+            clients.connect(30)
+            assert None not in clients.open.values()
+            await asyncio.sleep(1.75)
+            assert len(clients.reset) == served
+            await asyncio.sleep(13)
+            assert len(clients.reset) == served
+
+    run(scenario)
+
+
 def test_a_crashed_speaker_that_is_asked_before_it_has_joined_everyone_keeps_its_nodes_connections(monkeypatch):
     async def scenario():
         async with a_site(0, monkeypatch, shared=True) as (site, clients, _):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from ipaddress import ip_address, ip_interface, ip_network
 
 import msgspec
@@ -130,7 +131,7 @@ def test_a_starting_speaker_answers_only_when_it_has_a_plan_and_its_own_rules(in
     node.elect(*IPS)
     if inherited:
         assert answers() == []
-        node.forwarder.has_loaded(node.forwarder.policies, node.now)
+        node.forwarder.has_loaded(node.forwarder.policies, node.now, planned=node.forwarder.policies)
     assert answers() == [(SECOND, {VIP: ALL})]
 
 
@@ -191,7 +192,7 @@ def test_a_previous_owner_reports_its_connections_and_leaves_when_it_has_none_an
     assert node.step() == [Route(ALL, None, None, 1, None, 1)], "the new owner may have no rules yet"
     node.hears(Query(SECOND, (str(VIP),)))
     assert node.step() == [Route(ALL, IPS[SECOND], IPS[SECOND], 2, IPS[SECOND], 2)]
-    node.forwarder.counted(node.forwarder.to_count(), [FLOW], node.now, node.now)
+    node.forwarder.counted({ip: Counter([1]) for ip in node.forwarder.to_count()}, node.now, node.now)
     answer = (SECOND, Answer(FIRST, {str(VIP): 1}, {str(VIP): f"{ALL:x}"}))
     assert node.hears(Query(SECOND)) == [answer]
     node.forwarder.census.outbox.clear()
@@ -199,7 +200,7 @@ def test_a_previous_owner_reports_its_connections_and_leaves_when_it_has_none_an
     assert node.forwarder.census.outbox == [answer]
     for handing_over, buckets, passes in (({VIP}, ALL, True), ((), 0, True), ((), 0, False)):  # It says so before its rules go.
         node.forwarder.handing_over = handing_over
-        node.forwarder.counted([VIP], [], node.now, node.now)
+        node.forwarder.counted({VIP: Counter()}, node.now, node.now)
         assert bool(node.step(CENSUS_S)) == passes
         assert node.hears(Query(SECOND, (str(VIP),)))[0][1].masks() == {VIP: buckets}
 
@@ -220,7 +221,7 @@ def test_udp_goes_only_to_a_node_that_returns_new_flows_and_has_an_endpoint(
 
 def test_a_guess_that_is_not_answered_does_not_keep_udp_from_the_previous_owner() -> None:
     node = after_a_move()
-    assert node.forwarder.fresh == {VIP}
+    assert node.forwarder.fresh == {VIP: ALL}
     node.forwarder.announcing([VIP], node.hosts, node.now)
     node.step(CENSUS_S)
     assert (node.forwarder.holders[VIP].draining.keys(), node.forwarder.loaded[VIP].udp) == ({FIRST, THIRD}, True)
@@ -298,10 +299,11 @@ def test_malformed_messages_are_ignored(payload: bytes) -> None:
     assert census.decode(payload) is None
 
 
-def test_only_open_flows_to_the_ips_are_read_from_conntrack() -> None:
+def test_only_flows_to_the_ips_are_read_from_conntrack() -> None:
     line = "{} 6 99 {}src=203.0.113.1 dst={} sport=40001 dport=80 src=198.18.0.2 dst=203.0.113.1 sport=80 dport=40001\n"
     lines = [("tcp", "ESTABLISHED ", VIP), ("tcp", "TIME_WAIT ", VIP), ("udp", "", VIP), ("udp", "", "192.0.2.11")]
     found = list(flows.parse("".join(line.format(*one) for one in lines).encode(), {str(VIP).encode(): VIP}))
+    assert found.pop(1).ended
     assert found == [replace(FLOW, endpoint="198.18.0.2"), replace(FLOW, protocol="udp", state="", endpoint="198.18.0.2")]
     assert [one.bucket(by_client=False) for one in found] == [40_001 % 256, 1]
 
@@ -310,9 +312,15 @@ def test_every_set_and_map_has_a_name_and_typeof_for_the_sake_of_older_nft() -> 
     node = after_a_move()
     node.step()
     device = routes.device(LINK, ())
-    passing = forward_rules.render(node.forwarder.loaded, [(FLOW, FLOW.fingerprint)], {(device, VIP)})
+    passing = forward_rules.render(node.forwarder.loaded, {}, {(device, VIP)})
     avoiding = avoid_rules.render({Frontend(VIP, "tcp", 80): ((VIP, 80),)})
     text = ruleset.script(forward_rules.KIND, "", passing) + ruleset.script(avoid_rules.KIND, "", avoiding)
     assert all("{ typeof " in line for line in text.splitlines() if line.startswith(("add set", "add map")))
     assert "map {" not in text
-    assert f"{FLOW.fingerprint} timeout {IDLE_S}s" in text
+
+
+@pytest.mark.parametrize("columns", ["431999 ESTABLISHED ", "ESTABLISHED ", ""])
+def test_a_connection_counts_as_open_while_it_is_offloaded_to_a_flowtable(columns: str) -> None:
+    line = f"tcp      6 {columns}src=203.0.113.1 dst={VIP} sport=40001 dport=80 src=198.18.0.2 dst=203.0.113.1 [OFFLOAD]"
+    (flow,) = flows.parse(line.encode(), {str(VIP).encode(): VIP})
+    assert forward_rules.element(flow, routes.Policy(())) == ("open", f"{FLOW.fingerprint} timeout {IDLE_S}s")

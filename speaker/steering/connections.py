@@ -1,0 +1,58 @@
+"""Compares the sets of the forwarding table with conntrack. Flows pass through in batches, so memory does not grow with them."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Mapping
+from typing import Final, TypeAlias
+
+from config.model import IPAddress
+from speaker.steering import conntrack, forward_rules
+from speaker.steering.flows import Flow
+from speaker.steering.routes import Policy
+from speaker.steering.table import Table
+
+ELEMENTS_AT_ONCE: Final = 5000
+"""How many go into one commit. A change of the rules waits for at most one such commit."""
+
+Buckets: TypeAlias = Mapping[IPAddress, int]
+
+
+async def seed(table: Table, buckets: Buckets, policies: Mapping[IPAddress, Policy]) -> None:
+    """Add this node's open connections in these buckets to the sets."""
+    elements: dict[str, list[str]] = defaultdict(list)
+    async for flows in _flows_in(buckets, policies):
+        for flow in flows:
+            if not flow.ended:
+                name, element = forward_rules.element(flow, policies[flow.address])
+                elements[name].append(element)
+        for name in [name for name, some in elements.items() if len(some) >= ELEMENTS_AT_ONCE]:
+            await table.add(name, elements.pop(name))
+    for name, some in elements.items():
+        await table.add(name, some)
+
+
+async def count(table: Table, buckets: Buckets, policies: Mapping[IPAddress, Policy]) -> Mapping[IPAddress, Counter[int]]:
+    """Return how many connections each of these buckets has: those that conntrack has and whose packets still pass.
+
+    Connections that the server has reset are removed from the sets. The rules see only the client's packets, and so have missed that.
+    """
+    counts = {ip: Counter[int]() for ip in buckets}
+    stale: dict[str, set[int]] = {"open": set(), "opening": set()}
+    async for flows in _flows_in(buckets, policies):
+        live = {flow.fingerprint: flow for flow in flows if not flow.ended}
+        in_use = table.contains("open", live)
+        for flow in (live[one] for one in in_use | table.contains("closing", live.keys() - in_use)):
+            counts[flow.address][flow.bucket(by_client=policies[flow.address].by_client)] += 1
+        reset = {flow.fingerprint for flow in flows if flow.state == "CLOSE"}
+        for name, found in stale.items():
+            if len(found) < ELEMENTS_AT_ONCE:
+                found.update(table.contains(name, reset - table.contains("closing", reset)))
+    for name, found in stale.items():
+        await table.discard(name, found)
+    return counts
+
+
+async def _flows_in(buckets: Buckets, policies: Mapping[IPAddress, Policy]) -> AsyncIterator[list[Flow]]:
+    async for flows in conntrack.flows_to(buckets):
+        yield [one for one in flows if buckets[one.address] >> one.bucket(by_client=policies[one.address].by_client) & 1]
