@@ -182,7 +182,8 @@ class _Table:
     def hook(self, stage: str, device: Device, addresses: list[IPAddress], action: str) -> None:
         """Apply an action to the frames for these IPs. Flooded frames and those of a VLAN above the device do not count."""
         for index, port in device.ports if addresses else ():
-            ip, name = _FAMILIES[addresses[0].version].ip, f"{stage}-at-{index}"
+            ip = _FAMILIES[addresses[0].version].ip
+            name = f"{stage}-at-{index}-{port.replace('@', '_')}"  # A chain cannot follow its interface to a new name.
             self._hooks[name] = f'type filter hook ingress device "{port}" priority {-10 if stage == "pass" else -9}'
             for frame in ("ether", f"vlan id {literal({0, device.vlan})} vlan"):  # VLAN 0 is a mere priority tag.
                 ours = f"ether daddr {device.mac.hex(':')} {frame} type {ip} {ip} daddr {literal(addresses)}"
@@ -268,16 +269,17 @@ class _Table:
         """Return the verdict for a packet whose connection is not open here."""
         rules, ttl, shared, search = [], group.family.ttl, group.policy.shared, protocol == "tcp" or group.policy.udp
         # Every new UDP flow goes round, so just once. TCP has a second lap for closing connections, and allows for views that differ.
-        most = max(RING_MAX, 2 * route.size - 2)
+        most = max(RING_MAX, 2 * route.size - 1)
         following, hops = (route.next, most) if protocol == "tcp" else (route.udp_next, route.udp_size)
         if route.size and protocol == "tcp":
             # A node in the ring takes the new connections that reach it, of a share only if its holder returns them.
             rules.append(f"{_SYN} {ttl} < {TO_HOLDER - 1} accept" if shared and route.holder else f"{_SYN} accept")
-            # The client may have reused the ports of a closing connection, so the others come first, if they return packets.
-            after_a_lap = f"{ttl} <= {ROUND_THE_RING - route.size + 1}" if route.udp_next else ""
-            rules.append(f"{after_a_lap} {group.family.fingerprint('tcp')} @closing accept")
         if route.holder is not None and (shared or search):
             rules.append(f"{ttl} >= {TO_HOLDER - 1} {self._pass(group, route.holder, TO_HOLDER)}")
+        if route.size and protocol == "tcp":
+            # The client may have reused the ports of a closing connection, so the others come first, if they return packets.
+            after_a_lap = f"{ttl} <= {ROUND_THE_RING - route.size}" if route.udp_next else ""
+            rules.append(f"{after_a_lap} {group.family.fingerprint('tcp')} @closing accept")
         if following is not None and search:
             onward = self._pass(group, following, ROUND_THE_RING)
             rules.append(f"{ttl} {ROUND_THE_RING - hops + 1}-{255 if route.holder is None else TO_HOLDER} {onward}")

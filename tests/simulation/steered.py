@@ -116,14 +116,17 @@ class SteeredSite(Site):
         self.commits, self.dumps = Counter(), Counter()
         self._policies: dict[Host, dict] = {}
         self._ports = count(1024, 7)
+        self.replace_kernel(patch)
+        patch.setattr("speaker.health.proxy_client.is_kube_proxy", partial(asyncio.sleep, 0, result=True))
+        patch.setattr("speaker.steering.reporter.get_logger", self._logger)
+
+    def replace_kernel(self, patch: pytest.MonkeyPatch) -> None:
         conntrack = SimpleNamespace(
             flows_to=self._dump, delete_closed=partial(asyncio.sleep, 0), check=partial(asyncio.sleep, 0)
         )
         patch.setattr("speaker.steering.kernel.Table", partial(Table, self))
         for module in ("kernel", "loader", "connections", "support"):
             patch.setattr(f"speaker.steering.{module}.conntrack", conntrack)
-        patch.setattr("speaker.health.proxy_client.is_kube_proxy", partial(asyncio.sleep, 0, result=True))
-        patch.setattr("speaker.steering.reporter.get_logger", self._logger)
 
     def objects(self, stores) -> list:
         def annotated(view):
