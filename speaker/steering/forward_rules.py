@@ -278,7 +278,7 @@ class _Table:
             rules.append(f"{ttl} >= {TO_HOLDER - 1} {self._pass(group, route.holder, TO_HOLDER)}")
         if route.size and protocol == "tcp":
             # The client may have reused the ports of a closing connection, so the others come first, if they return packets.
-            after_a_lap = f"{ttl} <= {ROUND_THE_RING - route.size}" if route.udp_next else ""
+            after_a_lap = f"{ttl} <= {ROUND_THE_RING - route.size}" if following and group.policy.returning else ""
             rules.append(f"{after_a_lap} {group.family.fingerprint('tcp')} @closing accept")
         if following is not None and search:
             onward = self._pass(group, following, ROUND_THE_RING)

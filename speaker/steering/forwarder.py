@@ -11,6 +11,8 @@ from collections.abc import Collection, Container, Iterable, Mapping
 from ipaddress import ip_address
 from typing import Final
 
+from msgspec.structs import replace
+
 from config.model import IPAddress, NodeName, ServiceKey
 from speaker.decide.buckets import ALL, Assignment
 from speaker.decide.health import Check, NodeHealth
@@ -142,7 +144,7 @@ class Forwarder:
         elif self.enabled:
             asked = {ip_address(one) for one in message.addresses}
             for address in () if message.joining else asked & self.holders.keys():
-                self.holders[address].joining.discard(message.node)
+                self.holders[address].joining &= ~self.holders[address].held_by(message.node)
             self.census.answer(message.node, {ip: self._winners.get(ip) == self._me for ip in asked})
 
     def _on_answer(self, message: Answer, now: float) -> None:
@@ -344,11 +346,13 @@ class Forwarder:
         services = routes.services_by_ip(self._world).get(address, ())
         local = [one for one in services if one.policy is TrafficPolicy.LOCAL and one.ready]
         serving = {node for node in holders.draining if all(node in one.ready_nodes for one in local)}
-        holders.without_udp = frozenset(holders.draining) - {node for node in serving if self._neighbors.steers(node, address)}
+        steering = {node for node in holders.draining if node == self._me or self._neighbors.steers(node, address)}
+        holders.without_udp = frozenset(holders.draining) - (serving & steering)
         udp = any(
             node == self._me or (one.confirmed and node not in holders.without_udp) for node, one in holders.draining.items()
         )
-        return self._neighbors.policy(address, holders, shared=address in self._shares or len(holders.rings) > 1, udp=udp)
+        found = self._neighbors.policy(address, holders, shared=address in self._shares or len(holders.rings) > 1, udp=udp)
+        return replace(found, returning=False) if found and holders.draining.keys() - steering else found
 
 
 def _may_still_announce(node: NodeName, holders: Holders, now: float) -> bool:

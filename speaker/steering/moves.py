@@ -44,8 +44,8 @@ class Holders:
         self._me = me
         self.rings: Mapping[Ring, int] = {(node,): buckets for node, buckets in assignment.items()}
         self.draining: dict[NodeName, Draining] = {}
-        self.joining: set[NodeName] = set()
-        """The holders that are new to a ring, and have not said yet that they have loaded their rules."""
+        self.joining = 0
+        """The buckets whose holder is new to their ring, and has not said yet that it has loaded its rules."""
         self.without_udp: frozenset[NodeName] = frozenset()
         """The draining nodes that get no UDP, because they would keep new flows or have no endpoint for their old ones."""
         self.by_client = False
@@ -54,6 +54,10 @@ class Holders:
     def buckets_of(self, node: NodeName) -> int:
         """Return the buckets that a node holds or drains."""
         return sum(buckets for ring, buckets in self.rings.items() if node in ring)
+
+    def held_by(self, node: NodeName) -> int:
+        """Return the buckets that a node holds."""
+        return sum(buckets for ring, buckets in self.rings.items() if ring[0] == node)
 
     def drained_by(self, node: NodeName, holder: NodeName | None = None) -> int:
         """Return the buckets that a node drains; only those of one holder, if that is given."""
@@ -70,8 +74,9 @@ class Holders:
     def assign(self, assignment: Assignment, now: float) -> None:
         """Give buckets to their new holders."""
         for node, buckets in assignment.items():
-            if node != self._me and buckets & ~self.buckets_of(node):
-                self.joining.add(node)
+            self.joining &= ~buckets | self.held_by(node)
+            if node != self._me:
+                self.joining |= buckets & ~self.buckets_of(node)
             losers = {ring[0] for ring, held in self.rings.items() if held & buckets} - {node}
             self._change(buckets, lambda ring: (node, *(one for one in ring if one != node)), now)  # noqa: B023 - called at once
             self.draining |= {one: Draining(now, now, confirmed=True) for one in losers & self.draining.keys()}
@@ -98,6 +103,5 @@ class Holders:
             rings[changed if self._me in changed else changed[:1]] |= held & buckets
             rings[ring] |= held & ~buckets
         self.rings = {ring: held for ring, held in rings.items() if held}
-        self.joining &= {ring[0] for ring in self.rings}
         nodes = sorted({node for ring in self.rings for node in ring[1:]})
         self.draining = {node: self.draining.get(node) or Draining(now, now) for node in nodes}

@@ -73,7 +73,7 @@ class Neighbors:
     def policy(self, address: IPAddress, holders: Holders, *, shared: bool, udp: bool) -> Policy | None:
         """Return what to do with an IP's packets; None if there is nowhere to pass them. IPs that are alike get one object."""
         links = self.links(address)
-        flags = (address.version, shared, udp, holders.by_client, frozenset(holders.joining), holders.without_udp)
+        flags = (address.version, shared, udp, holders.by_client, holders.joining, holders.without_udp)
         key = (flags, tuple(one.index for one in links), *holders.rings.items())
         if key not in self._policies:
             if len(self._policies) >= POLICIES_MAX:

@@ -63,6 +63,8 @@ class Policy(msgspec.Struct, frozen=True):
     by_client: bool = False
     udp: bool = False
     nodes: frozenset[IPAddress] = frozenset()
+    returning: bool = True
+    """Whether all nodes that drain have rules, and so return the packets that they do not know."""
 
     @property
     def tracks(self) -> int:
@@ -108,14 +110,14 @@ def routes(
     me: NodeName,
     rings: Mapping[Ring, int],
     on_link: Callable[[NodeName], Hop | None],
-    joining: AbstractSet[NodeName] = frozenset(),
+    joining: int = 0,
     *,
     shared: bool = False,
     without_udp: AbstractSet[NodeName] = frozenset(),
 ) -> tuple[Route, ...]:
     """Return the routes on one link, leaving out the nodes that are not on it.
 
-    A holder that is `joining` may have no rules yet, so a packet that goes round passes it by. It does get those of its share.
+    The holder of a `joining` bucket may have no rules yet, so a packet that goes round passes it by. It does get those of its share.
     """
 
     def following(nodes: Ring) -> tuple[Hop | None, int]:
@@ -124,8 +126,11 @@ def routes(
         return None if first is None else on_link(first), len(others) + 1
 
     found: dict[Route, int] = defaultdict(int)
-    for ring, buckets in sorted(rings.items()):
-        proven = ring[1:] if ring[0] in joining else ring
+    parts = [
+        (ring, some) for ring, buckets in sorted(rings.items()) for some in (buckets & joining, buckets & ~joining) if some
+    ]
+    for ring, buckets in parts:
+        proven = ring[1:] if buckets & joining else ring
         route = Route(0, on_link(ring[0]) if ring[0] != me and (shared or ring[0] in proven) else None, None)
         if me in ring:
             for_udp = tuple(node for node in proven if node == ring[0] or node not in without_udp)

@@ -151,6 +151,8 @@ class Network:
                     peer.send(node.encode() * int(asked) if asked.endswith(b"\n") else b"")
                     return
             loop.remove_reader(peer)
+            with suppress(OSError):
+                peer.shutdown(socket.SHUT_WR)
 
         def echo() -> None:
             data, sender = udp.recvfrom(9999)

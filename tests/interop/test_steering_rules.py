@@ -15,12 +15,15 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
+from scapy.layers import inet
+from scapy.layers.l2 import Dot1Q, Ether
 
 from lab.waiting import until
 from speaker.decide.buckets import ALL
 from speaker.health import proxy_client
 from speaker.steering import avoid_rules, conntrack, forward_rules, support, table
 from speaker.steering.endpoints import Frontend
+from speaker.steering.flows import Flow
 from speaker.steering.ruleset import Ruleset
 from speaker.steering.table import Table
 from tests import debian_releases
@@ -108,6 +111,60 @@ async def test_the_owner_resets_a_connection_that_the_previous_one_would_drop(ne
     await net.steer("ba")
     net.announce("b")
     assert await ask(lost) == "reset"
+
+
+@both_families
+async def test_a_closed_connection_in_conntrack_does_not_keep_the_reset_from_a_later_one(net: Network) -> None:
+    nft("a", "add rule inet proxy c ct state invalid drop")  # As kube-proxy does.
+    run("a", "sysctl -q net.ipv4.tcp_max_tw_buckets=0")
+    run("client", "sysctl -q net.ipv4.tcp_max_tw_buckets=0")
+    lasting, first = await net.connect(), await net.connect(40_000)
+    assert await ask(first) == "a"
+    first.shutdown(socket.SHUT_WR)
+    await until(lambda: "TIME_WAIT" in run("a", "conntrack --dump"), "the connection to close")
+    first.close()
+    net.announce("b")
+    second = await net.connect(40_000)
+    assert await ask(second) == "b"
+    net.announce("a")
+    with inside("a"):
+        await conntrack.delete_closed([net.vip])
+    assert [line.split()[3] for line in run("a", "conntrack --dump --proto=tcp").splitlines()] == ["ESTABLISHED"]
+    assert (await ask(second), await ask(lasting)) == ("reset", "a")
+
+
+@pytest.mark.parametrize("ring", ["abc", "bac", "bca"])
+async def test_the_packets_of_a_half_closed_connection_reach_its_node_after_a_lap(net: Network, ring: str) -> None:
+    flow = Flow("tcp", "CLOSE_WAIT", net.address(2, remote=True), 40_000, net.vip, 81)
+    await net.steer(ring)
+    net.announce(ring[0])
+    count("a", "stayed", "tcp dport 81")
+    with inside("a"):
+        await net.tables["a"].add("closing", [flow.fingerprint])
+    raw = net.open("client", socket.SOCK_RAW, socket.IPPROTO_TCP)
+    raw.sendto(struct.pack("!HHIIBBHI", 40_000, 81, 1, 1, 5 << 4, 0x10, 1000, 0), (str(net.vip), 0))
+    await until(lambda: counted("a", "stayed") == 1, "the packet")
+
+
+async def test_connections_beyond_the_limit_stay_with_the_owner(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(forward_rules, "FLOWS_MAX", 2)
+    opened = [await net.connect() for _ in range(4)]
+    await net.steer("ab")
+    opened += [await net.connect() for _ in range(4)]
+    assert {await ask(one) for one in opened} == {"a"}
+
+
+@both_hops
+async def test_a_frame_with_a_priority_tag_is_passed_on(net: Network, by_mac) -> None:
+    net.by_mac = by_mac
+    await net.steer({"b": ALL}, "a", shared=True)
+    with inside("router"):
+        router = net.stack.enter_context(socket.socket(socket.AF_PACKET, socket.SOCK_RAW))
+        router.bind(("eth0", 0))
+    count("b", "tagged", "udp dport 81")
+    frame = Ether(src=mac("router"), dst=mac("a")) / Dot1Q(prio=5, vlan=0)
+    router.send(bytes(frame / inet.IP(src=str(net.address(2, remote=True)), dst=str(net.vip)) / inet.UDP(dport=81)))
+    await until(lambda: counted("b", "tagged") == 1, "the frame")
 
 
 async def test_a_firewall_that_denies_by_default_and_strict_rp_filter_keep_no_packet_from_its_node(net: Network) -> None:

@@ -46,6 +46,7 @@ class Table:
 
     async def load(self, rules: ruleset.Ruleset, *, partial: bool = False) -> None:
         await asyncio.sleep(self._site.chance.uniform(0.005, 0.04))
+        await self.check(rules)
         if self._kind.family == "netdev" and (rules.chains or self._host in self._site.tables):
             self._site.commits[self._host.name] += 1
             self._site.tables[self._host] = ruleset.script(self._kind, "", rules)

@@ -148,6 +148,25 @@ def test_no_sequence_of_planned_moves_breaks_a_connection(seed, shared, monkeypa
     run(scenario)
 
 
+def test_a_speaker_whose_updates_keep_failing_keeps_its_rules_says_so_and_recovers(monkeypatch):
+    async def scenario():
+        async with a_site(0, monkeypatch) as (site, clients, host):
+            site.exclude(host)
+            await asyncio.sleep(1)
+            site.without_nft.add(host.name)
+            await asyncio.sleep(9)
+            assert not clients.reset
+            clients.close(host)
+            await asyncio.sleep(10)
+            assert host in site.tables
+            assert "cannot update the rules: cannot run nft" in host.speaker.steering.report()["problem"]
+            site.without_nft.clear()
+            await asyncio.sleep(11)
+            assert (site.tables, host.speaker.steering.report()["problem"], clients.reset) == ({}, "", [])
+
+    run(scenario)
+
+
 def test_one_speaker_that_cannot_steer_keeps_all_patient(monkeypatch):
     async def scenario():
         async with a_site(0, monkeypatch, without_nft={"n2"}) as (site, clients, _):

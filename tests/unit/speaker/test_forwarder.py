@@ -217,6 +217,7 @@ def test_udp_goes_only_to_a_node_that_returns_new_flows_and_has_an_endpoint(
     node.elect(SECOND, THIRD)
     node.step()
     assert node.forwarder.loaded[VIP].udp == udp
+    assert node.forwarder.loaded[VIP].returning == (steers is Steers.READY)
 
 
 def test_a_guess_that_is_not_answered_does_not_keep_udp_from_the_previous_owner() -> None:
@@ -267,6 +268,24 @@ def test_a_restarted_speaker_keeps_its_share_while_it_asks_kube_proxy() -> None:
     node.elect(*IPS, shares={VIP: shares})
     passed_on = {one.holder: one.buckets for one in node.step() if one.holder}
     assert passed_on == {IPS[other]: shares.assignment[other] for other in (FIRST, SECOND)}
+
+
+def test_a_holder_that_is_new_to_some_rings_still_gets_the_packets_of_the_others() -> None:
+    holders = Holders(FIRST, {FIRST: ALL})
+    holders.add(SECOND, 1, now=0)
+    holders.assign({SECOND: ALL}, now=0)
+    found = routes.routes(FIRST, holders.rings, IPS.get, holders.joining)
+    assert {one.buckets: one.holder for one in found} == {1: IPS[SECOND], ALL - 1: None}
+
+
+def test_the_ips_of_a_lost_node_are_purged_of_closed_connections_once() -> None:
+    node = after_a_move()
+    node.step()
+    assert not node.forwarder.take_orphaned()
+    node.hosts = Presence(members={THIRD})
+    for expected in ({VIP}, set()):
+        node.step()
+        assert node.forwarder.take_orphaned() == expected
 
 
 def test_a_change_of_affinity_puts_every_node_into_every_ring() -> None:

@@ -1,0 +1,62 @@
+"""What the forwarding table waits for, and how much of it a change loads."""
+
+from ipaddress import ip_address
+
+from msgspec.structs import replace
+
+from speaker.steering import forward_rules, ruleset
+from speaker.steering.routes import Device, Policy, Route
+from speaker.steering.tracking import Tracking
+from tests.builders_speaker import MAC, VIP
+
+PEER = ip_address("192.0.2.2")
+DEVICE = Device("eth0", MAC, ((2, "eth0"),))
+GAINED, LOST = Route(1, None, PEER, 2), Route(2, PEER, PEER, 2)
+
+
+def policies(*routes, ip=VIP, **options):
+    return {ip: Policy(((DEVICE, routes),), shared=True, **options)}
+
+
+def test_only_buckets_with_older_connections_wait_for_conntrack():
+    tracking, wanted = Tracking(), policies(GAINED, LOST)
+    assert tracking.loadable(wanted, policies(Route(1, PEER, None)), {VIP: 1}) == policies(GAINED)
+    tracking.has_loaded(wanted)
+    assert tracking.begin_reading() == {VIP: 3}
+    tracking.end_reading()
+    assert (tracking.loadable(wanted, {}, {}), tracking.begin_reading()) == (wanted, {})
+    assert tracking.loadable(policies(GAINED, LOST, by_client=True), wanted, {}) == wanted
+
+
+def test_conntrack_is_read_again_if_recording_stopped_meanwhile():
+    tracking = Tracking()
+    tracking.has_loaded(policies(LOST))
+    tracking.begin_reading()
+    tracking.has_loaded({})
+    tracking.has_loaded(policies(LOST))
+    tracking.end_reading()
+    assert tracking.begin_reading() == {VIP: 2}
+
+
+def test_an_ip_is_recorded_for_as_long_as_the_sets_and_its_interface_exist():
+    tracking, other = Tracking(), policies(LOST, ip=VIP + 1)
+    tracking.has_loaded(policies(LOST))
+    assert tracking.to_record(other).keys() == {VIP, VIP + 1}
+    assert tracking.to_record({VIP + 1: Policy(((replace(DEVICE, name="eth1"), (LOST,)),))}).keys() == {VIP + 1}
+    assert not tracking.to_record({})
+
+
+def test_each_further_placement_costs_one_rule_and_only_its_map_is_filled():
+    def rules(count):
+        return forward_rules.render({VIP + n: policies(Route(n + 1, PEER, None))[VIP] for n in range(count)})
+
+    listing = "".join(f"\tmap {name} {{\n" for name in rules(149).maps)
+    first, last = ruleset.script(forward_rules.KIND, "", rules(1)), ruleset.script(forward_rules.KIND, listing, rules(150))
+    assert last.count("add rule") == first.count("add rule") + 149
+    assert (last.count("add element"), last.count("flush map")) == (first.count("add element"), 0)
+
+
+def test_a_listing_names_the_ips_and_the_neighbors_for_the_next_speaker():
+    mac = bytes.fromhex("020000000007")
+    rules = forward_rules.render(policies(Route(1, PEER, mac, 2), nodes=frozenset({PEER + 1})))
+    assert forward_rules.addresses_in("\n".join(rule for chain in rules.chains.values() for rule in chain)) == {VIP, PEER, mac}
