@@ -26,6 +26,7 @@ from lab.cluster.testbed import apply_manifests
 from lab.faults.model import Loss
 from lab.network.topology import CLIENT
 from lab.waiting import wait_for
+from speaker.decide.shares import DIRECT_RETURN
 
 IDLE_S: Final = 10.0
 ROUNDS: Final = 5
@@ -87,11 +88,13 @@ def measure(cluster: Cluster, ip: str) -> dict[str, float]:
     return rates | found
 
 
-def time_to_act(cluster: Cluster, count: int) -> Row:
-    """Silence a node that has an endpoint of every Service; measure from the first suspicion until the rules are in effect."""
+def add_services(cluster: Cluster, count: int, *, direct: bool = False) -> None:
+    """Create Services for the web Pods, with direct server return if `direct`, and wait until they are announced."""
     pool = {"addresses": [POOL], "autoAssign": False}
     spec = {"type": "LoadBalancer", "allocateLoadBalancerNodePorts": False, "selector": {"app": "web"}, "ports": [{"port": 80}]}
     many, own = {"annotations": {"metallb.io/address-pool": "many"}}, {"name": "many", "namespace": NAMESPACE}
+    if direct:
+        spec["externalTrafficPolicy"], many["annotations"][DIRECT_RETURN] = "Local", "true"
     documents: list[dict[str, Any]] = [
         {"apiVersion": "metallb.io/v1beta1", "kind": "IPAddressPool", "metadata": own, "spec": pool},
         {"apiVersion": "metallb.io/v1beta1", "kind": "L2Advertisement", "metadata": own, "spec": {"ipAddressPools": ["many"]}},
@@ -101,6 +104,11 @@ def time_to_act(cluster: Cluster, count: int) -> Row:
     for kind in ("endpointslices", "servicel2statuses.metallb.io"):
         wait_for(lambda: cluster.kubectl("get", kind, "-A", "--no-headers").count("\n") > count, kind, retry=CommandError)  # noqa: B023
     time.sleep(5)  # For kube-proxy.
+
+
+def time_to_act(cluster: Cluster, count: int) -> Row:
+    """Silence a node that has an endpoint of every Service; measure from the first suspicion until the rules are in effect."""
+    add_services(cluster, count)
     *survivors, victim = cluster.nodes
     cut_at = time.time()
     cluster.inject(Loss(100, victim))
