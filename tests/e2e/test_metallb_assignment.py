@@ -318,12 +318,14 @@ async def test_a_new_pool_of_both_families_moves_nobody(user: Installed) -> None
 
 
 @parity(f"{DUAL} When current dualstack pool becomes single-stack, svc should pick another dualstack pool if possible")
-async def test_a_pool_that_loses_a_family_loses_its_services_to_another(user: Installed) -> None:
+async def test_a_pool_that_loses_a_family_loses_only_the_services_that_require_it(user: Installed) -> None:
     await user.pool("a-both", A, SIX)
     await user.pool("b-both", B, "2001:db8:d::/64")
     await user.service(**PREFER)
     await user.has("web", FIRST_A, FIRST_SIX)
     await user.change_pool("a-both", A)
+    await user.has("web", FIRST_A)
+    await user.change("web", ipFamilyPolicy="RequireDualStack")
     await user.has("web", FIRST_B, "2001:db8:d::")
 
 
