@@ -155,6 +155,12 @@ def _port(number: int, seen: Observation, target: Target) -> Finding | None:
     failed = [one for one in outcomes if one is not Outcome.ACCEPTED]
     if not failed:
         return None
+    routed = seen.route is not None and seen.route.path is Path.ROUTED
+    if routed and set(outcomes) == {Outcome.ACCEPTED, Outcome.UNREACHABLE}:
+        text = f"{len(failed)} of {len(outcomes)} connections to port {number} take a path that reports the IP as unreachable"
+        return Finding(
+            "LB100", text, "Check that every router on the way has a route to the IP, and every node one to the endpoints."
+        )
     if Outcome.ACCEPTED in outcomes:
         advice = "Connect to each endpoint from the announcing node. If all answer, look for packet loss on the way."
         return Finding(
@@ -186,7 +192,7 @@ def _port(number: int, seen: Observation, target: Target) -> Finding | None:
     if Outcome.UNREACHABLE in failed:
         return Finding("LB100", f"a router or firewall reports port {number} of {seen.address} as unreachable")
     text = f"port {number} stays silent, so requests or replies are lost"
-    if seen.route is not None and seen.route.path is Path.ROUTED:
+    if routed and seen.route is not None:
         advice = "Probe from the nodes' subnet too. If that works, check the routers and firewalls between, and the node's route back to this machine."
         return Finding("LB102", f"{text} on the path through {seen.route.gateway or seen.route.interface}", advice)
     return Finding("LB102", f"{seen.protocol} is answered, but {text}" if seen.replies else text)

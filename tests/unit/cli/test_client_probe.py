@@ -39,6 +39,7 @@ CASES = {
     "some connections fail": ({"ports": {80: (Outcome.ACCEPTED, Outcome.SILENT)}}, {}, "FAIL LB072"),
     "no route": (ROUTED | {"route": Route(Path.NONE), "ports": {}}, {}, "FAIL LB100"),
     "the router has no route": (ROUTED | {"ports": {80: (Outcome.UNREACHABLE,)}}, {}, "FAIL LB100"),
+    "one of two routers has no route": (ROUTED | {"ports": {80: (Outcome.ACCEPTED, Outcome.UNREACHABLE)}}, {}, "FAIL LB100"),
     "only UDP": ({"ports": {}}, {"ports": {}, "other_ports": ("53/UDP",)}, "WARN"),
     "only UDP, without an endpoint": ({"ports": {}}, {"findings": (Finding("LB069", ""),)}, "FAIL LB069"),
     "routed, without a port": (ROUTED | {"ports": {}}, {"ports": {}}, "UNKNOWN"),
