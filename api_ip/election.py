@@ -20,6 +20,8 @@ PROBE_INTERVAL_S: Final = 0.2
 """The last second of the timeout is spent on probes."""
 OFFER_DELAY_S: Final = 0.1
 """Lets the holder repeat a failed check and withdraw its offer."""
+DEFEND_DELAY_S: Final = 0.05
+"""The winner of two holders announces again after this time, so that the loser's announcement is not the last one."""
 MAX_JITTER_S: Final = 0.15
 STALL_S: Final = 0.5
 """A process that wakes up this late was stalled."""
@@ -76,7 +78,8 @@ class Election:
         self._restart_timeout(now)
         # This node as the holder.
         self._sent: State | None = None
-        self._sent_at = now
+        self._sent_at = self._send_at = now
+        self._defended_at = -inf
         self._resuming_until = now + RESUME_S
 
     def on_check(self, now: float, began: float, *, ready: bool) -> None:
@@ -103,6 +106,8 @@ class Election:
             self.holding, self.reason = False, Reason.OTHER_HOLDER
         if state is State.READY:
             self._ready_holder = mac, now
+            if self.holding and now >= self._defended_at + INTERVAL_S:  # Switches limit the rate of ARP.
+                self._defended_at, self._send_at = now, min(self._send_at, now + DEFEND_DELAY_S)
         # A node that returns from a partition offers the IP too, although another one serves it.
         served = self._ready_holder[0] != mac and now - self._ready_holder[1] < self._timeout_s
         if state is not State.OFFERING or served or self.holding:
@@ -146,11 +151,11 @@ class Election:
             self._sent, self._offered_at, self._resuming_until = None, None, now
         if self.holding:
             state = self._state(now)
-            if state is not self._sent or now >= self._sent_at + INTERVAL_S:
-                self._sent, self._sent_at = state, now
+            if state is not self._sent or now >= self._send_at:
+                self._sent, self._sent_at, self._send_at = state, now, now + INTERVAL_S
                 actions.heartbeat = state
                 actions.announce |= state is State.READY
-            self.wake_at = self._sent_at + INTERVAL_S
+            self.wake_at = self._send_at
         return actions
 
     def _reason_to_claim(self, now: float, actions: Actions) -> Reason | None:

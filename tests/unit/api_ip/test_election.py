@@ -140,6 +140,17 @@ def test_a_check_that_timed_out_during_our_own_stall_is_no_failure(lan):
     assert election.step(lan.now + 1.9).heartbeat is State.READY
 
 
+def test_the_winner_of_two_holders_announces_again_soon_but_not_for_every_frame(lan):
+    election, announced = lan.holder.election, []
+    start = election.wake_at
+    assert election.step(start).announce
+    for tick in range(1, 200):
+        election.on_heartbeat(start + tick / 100, b"\xfe" * 6, State.READY)
+        announced += [tick / 100] * election.step(start + tick / 100).announce
+    assert announced[0] < 0.1
+    assert len(announced) <= 8
+
+
 def test_only_a_few_peers_are_remembered():
     election = Election(b"a", 2.5, 0, 0, bound=False)
     for number in range(100):
