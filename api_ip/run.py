@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import signal
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -21,6 +20,7 @@ from api_ip.lan import Lan
 from api_ip.readiness import ReadinessCheck
 from api_ip.reporting import Reporter
 from api_ip.settings import Settings
+from bootstrap.signals import stop_event
 from config.api_ip import Problem
 from telemetry.log_protocol import Logger
 
@@ -47,11 +47,10 @@ class Daemon:
         """
         check_permission()
         socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0).close()
-        for number in (signal.SIGTERM, signal.SIGINT):
-            asyncio.get_running_loop().add_signal_handler(number, self._stop)
         settings = self._settings
         with closing(await server.start(str(settings.health_address), settings.health_port, self._reporter.status)):
             async with asyncio.TaskGroup() as group:
+                group.create_task(self._stop_on_signal())
                 checks = group.create_task(self._check_forever())
                 while self._exit_at == inf:
                     try:
@@ -62,8 +61,9 @@ class Daemon:
                         await asyncio.sleep(INTERVAL_S)
                 checks.cancel()
 
-    def _stop(self) -> None:
-        self._exit_at = min(self._exit_at, monotonic() + self._settings.timeout_s)
+    async def _stop_on_signal(self) -> None:
+        await stop_event().wait()
+        self._exit_at = monotonic() + self._settings.timeout_s
         self._step_now.set()
 
     async def _check_forever(self) -> None:

@@ -19,7 +19,7 @@ MODULES = {
     "lbctl": ("cli",),
 }
 """Program → its module and default arguments."""
-DAEMONS = {"controller", "speaker", "speaker.spawner"}
+DAEMONS = {"api_ip", "controller", "speaker", "speaker.spawner"}
 """The modules that start with SIGTERM blocked; see bootstrap/signals.py."""
 USAGE = """usage: metallb-py PROGRAM [...]
 
