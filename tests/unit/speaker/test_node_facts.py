@@ -68,7 +68,7 @@ def test_a_site_has_what_the_node_the_links_and_the_secrets_say() -> None:
     addresses = [("Hostname", "a"), ("InternalIP", "192.0.2.5"), ("InternalIP", "nonsense"), ("InternalIP", "2001:db8::5"), ("ExternalIP", "203.0.113.5")]  # fmt: skip
     status = {"addresses": [{"type": kind, "address": text} for kind, text in addresses]}
     known = stores(secret(password=encoded(b"s3cret")), secret("broken", password="*"), secret("tls", "Opaque"), status=status)
-    site = collect(*known, ME, "metallb-system", LINKS)
+    site = collect(*known, ME, "metallb-system", LINKS, frozenset())
     assert (site.node, site.namespace, site.labels, site.links) == (ME, "metallb-system", {"rack": "1"}, LINKS)
     assert site.node_addresses == (ip_address("192.0.2.5"), ip_address("2001:db8::5"))
     assert site.secrets == {"bgp": b"s3cret"}
@@ -76,5 +76,5 @@ def test_a_site_has_what_the_node_the_links_and_the_secrets_say() -> None:
 
 
 def test_without_its_node_object_a_site_still_has_its_links() -> None:
-    site = collect(*stores(), ME, "metallb-system", LINKS)
+    site = collect(*stores(), ME, "metallb-system", LINKS, frozenset())
     assert (site.labels, site.node_addresses, site.secrets, site.links) == ({}, (), {}, LINKS)
