@@ -35,11 +35,13 @@ FEATURE_CHECKS: Final = {
 }
 RESULTS_VARIABLE: Final = "METALLB_GUEST_RESULTS"
 """Set inside the guest: the file to which it appends one line of JSON for each test phase."""
-BOOT_TIMEOUT_S: Final = 180
+BOOT_TIMEOUT_S: Final = 300
 TIMEOUT_S: Final = 1500
 """For all tests of a guest together."""
-ACCELERATORS: Final = {"kvm": "host", "tcg": "Nehalem,+rdrand"}
-"""QEMU's accelerators in the order in which they are tried, each with its CPU model."""
+CHEAPER_EMULATION: Final = "mitigations=off cryptomgr.notests norandmaps init_on_alloc=0 transparent_hugepage=never apparmor=0"
+"""Kernel parameters that spare the guest work on which no test depends."""
+ACCELERATORS: Final = ("-accel kvm -cpu host", "-accel tcg -cpu Nehalem,+rdrand -icount shift=0")
+"""They are tried in this order. While an emulated guest computes, its clock counts instructions, so a busy host fires no timeout."""
 
 
 @functools.cache
@@ -63,11 +65,11 @@ def run_guest(command: list[str], shared: Path, cwd: Path) -> None:
 
     qemu = ["setpriv", "--pdeathsig=KILL", guest_image.QEMU, "-nodefaults", "-no-reboot", "-display", "none", "-m", "2G"]
     qemu += ["-kernel", image / "vmlinuz", "-initrd", shared / "initramfs", "-serial", "stdio"]
-    qemu += ["-append", "console=ttyS0 quiet panic=-1 mitigations=off no_timer_check cryptomgr.notests norandmaps"]
+    qemu += ["-append", f"console=ttyS0 quiet panic=-1 no_timer_check {CHEAPER_EMULATION}"]
     for tag, path, read_only in (("root", "/", "on"), ("modules", image / "lib/modules", "on"), ("shared", shared, "off")):
         qemu += ["-virtfs", f"local,mount_tag={tag},path={path},readonly={read_only},security_model=none,multidevs=remap"]
-    for accelerator, cpu in ACCELERATORS.items():
-        if _boots([*qemu, "-accel", accelerator, "-cpu", cpu], shared):
+    for accelerator in ACCELERATORS:
+        if _boots([*qemu, *accelerator.split()], shared):
             return
     console = " ".join((shared / "console").read_text(errors="replace").split())
     raise PrerequisiteError(f"the guest kernel did not boot: {console[:500] or 'QEMU printed nothing'}")
@@ -133,7 +135,7 @@ class GuestTest(pytest.Item):
         if any("ipvs" in marker.args for item in tests for marker in item.iter_markers("kernel")):
             with contextlib.suppress(PrerequisiteError):  # The guest cannot download kube-proxy.
                 binaries.install()
-        command = [f"{RESULTS_VARIABLE}=/run/shared/results", "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1", sys.executable]
+        command = [f"{RESULTS_VARIABLE}=/run/shared/results", "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1", "GOGC=400", sys.executable]
         command += ["-m", "pytest", "-p", "pytest_asyncio.plugin", "-p", "pytest_timeout", "--color=no", "--durations=10"]
         run_guest([*command, *(item.nodeid for item in tests)], shared, self.config.rootpath)
 
