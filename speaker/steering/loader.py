@@ -99,6 +99,8 @@ class Loader:
 
     async def _load(self, wanted: Mapping[IPAddress, Policy]) -> None:
         forwarder, tracking, watched = self._forwarder, self._tracking, self._watched
+        if wanted == tracking.wanted == forwarder.loaded and watched == self._watching and not forwarder.inherited:
+            return
         recorded, policies = tracking.to_record(wanted), tracking.loadable(wanted, forwarder.loaded, forwarder.fresh)
         if forwarder.inherited and policies != wanted:  # The previous speaker's routes are unknown, so all of them stay.
             if recorded != tracking.recorded:

@@ -9,7 +9,7 @@ import struct
 from collections.abc import Iterable
 from typing import Final
 
-from speaker.steering.ruleset import NAME, Kind
+from speaker.steering.ruleset import Kind
 
 _NETLINK_NETFILTER: Final = 12
 _NFT_MSG_GETSETELEM: Final = 0xA0D
@@ -26,7 +26,7 @@ def contains(kind: Kind, name: str, numbers: Iterable[int]) -> set[int]:
     elements = _attribute(_VALUE, bytes(4))
     for outer in (_KEY, _ELEMENT, _ELEMENTS):
         elements = _attribute(outer | _NLA_F_NESTED, elements)
-    body = _attribute(_TABLE, f"{NAME}\0".encode()) + _attribute(_SET, f"{name}\0".encode()) + elements
+    body = _attribute(_TABLE, f"{kind.name}\0".encode()) + _attribute(_SET, f"{name}\0".encode()) + elements
     header = struct.pack("=IHH8xB3x", 20 + len(body), _NFT_MSG_GETSETELEM, _NLM_F_REQUEST, _FAMILIES[kind.family])
     request, found = header + body[:-4], set()
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, _NETLINK_NETFILTER) as netlink:

@@ -20,6 +20,8 @@ class Tracking:
     def __init__(self) -> None:
         self.recorded: Mapping[IPAddress, Policy] = {}
         """The IPs whose connections the rules record."""
+        self.wanted: Mapping[IPAddress, Policy] = {}
+        """What has_loaded() was last told."""
         self._tracked: Mapping[IPAddress, Policy] = {}
         self._known: dict[IPAddress, int] = {}
         self._reading: dict[IPAddress, int] = {}
@@ -45,7 +47,7 @@ class Tracking:
         tracked = {ip: one for ip, one in wanted.items() if one.tracks}
         self._known = {ip: self._valid(self._known, ip, one) for ip, one in tracked.items()}
         self._reading = {ip: self._valid(self._reading, ip, one) for ip, one in tracked.items()}
-        self.recorded, self._tracked = self.to_record(wanted), tracked
+        self.recorded, self.wanted, self._tracked = self.to_record(wanted), wanted, tracked
 
     def begin_reading(self) -> Mapping[IPAddress, int]:
         """Return the buckets whose connections are to be read from conntrack."""
