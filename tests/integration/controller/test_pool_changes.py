@@ -146,7 +146,7 @@ async def test_pruned_pools_that_return_one_by_one_after_a_restart_bring_their_i
     pending = dict.fromkeys(HELD, "")
     async with a_cluster(tmp_path) as cluster:
         await served(cluster)
-        async with cluster.controlled(FAST_LEASE):
+        async with cluster.controlled(FAST_LEASE, "--lease-duration=1h"):  # A new term without pools releases no IP.
             assert await held(cluster, "a", "b") == HELD
             await delete(cluster, "a", "b")
             assert await held(cluster) == pending
