@@ -20,7 +20,7 @@ def findings(facts: Facts, addresses: Collection[IPAddress]) -> Iterator[Finding
     for (name, gateway, problem), nodes in _grouped(facts, addresses, "problems", "gateway", "problem"):
         yield Finding("LB131", f"replies for L2Advertisement {name} do not go through {gateway} on {nodes}: {problem}")
     for (name, interface, other), nodes in _grouped(facts, addresses, "asymmetric", "interface", "leaves_by"):
-        command = f"kubectl annotate --overwrite l2advertisement -n {facts.lb_namespace} {name} {GATEWAY}=ROUTER_IP"
+        command = f"kubectl annotate --overwrite l2advertisements.metallb.io -n {facts.lb_namespace} {name} {GATEWAY}=ROUTER_IP"
         yield Finding(
             "LB130",
             f"requests for L2Advertisement {name} arrive on {interface} of {nodes}, but replies to remote clients would leave by {other}",
