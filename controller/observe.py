@@ -327,8 +327,8 @@ def quota(namespace: objects.Namespace) -> int | None:
         raise TextError(f"annotation {MAX_ADDRESSES}: {problem.message}", problem.remedy) from None
 
 
-def pool_fingerprint(raw: objects.RawObject) -> object:
-    """Return the part of a pool that the configuration reads, including our annotations, which do not change its generation."""
+def annotated_fingerprint(raw: objects.RawObject) -> object:
+    """Return what is read of a pool or an L2Advertisement, including our annotations, which do not change its generation."""
     return generation_fingerprint(raw), _our_annotations(raw)
 
 

@@ -209,7 +209,7 @@ def _tasks(
         client,
         IP_ADDRESS_POOLS,
         stores.pools,
-        fingerprint=observe.pool_fingerprint,
+        fingerprint=observe.annotated_fingerprint,
         namespace=own,
         follows_crd=True,
         **consistent,
@@ -225,7 +225,7 @@ def _tasks(
         **consistent,
     )
     l2_advertisements = Reflector(
-        client, L2_ADVERTISEMENTS, stores.l2_advertisements, fingerprint=generation_fingerprint, namespace=own, **usual
+        client, L2_ADVERTISEMENTS, stores.l2_advertisements, fingerprint=observe.annotated_fingerprint, namespace=own, **usual
     )
     for kind, store in stores.validated.items():
         resource = resource_of(kind)

@@ -1,5 +1,7 @@
 """A pool in a VLAN of its own, on real Kubernetes. See service_vlan.py."""
 
+import re
+
 import pytest
 
 from lab.clients.kubectl import CommandError
@@ -42,7 +44,7 @@ def test_the_annotation_lets_remote_clients_in_through_a_planned_move_and_leaves
             cluster.lbctl("maintenance", "stop", first)
             vlan_owner(cluster, ip, other_than=interim)
             assert not held.broken()
-        assert "LB13" not in cluster.lbctl("explain", "svc/dmz").stdout
+        wait_for(lambda: not re.search("LB13|LB009", cluster.lbctl("explain", "svc/dmz").stdout), "the warnings to go")
         annotate(cluster, None)
         wait_for(lambda: routing(cluster) == before, "the rules and routes to go")
 

@@ -73,7 +73,7 @@ class Controller:
         stores = self.stores
         kinds: list[tuple[Any, Any, Any, str | None]] = [
             (observe.REDUCED_SERVICES, stores.services, observe.service_fingerprint, None),
-            (IP_ADDRESS_POOLS, stores.pools, observe.pool_fingerprint, OWN),
+            (IP_ADDRESS_POOLS, stores.pools, observe.annotated_fingerprint, OWN),
             (L2_ADVERTISEMENTS, stores.l2_advertisements, generation_fingerprint, OWN),
             (NAMESPACES, stores.namespaces, observe.namespace_fingerprint, None),
         ]
