@@ -18,7 +18,7 @@ from speaker.return_path.paths import Path
 from speaker.settings import ReturnPathNumbers
 from speaker.steering.ruleset import Kind, Ruleset
 
-KIND: Final = Kind("inet", port=17475, lease_s=10, hook="type filter hook prerouting priority -310", name="metallb-py-replies")
+KIND: Final = Kind("inet", port=17476, lease_s=10, hook="type filter hook prerouting priority -310", name="metallb-py-replies")
 """The lease only reveals that the table was deleted. The rules stay valid without a speaker."""
 
 _MASK, _OURS, _HAIRPIN = 0x7F, 0x40, 0x01
