@@ -80,6 +80,10 @@ speaker:
     enabled: true
   steeringProbes:
     enabled: true
+  returnPath:
+    markShift: 0
+    priority: 4700
+    table: 4700
   excludeInterfaces:
     enabled: true
   ignoreExcludeLB: false

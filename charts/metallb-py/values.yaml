@@ -139,6 +139,13 @@ speaker:
   steeringProbes:
     # -- Traffic steering tests the network with one frame a minute from a foreign source IP. Without the probes it assumes that the network is fit.
     enabled: true
+  returnPath:
+    # -- Lowest of the 7 mark bits for replies through an L2Advertisement's gateway.
+    markShift: 0
+    # -- First of the 4 routing rule priorities for those replies.
+    priority: 4700
+    # -- First of the 16 routing tables for those replies.
+    table: 4700
   excludeInterfaces:
     # -- Do not announce on CNI and other virtual interfaces.
     enabled: true

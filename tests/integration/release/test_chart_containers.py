@@ -43,6 +43,7 @@ def test_the_daemons_accept_the_flags_and_variables_of_the_values() -> None:
         controller: {extraArgs: [--lease-duration, 30s], extraEnv: [{name: A, value: 1}, {name: B, value: false}], replicas: 2}
         speaker:
           gratuitousARPInterval: 60
+          returnPath: {markShift: 8, priority: 300, table: 900}
           memberlist: {profile: subsecond}
           extraArgs: [--log-level=debug]
           extraEnv: [{name: C, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}]

@@ -56,6 +56,15 @@ spec:
         {{- if not $values.steeringProbes.enabled }}
         - --disable-steering-probes
         {{- end }}
+        {{- if ne (int $values.returnPath.markShift) 0 }}
+        - --return-path-mark-shift={{ int $values.returnPath.markShift }}
+        {{- end }}
+        {{- if ne (int $values.returnPath.priority) 4700 }}
+        - --return-path-priority={{ int $values.returnPath.priority }}
+        {{- end }}
+        {{- if ne (int $values.returnPath.table) 4700 }}
+        - --return-path-table={{ int $values.returnPath.table }}
+        {{- end }}
         {{- if not $values.standIn.enabled }}
         - --disable-stand-in
         {{- end }}
