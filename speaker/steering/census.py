@@ -26,6 +26,12 @@ class Query(msgspec.Struct, frozen=True, tag_field="kind", tag="lb.metallb-py.io
     node: NodeName
     addresses: tuple[str, ...] = ()
     joining: bool = False
+    buckets: dict[str, str] = {}
+    """In hexadecimal, the buckets that its rules cover, unless they cover all. It may not have seen the latest move yet."""
+
+    def masks(self) -> dict[IPAddress, int]:
+        """Return the buckets of each IP that the sender's rules cover."""
+        return {ip_address(ip): int(self.buckets[ip], 16) & ALL if ip in self.buckets else ALL for ip in self.addresses}
 
 
 class Answer(msgspec.Struct, frozen=True, tag_field="kind", tag="lb.metallb-py.io/connections/v1"):
@@ -51,7 +57,7 @@ def decode(payload: bytes) -> Query | Answer | None:
     """Return the message; None for one of another kind, or a malformed one."""
     try:
         message: Query | Answer = _DECODER.decode(payload)
-        for ip in message.addresses if isinstance(message, Query) else (*message.connections, *message.masks()):
+        for ip in message.masks() if isinstance(message, Query) else (*message.connections, *message.masks()):
             ip_address(ip)
     except (msgspec.DecodeError, ValueError):
         return None
@@ -148,7 +154,10 @@ class Census:
                 holders.remove(self._me, now)
 
     def _query(self, about: Mapping[NodeName, Iterable[IPAddress]], *, joining: bool) -> None:
-        self.outbox += [(node, Query(self._me, tuple(sorted(map(str, about[node]))), joining)) for node in sorted(about)]
+        for node in sorted(about):
+            loaded = {} if joining else {ip: self._holders[ip].buckets_of(self._me) for ip in about[node]}
+            buckets = {str(ip): f"{mask:x}" for ip, mask in loaded.items() if mask != ALL}
+            self.outbox.append((node, Query(self._me, tuple(sorted(map(str, about[node]))), joining, buckets)))
 
     def _has_news(self, address: IPAddress) -> bool:
         """Return whether this node has connections that drain, or has just lost the last."""

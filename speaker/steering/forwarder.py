@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Container, Iterable, Mapping
-from ipaddress import ip_address
 from typing import Final
 
 from msgspec.structs import replace
@@ -142,9 +141,9 @@ class Forwarder:
         if message.node not in self._hosts.members or not self._planned or self.inherited:
             self.early.append(message)
         elif self.enabled:
-            asked = {ip_address(one) for one in message.addresses}
-            for address in () if message.joining else asked & self.holders.keys():
-                self.holders[address].joining &= ~self.holders[address].held_by(message.node)
+            asked = message.masks()
+            for address in () if message.joining else asked.keys() & self.holders.keys():
+                self.holders[address].joining &= ~(self.holders[address].held_by(message.node) & asked[address])
             self.census.answer(message.node, {ip: self._winners.get(ip) == self._me for ip in asked})
 
     def _on_answer(self, message: Answer, now: float) -> None:
