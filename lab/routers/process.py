@@ -10,6 +10,7 @@ import contextlib
 import signal
 import socket
 import subprocess
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -223,7 +224,17 @@ class GoBgp(Daemon):
     def query(self, command: str) -> str:
         """What gobgp prints."""
         words = ["gobgp", "--target", f"unix://{self.folder / 'gobgpd.sock'}", *command.split()]
-        return _run(words)
+        deadline = time.monotonic() + START_S
+        while True:
+            try:
+                return _run(words)
+            except RouterError as error:  # gobgp allows one second to connect, which a busy machine exceeds.
+                if "deadline exceeded" not in str(error) or not self._listens() or time.monotonic() > deadline:
+                    raise
+
+    def _listens(self) -> bool:
+        with socket.socket(socket.AF_UNIX) as probe:
+            return probe.connect_ex(str(self.folder / "gobgpd.sock")) == 0
 
     def routes(self) -> Routes:
         """See Daemon."""

@@ -224,12 +224,15 @@ class Matrix:
 
     async def has(self, way: str, kind: Kind, next_hops: Mapping[str, str]) -> dict[str, ReceivedRoute]:
         """Wait until a router has exactly these routes from a session, prefix → next hop; what it says of them."""
+        heard: dict[str, ReceivedRoute] = {}
 
         def so() -> bool:
-            return {prefix: one.next_hop for prefix, one in self.heard(way, kind).items()} == next_hops
+            nonlocal heard
+            heard = self.heard(way, kind)
+            return {prefix: one.next_hop for prefix, one in heard.items()} == next_hops
 
         await self.speaker.us.until(so, f"{kind} has {next_hops} by {way}")
-        return self.heard(way, kind)
+        return heard
 
 
 @contextmanager
