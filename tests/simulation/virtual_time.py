@@ -67,7 +67,7 @@ class _Counted(Coroutine[Any, Any, R]):
 
 
 TURNS_MAX = 100_000
-TURNS_EARLY = 1000
+TURNS_EARLY = 50
 """asyncio runs a timer up to a nanosecond early. Whoever then sets it again must see the time pass."""
 
 
