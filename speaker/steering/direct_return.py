@@ -12,7 +12,7 @@ from prometheus_client import Gauge
 from config.model import IPAddress, NodeName, ServiceKey
 from speaker.decide import shares
 from speaker.decide.buckets import BUCKETS
-from speaker.decide.plan import NAMED_MAX, Plan
+from speaker.decide.plan import NAMED_MAX, Plan, decide
 from speaker.decide.shares import NO_RETURN_ROUTE, Shares
 from speaker.decide.world import Service, World
 
@@ -29,7 +29,8 @@ class DirectReturn:
         self._is_ready = is_ready
         self.warn = warn
         self._gauge = gauge
-        self._services: Mapping[ServiceKey, Service] = {}
+        self._world = World(NodeName(""))
+        self._divided: dict[tuple[ServiceKey, NodeName], tuple[str, Mapping[IPAddress, Shares]]] = {}
         self._annotated: list[Service] = []
         self._obstacles: dict[ServiceKey, str] = {}
         self._warned: dict[ServiceKey, str] = {}
@@ -38,9 +39,10 @@ class DirectReturn:
 
     def sync(self, world: World) -> None:
         """Follow the world and the plan."""
-        if world.services is not self._services:
-            self._services = world.services
+        if world.services is not self._world.services:
             self._annotated = [one for one in world.services.values() if one.direct_return]
+        if world is not self._world:
+            self._world, self._divided = world, {}
         found: dict[IPAddress, Shares] = {}
         obstacles, announced = dict[ServiceKey, str](), set[ServiceKey]()
         for service in () if world.join_wait else self._annotated:
@@ -49,24 +51,33 @@ class DirectReturn:
                 continue
             if decision.announce is not None:
                 announced.add(service.key)
-            if why := shares.obstacle(service, decision.winner, world):
+            why, by_ip = self._divide(service, decision.winner)
+            if why:
                 obstacles[service.key] = why
                 continue
             waiting = world.me in service.weights and not self._is_ready(service)
-            found |= {
-                ip: replace(shares.shares(service, ip, decision.winner, world), waiting=waiting) for ip in service.addresses
-            }
+            found |= {ip: replace(one, waiting=True) for ip, one in by_ip.items()} if waiting else by_ip
         if found != self.shares:
             self.shares = found
         self._obstacles = obstacles
         self._report(announced)
+
+    def _divide(self, service: Service, winner: NodeName) -> tuple[str, Mapping[IPAddress, Shares]]:
+        """Return a Service's obstacle, or else the shares of its IPs. All batches of one snapshot reuse the result."""
+        world, key = self._world, (service.key, winner)
+        if key not in self._divided:
+            if winner not in world.cluster.health:  # It is lost, and a later batch replaces it. The shares must not lapse.
+                winner = decide(service, world).winner or winner
+            why = shares.obstacle(service, winner, world)
+            self._divided[key] = why, {} if why else {ip: shares.shares(service, ip, winner, world) for ip in service.addresses}
+        return self._divided[key]
 
     def _report(self, announced: set[ServiceKey]) -> None:
         """Only the announcing node writes Events and exports the shares."""
         before, self._warned = self._warned, {key: why for key, why in self._obstacles.items() if key in announced}
         for key, why in self._warned.items() - before.items():
             self.warn(key, "DirectServerReturnUnavailable", f"One node serves all connections: {why}")
-        shared = [(key, ip) for key in announced - self._obstacles.keys() for ip in self._services[key].addresses]
+        shared = [(key, ip) for key in announced - self._obstacles.keys() for ip in self._world.services[key].addresses]
         unrouted = {
             (key, ip, node) for key, ip in shared for node, why in self.shares[ip].left_out.items() if why == NO_RETURN_ROUTE
         }

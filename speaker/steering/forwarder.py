@@ -62,8 +62,8 @@ class Forwarder:
         self._me, self._world, self._plan = world.me, world, plan
         self._hosts = Presence()
         self._begun: Mapping[IPAddress, Policy] = {}
-        self._unserved: set[IPAddress] = set()
-        """The held IPs whose previous owner has failed."""
+        self._unserved: dict[IPAddress, set[Policy | None]] = {}
+        """The held IPs whose previous owner has failed, each with the policies that were planned since."""
         self._orphaned: set[IPAddress] = set()
         self._winners: dict[IPAddress, NodeName] = {}
         self._shares: Mapping[IPAddress, Shares] = {}
@@ -101,7 +101,7 @@ class Forwarder:
                 seen = self._planned if before is None else before.winner != self._me
                 (taken if seen else unseen).extend(after.announce.addresses)
                 if before is not None and before.winner is not None and seen:
-                    self._unserved.update(ip for ip in after.addresses if self._fault(before.winner, ip))
+                    self._unserved |= {ip: set() for ip in after.addresses if self._fault(before.winner, ip)}
         if shares is not self._shares or shares.keys() - self.holders.keys():
             self._share(shares, now)
         self._guess(unseen, now)
@@ -194,8 +194,11 @@ class Forwarder:
         waiting = self.census.asking or (self.inherited and not self._planned)
         self.policies = None if waiting else {ip: found for ip, one in self.holders.items() if (found := self._policy(ip, one))}
         self.census.take(self._is_loaded, now)
+        if self.policies is not None:
+            for address, planned in self._unserved.items():
+                planned.add(self.policies.get(address))
         self.held = {ip: until for ip, until in self.held.items() if until > now and not self._may_announce(ip)}
-        self._unserved &= self.held.keys()
+        self._unserved = {ip: planned for ip, planned in self._unserved.items() if ip in self.held}
 
     def wake_at(self) -> float | None:
         """Return when step() is due next."""
@@ -317,9 +320,8 @@ class Forwarder:
         return self.policies is not None and self.policies.get(address) == self.loaded.get(address)
 
     def _may_announce(self, address: IPAddress) -> bool:
-        """While another node serves an IP, there is time to wait for all of its buckets."""
-        begun = self.policies is not None and self.policies.get(address) == self._begun.get(address)
-        return self._is_loaded(address) or (begun and address in self._unserved)
+        """While another node serves an IP, there is time to wait for all of its buckets, and for the latest policy."""
+        return self._is_loaded(address) or self._begun.get(address) in self._unserved.get(address, ())
 
     def _lasts(self, node: NodeName, one: Draining, address: IPAddress, now: float) -> bool:
         fault = "" if node == self._me or self._hosts.cut_off else self._fault(node, address)

@@ -74,7 +74,9 @@ class Holders:
     def assign(self, assignment: Assignment, now: float) -> None:
         """Give buckets to their new holders."""
         for node, buckets in assignment.items():
-            self.joining &= ~buckets | self.held_by(node)
+            if not (moved := buckets & ~self.held_by(node)):
+                continue
+            self.joining &= ~moved
             if node != self._me:
                 self.joining |= buckets & ~self.buckets_of(node)
             losers = {ring[0] for ring, held in self.rings.items() if held & buckets} - {node}

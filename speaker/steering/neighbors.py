@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import partial
 
-from config.model import IPAddress, NodeName, Pool, PoolName
+from config.model import IPAddress, NodeName, PoolName
 from speaker.decide.evidence import covers
 from speaker.decide.health import NodeHealth, Steers
 from speaker.decide.plan import Decision
@@ -26,7 +26,7 @@ class Neighbors:
         self._last_health: dict[NodeName, NodeHealth] = {}
         self._policies: dict[tuple[object, ...], Policy | None] = {}
         self._announcing: dict[PoolName | None, list[Link]] = {}
-        self._pools: dict[IPAddress, Pool | None] = {}
+        self._links: dict[IPAddress, list[Link]] = {}
         self._probed = Results()
 
     def update(self, world: World) -> None:
@@ -35,20 +35,24 @@ class Neighbors:
         if world.cluster is not before.cluster or world.links is not before.links:
             kept = {node: one for node, one in self._last_health.items() if node in world.cluster.nodes}
             self._last_health, self._policies = kept | dict(world.cluster.health), {}
-            self._announcing = {}
-        if world.cluster.config is not before.cluster.config or len(self._pools) > 2 * len(world.services):
-            self._pools = {}
+        same_links = world.links is before.links and world.cluster.config is before.cluster.config
+        if not same_links or world.cluster.nodes is not before.cluster.nodes or len(self._links) > 2 * len(world.services):
+            self._announcing, self._links = {}, {}
 
     def probed(self, results: Results) -> set[NodeName]:
         """Follow the steering probes; return the nodes that they have newly found on a link."""
-        before, self._probed, self._policies = self._probed, results, {}
+        before, self._probed = self._probed, results
+        self._policies, self._links = {}, {}
         return {node for key, macs in results.macs.items() for node in macs if node not in before.macs.get(key, ())}
 
     def links(self, address: IPAddress) -> list[Link]:
         """Return the interfaces that announce an IP, and on which its packets can be forwarded."""
-        if address not in self._pools:
-            self._pools[address] = self._world.cluster.config.pool_of((address,))
-        pool, probed = self._pools[address], self._probed
+        if address not in self._links:
+            self._links[address] = self._find_links(address)
+        return self._links[address]
+
+    def _find_links(self, address: IPAddress) -> list[Link]:
+        pool, probed = self._world.cluster.config.pool_of((address,)), self._probed
         name = None if pool is None else pool.name
         if name not in self._announcing:
             self._announcing[name] = routes.announcing_links(pool, self._world)

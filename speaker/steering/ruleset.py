@@ -71,6 +71,12 @@ def script(kind: Kind, listing: str, ruleset: Ruleset, *, partial: bool = False)
     return "\n".join((*lines, f"list set {kind} lease", ""))
 
 
+def outline(ruleset: Ruleset) -> str:
+    """Return the lines of a listing that name the chains, sets and maps of a table with this content."""
+    names = {"chain": [*ruleset.chains, "lease"], "set": [*ruleset.sets, "lease"], "map": [*ruleset.maps]}
+    return "".join(f"\t{what} {name} {{\n" for what, some in names.items() for name in some) if ruleset.chains else ""
+
+
 def edit(kind: Kind, name: str, declaration: str, elements: Collection[object], verbs: Iterable[str]) -> str:
     """Return a transaction that adds or deletes elements. It declares the set, because its last command keeps nft from reading that."""
     lines = [f"{verb} element {kind} {name} {literal(elements)}" for verb in verbs]

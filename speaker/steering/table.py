@@ -32,7 +32,8 @@ class Table:
 
     def __init__(self, kind: Kind) -> None:
         self.loaded = False
-        self._absent = False
+        self._expected: str | None = None
+        """What a listing should show, if that is known. It saves a failover one run of nft."""
         self._kind = kind
         self._sets: Mapping[str, str] = {}
         self._lists_family = kind.family == "netdev"
@@ -41,7 +42,7 @@ class Table:
 
     async def check(self, rules: Ruleset) -> None:
         """Let the kernel verify rules without committing them, and send a datagram as for the lease."""
-        self._absent = not await self._apply(rules, "--check")
+        self._expected = await self._apply(rules, "--check")
         if self._socket is None:
             self._socket = self._bind()
         self._send(b"")
@@ -49,8 +50,11 @@ class Table:
     async def load(self, rules: Ruleset, *, partial: bool = False) -> None:
         """Replace the table's content; no rules remove the table. If `partial`, other chains and sets stay."""
         async with self._writing:
+            if self._expected and not rules.chains:  # Removing the table needs its handle.
+                self._expected = None
             await self._apply(rules, partial=partial)
-            self.loaded, self._absent, self._sets = bool(rules.chains), not rules.chains, rules.sets
+            self.loaded, self._sets = bool(rules.chains), rules.sets
+            self._expected = None if partial else ruleset.outline(rules)
         if not self.renew() and not self.renew():  # The first may find a datagram from before.
             raise OSError(f"the table {self._kind} does not get the datagrams that renew it")
 
@@ -97,10 +101,11 @@ class Table:
         self._socket, self.loaded = None, False
 
     async def _apply(self, rules: Ruleset, *options: str, partial: bool = False) -> str:
-        """Run the transaction, and once more if nft rejects it. Return the listing from before."""
+        """Run the transaction, and once more with a new listing if nft rejects it. Return the listing from before."""
 
         async def attempt() -> str:
-            listing, self._absent = "" if self._absent else await self.listing(), False
+            expected, self._expected = self._expected, None
+            listing = await self.listing() if expected is None else expected
             if script := ruleset.script(self._kind, listing, rules, partial=partial):
                 await self._run(*options, "--file=-", script=script)
             return listing

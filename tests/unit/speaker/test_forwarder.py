@@ -83,6 +83,24 @@ def test_an_ip_is_held_until_its_rules_are_loaded_but_not_for_ever() -> None:
     assert not stuck.forwarder.held
 
 
+@pytest.mark.parametrize("failed", [False, True])
+def test_a_failover_does_not_wait_for_a_policy_that_changed_while_its_rules_were_loading(*, failed: bool) -> None:
+    node = Node(SECOND)
+    node.elect(*IPS)
+    node.hosts = Presence(members={THIRD} if failed else {FIRST, THIRD})
+    node.elect(SECOND, THIRD)
+    node.hears(Answer(FIRST, {}, {str(VIP): f"{ALL:x}"}))
+    node.forwarder.step(node.hosts, node.now)
+    loading = node.forwarder.policies
+    node.hears(Answer(THIRD, {}, {str(VIP): f"{ALL:x}"}))
+    node.forwarder.step(node.hosts, node.now)
+    assert node.forwarder.policies != loading
+    assert VIP in node.forwarder.held
+    node.forwarder.has_loaded(loading, node.now, planned=loading)
+    node.forwarder.step(node.hosts, node.now)
+    assert (VIP in node.forwarder.held) != failed
+
+
 def test_a_node_that_never_had_the_ip_makes_no_rules_and_sleeps() -> None:
     node = after_a_move(THIRD)
     assert (node.step(), node.forwarder.wake_at(), node.forwarder.census.outbox) == ([], None, [])

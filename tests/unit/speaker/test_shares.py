@@ -8,12 +8,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
+from prometheus_client import Gauge
 
 from speaker.decide import buckets, shares
 from speaker.decide.buckets import ALL, BUCKETS
 from speaker.decide.evidence import EVERY_RANGE, Evidence
 from speaker.decide.health import Check, Fault, NodeHealth, Rules, Steers
+from speaker.decide.plan import Plan, decide
 from speaker.decide.world import Service, TrafficPolicy, World
+from speaker.steering.direct_return import DirectReturn
 from tests.builders_speaker import VIP, a_service, a_world
 
 SERVICE = replace(
@@ -125,3 +128,14 @@ def test_nodes_without_an_address_share_an_ip_if_they_have_found_peers() -> None
 
 def test_beside_metallb_one_node_serves() -> None:
     assert "MetalLB" in shares.obstacle(SERVICE, "a", a_world("a b c", SERVICE))
+
+
+def test_the_survivors_share_an_ip_even_before_its_lost_owner_is_replaced() -> None:
+    before, plan = world(), Plan()
+    plan.adopt(decision := decide(SERVICE, before))
+    direct = DirectReturn(plan, lambda _: True, lambda *_: None, Gauge("share", "", ("service", "ip", "node"), registry=None))
+    direct.sync(before)
+    assert direct.shares[VIP].weights.keys() == {"a", "b", "c"}
+    survivors = frozenset(decision.ranking[1:])
+    direct.sync(replace(before, cluster=replace(before.cluster, members=survivors, health=dict.fromkeys(survivors, HEALTHY))))
+    assert direct.shares[VIP].weights.keys() == survivors
