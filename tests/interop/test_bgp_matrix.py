@@ -226,7 +226,7 @@ async def test_what_routers_announce_changes_nothing_on_a_node(matrix: Matrix) -
         await brings(matrix, Kind.FRR, way)
         ours, _ = ends(way, Kind.FRR)
         asked = f"show bgp ipv{4 if way == 'four' else 6} unicast neighbors {ours} advertised-routes json"
-        assert prefix in json.loads(matrix.routers[Kind.FRR].query(asked))["advertisedRoutes"]
+        await matrix.speaker.us.until(lambda: prefix in matrix.routers[Kind.FRR].query(asked), f"FRR announces {prefix}")  # noqa: B023
         assert run("ip", "-n", US, "-4" if way == "four" else "-6", "route", "show", prefix) == ""
 
 
