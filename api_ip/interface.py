@@ -16,6 +16,8 @@ from speaker.layer2.host.addresses import (
     API_IP_METRIC,
     IFA_LOCAL,
     IFA_RT_PRIORITY,
+    NLM_F_CREATE,
+    NLM_F_REPLACE,
     RTM_DELADDR,
     RTM_GETADDR,
     RTM_NEWADDR,
@@ -26,7 +28,7 @@ from speaker.layer2.host.addresses import (
 )
 
 # linux/rtnetlink.h, linux/if_addr.h, linux/if_link.h, linux/if.h and linux/if_arp.h.
-_RTM_GETLINK, _NLM_F_REPLACE, _NLM_F_CREATE = 18, 0x100, 0x400
+_RTM_GETLINK = 18
 _IFA_CACHEINFO, _IFA_FLAGS, _IFA_F_NODAD, _IFA_F_NOPREFIXROUTE = 6, 8, 0x2, 0x200
 _IFF_RUNNING, _IFF_NOARP, _ARPHRD_ETHER = 0x40, 0x80, 1
 _IFINFOMSG: Final = struct.Struct("=xxHiI4x")
@@ -82,7 +84,7 @@ class Interface:
             + attribute(_IFA_FLAGS, struct.pack("=I", flags))
             + attribute(IFA_RT_PRIORITY, API_IP_METRIC)
         )
-        netlink.request(socket.NETLINK_ROUTE, RTM_NEWADDR, message, _NLM_F_CREATE | _NLM_F_REPLACE)
+        netlink.request(socket.NETLINK_ROUTE, RTM_NEWADDR, message, NLM_F_CREATE | NLM_F_REPLACE)
 
     def unbind(self) -> None:
         """Remove the IP, unless it is gone already."""

@@ -10,9 +10,9 @@ from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from typing import Final
 
-from speaker.layer2.host.addresses import ask, attribute, dump, read_attributes
+from speaker.layer2.host.addresses import NLM_F_CREATE, ask, attribute, dump, read_attributes
 from speaker.layer2.host.gateways import RTA_GATEWAY, RTA_OIF, RTM_DELROUTE, RTM_GETROUTE, RTM_NEWROUTE
-from speaker.layer2.host.neighbors import FAMILY, NLM_F_CREATE
+from speaker.layer2.host.neighbors import FAMILY
 from speaker.layer2.host.return_route import RTA_DST
 from speaker.return_path.rules import Action, Route, Rule
 

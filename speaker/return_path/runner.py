@@ -18,6 +18,7 @@ from speaker.settings import ReturnPathNumbers
 
 INTERVAL_S: Final = 1.0
 """How soon a rule that another program has deleted comes back."""
+RETRY_S: Final = 4.0
 REPLY_S: Final = 0.1
 SILENT_ROUNDS: Final = 4
 """After this many rounds without its MAC address, a gateway counts as dead."""
@@ -56,7 +57,7 @@ class ReturnPaths:
             if changed or number % ASYMMETRY_ROUNDS == 0:
                 with suppress(OSError):
                     self._asymmetric = await asymmetry.find(world)
-            await asyncio.sleep(INTERVAL_S * (SILENT_ROUNDS if error else 1))
+            await asyncio.sleep(RETRY_S if error else INTERVAL_S)
 
     async def _apply(self) -> str:
         """Run one round; return the error."""

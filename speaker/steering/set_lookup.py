@@ -9,11 +9,11 @@ import struct
 from collections.abc import Iterable
 from typing import Final
 
+from speaker.layer2.host.addresses import NLM_F_REQUEST, attribute
 from speaker.steering.ruleset import Kind
 
 _NETLINK_NETFILTER: Final = 12
 _NFT_MSG_GETSETELEM: Final = 0xA0D
-_NLM_F_REQUEST: Final = 1
 _NLMSG_ERROR: Final = 2
 _NLA_F_NESTED: Final = 0x8000
 _TABLE, _SET, _ELEMENTS = 1, 2, 3
@@ -23,11 +23,11 @@ _FAMILIES: Final = {"inet": 1, "netdev": 5}
 
 def contains(kind: Kind, name: str, numbers: Iterable[int]) -> set[int]:
     """Return those of the numbers that are in the set; none if it does not exist. The kernel answers at once, without a lock."""
-    elements = _attribute(_VALUE, bytes(4))
+    elements = attribute(_VALUE, bytes(4))
     for outer in (_KEY, _ELEMENT, _ELEMENTS):
-        elements = _attribute(outer | _NLA_F_NESTED, elements)
-    body = _attribute(_TABLE, f"{kind.name}\0".encode()) + _attribute(_SET, f"{name}\0".encode()) + elements
-    header = struct.pack("=IHH8xB3x", 20 + len(body), _NFT_MSG_GETSETELEM, _NLM_F_REQUEST, _FAMILIES[kind.family])
+        elements = attribute(outer | _NLA_F_NESTED, elements)
+    body = attribute(_TABLE, f"{kind.name}\0".encode()) + attribute(_SET, f"{name}\0".encode()) + elements
+    header = struct.pack("=IHH8xB3x", 20 + len(body), _NFT_MSG_GETSETELEM, NLM_F_REQUEST, _FAMILIES[kind.family])
     request, found = header + body[:-4], set()
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, _NETLINK_NETFILTER) as netlink:
         for number in numbers:
@@ -38,7 +38,3 @@ def contains(kind: Kind, name: str, numbers: Iterable[int]) -> set[int]:
             elif -error != errno.ENOENT:
                 raise OSError(f"cannot read the set {name} of the table {kind}: {os.strerror(-error)}")
     return found
-
-
-def _attribute(kind: int, data: bytes) -> bytes:
-    return struct.pack("=HH", 4 + len(data), kind) + data + bytes(-len(data) % 4)

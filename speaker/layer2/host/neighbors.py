@@ -7,11 +7,11 @@ import struct
 from typing import Final
 
 from config.model import IPAddress
-from speaker.layer2.host.addresses import ask, attribute, read_attributes
+from speaker.layer2.host.addresses import NLM_F_CREATE, NLM_F_REPLACE, ask, attribute, read_attributes
 
 # linux/netlink.h, linux/rtnetlink.h and linux/neighbour.h.
 RTM_NEWNEIGH, RTM_DELNEIGH, RTM_GETNEIGH = 28, 29, 30
-NLM_F_REPLACE, NLM_F_CREATE, NTF_USE = 0x100, 0x400, 0x1
+NTF_USE = 0x1
 NDA_DST, NDA_LLADDR = 1, 2
 NUD_REACHABLE, NUD_STALE, NUD_NOARP, NUD_PERMANENT, NUD_VALID = 0x02, 0x04, 0x40, 0x80, 0xDE
 FAMILY: Final[dict[int, int]] = {4: socket.AF_INET, 6: socket.AF_INET6}
