@@ -4,10 +4,11 @@
 .PHONY: bench generate docs parity image release
 
 PYTHON := .venv/bin/python
-# Tests that mostly wait get more workers than CPUs. Tests of one file share a lab, so they stay on one worker.
+# Tests that mostly wait get one more worker than there are CPUs; a further one would only add an idle lab.
+# Tests of one file share a lab, so they stay on one worker.
 TWO_BY_TWO := --numprocesses 2 --dist worksteal
-FOUR_BY_FOUR := --numprocesses 4 --dist worksteal
-FILE_BY_FILE := --numprocesses 4 --dist loadfile --no-loadscope-reorder
+THREE_BY_THREE := --numprocesses 3 --dist worksteal
+FILE_BY_FILE := --numprocesses 3 --dist loadfile --no-loadscope-reorder
 # Tests are compiled once, not by each of the processes that run them.
 unexport PYTHONDONTWRITEBYTECODE
 # Files that need no shared lab come first, so that none idles.
@@ -80,7 +81,7 @@ test-units: set-up-tests
 	@nice $(PYTHON) tools/covered.py $(TWO_BY_TWO) tests/house tests/unit
 
 test-parts: set-up-tests
-	@nice $(PYTHON) -m pytest $(FOUR_BY_FOUR) tests/integration tests/properties tests/simulation tests/fuzz
+	@nice $(PYTHON) -m pytest $(THREE_BY_THREE) tests/integration tests/properties tests/simulation tests/fuzz
 
 test-lab: set-up-tests
 	@$(PYTHON) -m pytest $(FILE_BY_FILE) $(if $(filter test-kernel,$(SPLIT_OFF)),-m 'not kernel') $(IN_THE_LAB)

@@ -24,7 +24,7 @@ def by_name(documents: Iterable[Any]) -> Objects:
 
 def built(folder: Path) -> Objects:
     text = subprocess.run(["kubectl", "kustomize", folder], capture_output=True, text=True, check=True).stdout
-    return by_name(yaml.safe_load_all(text))
+    return by_name(yaml.load_all(text, yaml.CSafeLoader))
 
 
 def with_components(tmp_path: Path, *names: str) -> Objects:

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from lab.apiserver.server import serving
+from lab.clients.kubectl import GO_ENV
 from lab.cluster.relay import Listen
 from release.chart import CHART
 from release.product import ROOT
@@ -41,7 +42,7 @@ async def test_reused_values_keep_their_meaning_and_one_more_gives_the_recommend
     async with serving([Listen("127.0.0.1", free_port())], tmp_path / "api") as server:
 
         def run(*words: str | Path, status: int = 0) -> str:
-            environment = {"HOME": str(tmp_path), "KUBECONFIG": str(server.kubeconfig)}
+            environment = {"HOME": str(tmp_path), "KUBECONFIG": str(server.kubeconfig)} | GO_ENV
             done = subprocess.run([program, *words], env=environment, capture_output=True, text=True, check=False)
             assert done.returncode == status, done.stderr
             return done.stdout + done.stderr

@@ -16,6 +16,7 @@ from cli.documents import Document
 from cli.gitops import values
 from cli.gitops.releases import Release, Tool
 from lab.apiserver.server import serving
+from lab.clients.kubectl import GO_ENV
 from lab.cluster import binaries
 from lab.cluster.relay import Listen
 from release.chart import CHART
@@ -88,7 +89,7 @@ async def test_the_printed_commands_upgrade_and_roll_back_a_release(tmp_path: Pa
     with skip_if_missing():
         programs = await asyncio.to_thread(binaries.install)
     async with serving([Listen("127.0.0.1", free_port())], tmp_path / "api") as server:
-        environment = {"PATH": str(programs), "HOME": str(tmp_path), "KUBECONFIG": str(server.kubeconfig)}
+        environment = {"PATH": str(programs), "HOME": str(tmp_path), "KUBECONFIG": str(server.kubeconfig)} | GO_ENV
 
         def run(line: str, status: int = 0, stdin: str = "") -> str:
             words = shlex.split(line.removesuffix(" --wait"))  # Nothing starts Pods here.
