@@ -7,14 +7,10 @@ What it does, in this order:
 
 * It dies with its parent (PR_SET_PDEATHSIG). The program is PID 1 of a new PID namespace, so even `kill -9` of the supervisor
   leaves no process behind.
-  namespace, which the kernel ends as a whole. So a `kill -9` of the lab's supervisor leaves no process behind.
 * It enters the network namespace and bind-mounts the volumes. If a mount path does not exist, its nearest existing parent is
   covered by a tmpfs of symlinks to the original entries, so the host's directories are never written.
-  does not exist, its nearest existing parent is covered by a tmpfs of links to what was there, so nothing is ever written to
-  the host's own directories; the kernel drops all of it with the last process.
 * Directories in `hide` appear empty except for `keep`, as does any parent of `keep` that the user may not enter (a checkout in
   /root). Containers therefore cannot see each other's files, whatever their user.
-  in /root): of what is there, only `keep` is seen. So a container does not see the files of others, whoever it runs as.
 * With `read_only`, only writable volumes, `scratch`, /dev/shm and /proc can be written.
 * It drops the capabilities that SPEC does not list from the bounding set, sets no_new_privs and takes its user and groups.
 
