@@ -1,4 +1,4 @@
-"""Runs make targets side by side, and sums up their tests: `python -m tools.run_tests [MAKE OPTION...] TARGET...`.
+"""Runs make targets, three at a time, and sums up their tests: `python -m tools.run_tests [MAKE OPTION...] TARGET...`.
 
 Each target writes its output to build/test/TARGET.log. Its pytest reports every test through tests/outcomes.py.
 """
@@ -11,7 +11,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -20,6 +20,8 @@ LOGS: Final = Path("build/test")
 OUTCOMES_VARIABLE: Final = "METALLB_TEST_OUTCOMES"
 """Names the file to which pytest appends lines of JSON: [test, outcome, the reason of a skip]."""
 PROGRESS_EVERY_S: Final = 45
+PARTS_AT_ONCE: Final = 3
+"""That many keep two cores busy. With more, a part of low priority gets so little CPU that its tests time out."""
 
 
 class Part:
@@ -67,17 +69,27 @@ def totals(*parts: Part) -> str:
     return ", ".join(f"{counted[outcome]} {outcome}" for outcome in ("passed", "failed", "skipped"))
 
 
-def follow(parts: Sequence[Part]) -> None:
-    """Report on the parts until all have ended."""
+def run(targets: Sequence[str], options: Sequence[str]) -> list[Part]:
+    """Start the targets in their order, and report on them until all have ended. After a signal, no further one starts."""
+    waiting, parts = deque(targets), list[Part]()
     began = last_progress = time.monotonic()
 
     def say(text: str) -> None:
         minutes, seconds = divmod(int(time.monotonic() - began), 60)
         print(f"[{minutes:02}:{seconds:02}] {text}", flush=True)
 
-    for part in parts:
-        say(f"{part.target} started, with its output in {part.log}")
-    while running := [part for part in parts if part.status is None]:
+    def terminate(*_: object) -> None:
+        waiting.clear()
+        for part in parts:
+            part.process.terminate()
+
+    signal.signal(signal.SIGINT, lambda *_: waiting.clear())  # Ctrl-C reaches the parts too. Wait until they have cleaned up.
+    signal.signal(signal.SIGTERM, terminate)
+    while (running := [part for part in parts if part.status is None]) or waiting:
+        if len(running) < PARTS_AT_ONCE and waiting:
+            parts.append(part := Part(waiting.popleft(), options))
+            say(f"{part.target} started, with its output in {part.log}")
+            continue
         if time.monotonic() - last_progress >= PROGRESS_EVERY_S:
             last_progress = time.monotonic()
             say("running: " + ", ".join(f"{part.target} ({len(part.outcomes)} done)" for part in running))
@@ -89,21 +101,15 @@ def follow(parts: Sequence[Part]) -> None:
                 if part.status:
                     print(part.log.read_text(errors="replace"))
                 say(f"{part.target} ended: {totals(part) if part.outcomes else 'no findings'}")
+    return parts
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run the targets, and return 1 if any has failed."""
+    """Run the targets, and return 1 if any has failed or was not started."""
     options = [word for word in arguments if word.startswith("-")]
     LOGS.mkdir(parents=True, exist_ok=True)
-    parts = [Part(word, options) for word in arguments if word not in options]
-
-    def terminate(*_: object) -> None:
-        for part in parts:
-            part.process.terminate()
-
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the parts too. Wait until they have cleaned up.
-    signal.signal(signal.SIGTERM, terminate)
-    follow(parts)
+    targets = [word for word in arguments if word not in options]
+    parts = run(targets, options)
 
     for reason, count in sum((part.skip_reasons for part in parts), Counter[str]()).most_common():
         print(f"left out {count}: {reason}")
@@ -111,7 +117,7 @@ def main(arguments: Sequence[str]) -> int:
     for name in failed:
         print(f"FAILED {name}")
     print(totals(*parts))
-    return 1 if failed else 0
+    return 1 if failed or len(parts) < len(targets) else 0
 
 
 if __name__ == "__main__":

@@ -12,6 +12,8 @@ MAKEFILE = f"""
 good bad:
 \t{sys.executable} -m pytest -p tests.conftest $(OPTIONS) test_$@.py
 bad: OPTIONS := --numprocesses 1
+a b c d:
+\t@true
 lint:
 \t@echo unused import; false
 """
@@ -68,3 +70,10 @@ def test_each_failure_counts_once_and_in_ci_a_missing_program_is_one(run):
     ]
     assert "unused import" in lines
     assert status == 1
+
+
+def test_a_fourth_part_starts_when_another_has_ended(run):
+    status, lines = run(*"abcd")
+    events = [line.split()[2] for line in lines if " started," in line or " ended:" in line]
+    assert events[:4] == ["started,", "started,", "started,", "ended:"]
+    assert (events.count("ended:"), status) == (4, 0)
