@@ -151,6 +151,9 @@ def _open_socket(name: InterfaceName, address: IPv6Address, index: int) -> socke
         opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, HOP_LIMIT)
         opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 0)
         opened.bind((str(address), 0, 0, index))
+        with contextlib.suppress(BlockingIOError):  # Until now, the socket has also received the messages of other links.
+            for _ in range(MESSAGES_PER_WAKE):
+                opened.recv(1)
     except OSError:
         opened.close()
         raise

@@ -93,7 +93,7 @@ async def _rounds_to_reply(
     With an `identifier`, other ICMP from the host is ignored: the reply to an earlier ping would look like a quick one.
     """
     with ExitStack() as stack:
-        sent: list[socket.socket] = []
+        sent: dict[socket.socket, IPAddress] = {}
         number = 0
         while addresses and number < patience():
             for address in addresses if number < ROUNDS else ():
@@ -104,14 +104,14 @@ async def _rounds_to_reply(
                 with suppress(OSError):  # No route: a CNI may have withdrawn it.
                     ping.connect((str(address), 0))
                     ping.send(_echo_request(address.version, identifier))
-                    sent.append(ping)
+                    sent[ping] = address
                 for port in ports if number else ():  # ICMP goes first, because the kubelet logs every aborted TLS handshake.
                     tcp = stack.enter_context(socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK))
                     tcp.connect_ex((str(address), port))
-                    sent.append(tcp)
+                    sent[tcp] = address
             await asyncio.sleep(ROUND_S)
             number += 1
-            if any(_has_reply(one, identifier) for one in sent):
+            if any(_has_reply(one, host, identifier) for one, host in sent.items()):
                 return number
     return 0
 
@@ -122,12 +122,14 @@ def _echo_request(version: int, identifier: int) -> bytes:
     return struct.pack("!BxHHxx", kind, checksum, identifier)
 
 
-def _has_reply(sock: socket.socket, identifier: int) -> bool:
+def _has_reply(sock: socket.socket, host: IPAddress, identifier: int) -> bool:
+    """A raw socket also holds the ICMP that other hosts sent between its creation and its connect()."""
+    suffix = struct.pack("!Hxx", identifier) if identifier else b""
     try:
-        if sock.type == socket.SOCK_RAW:  # It is connected, so it receives only ICMP that this host sent.
-            while identifier and not sock.recv(128).endswith(struct.pack("!Hxx", identifier)):
-                pass  # An empty socket ends the loop with an error.
-            return bool(identifier or sock.recv(1))
+        while sock.type == socket.SOCK_RAW:  # An empty socket ends the loop with an error.
+            packet, (sender, *_) = sock.recvfrom(128)
+            if socket.inet_pton(sock.family, sender) == host.packed and packet.endswith(suffix):
+                return True
         return sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == errno.ECONNREFUSED or bool(sock.getpeername())
     except OSError:
         return False

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import select
+import socket
 import subprocess
 from collections.abc import Iterator
 from functools import partial
@@ -60,6 +62,22 @@ def test_silence_counts_only_where_a_live_host_responds(
     addresses = ([getattr(hosts.node(name), family)] for name in ("n2", "n3"))
     with namespaces.inside(hosts.netns("n1")):
         assert asyncio.run(host_probe.probe(*addresses, 7946)) is expected
+
+
+@pytest.mark.parametrize("family", ["ip", "ip6"])
+def test_another_hosts_icmp_is_no_reply_although_it_arrives_before_the_socket_is_connected(hosts, family, monkeypatch):
+    firewall(hosts, n2=DEAD, n3="")
+    dead, live = (getattr(hosts.node(name), family) for name in ("n2", "n3"))
+    connect = socket.socket.connect
+
+    def connect_after_icmp(raw, address):
+        raw.sendto(bytes.fromhex("0800f7ff00000000" if family == "ip" else "8000000000000000"), (str(live), 0))
+        assert select.select([raw], [], [], PATIENCE_S)[0]
+        connect(raw, address)
+
+    with namespaces.inside(hosts.netns("n1")), monkeypatch.context() as patched:
+        patched.setattr(socket.socket, "connect", connect_after_icmp)
+        assert asyncio.run(host_probe.probe([dead], [live], 7946)) is HostState.SILENT
 
 
 def test_a_host_that_replied_late_is_given_the_time_that_it_needs(hosts: Topology, tmp_path: Path) -> None:
