@@ -57,7 +57,8 @@ def decode(payload: bytes) -> Query | Answer | None:
     """Return the message; None for one of another kind, or a malformed one."""
     try:
         message: Query | Answer = _DECODER.decode(payload)
-        for ip in message.masks() if isinstance(message, Query) else (*message.connections, *message.masks()):
+        message.masks()
+        for ip in message.connections if isinstance(message, Answer) else ():
             ip_address(ip)
     except (msgspec.DecodeError, ValueError):
         return None

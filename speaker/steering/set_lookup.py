@@ -9,12 +9,11 @@ import struct
 from collections.abc import Iterable
 from typing import Final
 
-from speaker.layer2.host.addresses import NLM_F_REQUEST, attribute
+from speaker.layer2.host.addresses import NLM_F_REQUEST, NLMSG_ERROR, attribute
 from speaker.steering.ruleset import Kind
 
 _NETLINK_NETFILTER: Final = 12
 _NFT_MSG_GETSETELEM: Final = 0xA0D
-_NLMSG_ERROR: Final = 2
 _NLA_F_NESTED: Final = 0x8000
 _TABLE, _SET, _ELEMENTS = 1, 2, 3
 _ELEMENT = _KEY = _VALUE = 1
@@ -33,7 +32,7 @@ def contains(kind: Kind, name: str, numbers: Iterable[int]) -> set[int]:
         for number in numbers:
             netlink.send(request + struct.pack("=I", number))
             reply, error = struct.unpack_from("=4xH10xi", netlink.recv(1024))
-            if reply != _NLMSG_ERROR:
+            if reply != NLMSG_ERROR:
                 found.add(number)
             elif -error != errno.ENOENT:
                 raise OSError(f"cannot read the set {name} of the table {kind}: {os.strerror(-error)}")

@@ -222,11 +222,14 @@ async def test_frr_sees_the_parameters_of_a_peer(matrix: Matrix) -> None:
 
 @titles("BGP > MetalLB FRR rejects > any routes advertised by any neighbor")
 async def test_what_routers_announce_changes_nothing_on_a_node(matrix: Matrix) -> None:
+    def announces(query: str, prefix: str) -> bool:
+        return prefix in json.loads(matrix.routers[Kind.FRR].query(query)).get("advertisedRoutes", {})
+
     for way, prefix in (("four", UNKNOWN[0]), ("six", UNKNOWN[1])):
         await brings(matrix, Kind.FRR, way)
         ours, _ = ends(way, Kind.FRR)
         asked = f"show bgp ipv{4 if way == 'four' else 6} unicast neighbors {ours} advertised-routes json"
-        await matrix.speaker.us.until(lambda: prefix in matrix.routers[Kind.FRR].query(asked), f"FRR announces {prefix}")  # noqa: B023
+        await matrix.speaker.us.until(partial(announces, asked, prefix), f"FRR announces {prefix}")
         assert run("ip", "-n", US, "-4" if way == "four" else "-6", "route", "show", prefix) == ""
 
 
