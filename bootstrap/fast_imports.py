@@ -1,4 +1,4 @@
-"""Reduces a daemon's start time and memory by skipping unneeded work at import time (a fifth of the total).
+"""Reduces a program's start time and memory by skipping unneeded work at import time (a fifth of the total).
 
 The main modules import the rest of the program inside `importing`.
 """

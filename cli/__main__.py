@@ -9,6 +9,7 @@ import signal
 import sys
 from collections.abc import Sequence
 
+from bootstrap.fast_imports import importing
 from cli.commands import HIDDEN, SUBCOMMANDS, build_parser
 from cli.options import EXIT_ERROR, EXIT_OK, CommandError
 from config.text import MESSAGE_MAX, sanitize
@@ -23,6 +24,9 @@ def main(argv: Sequence[str] | None = None) -> int:
             stream.reconfigure(errors="backslashreplace")
     arguments = list(sys.argv[1:] if argv is None else argv)
     try:
+        if argv is None:  # Otherwise the process is another program's.
+            with importing():
+                build_parser(arguments[:1])
         status = _dispatch(arguments)
         sys.stdout.flush()
     except BrokenPipeError:
