@@ -20,7 +20,7 @@ FIRST := $(OWN_LAB) $(INTEROP) $(LONGEST)
 IN_THE_LAB := $(FIRST) $(filter-out $(FIRST),$(wildcard tests/e2e/test_*.py tests/networks/test_*.py))
 # In `make test`, the guest kernel holds up no worker of the lab, and Helm's rollouts are awaited on a second cluster.
 # The long variants of those need a quiet machine, so they stay at the end of the first, as they do on a cluster of the user's.
-OWN_PARTS := test-kernel $(if $(METALLB_LONG_TESTS)$(METALLB_CLUSTER),,test-helm)
+OWN_PARTS := $(if $(METALLB_LONG_TESTS)$(METALLB_CLUSTER),,test-helm) test-kernel
 SET_UP := set-up-python set-up-demo set-up-demo-bgp set-up set-up-cluster set-up-cluster-tests set-up-tests
 SET_UP_DONE := $(addprefix --assume-old=,$(SET_UP))
 SIDE_BY_SIDE := $(PYTHON) -m tools.run_tests $(SET_UP_DONE)
@@ -56,8 +56,9 @@ cluster: set-up-cluster  ## Kubernetes with containers, and metallb-py installed
 down: set-up-python
 	@$(PYTHON) -m lab down
 
+# A cluster or lab uses CPU for as long as it runs. So each runs beside parts of low priority, which do not prolong it.
 test: set-up-tests  ## lint, and all but the long tests and the upgrades, as far as this machine allows
-	@SPLIT_OFF='$(OWN_PARTS)' $(SIDE_BY_SIDE) test-cluster test-lab $(OWN_PARTS) lint test-units test-parts
+	@SPLIT_OFF='$(OWN_PARTS)' $(SIDE_BY_SIDE) test-cluster test-parts $(OWN_PARTS) lint test-units test-lab
 
 test-quick: set-up-python  ## the unit tests alone, without coverage; needs no root
 	@$(PYTHON) -m pytest --quiet $(TWO_BY_TWO) tests/unit

@@ -184,10 +184,11 @@ class Cluster(Handle):
 
     def external_ip(self, service: str, namespace: str = "default") -> str:
         """Wait for the first external IP of a Service."""
-        output = "--output=jsonpath={.status.loadBalancer.ingress[0].ip}"
-        return wait_for(
-            lambda: self.kubectl("get", "service", service, "-n", namespace, output), f"an IP for {service}", retry=CommandError
-        )
+
+        def ingress() -> Any:
+            return self.user.get("Service", service, namespace=namespace)["status"].get("loadBalancer", {}).get("ingress")
+
+        return str(wait_for(ingress, f"an IP for {service}", retry=CommandError)[0]["ip"])
 
     # The client, which is not a node
 
