@@ -352,7 +352,7 @@ class Forwarder:
         udp = any(
             node == self._me or (one.confirmed and node not in holders.without_udp) for node, one in holders.draining.items()
         )
-        found = self._neighbors.policy(address, holders, shared=address in self._shares or len(holders.rings) > 1, udp=udp)
+        found = self._neighbors.policy(address, holders, shared=address in self._shares, udp=udp)
         return replace(found, returning=False) if found and holders.draining.keys() - steering else found
 
 

@@ -104,9 +104,10 @@ class Neighbors:
                 world.me, holders.rings, on_link, holders.joining, shared=shared, without_udp=holders.without_udp
             ):
                 found.append((routes.device(link, world.links), some))
-        reports = world.cluster.health.values() if shared else ()
+        by_bucket = shared or len(holders.rings) > 1  # The shares still drain after direct server return is turned off.
+        reports = world.cluster.health.values() if by_bucket else ()
         nodes = frozenset(one.ip for health in reports for one in health.addresses if one.version == version)
-        return Policy(tuple(found), shared, holders.by_client, udp, nodes) if found else None
+        return Policy(tuple(found), by_bucket, holders.by_client, udp, nodes) if found else None
 
     def _on_link(self, link: Link, version: int, node: NodeName) -> Hop | None:
         """Return a node's IP address on a link, or else its MAC address there. A router would send the packet back here."""

@@ -117,7 +117,8 @@ def routes(
 ) -> tuple[Route, ...]:
     """Return the routes on one link, leaving out the nodes that are not on it.
 
-    The holder of a `joining` bucket may have no rules yet, so a packet that goes round passes it by. It does get those of its share.
+    The holder of a `joining` bucket may have no rules yet, so a packet that goes round passes it by. It does get those of its share
+    while the IP is `shared`, because all nodes then have rules.
     """
 
     def following(nodes: Ring) -> tuple[Hop | None, int]:
@@ -131,7 +132,7 @@ def routes(
     ]
     for ring, buckets in parts:
         proven = ring[1:] if buckets & joining else ring
-        route = Route(0, on_link(ring[0]) if ring[0] != me and (shared or ring[0] in proven) else None, None)
+        route = Route(0, on_link(ring[0]) if ring[0] != me and (shared or me not in ring or ring[0] in proven) else None, None)
         if me in ring:
             for_udp = tuple(node for node in proven if node == ring[0] or node not in without_udp)
             route = Route(0, route.holder, *following(proven), *following(for_udp))

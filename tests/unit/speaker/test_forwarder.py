@@ -296,6 +296,18 @@ def test_a_holder_that_is_new_to_some_rings_still_gets_the_packets_of_the_others
     assert {one.buckets: one.holder for one in found} == {1: IPS[SECOND], ALL - 1: None}
 
 
+def test_while_former_shares_drain_a_new_owner_gets_no_packets_before_it_has_rules() -> None:
+    node = Node(SECOND)
+    node.elect(SECOND, THIRD, shares={VIP: Shares({SECOND: 1, THIRD: 1})})
+    node.step(CENSUS_S)
+    node.hears(Answer(THIRD, {}, {str(VIP): "0"}))
+    node.elect(SECOND, THIRD)
+    node.elect(*IPS)
+    assert [one.holder for one in node.step(CENSUS_S)] == [None, None]
+    node.hears(Query(FIRST, (str(VIP),)))
+    assert {one.holder for one in node.step()} == {IPS[FIRST]}
+
+
 def test_the_ips_of_a_lost_node_are_purged_of_closed_connections_once() -> None:
     node = after_a_move()
     node.step()
