@@ -123,16 +123,16 @@ class ProcessNodes:
         await until(self._client.has_default_account, f"the default ServiceAccount {logs}")
         for name in self.by_name:
             namespace = self._topology.netns(name)
-            await until(partial(_reaches_api_service, namespace), f"kube-proxy's rules on {name} {logs}")
+            await until(partial(can_connect, namespace, str(KUBERNETES_SERVICE), 443), f"kube-proxy's rules on {name} {logs}")
             await netns.set_sysctls(namespace, _SYSCTLS)
 
 
-async def _reaches_api_service(namespace: str) -> bool:
-    """Return whether a node can connect to the cluster IP of the API server."""
+async def can_connect(namespace: str, cluster_ip: str, port: int) -> bool:
+    """Return whether a node can connect to a cluster IP, which shows that its kube-proxy has the rules."""
     with inside(namespace):
         probe = socket.socket()
     with probe, contextlib.suppress(OSError):
         probe.setblocking(False)
-        await asyncio.wait_for(asyncio.get_running_loop().sock_connect(probe, (str(KUBERNETES_SERVICE), 443)), 0.2)
+        await asyncio.wait_for(asyncio.get_running_loop().sock_connect(probe, (cluster_ip, port)), 0.2)
         return True
     return False

@@ -209,7 +209,7 @@ def test_a_dead_nodes_address_answers_again_within_ten_seconds(lab: Lab, tmp_pat
     runs = [json.loads(line) for line in printed.splitlines()]
     assert len(runs) == 2
     for run in runs:
-        assert 0 < run["outage_s"] <= 10
+        assert 0 < run["outage_s"] <= 10, str(run)
         assert run["owner_before"] != run["owner_after"]
         order = [run[name] for name in ("last_good", "suspected", "declared_dead", "takeover")]
         assert order == sorted(order)

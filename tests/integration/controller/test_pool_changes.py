@@ -58,7 +58,7 @@ async def test_pools_that_go_in_an_uninstall_take_no_ip_with_them(tmp_path: Path
     async with a_cluster(tmp_path) as cluster:
         token = (await tokens(cluster))["controller"]
         await served(cluster)
-        async with cluster.controlled(token=token):
+        async with cluster.controlled(FAST_LEASE, "--lease-duration=600s", token=token):  # Renewals will be denied.
             assert await held(cluster, "a", "b") == HELD
             if first == "namespace":
                 await cluster.client.delete(NAMESPACES, NAMESPACE)
