@@ -27,7 +27,7 @@ from tests.simulation.voters import Voters
 PROBE_PACKETS = 2 * (ROUNDS + 2 * (ROUNDS - 1))
 """Pings and SYNs of one probe of a silent host, and at most as many for the wait for a late reply."""
 CONNECTION_PACKETS = 4
-SIZES = [10, 100, pytest.param(1000, marks=long)]
+SIZES = [10, 100, pytest.param(1000, marks=[long, pytest.mark.timeout(3600)])]  # Minutes of CPU, at low priority.
 
 
 class Switch(Voters):
