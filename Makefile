@@ -63,7 +63,7 @@ test: set-up-tests  ## lint, and all but the long tests and the upgrades, as far
 test-quick: set-up-python  ## the unit tests alone, without coverage; needs no root
 	@$(PYTHON) -m pytest --quiet $(TWO_BY_TWO) tests/unit
 
-test-all: set-up-tests  ## everything, in 90 minutes or more: the real cluster with the oldest Kubernetes and with nftables, then test-long
+test-all: set-up-tests  ## everything, in two hours or more: the real cluster with the oldest Kubernetes and with nftables, then test-long
 	@$(MAKE) --no-print-directory --jobs=1 --keep-going $(SET_UP_DONE) test-oldest test-nftables test-long
 
 test-long: set-up-tests  ## `make test` with the long tests, the upgrades and, where Go is installed, MetalLB's own programs
