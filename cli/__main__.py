@@ -8,6 +8,7 @@ import os
 import signal
 import sys
 from collections.abc import Sequence
+from contextlib import nullcontext
 
 from bootstrap.fast_imports import importing
 from cli.commands import HIDDEN, SUBCOMMANDS, build_parser
@@ -24,10 +25,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             stream.reconfigure(errors="backslashreplace")
     arguments = list(sys.argv[1:] if argv is None else argv)
     try:
-        if argv is None:  # Otherwise the process is another program's.
-            with importing():
-                build_parser(arguments[:1])
-        status = _dispatch(arguments)
+        status = _dispatch(arguments, own_process=argv is None)
         sys.stdout.flush()
     except BrokenPipeError:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes again at exit.
@@ -46,7 +44,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     return status
 
 
-def _dispatch(arguments: list[str]) -> int:
+def _dispatch(arguments: list[str], *, own_process: bool) -> int:
     if "_ARGCOMPLETE" in os.environ:
         import argcomplete  # noqa: PLC0415 - only when a shell asks
 
@@ -61,7 +59,9 @@ def _dispatch(arguments: list[str]) -> int:
         guess = "".join(f"did you mean {one!r}? " for one in difflib.get_close_matches(name, SUBCOMMANDS, 1))
         print(f"lbctl: unknown subcommand {name!r}; {guess}run `lbctl --help` for usage", file=sys.stderr)
         return EXIT_ERROR
-    options = build_parser([name]).parse_args(arguments)
+    with importing() if own_process else nullcontext():  # It changes the state of the whole process.
+        parser = build_parser([name])
+    options = parser.parse_args(arguments)
     status: int = options.run(options)
     return status
 
