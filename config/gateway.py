@@ -16,6 +16,7 @@ GATEWAY: Final = "lb.metallb-py.io/gateway"
 FIELD: Final = f'metadata.annotations["{GATEWAY}"]'
 REMEDY: Final = 'name the router of the VLAN, at most once per IP family, as in "192.0.2.1" or "192.0.2.1/26,2001:db8::1"'
 USUAL_PREFIX: Final = {4: "24", 6: "64"}
+DEFAULT_PRIORITY: Final = 4700
 
 
 class ReturnPathNumbers(msgspec.Struct, frozen=True):

@@ -16,7 +16,7 @@ import msgspec
 import yaml
 
 from bootstrap.flags import Flag, FlagError, Parsed, parse
-from config.gateway import ReturnPathNumbers
+from config.gateway import DEFAULT_PRIORITY, ReturnPathNumbers
 from config.model import IPAddress, NodeName
 from memberlist.extensions import PROFILE_NAMES
 from speaker.decide import interfaces
@@ -117,7 +117,7 @@ FLAGS: Final = (
     ),
     Flag(
         name="return-path-priority",
-        default=4700,
+        default=DEFAULT_PRIORITY,
         low=1,
         high=32762,
         help="First of the 4 routing rule priorities for those replies.",

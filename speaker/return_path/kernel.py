@@ -13,7 +13,7 @@ from metallb_kernel.netlink.model import Action, Rule
 from metallb_kernel.packets.ip import FOREIGN
 from speaker.decide.world import Link
 from speaker.layer2.host.reverse_path import IPV4_SETTINGS, rp_filter
-from speaker.return_path import gateway, marks, rules
+from speaker.return_path import gateway, marks, precedence, rules
 from speaker.return_path.paths import PATHS_MAX, Path
 
 _LOCAL_ROUTE = 1, None
@@ -41,7 +41,8 @@ class Kernel:
             first, every = self._numbers.priority, [rule async for rule in routing.rules()]
             priorities = {*range(first, first + 4), first + rules.LAST_RESORT}
             self._present = {rule for rule in every if rule.by_kernel and rule.priority in priorities}
-            self._foreign = [rule for rule in every if rule.mask and rule not in self._present]
+            self._present |= precedence.repeated(every, self._numbers)
+            self._foreign = [rule for rule in every if rule not in self._present]
             self._inheriting &= bool(paths or self._present)
             self._host = await self._read_host(paths)
         return bool(paths or self._paths) or self._inheriting
@@ -55,10 +56,11 @@ class Kernel:
             return rp_filter(link.name) not in ({0, 2} if passes_loose_check else {0})
 
         filtered = frozenset(path for path in paths if path.gateway.version == 4 and is_filtered(path.link))
-        lookups = [rule for rule in self._foreign if filtered and (rule.version, rule.action) == (4, Action.LOOKUP)]
+        lookups = [rule for rule in self._foreign if filtered and rule.mask and (rule.version, rule.action) == (4, Action.LOOKUP)]
         proxies = [rule for rule in lookups if await routing.look_up(FOREIGN[4], rule.mark) == _LOCAL_ROUTE]
         layout = marks.for_packets(paths, self._numbers, self._foreign)
-        return rules.Host(self._numbers, layout, filtered, tuple(proxies), unrouted)
+        repeat_at = {version: precedence.first_priority(version, self._numbers, self._foreign) for version in versions}
+        return rules.Host(self._numbers, layout, filtered, tuple(proxies), unrouted, repeat_at)
 
     def collision(self, path: Path) -> str:
         """Return why a path must stay off; empty if it need not."""
@@ -113,7 +115,8 @@ class Kernel:
     async def _remove_other_rules(self, paths: Sequence[Path]) -> None:
         wanted = {rule for path in paths for rule in rules.routing(path, self._host)}
         wanted |= {self._reminder(path.link.name) for path in self._host.filtered.intersection(paths)}
-        for rule in self._present - wanted:
+        # A lookup goes before the jump over it, or it would take requests for a moment.
+        for rule in sorted(self._present - wanted, key=lambda rule: rule.action):
             if rule == self._reminder(rule.incoming):
                 with suppress(OSError):  # The interface is gone.
                     routing.set_src_valid_mark(rule.incoming, on=False)

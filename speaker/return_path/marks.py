@@ -41,7 +41,7 @@ def collision(path: Path, marks: Marks, numbers: ReturnPathNumbers, foreign: Col
     mark, lookup_mask = marks.of(path), marks.mask & ~marks.hairpin
     for rule in foreign:
         leftover = rule.by_kernel and rule.mask in {marks.mask, lookup_mask}  # From a speaker with another priority.
-        if rule.version != path.gateway.version or leftover:
+        if rule.version != path.gateway.version or not rule.mask or leftover:
             continue
         seen = (mark, mark | marks.hairpin) if rule.priority <= numbers.priority else (mark,)
         if rule.mark & lookup_mask == mark or any(rule.matches(value) != rule.matches(0) for value in seen):

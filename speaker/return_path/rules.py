@@ -7,7 +7,7 @@ to its Pod. See docs/development/decisions/0019-return-path.md.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from ipaddress import ip_network
 from typing import Final
 
@@ -19,6 +19,7 @@ from metallb_kernel.netlink.model import Action, Route, Rule
 from speaker.decide.health import OFF_LINK
 from speaker.return_path.marks import Marks, for_connections
 from speaker.return_path.paths import Path
+from speaker.return_path.precedence import LABEL
 
 KIND: Final = Kind("inet", port=17476, lease_s=10, hook="type filter hook prerouting priority -310", name="metallb-py-replies")
 """The lease only reveals that the table was deleted. The rules stay valid without a speaker."""
@@ -47,6 +48,8 @@ class Host(msgspec.Struct, frozen=True):
     """The rules that deliver marked packets to a transparent proxy."""
     unrouted: frozenset[int] = frozenset()
     """The IP versions without a default route."""
+    repeat_at: Mapping[int, int | None] = {}
+    """For each IP version, the priority that precedence.py has chosen."""
 
 
 def marking(paths: Collection[Path], host: Host) -> Ruleset:
@@ -109,12 +112,18 @@ def routing(path: Path, host: Host) -> list[Rule]:
     """Return the routing rules, in the order in which to add them. Requests jump over the path's table, and are routed as before."""
     version, name, marks = path.gateway.version, path.link.name, host.marks
     first, table = host.numbers.priority, host.numbers.table + path.number
+
+    def reply_rules(priority: int, label: str = "") -> Iterator[Rule]:
+        yield Rule(version, priority + 2, Action.NOP, incoming=label)
+        yield Rule(version, priority, Action.GOTO, priority + 2, marks.of(path), marks.mask, name)
+        yield Rule(version, priority + 1, Action.LOOKUP, table, marks.of(path), marks.mask & ~marks.hairpin)
+
     found = [
-        Rule(version, first + 2, Action.NOP),
-        Rule(version, first, Action.GOTO, first + 2, marks.of(path), marks.mask, name),
-        Rule(version, first + 1, Action.LOOKUP, table, marks.of(path), marks.mask & ~marks.hairpin),
+        *reply_rules(first),
         *(Rule(version, first, Action.LOOKUP, proxy.target, alias, marks.mask, name) for proxy, alias in _aliases(path, host)),
     ]
+    if earlier := host.repeat_at.get(version):
+        found += reply_rules(earlier, LABEL)
     if version in host.unrouted:  # The kernel sends "fragmentation needed" only if it finds a route without the mark.
         found.append(Rule(version, first + LAST_RESORT, Action.LOOKUP, table, incoming="lo", ip_protocol=_ICMP[version]))
     return found

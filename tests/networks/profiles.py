@@ -91,6 +91,13 @@ GROUPS: dict[str, dict[str, str]] = {
             both rule add priority 5270 table 52
             echo 1 > /proc/sys/net/ipv4/conf/all/src_valid_mark""",
     },
+    "egress": {
+        # It sends all that a Pod has for the remote client's network into a tunnel.
+        "egress-gateway": """
+            tunnel egress; ip route add 192.0.2.0/24 dev egress table 500; ip route add 2001:db8:2::/64 dev egress table 500
+            ip rule add priority 101 from 198.18.${N:-1}.200 table 500
+            ip -6 rule add priority 101 from 2001:db8:198:${N:-1}::200 table 500""",
+    },
     "ethertypes": {
         # As Cilium's host firewall. Each program has one instruction, which returns 0 to pass a frame or 2 to drop it.
         "ethertype-filter": """

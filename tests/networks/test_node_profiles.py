@@ -145,10 +145,24 @@ async def test_clients_are_served_beside_a_program_that(site, program):
         await until_working(site, client_flows(IPS))
 
 
-async def test_a_lower_priority_gets_replies_past_an_egress_gateway(site):
-    script = f"tunnel egress; ip route add 192.0.2.0/24 dev egress table 500; ip rule add priority 10 from {pod_ips('n1')[0]} table 500"
-    async with annotated(site, (), script, ["--return-path-priority=5"]):
+async def test_replies_stay_ahead_of_changing_source_rules_and_no_rule_is_left_behind(site):
+    async with annotated(site, (), "tunnel egress; ip route add 192.0.2.0/24 dev egress table 500"):
         await until_working(site, client_flows(IPS))
+        before = site.shell("n1", "ip rule")
+        priorities = ("", "", "priority 4692", "priority 10")  # Without one, the kernel puts a rule ahead of all others.
+        for prefix, priority in enumerate(priorities, 29):
+            site.shell("n1", f"ip rule add {priority} from {pod_ips('n1')[0]}/{prefix} table 500")
+            await until_working(site, client_flows(IPS))
+            assert "dev egress" in site.shell("n1", f"ip route get 192.0.2.3 from {pod_ips('n1')[0]} iif cni0")
+        site.shell("n1", "ip rule delete table 500;" * len(priorities))
+        await until(lambda: site.shell("n1", "ip rule") == before, "the repeated rules to go")
+
+
+@pytest.mark.parametrize(("priority", "served"), [(5, True), (200, False)])
+async def test_a_priority_that_the_user_has_chosen_decides_against_a_source_rule(site, priority, served):
+    async with annotated(site, ["egress-gateway"], flags=[f"--return-path-priority={priority}"]):
+        await until_working(site, client_flows(FAR))
+        assert (site.working(client_flows(NEAR)) == client_flows(NEAR)) == served
 
 
 async def test_marks_that_the_user_has_chosen_stay_off_while_a_rule_collides(site):
