@@ -147,6 +147,8 @@ class NodeHealth(msgspec.Struct, frozen=True):
     steers: Steers = Steers.NO
     evidence: Evidence | None = None
     """None if its speaker does not answer steering probes: steering is off, or the release is 0.5 or older."""
+    macs: Mapping[bytes, bytes] = {}
+    """The MAC address of each probed IPv4 address, if the node has further interfaces. Linux answers ARP on all of them."""
 
     def faults_for(self, address: IPAddress, advertisements: Collection[str] = ()) -> list[Fault]:
         """Return the faults that affect an IP. One working L2Advertisement of those given is enough."""

@@ -77,8 +77,9 @@ class HealthChecker:
             dead = (one.network for one in self._local_faults if one.check is Check.NO_CARRIER and not one.advertisement)
             self._exchange.membership.set_dead_networks(map(parse_network, dead))
             self._addresses = local.own_addresses(world, addresses)
-            self._exchange.update(addresses=tuple(sorted(map(report.pack, self._addresses))))
             self._scopes = targets.scopes(world, self._addresses)
+            macs = local.macs(world, self._scopes.values(), self._addresses)
+            self._exchange.update(addresses=tuple(sorted(map(report.pack, self._addresses))), macs=macs)
             self._publish()
         if self._verdicts.forget_obsolete(world, self._scopes):
             self._publish()

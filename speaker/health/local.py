@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -44,6 +44,12 @@ def own_addresses(
         best.setdefault(address.network, (address, link))
     order = sorted(best, key=lambda network: (not has_pool(network, world.cluster.config), str(network)))
     return dict(best[network] for network in order[:ADDRESSES_MAX])
+
+
+def macs(world: World, probed: Iterable[InterfaceAddress], own: Mapping[InterfaceAddress, Link]) -> Mapping[bytes, bytes]:
+    """Return NodeHealth.macs."""
+    several = len({link.mac for link in _uplinks(world) if interfaces.unusable_reason(link) is None}) > 1
+    return {address.packed: own[address].mac for address in probed if several and address.version == 4}
 
 
 class LocalChecks:

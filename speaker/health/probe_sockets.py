@@ -13,7 +13,7 @@ from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 from typing import Final
 
-from config.model import InterfaceName, IPAddress
+from config.model import InterfaceName
 from metallb_kernel.packets import arp, bpf, ndp, sockets, syn
 from metallb_kernel.packets.ip import IP_ETHERTYPE
 from speaker.decide.world import Link
@@ -90,7 +90,7 @@ class _Port:
         self._sequence = secrets.randbits(31)
         self._pending: dict[int, _Pending] = {}
         self._answered: dict[Syn, bytes] = {}
-        self._asked: dict[bytes, IPAddress] = {}
+        self._asked: dict[bytes, Resolve] = {}
         self._received: str | None = None
         with ExitStack() as stack:
             acknowledges = bpf.LOAD_WORD, _TCP_OFFSET[version] + 8, self._sequence + 1
@@ -139,7 +139,7 @@ class _Port:
     def resolve(self, probe: Resolve) -> None:
         if not self._asked:
             list(sockets.waiting(self._neighbors, _FRAMES_MAX))  # Old replies, to the kernel's own requests.
-        self._asked[probe.address.packed] = probe.address
+        self._asked[probe.address.packed] = probe
         source, target = probe.group.source.packed, probe.address.packed
         if self._version == 4:
             frame = arp.request(self._link.mac, IPv4Address(source), IPv4Address(target))
@@ -169,9 +169,11 @@ class _Port:
         for frame in sockets.waiting(self._neighbors, _FRAMES_MAX) if self._asked else ():
             match arp.read(frame) if self._version == 4 else ndp.read(frame):
                 case arp.ArpReply(sender_ip=packed, sender_mac=mac) | ndp.Advertisement(target=packed, mac=mac):
-                    if packed in self._asked:
-                        replies.macs[self._asked.pop(packed)] = mac
-        before, self._received = self._received, _received_packets(self._link.name) if self._asked else None
+                    asked = self._asked.get(packed)
+                    if asked and (asked.address not in replies.macs or mac == asked.group.macs.get(asked.address)):
+                        replies.macs[asked.address] = mac
+        unanswered = any(asked.address not in replies.macs for asked in self._asked.values())
+        before, self._received = self._received, _received_packets(self._link.name) if unanswered else None
         if before and self._received and before != self._received:
             replies.receiving.add(self._link.name)
         self._answered, self._asked = {}, {}

@@ -45,7 +45,9 @@ class Prober:
         self._macs |= replies.macs
         if groups is not self._groups:  # A node that returns may have another NIC.
             present = {one for group in groups.values() for one in group.peers.values()}
-            self._groups, self._macs = groups, {one: mac for one, mac in self._macs.items() if one in present}
+            published = {ip: mac for group in groups.values() for ip, mac in group.macs.items()}
+            self._macs = {ip: mac for ip, mac in self._macs.items() if ip in present and published.get(ip, mac) == mac}
+            self._groups = groups
         observed = [(scope, node) for scope, group in groups.items() for node in group.successors()]
         self._paths |= {key: Path(key[1]) for key in observed if key not in self._paths}
         effects: list[Effect] = []

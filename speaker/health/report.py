@@ -47,6 +47,8 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag="health1"):
     evidence: Evidence | None = None
     gateways: Mapping[int, bool] = {}
     """See gateways.py."""
+    macs: Mapping[bytes, bytes] = {}
+    """See NodeHealth."""
 
     def __post_init__(self) -> None:
         for one in self.addresses:
@@ -65,12 +67,13 @@ def unpack(packed: bytes) -> InterfaceAddress:
 
 
 def encode(report: Report) -> bytes:
-    """Return the metadata. If it is too long, `stands_in_for` is dropped, and then the worst fault stands for the whole node."""
+    """Return the metadata. If it is too long, `macs` and `stands_in_for` are dropped, and then the worst fault stands for the node."""
     return next(data for one in _shortened(report) if len(data := msgspec.msgpack.encode(one)) <= SIZE_MAX)
 
 
 def _shortened(report: Report) -> Iterator[Report]:
     yield report
+    yield (report := replace(report, macs={}))
     yield replace(report, stands_in_for=None)
     worst = max(report.faults, key=lambda one: one.penalty)
     yield replace(report, stands_in_for=None, faults=(Fault(worst.check, recovering=worst.recovering),))
@@ -101,6 +104,7 @@ def cluster_health(members: Collection[NodeName], reports: Mapping[NodeName, Rep
             rules=report.rules,
             steers=report.steers,
             evidence=report.evidence,
+            macs=report.macs,
         )
 
     health = {node: health_of(report) for node, report in live.items()}

@@ -157,7 +157,7 @@ class StandIns:
         except CannotAnswerError as error:
             self._end(str(error))
         else:
-            self._exchange.update(stands_in_for=(node, replace(last, stands_in_for=None)))
+            self._exchange.update(stands_in_for=(node, replace(last, stands_in_for=None, macs={})))
 
     def _on_event(self, event: MemberEvent) -> None:
         if isinstance(event, effects.Joined) and self._proxy is not None and event.member.name == self._proxy.node:

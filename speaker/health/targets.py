@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import islice
 
 from config.model import InterfaceAddress, IPAddress, NodeName
@@ -29,6 +29,8 @@ class ProbeGroup:
     faulty: frozenset[NodeName]
     except_in: tuple[Network, ...] = ()
     accused: frozenset[tuple[NodeName, Check]] = frozenset()
+    macs: Mapping[IPAddress, bytes] = field(default_factory=dict)
+    """The MAC addresses that peers have published. If several interfaces answer ARP, that one is probed."""
 
     def successors(self) -> Iterator[NodeName]:
         """Yield the next node, and the one after it if that node may be unable to probe."""
@@ -102,8 +104,9 @@ def groups(world: World, own: Mapping[InterfaceAddress, Link]) -> Mapping[str, P
         except_in = tuple(one.network for one in own) if scope in OFF_LINK.values() else ()
         faults = [(node, one) for node in peers for one in others[node].faults if _is_about(one, scope, except_in)]
         accused = frozenset((node, one.check) for node, one in faults if not one.recovering)
+        macs = {peer: mac for node, peer in peers.items() if (mac := others[node].macs.get(peer.packed))}
         found[scope] = ProbeGroup(
-            scope, own[address], address.ip, peers, frozenset(node for node, _ in faults), except_in, accused
+            scope, own[address], address.ip, peers, frozenset(node for node, _ in faults), except_in, accused, macs
         )
     return found
 

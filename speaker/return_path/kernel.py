@@ -56,7 +56,9 @@ class Kernel:
             return rp_filter(link.name) not in ({0, 2} if passes_loose_check else {0})
 
         filtered = frozenset(path for path in paths if path.gateway.version == 4 and is_filtered(path.link))
-        lookups = [rule for rule in self._foreign if filtered and rule.mask and (rule.version, rule.action) == (4, Action.LOOKUP)]
+        lookups = [
+            rule for rule in self._foreign if filtered and rule.mask and (rule.version, rule.action) == (4, Action.LOOKUP)
+        ]
         proxies = [rule for rule in lookups if await routing.look_up(FOREIGN[4], rule.mark) == _LOCAL_ROUTE]
         layout = marks.for_packets(paths, self._numbers, self._foreign)
         repeat_at = {version: precedence.first_priority(version, self._numbers, self._foreign) for version in versions}

@@ -49,8 +49,9 @@ ROWS = [
     ("no-address kubespan ethertype-filter", "no-service-rules"),
     ("bridge vxlan firewalld rp_filter=1 cilium", "forwarding-off"),
     ("no-address ufw rp_filter=2 tailscale", "port-outside-vlan"),
+    pytest.param("second-nic", "forwarding-off", marks=long),
     pytest.param("second-nic rpfilter-rule", "no-service-rules", marks=long),
-    pytest.param("second-nic pods-in-vlan calico", "stale-dnat", marks=long),
+    pytest.param("second-nic pods-in-vlan calico egress-gateway", "stale-dnat", marks=long),
     pytest.param("vxlan-in-vlan raw-rpfilter-rule rp_filter=2 kubespan", "mark-collision", marks=long),
     pytest.param("bridge no-address rpfilter-rule rp_filter=1 ethertype-filter", "port-outside-vlan", marks=long),
     pytest.param("second-nic no-address vxlan firewalld cilium", "no-service-rules", marks=long),
@@ -140,10 +141,10 @@ class Cluster:
 
         eventually(is_proven, "the steering probes to pass")
 
-    def wait_for_data_path_probes(self, version):
+    def wait_for_data_path_probes(self):
         def pass_through_n1():
             paths = [path for status in self.statuses() for path in status["probes"]["paths"] if path["node"] == "n1"]
-            assert any(path["passes"] and ip_network(path["network"]).version == version for path in paths), paths
+            assert any(path["passes"] and ip_network(path["network"]).version == 4 for path in paths), paths
 
         eventually(pass_through_n1, "the data path probes to pass")
 
@@ -218,8 +219,7 @@ def test_no_feature_breaks_a_flow_or_hides_a_fault(cluster, names, fault):
                 for connection in chain.from_iterable(opened.values()):
                     connection.exchange()
 
-            # With ARP flux, an IPv4 probe goes to the second NIC, where the rule drops it. That is so without any feature too.
-            cluster.wait_for_data_path_probes(6 if names == "second-nic rpfilter-rule" else 4)
+            cluster.wait_for_data_path_probes()
             site.shell(*FAULTS[fault])
             cluster.wait_for_owner({"n2", "n3"})
             cluster.wait_for_shares(client_flows(LOCAL), ["n2", "n3"])
