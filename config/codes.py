@@ -473,7 +473,8 @@ _ALL: Final = (
     Code(
         "LB061",
         "Port conflict",
-        "Speakers use host port 7946 for memberlist. Another BGP daemon may claim port 179.",
+        "Speakers use host port 7946 for memberlist. Another BGP daemon may claim port 179. In IPVS mode, a Pod's hostPort "
+        "takes that port of every external IP.",
         "For memberlist, move the other program or set METALLB_ML_BIND_PORT. For BGP, peer each router with only one "
         "program per node.",
         Symptom.UNANNOUNCED | Symptom.SPEAKER_MISSING,

@@ -169,7 +169,22 @@ def _check_host_ports(facts: Facts) -> CheckOutput:
     if any(one.settings.get("CALICO_NETWORKING_BACKEND", "bird") == "bird" for one in calico) and facts.objects_of("BGPPeer"):
         text = "Calico also runs BGP on the nodes, and a router accepts one session per node"
         problems.append(Finding("LB061", text, advisory=True))
-    return problems
+    return [*problems, *_shadowed_service_ports(facts, pods)]
+
+
+def _shadowed_service_ports(facts: Facts, pods: Iterable[PodInfo]) -> Iterator[Finding]:
+    """In IPVS mode an external IP is one of each node's own, so a hostPort applies to it. The Service's own Pods do no harm."""
+    if facts.environment is None or (facts.environment.proxy or {}).get("mode") != "ipvs":
+        return
+    mapping = [pod for pod in pods if pod.mapped_ports and pod.node]
+    for service in (service for service in facts.services or () if service.spec.type == "LoadBalancer"):
+        ports = {f"{port.port}/{port.protocol}" for port in service.spec.ports or ()}
+        for pod in (pod for pod in mapping if ports & pod.mapped_ports):
+            if not (service.spec.selector and service.spec.selector.items() <= pod.labels.items()):
+                taken = min(ports & pod.mapped_ports)
+                text = f"{service.key}: on {pod.node}, the hostPort {taken} of Pod {pod.key} takes its traffic, because of IPVS"
+                yield Finding("LB061", text, "Remove that hostPort, or limit it to the node's IP with hostIP.", advisory=True)
+                break
 
 
 def _check_other_load_balancers(facts: Facts) -> CheckOutput:

@@ -28,7 +28,8 @@ def parse_pod(pod: RawObject) -> PodInfo:
     spec: Mapping[str, Any] = pod.document.get("spec") or {}
     containers = [one for one in spec.get("containers") or () if isinstance(one, Mapping)]
     field = "containerPort" if spec.get("hostNetwork") else "hostPort"
-    ports = (port.get(field) for one in containers for port in one.get("ports") or ())
+    ports = [port for container in containers for port in container.get("ports") or () if isinstance(port.get(field), int)]
+    mapped = (port for port in ports if field == "hostPort" and port.get("hostIP") in {None, "", "0.0.0.0", "::"})  # noqa: S104
     settings = {str(env.get("name")): str(env.get("value") or "") for one in containers for env in one.get("env") or ()}
     arguments = " ".join(word for container in containers for word in container.get("args") or ())
     return PodInfo(
@@ -37,9 +38,11 @@ def parse_pod(pod: RawObject) -> PodInfo:
         version=pod.version,
         node=str(spec.get("nodeName") or ""),
         images=tuple(str(one.get("image") or "") for one in containers),
-        ports=frozenset(one for one in ports if isinstance(one, int)),
+        ports=frozenset(port[field] for port in ports),
         settings=settings,
         has_lb_class=settings.get("lb_class_only") == "true" or "-lb-class" in arguments,
+        mapped_ports=frozenset(f"{port[field]}/{port.get('protocol', 'TCP')}" for port in mapped),
+        labels=pod.metadata.labels or {},
     )
 
 

@@ -109,6 +109,9 @@ class PodInfo:
     settings: Mapping[str, str]
     has_lb_class: bool = False
     """Whether it is told to serve only one loadBalancerClass, as MetalLB and kube-vip can be."""
+    mapped_ports: frozenset[str] = frozenset()
+    """The host ports, as 80/TCP, that the CNI translates to it on all of its node's IPs."""
+    labels: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,6 +15,7 @@ from kube.resources import PODS
 from tests.unit.cli.clusters import (
     HOME,
     a_cluster,
+    a_service,
     an_object,
 )
 from tests.unit.cli.faults import FAULTS, a_foreign_pod, cluster_with, view
@@ -76,3 +77,21 @@ NOT_A_FAULT: dict[str, tuple[str, Facts]] = {
 def test_a_finding_ends_once_its_remedy_is_applied_and_is_absent_where_it_does_no_harm(case: str) -> None:
     code, facts = NOT_A_FAULT[case]
     assert code not in {one.code for result in run_checks(facts) for one in result.findings + result.warnings}
+
+
+@pytest.mark.parametrize(
+    ("mode", "port", "app", "warns"),
+    [
+        ("ipvs", {}, "other", True),
+        ("iptables", {}, "other", False),
+        ("ipvs", {}, "web", False),
+        ("ipvs", {"hostIP": "192.0.2.1"}, "other", False),
+        ("ipvs", {"protocol": "UDP"}, "other", False),
+    ],
+)
+def test_a_host_port_is_reported_if_it_takes_a_services_traffic(mode, port, app, warns):
+    spec = {"nodeName": "n1", "containers": [{"ports": [{"containerPort": 8080, "hostPort": 80} | port]}]}
+    pod = an_object("Stranger", "stranger", "default", metadata={"labels": {"app": app}}, spec=spec)
+    facts = cluster_with(pod, a_service(selector={"app": "web"}), proxy={"mode": mode, "ipvs": {"strictARP": True}})
+    warnings = [finding.text for result in run_checks(facts) for finding in result.warnings]
+    assert any("on n1, the hostPort 80/TCP of Pod default/stranger" in text for text in warnings) == warns
