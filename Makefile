@@ -1,5 +1,5 @@
 # Entry points for users and CI. The logic is in the modules that they call.
-.PHONY: help demo demo-bgp lab cluster down clean bench generate docs parity image release
+.PHONY: help demo demo-bgp lab cluster down clean bench compare generate docs parity image release
 .PHONY: test-quick test test-system test-all test-long test-oldest test-nftables test-versions
 .PHONY: test-code test-units test-parts test-lab test-kernel test-cluster test-helm compare-apiserver
 
@@ -151,6 +151,9 @@ bench: set-up-tests  ## timings, for a quiet machine; the first table has MetalL
 	@$(PYTHON) -m bench.bfd
 	@$(PYTHON) -m bench.bgp
 
+compare: set-up-cluster-tests  ## the README's comparison with MetalLB, on an idle machine; needs Go or METALLB_BIN
+	@$(PYTHON) -m bench.comparison
+
 generate: set-up-python  ## regenerate the CRDs, the chart's files and the reference pages
 	@$(PYTHON) -m cli generate
 	@$(PYTHON) -m release.chart
@@ -159,7 +162,7 @@ generate: set-up-python  ## regenerate the CRDs, the chart's files and the refer
 docs:  ## the manual as a site, dist/manual; a broken link fails. Needs no root
 	@sh tools/docs.sh
 
-parity: set-up-tests  ## run the tests that have titles, and write docs/development/metallb-parity.md and bgp-interop.md
+parity: set-up-tests  ## run the tests that have titles, and write reports to build/parity
 	@$(PYTHON) -m pytest -m "parity or interop" --parity tests
 
 clean:  ## remove the lab, .venv and all that was built

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Final
 
 _TICKS: Final = os.sysconf("SC_CLK_TCK")
-_STOLEN: Final = 7
-"""The index of `steal` in the cpu line of /proc/stat (proc_stat(5))."""
+_IDLE, _IOWAIT, _STOLEN = 3, 4, 7
+"""Indexes in the cpu line of /proc/stat (proc_stat(5))."""
 
 
 class HostLoad:
@@ -20,6 +20,12 @@ class HostLoad:
     def __init__(self) -> None:
         self._before = _times()
         self._text = ""
+
+    def percents(self) -> tuple[int, int]:
+        """Return how much of the CPU time since its creation was used on this host, and how much was stolen."""
+        passed = [after - before for after, before in zip(_times(), self._before, strict=True)]
+        idle, waiting, stolen = (100 * passed[index] / max(sum(passed), 1) for index in (_IDLE, _IOWAIT, _STOLEN))
+        return round(100 - idle - waiting - stolen), round(stolen)
 
     def __str__(self) -> str:
         now = _times()

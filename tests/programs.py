@@ -18,6 +18,7 @@ from typing import Final
 
 import pytest
 
+from lab.cluster import metallb
 from lab.supervision.lifecycle import PrerequisiteError
 from tests.marks import LONG
 
@@ -68,14 +69,11 @@ class Programs:
 
     def program(self, name: str, version: str) -> Path:
         """The speaker or controller of a version such as v0.16.2."""
-        folder = Path(self.named or ROOT / "build" / "metallb").resolve() / version
-        if not (folder / name).exists():
-            assert self.may_build, (
-                f"METALLB_PROGRAMS has no {version}/{name}; install Go and set METALLB_LONG_TESTS=1 to build it"
-            )
-            words = ["go", "install", f"go.universe.tf/metallb/{name}@{version}"]
-            subprocess.run(words, env=os.environ | {"GOBIN": str(folder)}, check=True)
-        return folder / name
+        folder = Path(self.named or metallb.BUILT).resolve()
+        assert self.may_build or (folder / version / name).exists(), (
+            f"METALLB_PROGRAMS has no {version}/{name}; install Go and set METALLB_LONG_TESTS=1 to build it"
+        )
+        return metallb.build(name, version, folder)
 
     def speaker(self, version: str) -> Path:
         """The speaker of a version."""
@@ -88,7 +86,7 @@ class Programs:
 
 
 METALLB: Final = Programs()
-NEWEST_METALLB: Final = "v0.16.2"
+NEWEST_METALLB: Final = metallb.NEWEST
 
 if __name__ == "__main__" and METALLB.may_build:  # Beforehand, because it takes longer than a test may.
     METALLB.speaker("v0.16.1")

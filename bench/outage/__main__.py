@@ -8,28 +8,20 @@ benchmark resumes, and `--runs 0` only prints the tables. METALLB_BIN names a di
 from __future__ import annotations
 
 import argparse
-import fcntl
 import os
 import sys
-import tempfile
-import time
 from collections.abc import Iterator
+from functools import partial
 from multiprocessing import Pool
 from pathlib import Path
 from typing import Final
 
-import msgspec
-
-from bench.outage import report
-from bench.outage.measurement import Result, measure
+from bench.outage import report, runs
+from bench.outage.measurement import Result
 from bench.outage.scenarios import BGP, DIRECT_RETURN, LAYOUTS, PRODUCTS, SCENARIOS
-from bench.outage.testbed import Testbed
-from lab.clients.kubectl import CommandError
-from lab.cluster.handle import PROXY_MODES, running
-from lab.cluster.testbed import TARGETS, UDP, install, install_metallb
-from lab.paths import LabError
+from lab.cluster.handle import PROXY_MODES
+from lab.cluster.testbed import TARGETS, UDP
 
-COMPONENTS: Final = {"default": (), "fast-failover": ("fast-failover",), "recommended": ("recommended",)}
 LEFT_OUT: Final = {"metallb": (*BGP, *DIRECT_RETURN), "fast-failover": ("ingress", *DIRECT_RETURN), "default": DIRECT_RETURN}
 """MetalLB's native BGP mode has no BFD, fast-failover alone does nothing for Pods behind an ingress controller, and direct server
 return needs traffic steering."""
@@ -54,17 +46,18 @@ def main() -> int:
     options.output.mkdir(parents=True, exist_ok=True)
     saved = options.output / "results.jsonl"
     saved.touch()
-    jobs = [(*one, options, Path(programs).resolve(), saved) for one in _missing(options, _read(saved, options.proxy_mode))]
+    jobs = _missing(options, runs.read(saved, options.proxy_mode))
+    make = partial(runs.make, proxy_mode=options.proxy_mode, programs=Path(programs).resolve(), saved=saved)
     with Pool(options.jobs) as pool:
-        complete = all(pool.starmap(_run, jobs, chunksize=1))
-    results = _read(saved, options.proxy_mode)
+        complete = all(pool.starmap(make, jobs, chunksize=1))
+    results = runs.read(saved, options.proxy_mode)
     print(report.tables(results))
     (options.output / "outage.svg").write_text(report.chart(results), encoding="utf-8")
     return 0 if complete else 1
 
 
-def _missing(options: argparse.Namespace, results: list[Result]) -> Iterator[tuple[str, str, list[str]]]:
-    """Yield a product, a layout and the scenarios to run for each cluster. They take turns, so that no fault counts as flapping."""
+def _missing(options: argparse.Namespace, results: list[Result]) -> Iterator[tuple[str, list[str], set[str]]]:
+    """Yield a product, scenarios and targets for each cluster. The scenarios take turns, so that no fault counts as flapping."""
     for layout in LAYOUTS:
         for product in options.products:
             names = options.scenarios or [name for name, one in SCENARIOS.items() if product in one.products]
@@ -74,55 +67,12 @@ def _missing(options: argparse.Namespace, results: list[Result]) -> Iterator[tup
                 if SCENARIOS[name].layout == layout and (targets := _targets(options, product, name))
             }
             if missing := [name for run in range(options.runs) for name in done if run >= done[name]]:
-                yield product, layout, missing
+                needed = {target for name in missing for target in _targets(options, product, name)}
+                yield product, missing, needed | ({target + UDP for target in needed} & TARGETS.keys())
 
 
 def _targets(options: argparse.Namespace, product: str, scenario: str) -> set[str]:
     return set(SCENARIOS[scenario].targets).intersection(options.targets).difference(LEFT_OUT.get(product, ()))
-
-
-def _read(saved: Path, proxy_mode: str) -> list[Result]:
-    with saved.open("rb") as file:
-        fcntl.flock(file, fcntl.LOCK_SH)
-        return [one for one in msgspec.json.Decoder(Result).decode_lines(file.read()) if one.proxy_mode == proxy_mode]
-
-
-def _run(product: str, layout: str, scenarios: list[str], options: argparse.Namespace, programs: Path, saved: Path) -> bool:
-    """Return whether all runs were made. One that fails is skipped, and the rest get a new cluster."""
-    complete = True
-    while scenarios:
-        state = Path(tempfile.mkdtemp(prefix=f"{product}-{layout}-", dir=saved.parent))
-        with running(state, proxy_mode=options.proxy_mode, **LAYOUTS[layout]) as cluster:
-            if product == "metallb":
-                install_metallb(cluster, programs)
-            else:
-                install(cluster, *COMPONENTS[product])
-            cluster.deploy_web()
-            targets = {target for name in scenarios for target in _targets(options, product, name)}
-            bed = Testbed(cluster, sorted(targets | ({one + UDP for one in targets} & TARGETS.keys())))
-            try:
-                while scenarios:
-                    _record(bed, product, scenarios.pop(0), options.proxy_mode, saved)
-            except (LabError, CommandError) as error:
-                bed.save_logs()
-                print(f"{product}: a run failed: {error}; logs are in {cluster.paths.logs}", file=sys.stderr)
-                complete = False
-    return complete
-
-
-def _record(bed: Testbed, product: str, name: str, proxy_mode: str, saved: Path) -> None:
-    began = time.monotonic()
-    results = measure(bed, product, name, proxy_mode)
-    bed.save_logs()
-    with saved.open("ab") as file:
-        fcntl.flock(file, fcntl.LOCK_EX)
-        file.write(msgspec.json.Encoder().encode_lines(results))
-    harm = ", ".join(
-        f"{one.target} {one.lost_s:g} s/{one.broken}/{one.longest_wait_s} s/{one.udp_moved or 0}{'' if one.recovered else ' no recovery'}"
-        for one in results
-    )
-    took = f"load {results[0].load}, took {time.monotonic() - began:.0f} s"
-    print(f"{time.strftime('%T')} {product} {name} of {bed.victim}, lost/broken/wait/UDP moved: {harm}; {took}", flush=True)
 
 
 if __name__ == "__main__":

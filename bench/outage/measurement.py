@@ -8,6 +8,7 @@ from typing import Final
 
 import msgspec
 
+from bench.host_load import HostLoad
 from bench.outage.scenarios import SCENARIOS, Scenario
 from bench.outage.testbed import UDP_SOURCES, Testbed
 from lab.clients.open_connections import OpenConnections
@@ -41,6 +42,8 @@ class Result(msgspec.Struct, frozen=True):
     """The flows to the Service's UDP twin that were answered by another Pod; None without a twin."""
     udp_silent: int = 0
     """Those that got no answer any more."""
+    cpu_percents: tuple[int, int] = (0, 0)
+    """The host's CPU time during the run: used, and stolen by the hypervisor."""
 
     @property
     def lost_s(self) -> float:
@@ -61,7 +64,7 @@ def measure(bed: Testbed, product: str, name: str, proxy_mode: str) -> list[Resu
         UdpFlows(netns, {name: bed.ips[name + UDP] for name in targets if name + UDP in bed.ips}, UDP_SOURCES) as udp,
     ):
         wait_for(lambda: held.all_answered(since=0) and udp.all_answered(since=0), "the open connections and UDP flows")
-        before, began = bed.entry_nodes(), time.monotonic()
+        before, host, began = bed.entry_nodes(), HostLoad(), time.monotonic()
         with scenario.fault(bed):
             applied = time.monotonic()
             while not _over(bed, scenario, traffic, held, applied):
@@ -83,6 +86,7 @@ def measure(bed: Testbed, product: str, name: str, proxy_mode: str) -> list[Resu
                     longest_wait_s=round(held.longest_wait_s(target), 2),
                     udp_moved=udp.moved(target) if target in udp.flows else None,
                     udp_silent=udp.silent(target, since=time.monotonic() - CLEAN_S) if target in udp.flows else 0,
+                    cpu_percents=host.percents(),
                 )
                 for target, attempts in traffic.items()
             ]

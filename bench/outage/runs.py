@@ -1,0 +1,67 @@
+"""Runs scenarios on a new cluster, and keeps their results in a file."""
+
+from __future__ import annotations
+
+import fcntl
+import sys
+import tempfile
+import time
+from collections.abc import Collection
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from bench.outage.measurement import Result, measure
+from bench.outage.scenarios import LAYOUTS, SCENARIOS
+from bench.outage.testbed import Testbed
+from lab.clients.kubectl import CommandError
+from lab.cluster.handle import running
+from lab.cluster.testbed import install, install_metallb
+from lab.paths import LabError
+
+COMPONENTS: Final = {"default": (), "fast-failover": ("fast-failover",), "recommended": ("recommended",)}
+
+
+def read(saved: Path, proxy_mode: str) -> list[Result]:
+    """Return the results so far."""
+    with saved.open("rb") as file:
+        fcntl.flock(file, fcntl.LOCK_SH)
+        return [one for one in msgspec.json.Decoder(Result).decode_lines(file.read()) if one.proxy_mode == proxy_mode]
+
+
+def make(product: str, scenarios: list[str], targets: Collection[str], *, proxy_mode: str, programs: Path, saved: Path) -> bool:
+    """Return whether all runs were made. One that fails is skipped, and the rest get a new cluster."""
+    complete, layout = True, SCENARIOS[scenarios[0]].layout
+    while scenarios:
+        state = Path(tempfile.mkdtemp(prefix=f"{product}-{layout}-", dir=saved.parent))
+        with running(state, proxy_mode=proxy_mode, **LAYOUTS[layout]) as cluster:
+            if product == "metallb":
+                install_metallb(cluster, programs)
+            else:
+                install(cluster, *COMPONENTS[product])
+            cluster.deploy_web()
+            bed = Testbed(cluster, sorted(targets))
+            try:
+                while scenarios:
+                    _record(bed, product, scenarios.pop(0), proxy_mode, saved)
+            except (LabError, CommandError) as error:
+                bed.save_logs()
+                print(f"{product}: a run failed: {error}; logs are in {cluster.paths.logs}", file=sys.stderr)
+                complete = False
+    return complete
+
+
+def _record(bed: Testbed, product: str, name: str, proxy_mode: str, saved: Path) -> None:
+    began = time.monotonic()
+    results = measure(bed, product, name, proxy_mode)
+    bed.save_logs()
+    with saved.open("ab") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        file.write(msgspec.json.Encoder().encode_lines(results))
+    harm = ", ".join(
+        f"{one.target} {one.lost_s:g} s/{one.broken}/{one.longest_wait_s} s/{one.udp_moved or 0}{'' if one.recovered else ' no recovery'}"
+        for one in results
+    )
+    took = f"load {results[0].load}, took {time.monotonic() - began:.0f} s"
+    print(f"{time.strftime('%T')} {product} {name} of {bed.victim}, lost/broken/wait/UDP moved: {harm}; {took}", flush=True)

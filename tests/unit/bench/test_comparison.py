@@ -1,0 +1,21 @@
+"""The order of the comparison's runs, and its tables."""
+
+from bench import comparison
+from bench.outage.measurement import Result
+
+
+def power_cut(product, failures, *, recovered=True):
+    return Result(product, "power", "l2-cluster", 1.5, recovered, None, 10, [0.0] * failures, cpu_percents=(failures, 0))
+
+
+def test_each_product_runs_once_in_a_round_and_takes_each_place():
+    order = [product for _, product in comparison.turns(3)]
+    for number in range(3):
+        assert set(order[3 * number : 3 * number + 3]) == set(order[number::3]) == set(comparison.COLUMNS)
+
+
+def test_the_tables_have_medians_ranges_and_the_load_of_each_product():
+    results = [*(power_cut("default", failures) for failures in (60, 10, 20)), power_cut("metallb", 5, recovered=False)]
+    lines = comparison.tables(results).splitlines()
+    assert "| the same with `Cluster` | 1 s (0.5 to 3) | not run | no recovery |" in lines
+    assert "| CPU time used | 20 % (10 to 60) | not run | 5 % |" in lines
