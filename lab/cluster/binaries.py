@@ -87,6 +87,12 @@ def kubeadm() -> Path:
         raise PrerequisiteError(f"cannot download kubeadm: {error}") from error
 
 
+def minor_version(program: Path) -> int:
+    """Return 34 for a program of Kubernetes 1.34. One that was built without a version counts as the default."""
+    printed = subprocess.run([program, "--version"], capture_output=True, text=True, check=False).stdout
+    return int(match[1] if (match := re.search(r"v1\.(\d+)", printed)) else KUBERNETES.split(".")[1])
+
+
 def _named(version: str) -> tuple[Path | None, str]:
     """Return the user's directory, and the version in which to download what it lacks.
 

@@ -45,11 +45,17 @@ conf_dir = "/run/disk/cni"
 
 
 def configure(
-    topology: Topology, hosts: Mapping[str, Host], control_planes: Sequence[Machine], proxy_mode: str, *, containers: bool
+    topology: Topology,
+    hosts: Mapping[str, Host],
+    control_planes: Sequence[Machine],
+    proxy_mode: str,
+    *,
+    containers: bool,
+    minor: int,
 ) -> tuple[bytes, str]:
     """Prepare every host for its first boot; return the CA certificate and the administrator's token.
 
-    Nodes get containerd and a kubelet only for `containers`.
+    Nodes get containerd and a kubelet only for `containers`. `minor` is 34 for Kubernetes 1.34.
     """
     addresses = {one.name: str(one.ip) for one in control_planes}
     first, *others = (hosts[name].disk for name in addresses)
@@ -87,13 +93,14 @@ def configure(
         api_ready = f"curl --silent --fail --output /dev/null --cacert ca.crt {server(host)}/readyz"
         add_client(host, [*_CONTROLLER_MANAGER, *election], after=api_ready)
         add_client(host, ["kube-scheduler", *election], after=api_ready)
+    gates = ["--feature-gates=NFTablesProxyMode=true"] if minor < 31 else []
     for node in topology.nodes:
         host = hosts[node.name]
-        add_client(host, [*_PROXY, f"--proxy-mode={proxy_mode if containers else NFTABLES}"])
+        add_client(host, [*_PROXY, *gates, f"--proxy-mode={proxy_mode if containers else NFTABLES}"])
         if not containers:
             continue
         configure_containerd(host, node)
-        _write(host.disk / "kubelet.json", json.dumps(_kubelet(host)))
+        _write(host.disk / "kubelet.json", json.dumps(_kubelet(host, minor)))
         _add_service(host, ["containerd", "--config=containerd.toml"])
         kubelet = ["kubelet", "--config=kubelet.json", f"--node-ip={node.ip},{node.ip6}"]
         add_client(host, kubelet, user=f"system:node:{node.name}", group="system:nodes", after=f"[ -S {_CONTAINERD_SOCKET} ]")
@@ -124,7 +131,6 @@ _PROXY: Final = (
     "kube-proxy",
     f"--cluster-cidr={POD_NETWORK},{POD_NETWORK6}",
     "--conntrack-max-per-core=0",  # The limit belongs to the whole host.
-    "--feature-gates=NFTablesProxyMode=true",  # The default since 1.31.
 )
 
 
@@ -140,7 +146,7 @@ def _cni(node: Node) -> object:
     return {"cniVersion": "0.4.0", "name": "pods", "plugins": [bridge, portmap]}
 
 
-def _kubelet(host: Host) -> object:
+def _kubelet(host: Host, minor: int) -> object:
     return {
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "kind": "KubeletConfiguration",
@@ -157,6 +163,7 @@ def _kubelet(host: Host) -> object:
         "failSwapOn": False,
         "evictionHard": {"memory.available": "100Mi"},
         "imageGCHighThresholdPercent": 100,
+        **({"failCgroupV1": False} if minor >= 31 else {}),  # Since 1.35, the kubelet refuses such a host by default.
     }
 
 

@@ -22,7 +22,7 @@ from pyroute2.netlink.exceptions import NetlinkError
 
 from kube.errors import KubeError
 from lab.clients.kubeconfig import admin_credentials, write_kubeconfig
-from lab.cluster import components, status
+from lab.cluster import binaries, components, status
 from lab.cluster.control_plane import until_ready
 from lab.cluster.host import Host, Service
 from lab.cluster.process_nodes import ProcessNodes
@@ -155,8 +155,9 @@ class Supervisor:
         """Prepare all hosts, boot those of the control plane, and make the API server reachable on loopback."""
         paths, plan, options = self._paths, self._topology, self._options
         paths.binaries.symlink_to(options.binaries)
+        minor = binaries.minor_version(options.binaries / "kube-proxy")
         ca, token = components.configure(
-            plan, self._hosts, self._control_planes, options.proxy_mode, containers=options.containers
+            plan, self._hosts, self._control_planes, options.proxy_mode, containers=options.containers, minor=minor
         )
         loopback = stack.enter_context(bind(Listen("127.0.0.1", 0)))
         hosts = [self._hosts[one.name] for one in self._control_planes]
