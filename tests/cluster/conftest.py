@@ -18,7 +18,7 @@ from tests.cluster.speakers import logs, replace_speakers
 from tests.house.manifests import RECOMMENDED
 from tests.programs import skip_if_missing
 
-PREVIOUS_RELEASE = os.environ.get("METALLB_PREVIOUS_RELEASE", "532db756")
+PREVIOUS_RELEASE = os.environ.get("METALLB_PREVIOUS_RELEASE", "6623d3ac")
 CONFIGURATION = ("bgpadvertisements", "l2advertisements", "bgppeers", "bfdprofiles", "communities", "ipaddresspools")
 
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from controller.observe import KEEP_ADDRESS_FOR
-from lab.clients.kubectl import CommandError
+from lab.clients.kubectl import CommandError, custom_resource
 from lab.clients.open_connections import OpenConnections
 from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster
 from lab.cluster.images import Release, released
@@ -35,6 +35,7 @@ pytestmark = [upgrade, pytest.mark.timeout(1800)]
 TARGETS = ("l2-local", "l2-cluster", "l2-elsewhere", "l2-third")
 """Every node announces at least one of them."""
 TIMEOUT_S = 5
+REMEMBERED = "198.51.100.7"
 RECOMMENDED_VALUES = ("--set=recommended.enabled=true",)
 
 
@@ -67,6 +68,20 @@ def permissions(cluster: Cluster) -> dict[str, Any]:
         fields = ("serviceAccountName", "securityContext", "hostNetwork", "hostPID", "volumes")
         found[one["metadata"]["uid"]] = [*map(pod.get, fields), *(each["securityContext"] for each in pod["containers"])]
     return found
+
+
+def create_spare_pool(cluster: Cluster, addresses: str) -> None:
+    pool = custom_resource("IPAddressPool", "spare", addresses=[addresses], autoAssign=False)
+    wait_for(lambda: cluster.apply(pool) or True, "the webhook to admit the pool", retry=CommandError)
+
+
+def delete_spare_pool(cluster: Cluster) -> None:
+    """Its Service loses REMEMBERED, which is then only in the ConfigMap."""
+    assert cluster.external_ip("remembered") == REMEMBERED
+    cluster.kubectl("delete", "ipaddresspool/spare", "-n", NAMESPACE)
+    wait_for(lambda: not cluster.get("service/remembered")["status"]["loadBalancer"], "the Service to lose its IP")
+    stored = ("configmap/metallb-py-remembered-addresses", "-n", NAMESPACE)
+    wait_for(lambda: REMEMBERED in str(cluster.get(*stored)), "the IP to be stored")
 
 
 @pytest.fixture(params=[False, True], ids=["default", "recommended"])
@@ -113,6 +128,8 @@ def test_upgrade_and_rollback_keep_every_ip_the_connections_and_the_permissions(
     expose("deleted")
     ips["after-gap"] = expose("after-gap")  # A controller that allocated from scratch would move it into the gap.
     cluster.kubectl("delete", "service", "deleted", *retained)
+    create_spare_pool(cluster, f"{REMEMBERED}/32")
+    steering.expose(cluster, "remembered", {"metallb.io/address-pool": "spare"})
     bed = Testbed(cluster, TARGETS)
     ips |= bed.ips
     key, granted = cluster.get("secret/memberlist", "-n", NAMESPACE)["data"], permissions(cluster)
@@ -124,7 +141,10 @@ def test_upgrade_and_rollback_keep_every_ip_the_connections_and_the_permissions(
         ):
             began = time.monotonic()
             wait_for(lambda: client.all_answered(began), "the open connections")  # noqa: B023
+            delete_spare_pool(cluster)
             roll_out(step, source, image)
+            create_spare_pool(cluster, "198.51.100.0/28")
+            assert cluster.external_ip("remembered") == REMEMBERED
             ips[step] = expose(step)
             assert expose(f"kept-{step}") == retained[f"kept-{step}"]
             wait_for(lambda: all(map(cluster.curl, ips.values())), f"every Service after the {step}")
@@ -148,7 +168,7 @@ def test_upgrade_and_rollback_keep_every_ip_the_connections_and_the_permissions(
 
 
 @pytest.mark.parametrize("recommended", [True], indirect=True, ids=["recommended"])
-def test_upgrade_and_rollback_keep_the_connections_of_direct_server_return_although_buckets_move(
+def test_upgrade_and_rollback_keep_the_connections_of_direct_server_return(
     previous_release: Release, empty_cluster: Cluster, *, recommended: bool
 ) -> None:
     cluster, previous = empty_cluster, previous_release
@@ -159,18 +179,16 @@ def test_upgrade_and_rollback_keep_the_connections_of_direct_server_return_altho
     cluster.apply({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "extra"}, "spec": spec})
     ip = steering.expose(cluster, "shared", {DIRECT_RETURN: "true"}, externalTrafficPolicy="Local")
     owner(cluster, ip)
-    old, new = (buckets.assign({"n1": 1, "n2": 1, "n3": 2}, even=even) for even in (False, True))
-    moving = [one for one in range(buckets.BUCKETS) if any((old[node] ^ new[node]) >> one & 1 for node in old)]
-    assert moving
+    shares = buckets.assign({"n1": 1, "n2": 1, "n3": 2}, even=True)
     first_ports = iter(range(1024, 32768, buckets.BUCKETS))
 
-    def served_as(assignment: buckets.Assignment) -> bool:
-        """Open a connection in each bucket that moves, and hold it."""
+    def served_by_shares() -> bool:
+        """Open a connection in every tenth bucket, and hold it."""
         assert not held.broken()
         time.sleep(1.5)  # So that the ports last as long as the wait.
         first = next(first_ports)
-        reached = {bucket: node for bucket in moving for node in held.open(1, first + bucket)}
-        return all(assignment[node] >> bucket & 1 for bucket, node in reached.items())
+        reached = {bucket: node for bucket in range(0, buckets.BUCKETS, 10) for node in held.open(1, first + bucket)}
+        return all(shares[node] >> bucket & 1 for bucket, node in reached.items())
 
     def rolled_out() -> bool:
         assert not held.broken()
@@ -180,12 +198,12 @@ def test_upgrade_and_rollback_keep_the_connections_of_direct_server_return_altho
 
     cluster.wait_installed("default")
     with connections(cluster, ip) as held:
-        wait_for(lambda: served_as(old), "the shares of the previous release")
-        for source, image, shares in ((REPO_ROOT, product().image, new), (previous.source, previous.image, old)):
+        wait_for(served_by_shares, "the shares of the previous release")
+        for source, image in ((REPO_ROOT, product().image), (previous.source, previous.image)):
             held.open(40)
             apply_manifests(cluster, *RECOMMENDED, manifests=source / "manifests", tag=tag(image))
             wait_for(rolled_out, f"the rollout of {image}", retry=CommandError, timeout_s=600)
-            wait_for(lambda: served_as(shares), f"the shares of {image}")  # noqa: B023
+            wait_for(served_by_shares, f"the shares of {image}")
             assert not held.broken()
 
 

@@ -15,7 +15,7 @@ from release.product import ROOT
 from tests.integration.release.helm import helm, ignored, template
 from tests.ports import free_port
 
-RELEASED = {"0.2": "367ed3f", "0.3": "b9672030", "0.4": "16ee58ec", "0.5": "532db756"}
+RELEASED = {"0.2": "367ed3f", "0.3": "b9672030", "0.4": "16ee58ec", "0.5": "532db756", "0.6": "6623d3ac"}
 DOUBTFUL = (
     "speaker.wanConfig=true",
     "speaker.securityContext.runAsNonRoot=true",
