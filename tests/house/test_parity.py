@@ -1,4 +1,4 @@
-"""Every parity and interop title has a test, and the generated pages are up to date (tests/parity)."""
+"""Every parity and interop title has a test, and the reports show the results (tests/parity)."""
 
 import json
 import os
@@ -11,13 +11,11 @@ import pytest
 from tests.marks import system
 from tests.parity import interop
 from tests.parity.interop import Feature
-from tests.parity.outcome import FAILED, NOT_RUN, PASSED, ROOT, Links, Page, Row, linked, updated
+from tests.parity.outcome import FAILED, PASSED, ROOT, Links, Page, Row, updated
 from tests.parity.page import Title, render, rows
 from tests.parity.plugin import PAGES
 
 pytestmark = system
-
-REMEDY = "run: python -m pytest --parity FILE… with the files whose marks changed, or make parity"
 
 
 @pytest.fixture(scope="module")
@@ -38,14 +36,6 @@ def collected(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, Links]:
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.mark)
 def test_every_title_has_a_test_or_waits_for_work_that_is_named(page: Page, collected: Mapping[str, Links]) -> None:
     assert page.missing(collected[page.mark]) == []
-
-
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.mark)
-def test_the_page_shows_the_tests_there_are_and_all_have_passed(page: Page, collected: Mapping[str, Links]) -> None:
-    text = page.path.read_text(encoding="utf-8")
-    known = linked(page.rows(text), collected[page.mark])
-    assert {title: row for title, row in known.items() if row.status != PASSED} == {}, REMEDY
-    assert page.render(known) == text, REMEDY
 
 
 KNOWN = [Title("one", "ipam", "unit", ""), Title("two", "bgp", "e2e", "BGP"), Title("three", "ipam", "unit", "", "Better.")]
@@ -75,12 +65,6 @@ def test_a_title_passes_when_all_of_its_tests_do_and_only_what_ran_changes() -> 
     assert updated(failed, {"one": ONE}, frozenset({"tests/a.py"}), frozenset())["one"].status == FAILED, "b may have failed"
     assert updated(failed, {"one": both}, frozenset({"tests/a.py", "tests/b.py"}), frozenset())["one"].status == PASSED
     assert updated(before, {}, frozenset({"tests/c.py"}), frozenset()) == {"one": before["one"]}
-
-
-def test_a_test_that_is_new_or_gone_makes_the_page_stale() -> None:
-    before = {"one": Row(ONE, PASSED)}
-    assert linked(before, {"one": ONE}) == before
-    assert linked(before, {"one": frozenset({"tests/b.py::test_b"})})["one"].status == NOT_RUN
 
 
 def test_a_unit_test_covers_an_end_to_end_title_only_in_part() -> None:

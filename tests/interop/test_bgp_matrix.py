@@ -1,6 +1,6 @@
 """What works with FRR, BIRD and GoBGP: every sort of session at once, from BGPPeers to the routers' own words.
 
-docs/development/bgp-interop.md is made of the outcome. One fabric for all tests; the last ones end the speaker.
+build/parity/bgp-interop.md is made of the outcome. One fabric for all tests; the last ones end the speaker.
 """
 
 from __future__ import annotations

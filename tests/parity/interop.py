@@ -1,4 +1,4 @@
-"""Generates docs/development/bgp-interop.md: features by router, with their tests. Pure except for features.toml.
+"""Generates build/parity/bgp-interop.md: features by router, with their tests. Pure except for features.toml.
 
 The title of a cell is `feature > router`.
 """
@@ -81,7 +81,7 @@ def _cell(feature: Feature, router: str, page: Mapping[str, Row]) -> str:
 
 INTEROP: Final = Page(
     "interop",
-    ROOT / "docs" / "development" / "bgp-interop.md",
+    ROOT / "build" / "parity" / "bgp-interop.md",
     "features.toml",
     lambda: cells(features()),
     lambda links: [cell for cell in cells(features()) if cell not in links],

@@ -1,7 +1,7 @@
 """The common part of pages that test runs write: titles, the tests for them, and their results.
 
-page.py and interop.py each define a Page; plugin.py updates them, and tests/house/test_parity.py checks that they are up to
-date.
+page.py and interop.py each define a Page; plugin.py updates them, and tests/house/test_parity.py checks that every title
+has a test.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 ROOT: Final = Path(__file__).parents[2]
-PASSED, FAILED, NOT_RUN = "passed", "FAILED", "not run"
+PASSED, FAILED = "passed", "FAILED"
 _TEST: Final = re.compile(r"\[([^\]]+)\]\(\.\./\.\./([^)]+)\)")
 
 Links = Mapping[str, frozenset[str]]
@@ -30,7 +30,7 @@ class Row:
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """A page under docs/reference. Tests name its titles in the mark `mark`; `titles_file` is where these are written."""
+    """A page under build/parity. Tests name its titles in the mark `mark`; `titles_file` is where these are written."""
 
     mark: str
     path: Path
@@ -41,14 +41,6 @@ class Page:
     rows: Callable[[str], dict[str, Row]]
     """Reads a page: its titles that have tests."""
     render: Callable[[Mapping[str, Row]], str]
-
-
-def linked(page: Mapping[str, Row], links: Links) -> dict[str, Row]:
-    """The rows for these links; the status stays where the tests of a title have not changed."""
-    return {
-        title: page[title] if title in page and page[title].tests == tests else Row(tests, NOT_RUN)
-        for title, tests in links.items()
-    }
 
 
 def updated(page: Mapping[str, Row], links: Links, files: frozenset[str], failed: frozenset[str]) -> dict[str, Row]:

@@ -1,4 +1,4 @@
-"""Generates docs/development/metallb-parity.md: MetalLB's tests, and our tests for the same. Pure except for titles.toml."""
+"""Generates build/parity/metallb-parity.md: MetalLB's tests, and our tests for the same. Pure except for titles.toml."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ tests were written from these titles.
 
 * `passed`: our test checks what the title says. End-to-end ones run in the lab, with processes started from our manifests.
 * `partial`: our test passes but checks less, as the row says.
-* `not yet`: there is no test. `not here`: the feature does not exist here.
+* `not yet`: no test has run. `not here`: the feature does not exist here.
 
 `make parity` generates this page; `pytest --parity FILE…` updates only the rows of those tests. Mark a test with
 `@pytest.mark.parity("…")`, using a title from [titles.toml](../../tests/parity/titles.toml).
@@ -136,7 +136,7 @@ def _missing(links: Links) -> list[str]:
 
 METALLB: Final = Page(
     "parity",
-    ROOT / "docs" / "development" / "metallb-parity.md",
+    ROOT / "build" / "parity" / "metallb-parity.md",
     "titles.toml",
     lambda: [title.name for title in titles()],
     _missing,

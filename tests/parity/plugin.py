@@ -73,4 +73,5 @@ class Parity:
         before = self._page.rows(path.read_text(encoding="utf-8")) if path.exists() else {}
         links = {title: frozenset(tests & self._ran) for title, tests in self._links.items() if tests & self._ran}
         after = updated(before, links, frozenset(self._files), frozenset(self._failed))
+        path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(self._page.render(after), encoding="utf-8")
