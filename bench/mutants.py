@@ -1,7 +1,7 @@
 """Mutation testing of the member table: `python -m bench.mutants`. Takes 15 minutes; --session FILE makes it resumable.
 
 It needs cosmic-ray, which is not a project dependency: `pip install cosmic-ray`, and pass its path with --cosmic-ray. It works
-on a copy of the tree. docs/development/mutants.md explains the known survivors.
+on a copy of the tree. docs/development/long-runs.md says which survivors are harmless.
 
 Excluded mutations: `is` for `==` and the like, which are equivalent for enum members and None, and `|` in type annotations.
 """

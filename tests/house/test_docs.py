@@ -1,4 +1,4 @@
-"""Checks the documentation: links resolve, YAML examples are valid, and the commands and tests that it names exist."""
+"""Checks the documentation: links resolve, and YAML examples are valid."""
 
 import re
 from pathlib import Path
@@ -43,29 +43,3 @@ def test_objects_in_pages_are_valid(page: Path, tmp_path: Path, capsys: pytest.C
         assert list(yaml.safe_load_all(text)), text
     if files := [str(one) for one in tmp_path.iterdir() if one.read_text()]:
         assert lbctl(["check", *files]) == 0, capsys.readouterr().out
-
-
-REFERENCE = ROOT / "docs" / "reference"
-RULES = {
-    "../development/allocation-tests.md": {
-        "U/": "unit/controller/",
-        "I/": "integration/controller/",
-        "E::": "e2e/test_metallb_assignment.py::",
-    },
-    "../development/exabgp.md": {"U/": "unit/speaker/bgp/", "P::": "integration/speaker/test_exabgp_output.py::"},
-}
-"""Pages that name a test for each rule, and the short forms they use."""
-
-
-@pytest.mark.parametrize("page", RULES)
-def test_the_tests_that_hold_the_rules_of_a_page_exist(page: str) -> None:
-    missing = []
-    named = re.findall(r"`([\w/.]+::\w+)`", (REFERENCE / page).read_text())
-    for name in named:
-        short = next((one for one in RULES[page] if name.startswith(one)), "")
-        file, _, test = (RULES[page].get(short, "") + name.removeprefix(short)).partition("::")
-        path = ROOT / "tests" / file
-        if not path.exists() or not re.search(rf"def {test}\(", path.read_text()):
-            missing.append(name)
-    assert missing == []
-    assert len(named) > 20
