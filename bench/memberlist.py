@@ -7,7 +7,7 @@ flood      probe success and memory growth under 5,000 valid packets a second, f
 cables     detection time for 30 cut links among five members in namespaces (needs root; --kills)
 saturated  false positives among those five while all cores are busy for 10 minutes (--minutes)
 
-The default is codec, idle, floor and flood. Results are in docs/development/failure-detection.md.
+The default is codec, idle, floor and flood.
 """
 
 from __future__ import annotations

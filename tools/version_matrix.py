@@ -1,6 +1,6 @@
 """`make test-versions`: runs tests/cluster, upgrade and rollback included, for each Kubernetes version and kube-proxy mode.
 
-It ends with the table for docs/development/cluster.md. `--only=oldest-iptables` runs one combination. Other arguments are passed
+It ends with a table of the results. `--only=oldest-iptables` runs one combination. Other arguments are passed
 on to pytest; the reports stay in build/versions.
 """
 
