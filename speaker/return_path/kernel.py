@@ -48,7 +48,7 @@ class Kernel:
         return bool(paths or self._paths) or self._inheriting
 
     async def _read_host(self, paths: Sequence[Path]) -> rules.Host:
-        versions = {path.gateway.version for path in paths}
+        versions: set[int] = {path.gateway.version for path in paths}
         unrouted = frozenset([version for version in versions if await routing.look_up(FOREIGN[version]) is None])
 
         def is_filtered(link: Link) -> bool:
