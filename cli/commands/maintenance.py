@@ -10,10 +10,12 @@ from __future__ import annotations
 import argparse
 import asyncio
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 from cli.analysis import steering
 from cli.facts import api, connect, daemons, installation
+from cli.facts.model import Facts
 from cli.options import EXIT_OK, EXIT_PROBLEM, CommandError, add_connection_flags, add_installation_flag, complete_names
 from cli.output.terminal import progress
 from config.kinds.service_l2_status import LABEL_NODE
@@ -22,6 +24,7 @@ from kube.auth import Credentials
 from kube.client import KubeClient
 from kube.errors import KubeError, NotFound
 from kube.resources import NODES, PODS, SERVICE_BGP_STATUSES, SERVICE_L2_STATUSES
+from speaker.health import status as health_status
 
 ANNOTATION: Final = "lb.metallb-py.io/maintenance"
 POLL_S: Final = 0.2
@@ -58,6 +61,9 @@ def run(options: argparse.Namespace) -> int:
     async def act(client: KubeClient, found: Credentials) -> int:
         if options.verb == "start":
             options.metallb_namespace = await _speakers_namespace(client, options.metallb_namespace, found.namespace())
+        else:
+            with suppress(CommandError, KubeError):  # The permission to patch the Node is enough.
+                options.metallb_namespace = options.metallb_namespace or await installation.find(client, found.namespace())
         return await _apply(client, options)
 
     return connect.run("maintenance", act, options)
@@ -83,11 +89,37 @@ async def _apply(client: KubeClient, options: argparse.Namespace) -> int:
         print(f"node/{options.node} unchanged: {patch.replace('NODE', options.node)}")
         return EXIT_PROBLEM
     if patch:
+        await _wait_for_restarts(client, options)
         await client.patch(NODES, options.node, patch)
     if options.verb == "stop":
         print(f"node/{options.node} maintenance stopped" if patch else f"node/{options.node} is not in maintenance")
         return EXIT_OK
     return await _wait_until_empty(client, options)
+
+
+async def _wait_for_restarts(client: KubeClient, options: argparse.Namespace) -> None:
+    """A node whose speaker is being replaced gets no steering rules, so it would reset the connections of an IP that moves there."""
+    restarting: list[str] = []
+    with progress("checking the speakers") as update, suppress(TimeoutError):
+        async with asyncio.timeout(options.timeout):
+            while options.metallb_namespace and (facts := await _steering_speakers(client, options.metallb_namespace)):
+                views = map(health_status.read, (await daemons.query(client, facts)).speakers.values())
+                if not (restarting := [node for view in views for node, health in view.items() if health.stand_in]):
+                    break
+                update(f"waiting for the new speaker of {restarting[0]}")
+                await asyncio.sleep(POLL_S)
+    if restarting:
+        print(f"the speaker of {restarting[0]} is still restarting, so open connections may break")
+
+
+async def _steering_speakers(client: KubeClient, namespace: str) -> Facts | None:
+    """Return the installation's Pods if it has traffic steering."""
+    try:
+        pods = await client.list_all(PODS.raw(), namespace=namespace)
+    except KubeError:  # Maintenance does not need this permission.
+        return None
+    facts = api.facts_of({"Pod": tuple(pods.items)}, namespace)
+    return facts if any(pod.is_on("traffic-steering") for pod in facts.daemons_of("speaker")) else None
 
 
 async def _wait_until_empty(client: KubeClient, options: argparse.Namespace) -> int:
@@ -113,12 +145,7 @@ async def _wait_until_empty(client: KubeClient, options: argparse.Namespace) -> 
 
 async def _forwarded_connections(client: KubeClient, node: str, namespace: str) -> str:
     """Return a line about the connections that still pass through the node; empty without traffic steering."""
-    try:
-        pods = await client.list_all(PODS.raw(), namespace=namespace)
-    except KubeError:  # Maintenance does not need this permission.
-        return ""
-    facts = api.facts_of({"Pod": tuple(pods.items)}, namespace)
-    if not any(one.is_on("traffic-steering") for one in facts.daemons_of("speaker")):
+    if (facts := await _steering_speakers(client, namespace)) is None:
         return ""
     for _ in range(COUNT_ATTEMPTS):
         found = await daemons.query(client, facts)

@@ -7,6 +7,7 @@ import os
 import signal
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
@@ -316,3 +317,26 @@ def test_a_node_that_does_not_forward_is_avoided_until_the_speaker_hangs(cluster
     wait_for(lambda: not lease_s(cluster, second, "inet"), "the lease to expire", retry=CommandError)
     os.kill(speaker, signal.SIGCONT)
     cluster.run(first, "nft", "delete table inet fault")
+
+
+@long
+@recommended
+def test_maintenance_waits_for_the_restarting_speaker_of_the_next_owner(cluster):
+    ip = cluster.external_ip("web")
+    leaving = owner(cluster, ip)
+    cluster.lbctl("maintenance", "start", leaving)
+    successor = owner(cluster, ip, other_than=leaving)
+    scheduler = cluster.service(cluster.control_planes[0], "kube-scheduler")
+    for verb, old, new in (("stop", successor, leaving), ("start", leaving, successor)):
+        with unbroken_connections(cluster, ip), ThreadPoolExecutor() as pool:
+            scheduler.pause()
+            chosen = ("--selector=component=speaker", f"--field-selector=spec.nodeName={new}")
+            cluster.kubectl("delete", "pod", "-n", NAMESPACE, *chosen)
+            command = pool.submit(cluster.lbctl, "maintenance", verb, leaving)
+            with pytest.raises(TimeoutError):
+                command.result(timeout=4)
+            scheduler.resume()
+            assert command.result().returncode == 0
+            assert owner(cluster, ip, other_than=old) == new
+        cluster.wait_installed()
+    cluster.lbctl("maintenance", "stop", leaving)
