@@ -49,6 +49,29 @@ async def test_only_the_interface_that_accepts_the_traffic_replies(setup: str, w
         assert [await rack.repliers(vip) for vip in VIPS] == [[expected], [expected]]
 
 
+@pytest.mark.parametrize(("inside_subnet", "expected"), [("eth1", MAC1), ("eth2", MAC2)])
+async def test_the_first_announcement_does_not_send_clients_to_a_spare_nic(inside_subnet: str, expected: str) -> None:
+    rack.add_node_ips(inside_subnet)
+    async with rack.responder() as (engine, watch):
+        await until(lambda: sum(bool(link.link_local) for link in watch.links) == 2, "both interfaces to be ready")
+        rack.announce_on(engine, "eth1", "eth2")
+        assert ({MAC1, MAC2} - {expected}).isdisjoint(
+            ip(rack.CLIENT, f"neighbor show {VIP4}; neighbor show {rack.VIP6}").split()
+        )
+        await rack.until_client_uses(expected)
+
+
+async def test_an_interface_outside_the_subnet_announces_in_its_own_segment(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("speaker.layer2.responder.state_machine.ANNOUNCE_ROUNDS", 1)
+    rack.add_node_ips("eth1")
+    ip(SWITCH, "link set port1 nomaster")
+    async with rack.responder() as (engine, watch):
+        await until(lambda: sum(bool(link.link_local) for link in watch.links) == 2, "both interfaces to be ready")
+        await until(lambda: "state forwarding" in ip(SWITCH, "link show port2", "-details"), "the switch port")
+        rack.announce_on(engine, "eth1", "eth2")
+        await rack.until_client_uses(MAC2)
+
+
 @pytest.mark.parametrize("change", ["down", "no carrier", "deleted", "deselected"])
 async def test_clients_learn_the_remaining_interface_without_asking(change: str) -> None:
     rack.add_node_ips("eth1")

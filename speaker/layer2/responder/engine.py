@@ -44,6 +44,11 @@ PRECISE_AFTER_S = 0.1
 MAX_INTERFACES: Final = 200
 """Each link needs a socket or two, and a process may have only 1,024 of them."""
 TOO_MANY: Final = f"only the {MAX_INTERFACES} oldest usable interfaces of a node announce"
+LISTEN_FIRST_S: Final = 0.02
+"""How long an interface outside an IP's subnet waits before it announces the IP.
+
+If it is on the same switch as the one inside, it hears that meanwhile, and stays silent. It has no steering rules for the IP.
+"""
 RETRY_S: Final = 10.0
 """How long to wait before opening a socket again on a link where it failed: most causes pass."""
 
@@ -86,6 +91,8 @@ class Engine:
         self.is_held: Callable[[IPAddress], bool] = lambda _: False
         """Frames about an IP for which this is true wait for send_held()."""
         self._held: dict[tuple[InterfaceName, bytes], tuple[SendFrame, bool]] = {}
+        self._deferred: list[SendFrame] = []
+        self._deferred_timer = Timer(self._send_deferred)
         self._sockets = Listeners(self._read, open_socket)
         self._failing: set[Key] = set()
         """The sockets whose last send failed, so that it is logged once."""
@@ -224,6 +231,7 @@ class Engine:
         """Keep replying for these IPs, but stop announcing them."""
         stopped = frozenset(addresses)
         self._held = {key: held for key, held in self._held.items() if held[0].address not in stopped}
+        self._deferred = [effect for effect in self._deferred if effect.address not in stopped]
         self._perform(self._responder.handle(StopAnnouncing(stopped), self._loop.time()), ())
 
     def announce(self, addresses: Iterable[IPAddress], *, once: bool = False) -> None:
@@ -236,13 +244,21 @@ class Engine:
         """Send the frames that no longer have to wait, unless their IP was given up meanwhile."""
         held, self._held = self._held.values(), {}
         for effect, unicast in held:
-            if effect.interface in self.owned().get(effect.address, ()) and _socket_for(effect) in self._sockets:
+            if self._is_current(effect):
                 self._apply_effects([effect], unicast=unicast)
+
+    def _send_deferred(self) -> None:
+        deferred, self._deferred = self._deferred, []
+        self._apply_effects(filter(self._is_current, deferred), may_defer=False)
+
+    def _is_current(self, effect: SendFrame) -> bool:
+        return effect.interface in self.owned().get(effect.address, ()) and _socket_for(effect) in self._sockets
 
     def close(self) -> None:
         """Close every socket and stop announcing."""
         self._timer.cancel()
         self._coarse_timer.cancel()
+        self._deferred_timer.cancel()
         self._retry.cancel()
         for name in sorted(self._open):
             self._close(name)
@@ -317,12 +333,23 @@ class Engine:
         # An ipvlan has its parent's MAC address, and only one of the two receives a unicast request.
         return active.mac != self._links[effect.interface].mac if unicast else active.name != effect.interface
 
-    def _apply_effects(self, effects: Iterable[Effect], *, unicast: bool = False) -> None:
+    def _may_mislead(self, effect: SendFrame) -> bool:
+        """Return whether this is a first announcement outside the IP's subnet, while another interface announces inside it."""
+        if effect.round or effect.kind in REPLY_KINDS:
+            return False
+        links = (self._links[name] for name in self.owned().get(effect.address, ()) if name in self._links)
+        inside = [link.name for link in links if link.carrier and any(effect.address in subnet for subnet in link.subnets)]
+        return bool(inside) and effect.interface not in inside
+
+    def _apply_effects(self, effects: Iterable[Effect], *, unicast: bool = False, may_defer: bool = True) -> None:
         first: list[SendFrame] = []
         for effect in effects:
             match effect:
                 case SendFrame() if self.is_held(effect.address):
                     self._held.setdefault((effect.interface, effect.frame), (effect, unicast))
+                case SendFrame() if may_defer and self._may_mislead(effect):
+                    self._deferred.append(effect)
+                    self._deferred_timer.no_later_than(self._loop.time() + LISTEN_FIRST_S)
                 case SendFrame():
                     if not self._on_standby(effect, unicast=unicast) and self._send(effect):
                         first.append(effect)
