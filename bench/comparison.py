@@ -40,7 +40,7 @@ IDLE_WAIT_S: Final = 120
 def main() -> int:
     """Exit status 1 means that a run could not be made; --resume makes up for it."""
     parser = argparse.ArgumentParser(prog="python -m bench.comparison", description=__doc__)
-    parser.add_argument("--runs", type=int, default=5, help="for each product; default: %(default)s")
+    parser.add_argument("--runs", type=int, default=3, help="for each product; default: %(default)s")
     parser.add_argument("--resume", action="store_true", help="keep the runs that are in the output directory")
     parser.add_argument("--output", type=Path, default=Path("build/comparison"))
     options = parser.parse_args()
