@@ -246,5 +246,5 @@ def test_where_traffic_steering_cannot_work_the_demo_says_why_and_goes_on() -> N
     words = [*without_conntrack, sys.executable, "-m", "lab", "--state", str(demo.paths.root), "demo"]
     done = subprocess.run(words, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert "Skipped, because traffic steering does not work on n1: conntrack: exit status 1" in done.stdout
+    assert "Skipped, because traffic steering does not work on n1: cannot keep connections: conntrack: " in done.stdout
     assert done.stdout.splitlines()[-1].startswith("demo: ok service=")
