@@ -249,7 +249,7 @@ class Engine:
 
     def _send_deferred(self) -> None:
         deferred, self._deferred = self._deferred, []
-        self._apply_effects(filter(self._is_current, deferred), may_defer=False)
+        self._apply_effects([effect for effect in deferred if self._is_current(effect)], may_defer=False)
 
     def _is_current(self, effect: SendFrame) -> bool:
         return effect.interface in self.owned().get(effect.address, ()) and _socket_for(effect) in self._sockets
