@@ -88,7 +88,7 @@ class Machines:
 
     def prepare(self) -> None:
         """Put the programs and the images into the directory that every node has as /run/bin."""
-        shared, programs = self.paths.binaries, binaries.install()
+        shared, programs = self.paths.binaries, binaries.install(exact=True)  # kubeadm only sets up its own version.
         for folder in (shared / "real", self.paths.logs):
             folder.mkdir(parents=True)
         _link(binaries.kubeadm(), shared / "real/kubeadm")

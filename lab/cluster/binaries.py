@@ -43,15 +43,19 @@ PINS: Final = Path(__file__).with_name("pins.txt")
 CONDA_FORGE: Final = Channel("https://conda.anaconda.org/conda-forge", CACHE / "programs", read_pins(PINS))
 
 
-def install(version: str = KUBERNETES, programs: Collection[str] = CLUSTER, *, channel: Channel = CONDA_FORGE) -> Path:
+def install(
+    version: str = KUBERNETES, programs: Collection[str] = CLUSTER, *, channel: Channel = CONDA_FORGE, exact: bool = False
+) -> Path:
     """Return one directory with these programs, and download those that are neither named by the user nor cached.
+
+    A user's directory with another version is passed over, unless `version` is the default and `exact` is false.
 
     Raises:
         PrerequisiteError: a download failed, or KUBEBUILDER_ASSETS names a directory without kube-apiserver.
     """
     if not re.fullmatch(r"\d+\.\d+(\.\d+)?", version):
         raise PrerequisiteError(f"{version!r} is not a version of Kubernetes, such as {KUBERNETES}")
-    named, version = _named(version)
+    named, version = _named(version, exact=exact or version != KUBERNETES)
     found = {name: named / name for name in programs if named and os.access(named / name, os.X_OK)}
     if named and len(found) == len(programs):
         return named
@@ -93,11 +97,11 @@ def minor_version(program: Path) -> int:
     return int(match[1] if (match := re.search(r"v1\.(\d+)", printed)) else KUBERNETES.split(".")[1])
 
 
-def _named(version: str) -> tuple[Path | None, str]:
+def _named(version: str, *, exact: bool) -> tuple[Path | None, str]:
     """Return the user's directory, and the version in which to download what it lacks.
 
     That is the minor version of its API server, because a newer scheduler waits forever for resources that the server does not
-    have. If another version than the default is asked for, a directory with a different one is passed over.
+    have.
     """
     if not (named := os.environ.get(ASSETS_ENV)):
         return None, version
@@ -109,7 +113,7 @@ def _named(version: str) -> tuple[Path | None, str]:
             f"{ASSETS_ENV}={named} has no program kube-apiserver ({error.strerror}); correct the variable, or unset it"
         ) from None
     match = re.search(r"v(1\.(\d+))\.\d+", printed)
-    if version != KUBERNETES:
+    if exact:
         return (folder if match and f"{match[0]}.".startswith(f"v{version}.") else None), version
     return folder, match[1] if match and int(match[2]) < int(KUBERNETES.split(".")[1]) else version
 

@@ -226,6 +226,12 @@ def test_a_version_that_is_asked_for_beats_a_named_directory_with_another(
     assert install("1.31.0", channel=channel) == tmp_path / "own"
 
 
+def test_the_default_version_can_be_required_beside_a_newer_directory(channel: Channel, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv(ASSETS_ENV, str(folder_of(tmp_path / "own", "1.99.0", *CLUSTER)))
+    assert install(channel=channel) == tmp_path / "own"
+    assert origins(install(channel=channel, exact=True))["kubelet"] == f"downloaded v{KUBERNETES}"
+
+
 def test_a_mistyped_directory_is_an_error(channel: Channel, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setenv(ASSETS_ENV, str(tmp_path / "mistyped"))
     with pytest.raises(PrerequisiteError, match=f"{ASSETS_ENV}=.*mistyped has no program kube-apiserver"):
