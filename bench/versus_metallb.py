@@ -42,7 +42,7 @@ ROWS: Final = (
     ("an idle speaker with 1,000 Services", "{rest_percent:.2f} % of a core"),
     ("a new Service: IP in its status; first response to a client", "{status_ms:.1f} ms; {answer_ms:.1f} ms"),
     ("ARP reply latency, median", "{arp_us:.0f} µs"),
-    ("memory of a speaker (PSS) with no Service; with 1,000", "{memory_0_mib:.0f} MiB; {memory_1000_mib:.0f} MiB"),
+    ("memory of a speaker (PSS) with one Service; with 1,000", "{memory_0_mib:.0f} MiB; {memory_1000_mib:.0f} MiB"),
     ("working set of a Pod in a real cluster: speaker; controller", "{pod_speaker_mib:.0f} MiB; {pod_controller_mib:.0f} MiB"),
     ("BGP: a new Service until a router has all routes; start until 3 sessions", "{route_ms:.0f} ms; {sessions_s:.1f} s"),
 )
