@@ -20,7 +20,6 @@ from tests.house.newest_metallb import NEWEST
 from tests.integration.release.helm import NAMESPACE, Values, ignored, template
 from tests.marks import LONG
 
-pytestmark = pytest.mark.timeout(600)
 EVERYTHING = """
 fastFailover: {enabled: true, scope: All}
 trafficSteering: {enabled: true}

@@ -15,8 +15,6 @@ from release import lbctl
 from release.product import ROOT
 from tests.marks import LONG
 
-pytestmark = pytest.mark.timeout(600)
-
 
 @pytest.fixture(scope="module")
 def zipapp() -> bytes:
