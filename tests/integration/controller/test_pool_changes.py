@@ -153,7 +153,7 @@ async def test_pruned_pools_that_return_one_by_one_after_a_restart_bring_their_i
             for name in HELD:
                 await until_stored(cluster, name, previous=True)
         monkeypatch.setattr(pool_changes, "CONFIRM_S", 3600.0)
-        async with cluster.controlled(FAST_LEASE):
+        async with cluster.controlled(FAST_LEASE, "--lease-duration=1h"):  # A busy host must not end its term.
             assert await held(cluster) == pending
             await cluster.pool("b", POOLS["b"])
             assert await held(cluster, "b", unconfirmed=True) == HELD | {"films": ""}
