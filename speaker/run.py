@@ -1,7 +1,10 @@
-"""Connects the speaker's subsystems (speaker/subsystems/), runs their tasks under supervision, and shuts them down.
+"""Connects the speaker's subsystems (speaker/subsystems/), runs their tasks, and shuts them down.
 
-On SIGTERM the speaker leaves the memberlist cluster and keeps answering ARP and NDP until other nodes have announced its IPs, so
-that no IP is without an owner. If its Pod is being replaced, a peer stands in instead and no IP moves (health/restart.py).
+On SIGTERM the speaker leaves the memberlist cluster. It keeps answering ARP and NDP until other
+nodes have announced its IPs, so that no IP is without an owner.
+
+If its Pod is only being replaced, as in a rollout, no IP moves. Another speaker "stands in": it
+answers ARP and NDP on this node's behalf until the new Pod runs (health/restart.py).
 """
 
 from __future__ import annotations
@@ -40,6 +43,7 @@ async def run(settings: Settings, credentials: Credentials, namespace: str) -> N
             replaced = await speaker.leave()
             for task in tasks:
                 task.cancel()
+        # The node of a replaced speaker still gets traffic, so its rules stay in the kernel.
         await speaker.steering.stop(replaced=replaced)
         await speaker.layer2.return_paths.stop(replaced=replaced)
     finally:
@@ -50,7 +54,8 @@ class Speaker:
     """The subsystems of one speaker, and the reconcile loop that drives them."""
 
     def __init__(self, settings: Settings, client: KubeClient, namespace: str) -> None:
-        self.context = context = Context(settings, client, namespace)
+        context = Context(settings, client, namespace)
+        self.context = context
         self.api = ApiSubsystem(context)
         self.membership = MembershipSubsystem(context, self.api)
         self.steering = SteeringSubsystem(context, self.api, self.membership)
@@ -81,36 +86,46 @@ class Speaker:
         return self.api.reflectors() | self.membership.reflectors()
 
     def start(self, group: asyncio.TaskGroup) -> list[asyncio.Task[None]]:
-        """Start all tasks and return them; the caller cancels them after leave()."""
+        """Start all tasks and return them. The caller cancels them after leave()."""
         restarts = restart_counter(self.context.registry)
-        return [supervise(group, name, task, restarts=restarts) for name, task in self._tasks().items()]
+        tasks = self._tasks()
+        return [supervise(group, name, task, restarts=restarts) for name, task in tasks.items()]
 
     def _tasks(self) -> Tasks:
+        caches_synced = self.reconciler.caches_synced
+        watches = {name: reflector.run for name, reflector in self.reflectors().items()}
         return {
             "links": self.context.links.run,
             **self.layer2.tasks(),
-            "return-paths": partial(self.layer2.return_paths.run, self.reconciler.caches_synced),
+            "return-paths": partial(self.layer2.return_paths.run, caches_synced),
             "reconcile": self.reconciler.run,
             **self.api.tasks(),
             **self.bgp.tasks(),
             **self.steering.tasks(),
             **self.telemetry.tasks(),
-            **{name: reflector.run for name, reflector in self.reflectors().items()},
-            **self.membership.tasks(self.reconciler.caches_synced),
+            **watches,
+            **self.membership.tasks(caches_synced),
         }
 
     async def leave(self) -> bool:
-        """End the BGP sessions and hand over the layer 2 IPs, and only then close the sockets. Return whether a peer stands in."""
+        """End the BGP sessions and hand over the layer 2 IPs. Return whether another speaker stands in."""
         self.context.log.info("speaker_stopping")
         async with asyncio.TaskGroup() as group:
-            group.create_task(self.bgp.leave(self.membership.health.is_pod_deleted), name="leave the routers")
-            leaving = group.create_task(self.membership.leave(self.reconciler.hand_over_all), name="leave the others")
+            leave_routers = self.bgp.leave(self.membership.health.is_pod_deleted)
+            group.create_task(leave_routers, name="leave the routers")
+            leave_memberlist = self.membership.leave(self.reconciler.hand_over_all)
+            memberlist_task = group.create_task(leave_memberlist, name="leave the others")
+        # The handover needs the sockets, so they are closed last.
         self.layer2.close()
         await self.membership.stop()
-        return leaving.result()
+        return memberlist_task.result()
 
     def report(self) -> Mapping[str, Any]:
         """Return the body of /status."""
+        bound_ips = [
+            {"service": bound.service, "address": str(bound.address), "interface": bound.interface}
+            for bound in self.layer2.find_bound_ips()
+        ]
         return {
             "component": "speaker",
             "node": self.context.me,
@@ -127,10 +142,7 @@ class Speaker:
             "interfaces": reverse_path.report(self.reconciler.world.links),
             "arp_flux": reverse_path.arp_flux(self.layer2.ownership.shared_segments()),
             "strict_arp_off": strict_arp.is_off(self.context.links.addresses, self.reconciler.world.sharers),
-            "bound_ips": [
-                {"service": one.service, "address": str(one.address), "interface": one.interface}
-                for one in self.layer2.find_bound_ips()
-            ],
+            "bound_ips": bound_ips,
             "takeovers": self.context.metrics.outages.report(),
             **self.reconciler.report(),
         }

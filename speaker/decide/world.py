@@ -1,7 +1,9 @@
 """The inputs of a speaker's decisions, as parsed, frozen values.
 
-speaker/inputs/observe.py builds them, plan.decide() reads them, and `/status` shows them. State that all speakers share (Cluster) is
-separate from local state (the rest of World): an election that used local state could have two winners.
+speaker/inputs/observe.py builds them, plan.decide() reads them, and `/status` shows them.
+
+Start at World, the last class, which holds a whole snapshot. It keeps the state that all speakers
+share apart from this node's local state: an election that used local state could have two winners.
 """
 
 from __future__ import annotations
@@ -35,50 +37,86 @@ class TrafficPolicy(StrEnum):
 
 
 class Service(msgspec.Struct, frozen=True, gc=False):
-    """A LoadBalancer Service of our load balancer class.
+    """A LoadBalancer Service of our load balancer class, with a summary of its endpoints.
 
-    `invalid_ingress` is the text of a status entry that is not an IP address, if any. `may_share` is set if an allow-shared-ip
-    annotation is present, whatever its value. `ready_nodes` maps nodes with a usable endpoint to the number of endpoints (1
-    unless routes are weighted); `ready` is also true if a usable endpoint has no node. On `terminating_nodes` all usable
-    endpoints are terminating. `allocated_from` is the pool recorded by the controller, and `transfer` the Service's role in an
-    IP transfer. `communities` are the requested BGP communities, by name or number.
+    A "Local Service" is one with `externalTrafficPolicy: Local`.
     """
 
     key: ServiceKey
+
     addresses: tuple[IPAddress, ...] = ()
+    """The external IPs in its status."""
+
     policy: TrafficPolicy = TrafficPolicy.CLUSTER
     labels: Mapping[str, str] = msgspec.field(default_factory=lambda: NO_LABELS)
+
     ready: bool = False
+    """Whether it has a usable endpoint. An endpoint without a node counts too."""
+
     ready_nodes: Mapping[NodeName, int] = msgspec.field(default_factory=lambda: MappingProxyType({}))
+    """The nodes with a usable endpoint. The value is 1, or the number of endpoints if routes are weighted."""
+
     terminating_nodes: frozenset[NodeName] = frozenset()
+    """The nodes on which all usable endpoints are terminating."""
+
     may_share: bool = False
+    """Whether it has an allow-shared-ip annotation, with any value."""
+
     invalid_ingress: str = ""
+    """The text of a status entry that is not an IP address, if there is one."""
+
     allocated_from: PoolName | None = None
+    """The pool of its IPs, as the controller recorded it."""
+
     communities: tuple[str, ...] = ()
+    """The requested BGP communities, by name or number."""
+
     transfer: TransferState | None = None
+    """Its role while `lbctl handover` moves an IP from one Service to another."""
+
     probe_port: int = 0
-    """The TCP port for data path probes; 0 if the Service cannot be probed."""
+    """The TCP port on which speakers test whether a node forwards its traffic; 0 if there is none."""
+
     health_port: int = 0
-    """Where kube-proxy says whether it serves a Local Service on this node."""
+    """The healthCheckNodePort, where kube-proxy reports whether it serves a Local Service."""
+
     udp_ports: tuple[int, ...] = ()
+
     incomplete_nodes: frozenset[NodeName] = frozenset()
-    """The nodes whose endpoints serve fewer of a Local Service's ports and IP families than those of another node."""
+    """For a Local Service: the nodes that serve fewer of its ports and IP families than another node."""
+
     direct_return: str = ""
-    """The annotation for direct server return, unless it is "false". Only then are the next two fields set."""
+    """The value of the annotation for direct server return; empty if it is missing or "false"."""
+
     weights: Mapping[NodeName, int] = msgspec.field(default_factory=lambda: NO_WEIGHTS)
-    """The ready endpoints on each node."""
+    """The number of ready endpoints on each node. It is set only with `direct_return`."""
+
     affinity: bool = False
+    """Whether it has session affinity. It is set only with `direct_return`."""
+
     created: str = ""
     """The creation time in RFC 3339, which sorts as text. It is set only with `may_share`."""
+
     different_pods: bool = False
-    """Whether it is a Local Service that may share its IPs with those of other Pods. Only then are the next two fields set."""
+    """Whether it is a Local Service that may share its IPs with Services that select other Pods."""
+
     pod_nodes: frozenset[NodeName] = NO_NODES
-    """The nodes with an endpoint, ready or not."""
+    """The nodes with an endpoint, ready or not. It is set only with `different_pods`."""
+
     nodes_without_sharers: frozenset[NodeName] = NO_NODES
-    """For BGP: the nodes that must not advertise it, because others serve more of the Services on its IPs."""
+    """The nodes that must not advertise it over BGP, because others serve more of the Services on its IPs.
+
+    It is set only with `different_pods`.
+    """
+
     announce_while_terminating: bool = False
+    """Whether an annotation asks to keep its traffic on nodes whose endpoints are terminating."""
+
     kept_by: frozenset[NodeName] = NO_NODES
-    """The nodes that may announce it although they are in maintenance. maintenance.py sets this for each protocol."""
+    """The nodes in maintenance that may still announce it, because no other node can serve it.
+
+    maintenance.py sets this separately for layer 2 and for BGP.
+    """
 
     @property
     def leaving_nodes(self) -> frozenset[NodeName]:
@@ -89,53 +127,80 @@ class Service(msgspec.Struct, frozen=True, gc=False):
 
 
 class Node(msgspec.Struct, frozen=True, gc=False):
-    """The part of a Node that elections need. `addresses` are its own. `draining` means shutdown or removal, not a cordon."""
+    """The part of a Kubernetes Node that elections need."""
 
     name: NodeName
     labels: Mapping[str, str] = msgspec.field(default_factory=lambda: NO_LABELS)
+
     network_unavailable: bool = False
+    """Whether it has the condition NetworkUnavailable."""
+
     excluded: bool = False
+    """Whether it has the label exclude-from-external-load-balancers."""
+
     addresses: tuple[IPAddress, ...] = ()
+    """The node's own IP addresses."""
+
     draining: bool = False
+    """Whether it is being shut down or removed. A cordon does not count."""
+
     maintenance: bool = False
-    """Whether it is `excluded` by lbctl, rather than by hand."""
+    """Whether it was `excluded` by lbctl, rather than by hand."""
 
 
 class Link(msgspec.Struct, frozen=True):
-    """A network interface of this node.
-
-    `mac` has 6 bytes, or is empty without a hardware address. `link_locals` are the usable IPv6 link-local addresses, packed
-    and sorted. `socket_error` is the error if no packet socket could be opened on it.
-    """
+    """A network interface of this node."""
 
     index: int
     name: InterfaceName
+
     mac: bytes = b""
+    """Its 6-byte MAC address; empty if it has none."""
+
     up: bool = True
     carrier: bool = True
     broadcast: bool = True
     noarp: bool = False
+
     master: bool = False
+    """Whether it has a master, as a port of a bridge or bond does."""
+
     link_locals: tuple[bytes, ...] = ()
+    """Its usable IPv6 link-local addresses, packed and sorted."""
+
     socket_error: str = ""
+    """Why no packet socket could be opened on it; normally empty."""
+
     subnets: tuple[Network, ...] = ()
-    """Subnets of its addresses, without link-local and single-address prefixes."""
+    """The subnets of its addresses, without link-local and single-address prefixes."""
+
     routed_elsewhere: tuple[Network, ...] = ()
     """Those of `subnets` that the kernel routes through another interface."""
+
     gateways: tuple[IPAddress, ...] = ()
     """The next hops of its default routes."""
+
     parent: int = 0
-    """Index of the interface below a macvlan or ipvlan."""
+    """For a macvlan or ipvlan: the index of the interface below it."""
+
     bridge: int = 0
-    """Index of the bridge that it is a port of."""
+    """The index of the bridge that it is a port of."""
+
     vrf: int = 0
-    """Index of the VRF device that it belongs to."""
+    """The index of the VRF device that it belongs to."""
+
     vlan: int = 0
+    """For a VLAN interface: its VLAN ID."""
+
     vlan_filtering: bool = False
+    """Whether it is a VLAN-aware bridge."""
+
     pvid: int = 0
-    """The VLAN that a bridge with `vlan_filtering` is in itself. Its frames may be tagged on the bridge's ports."""
+    """For a VLAN-aware bridge: the VLAN of its own frames, which may be tagged on its ports."""
+
     incarnation: int = 0
     """Changes when an interface is re-created under the same index."""
+
     failovers: int = 0
     """Changes when switches must relearn this node's MAC addresses, as after a bond failover."""
 
@@ -147,73 +212,109 @@ class Link(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True)
 class Speakers:
-    """A snapshot of the memberlist cluster; gossip/membership.py builds a new one after each change.
-
-    `members` is None if memberlist is disabled: then every Node counts as having a speaker. `all_ours` is set if every member
-    runs metallb-py. `join_wait` is why this speaker must not announce yet and `isolation` why it must not take over IPs; both are
-    normally empty. `macs` are the 6-byte MAC addresses that each speaker announces with. `died` maps dead members to the event
-    loop time at which they were declared dead. `healed_partitions` counts members that returned from a network partition and
-    may have announced this node's IPs meanwhile.
-    """
+    """A snapshot of the memberlist cluster. gossip/membership.py builds a new one after each change."""
 
     members: frozenset[NodeName] | None = None
+    """The nodes with a live speaker. None if memberlist is disabled: then every Node counts."""
+
     all_ours: bool = False
+    """Whether every member runs metallb-py, and none MetalLB."""
+
     join_wait: str = ""
+    """Why this speaker must not announce yet; empty once it has joined."""
+
     isolation: str = ""
+    """Why this speaker suspects a network partition, and must not take over IPs; normally empty."""
+
     macs: Mapping[NodeName, Collection[bytes]] = field(default_factory=lambda: MappingProxyType({}))
+    """The 6-byte MAC addresses that each speaker announces with."""
+
     died: Mapping[NodeName, float] = field(default_factory=lambda: MappingProxyType({}))
+    """When each dead member was declared dead, on the event loop's clock."""
+
     healed_partitions: int = 0
+    """Counts the members that returned from a partition. They may have announced this node's IPs."""
+
     unreached: frozenset[NodeName] = frozenset()
-    """Nodes whose speakers may be announcing although this one could not join them."""
+    """The nodes whose speakers may be announcing, although this one could not join them."""
+
     carrier: bool = True
     """Whether the network that clients and memberlist share has carrier."""
+
     health: Health = field(default_factory=lambda: IGNORED)
+    """The health that each member reports."""
+
     lost_address: str = ""
-    """Why the `unreached` speakers were lost, if the cause is this node's own address. They have probably taken its IPs."""
+    """An explanation, if a change of this node's own address has cut it off from the `unreached` speakers.
+
+    They have probably taken over its IPs.
+    """
 
     @cached_property
     def node_of(self) -> Mapping[bytes, NodeName]:
         """The node of each MAC address. If two nodes claim one, the first by name wins."""
-        return {mac: node for node in sorted(self.macs, reverse=True) for mac in self.macs[node]}
+        node_by_mac: dict[bytes, NodeName] = {}
+        for node in sorted(self.macs):
+            for mac in self.macs[node]:
+                node_by_mac.setdefault(mac, node)
+        return node_by_mac
 
     def joined_macs(self) -> set[bytes]:
-        """Return the MAC addresses of the joined speakers. They are not foreign hosts: the election decides among them."""
+        """Return the MAC addresses of the speakers that this one has joined.
+
+        A reply from one of them is no IP conflict, because the election decides among them.
+        """
         return {mac for mac, node in self.node_of.items() if node not in self.unreached}
 
 
 class Cluster(msgspec.Struct, frozen=True, eq=False):
     """The state that all speakers share once their watches and memberlist have converged.
 
-    It is compared by identity, so derived values can be cached until it is replaced. `members` is None if memberlist is
-    disabled: then every Node counts as having a speaker. `all_ours` is set if every member runs metallb-py, so that election
-    rules which MetalLB lacks cannot cause two owners. --ignore-exclude-lb clears `honour_exclude_label`.
+    It is compared by identity, so derived values can be cached until it is replaced.
     """
 
     config: Config = EMPTY
     nodes: Mapping[NodeName, Node] = msgspec.field(default_factory=lambda: MappingProxyType({}))
+
     members: frozenset[NodeName] | None = None
+    """The nodes with a live speaker. None if memberlist is disabled: then every Node counts."""
+
     honour_exclude_label: bool = True
+    """False with --ignore-exclude-lb."""
+
     all_ours: bool = False
+    """Whether every member runs metallb-py. Only then may elections use rules that MetalLB lacks."""
+
     health: Health = msgspec.field(default_factory=lambda: IGNORED)
     """The health of every member; empty unless all of them rank nodes by health."""
 
 
 class World(msgspec.Struct, frozen=True, eq=False, weakref=True):
-    """A snapshot of everything that this speaker knows.
-
-    `sharers` maps an IP to the Services that have it. `join_wait` is why this speaker must not announce yet, or
-    empty. `isolation` is why it must not take over IPs, or empty; it then announces only `owned_at_isolation`, the IPs that it
-    owned when the isolation began. `holders` has the current node of each IP with a sticky election. `excluded` matches the
-    interfaces that are left out of `links`.
-    """
+    """A snapshot of everything that this speaker knows."""
 
     me: NodeName
+    """The node that this speaker runs on."""
+
     cluster: Cluster = msgspec.field(default_factory=Cluster)
     services: Mapping[ServiceKey, Service] = msgspec.field(default_factory=lambda: MappingProxyType({}))
+
     sharers: Mapping[IPAddress, tuple[ServiceKey, ...]] = msgspec.field(default_factory=lambda: MappingProxyType({}))
+    """The Services that have each IP."""
+
     links: tuple[Link, ...] = ()
+    """This node's network interfaces."""
+
     join_wait: str = ""
+    """Why this speaker must not announce yet; empty once it has joined."""
+
     isolation: str = ""
+    """Why this speaker suspects a network partition, and must not take over IPs; normally empty."""
+
     owned_at_isolation: frozenset[IPAddress] = frozenset()
+    """The IPs that this node owned when the `isolation` began. It announces no others until the end."""
+
     holders: Mapping[IPAddress, NodeName] = msgspec.field(default_factory=lambda: MappingProxyType({}))
+    """The current node of each IP with a sticky election, in which an IP stays where it is."""
+
     excluded: re.Pattern[str] | None = None
+    """Matches the names of the interfaces that are left out of `links`."""
