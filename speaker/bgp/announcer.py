@@ -1,7 +1,12 @@
-"""Decides the BGP routes of each Service for this node's sessions, and passes them to the ExaBGP supervisor.
+"""Decides the BGP routes of each Service, and passes them to the ExaBGP supervisor.
 
-reconcile.py calls it with the same Services and Cluster as layer 2, so that both protocols follow one plan. The decisions are
-made in routes.py and neighbors.py. ExaBGP starts only once there is a session.
+In each pass, the reconcile loop calls:
+
+1. sync(), which turns the BGPPeers into this node's sessions, called peerings (peers/neighbors.py);
+2. decide() for each affected Service, which updates the route table (advertising/routes.py);
+3. flush(), which hands the sessions and routes to the supervisor.
+
+ExaBGP starts only once there is a session.
 """
 
 from __future__ import annotations
@@ -18,7 +23,7 @@ from speaker.bgp.advertising.routes import BgpDecision, RouteTable, decide
 from speaker.bgp.advertising.sharing import with_shared_endpoints
 from speaker.bgp.exabgp.reasons import describe_down_reason
 from speaker.bgp.exabgp.supervisor import Supervisor
-from speaker.bgp.model import Neighbor, Prefix
+from speaker.bgp.model import PeerNotification, Prefix
 from speaker.bgp.notifications import meaning
 from speaker.bgp.peers import node_facts_status
 from speaker.bgp.peers.neighbors import NodeFacts, Peering, PeeringSet, resolve_peerings
@@ -69,10 +74,27 @@ class Admission(Protocol):
         ...
 
 
-def _still_serves(decision: BgpDecision) -> bool:
-    """Return whether the node still serves a Service that it stops advertising; if so, withdraw gracefully (RFC 8326)."""
-    ending = any(one.reason is Reason.NO_LOCAL_ENDPOINT for one in decision.withdrawn.values())
-    return ending or decision.reason in {Reason.NODE_EXCLUDED, Reason.SHARERS_DISAGREE}
+def _withdraws_gracefully(before: BgpDecision | None, after: BgpDecision | None) -> bool:
+    """Return whether the node stops advertising a Service that it can still serve.
+
+    Then there is time to let the routers choose another route first (RFC 8326).
+    """
+    if before is None or after is None or not before.offers:
+        return False
+    if after.reason in {Reason.NODE_EXCLUDED, Reason.SHARERS_DISAGREE}:
+        return True
+    # In `withdrawn`, this reason means that the local endpoints are terminating but still serve.
+    return any(cause.reason is Reason.NO_LOCAL_ENDPOINT for cause in after.withdrawn.values())
+
+
+def _notification_report(notification: PeerNotification | None) -> Mapping[str, Any] | None:
+    if notification is None:
+        return None
+    return {
+        "received": notification.received,
+        "meaning": meaning(notification.code, notification.subcode),
+        "text": notification.text,
+    }
 
 
 class Announcer:
@@ -92,54 +114,70 @@ class Announcer:
     ) -> None:
         self._admission = admission
         self._supervisor = supervisor
-        self._watch = watch
-        self._paths = paths
+        self._router_watch = watch
+        self._on_peerings = paths
         self._node_facts = node_facts
         self._listener = listener
-        self._inputs: tuple[Config, NodeFacts] | None = None
-        self._asns: dict[PeerName, int] = {}
-        self._complete = False
-        self._first_pass = True
-        self._delayed: set[ServiceKey] = set()
-        """The Services of the first pass that still wait for kube-proxy."""
-        self._dirty = False
-        self._graceful = False
-        self._reported_peers: dict[ServiceKey, tuple[PeerName, ...]] = {}
-        self._offering: dict[Prefix, set[ServiceKey]] = {}
-        self._needed = asyncio.Event()
-        self.changed = asyncio.Event()
-        """Set when the configured sessions or their states change; session_watch.py waits for it."""
-        self._submitted = asyncio.Event()
-        self._submitted_at = 0.0
-        self._route_count = 0
-        self.causes: dict[PeerName, str] = {}
-        """The diagnosed cause for each session that stays down; maintained by session_watch.py."""
+
         self.peering_set = PeeringSet()
         self.table = RouteTable()
+        self.changed = asyncio.Event()
+        """Set when the sessions or their states change; session_watch.py waits for it."""
+        self.causes: dict[PeerName, str] = {}
+        """The diagnosed cause for each session that stays down; maintained by session_watch.py."""
+
+        self._synced_config: Config | None = None
+        self._synced_facts: NodeFacts | None = None
+        self._learned_asns: dict[PeerName, int] = {}
+        self._exabgp_needed = asyncio.Event()
+
+        self._first_pass = True
+        """True until every Service has been decided once."""
+        self._waiting_for_proxy: set[ServiceKey] = set()
+        """The Services of the first pass that still wait for kube-proxy."""
+        self._complete = False
+        """Whether the table has all initial routes, so that End-of-RIB may be sent."""
+
+        self._dirty = False
+        """Whether the next flush() has changes for the supervisor."""
+        self._withdraw_gracefully = False
+        self._submitted = asyncio.Event()
+        """Set when flush() has submitted a change that measure() has yet to time."""
+        self._submitted_at = 0.0
+        self._route_count = 0
+
+        self._reported_peers: dict[ServiceKey, tuple[PeerName, ...]] = {}
+        self._services_by_prefix: dict[Prefix, set[ServiceKey]] = {}
 
     async def run(self) -> None:
         """Keep ExaBGP running from the first session on."""
-        await self._needed.wait()
+        await self._exabgp_needed.wait()
         await self._supervisor.run()
 
     def sync(self, config: Config) -> None:
         """Apply the configuration, and the current facts about the node and its routers."""
         self._learn_asns()
-        inputs = config, replace(self._node_facts(), asns=dict(self._asns), routers=self._watch.routers)
-        if inputs == self._inputs:
+        facts = replace(
+            self._node_facts(),
+            asns=dict(self._learned_asns),
+            routers=self._router_watch.routers,
+        )
+        if (config, facts) == (self._synced_config, self._synced_facts):
             return
-        self._inputs = inputs
+        self._synced_config = config
+        self._synced_facts = facts
+
         before = self.peering_set
-        self.peering_set = resolve_peerings(*inputs, before.valid, before.peerings)
-        self._watch.want(self.peering_set.unnumbered)
+        self.peering_set = resolve_peerings(config, facts, before.valid, before.peerings)
+        self._router_watch.want(self.peering_set.unnumbered)
         if before.problems != self.peering_set.problems:
             self._listener.problems(self.peering_set.problems)
         if before == self.peering_set:
             return
         self.changed.set()
-        self._paths(self.peering_set.peerings)
+        self._on_peerings(self.peering_set.peerings)
         if self.peering_set.peerings:
-            self._needed.set()
+            self._exabgp_needed.set()
         self.table.set_peerings(self.peering_set)
         self._dirty = True
         for service in self.table.decisions:
@@ -150,37 +188,51 @@ class Announcer:
         for peering in self.peering_set.peerings:
             state = self.state_of(peering)
             if state is not None and state.peer is not None:
-                self._asns[peering.peer] = state.peer.asn
+                self._learned_asns[peering.peer] = state.peer.asn
 
     def decide(self, key: ServiceKey, service: Service | None, world: World) -> None:
         """Decide one Service, or forget it if it was deleted."""
         before = self.table.decisions.get(key)
-        after = self._admitted(key, service, world)
-        if after is None or after.reason is not Reason.WAITING_FOR_KUBE_PROXY:
-            self._delayed.discard(key)
+        after = self._admitted_decision(key, service, world)
+        waits_for_proxy = after is not None and after.reason is Reason.WAITING_FOR_KUBE_PROXY
+        if not waits_for_proxy:
+            self._waiting_for_proxy.discard(key)
         elif self._first_pass:
-            self._delayed.add(key)
+            self._waiting_for_proxy.add(key)
         self._listener.decided(key, service, before, after)
         if after == before:
             return
-        self._graceful |= before is not None and bool(before.offers) and after is not None and _still_serves(after)
-        changed = self.table.forget(key) if after is None else self.table.adopt(after)
-        self._dirty |= bool(changed)
-        affected = {key}  # Services that share a prefix also share the peers of all of them.
-        for offer in () if before is None else before.offers:
-            offering = self._offering.get(offer.prefix, set())
-            offering.discard(key)
-            affected |= offering
-            if not offering:
-                self._offering.pop(offer.prefix, None)
-        for offer in () if after is None else after.offers:
-            offering = self._offering.setdefault(offer.prefix, set())
-            offering.add(key)
-            affected |= offering
-        for one in affected if changed else {key}:
-            self._report_peers(one)
 
-    def _admitted(self, key: ServiceKey, service: Service | None, world: World) -> BgpDecision | None:
+        if _withdraws_gracefully(before, after):
+            self._withdraw_gracefully = True
+        changed_peers = self.table.forget(key) if after is None else self.table.adopt(after)
+        sharers = self._update_prefix_index(key, before, after)
+        affected = {key}
+        if changed_peers:
+            self._dirty = True
+            affected |= sharers  # Services with a common prefix report the same peers.
+        for affected_key in affected:
+            self._report_peers(affected_key)
+
+    def _update_prefix_index(self, key: ServiceKey, before: BgpDecision | None, after: BgpDecision | None) -> set[ServiceKey]:
+        """File a Service under its new prefixes. Return the Services on its old and new prefixes."""
+        sharers: set[ServiceKey] = set()
+        if before is not None:
+            for offer in before.offers:
+                services = self._services_by_prefix.get(offer.prefix, set())
+                services.discard(key)
+                sharers |= services
+                if not services:
+                    self._services_by_prefix.pop(offer.prefix, None)
+        if after is not None:
+            for offer in after.offers:
+                services = self._services_by_prefix.setdefault(offer.prefix, set())
+                services.add(key)
+                sharers |= services
+        return sharers
+
+    def _admitted_decision(self, key: ServiceKey, service: Service | None, world: World) -> BgpDecision | None:
+        """Return the decision to put into effect now; None for a deleted Service."""
         if service is None:
             if self._admission is not None:
                 self._admission.forget(key)
@@ -210,15 +262,22 @@ class Announcer:
             if not configured:
                 return
             if all_decided:
-                self._first_pass = False
-            if all_decided and not self._delayed:
-                self._complete = self._dirty = True
-                self._listener.complete()
-        if not self._dirty:
-            return
+                self._finish_first_pass()
+        if self._dirty:
+            self._submit()
+
+    def _finish_first_pass(self) -> None:
+        self._first_pass = False
+        if not self._waiting_for_proxy:
+            self._complete = True
+            self._dirty = True
+            self._listener.complete()
+
+    def _submit(self) -> None:
+        graceful = self._withdraw_gracefully
+        self._withdraw_gracefully = False
         self._dirty = False
-        graceful, self._graceful = self._graceful, False
-        neighbors: list[Neighbor] = [one.neighbor for one in self.peering_set.peerings]
+        neighbors = [peering.neighbor for peering in self.peering_set.peerings]
         self._supervisor.want(
             neighbors,
             self.table.routes,
@@ -226,13 +285,16 @@ class Announcer:
             graceful=graceful,
             complete=self._complete,
         )
-        routes = sum(map(len, self.table.routes.values()))
-        if routes > ROUTE_WARNING_THRESHOLD >= self._route_count:
-            self._listener.too_many_routes(routes)
-        self._route_count = routes
+        self._check_route_count()
         if not self._submitted.is_set():
             self._submitted_at = time.monotonic()
             self._submitted.set()
+
+    def _check_route_count(self) -> None:
+        already_warned = self._route_count > ROUTE_WARNING_THRESHOLD
+        self._route_count = sum(len(routes) for routes in self.table.routes.values())
+        if self._route_count > ROUTE_WARNING_THRESHOLD and not already_warned:
+            self._listener.too_many_routes(self._route_count)
 
     async def measure(self, observe: Callable[[float], None]) -> None:
         """Report how many seconds each change takes until ExaBGP has acknowledged it. Runs until cancelled."""
@@ -261,32 +323,36 @@ class Announcer:
         state = self.state_of(peering)
         if state is None or not state.up:
             return 0
-        return len(state.sent.keys() - self._supervisor.sessions.unconfirmed(peering.neighbor.key))
+        unconfirmed = self._supervisor.sessions.unconfirmed(peering.neighbor.key)
+        return len(state.sent.keys() - unconfirmed)
 
     def report(self) -> Mapping[str, Any]:
         """Return sessions and decisions for /status, without passwords and without ExaBGP's output about its configuration."""
+        facts = self._synced_facts
+        peerings = self.peering_set.peerings
         return {
-            "peers": {one.peer: self._peer(one) for one in self.peering_set.peerings},
+            "peers": {peering.peer: self._peer_report(peering) for peering in peerings},
             "elsewhere": sorted(self.peering_set.elsewhere),
-            "problems": [str(one) for one in self.peering_set.problems],
+            "problems": [str(problem) for problem in self.peering_set.problems],
             "exabgp_restarts": self._supervisor.restarts,
-            "site": None if self._inputs is None else node_facts_status.write(self._inputs[1]),
-            "services": {
-                key: {
-                    verdict.peer: {
-                        "prefixes": [str(prefix) for prefix in verdict.prefixes],
-                        "reason": verdict.reason.value,
-                        "detail": verdict.detail,
-                    }
-                    for verdict in self.table.verdicts(key)
-                }
-                for key in sorted(self.table.decisions)
-            },
+            "site": None if facts is None else node_facts_status.write(facts),
+            "services": {key: self._service_report(key) for key in sorted(self.table.decisions)},
         }
 
-    def _peer(self, peering: Peering) -> Mapping[str, Any]:
-        neighbor, state = peering.neighbor, self.state_of(peering)
-        found: dict[str, Any] = {
+    def _service_report(self, key: ServiceKey) -> Mapping[PeerName, Any]:
+        report = {}
+        for verdict in self.table.verdicts(key):
+            report[verdict.peer] = {
+                "prefixes": [str(prefix) for prefix in verdict.prefixes],
+                "reason": verdict.reason.value,
+                "detail": verdict.detail,
+            }
+        return report
+
+    def _peer_report(self, peering: Peering) -> Mapping[str, Any]:
+        neighbor = peering.neighbor
+        state = self.state_of(peering)
+        configured: dict[str, Any] = {
             "address": str(neighbor.peer),
             "port": neighbor.port,
             "my_asn": neighbor.local_as,
@@ -295,10 +361,10 @@ class Announcer:
             "up": False,
         }
         if state is None:
-            return found
-        notification = state.notification
-        return found | {
-            "peer_asn": neighbor.peer_as or self._asns.get(peering.peer),
+            return configured
+        unsendable = state.unsendable if state.up else ()
+        return configured | {
+            "peer_asn": neighbor.peer_as or self._learned_asns.get(peering.peer),
             "up": state.up,
             "reason": "" if state.up else describe_down_reason(state.down_reason),
             "cause": "" if state.up else self.causes.get(peering.peer, ""),
@@ -307,12 +373,6 @@ class Announcer:
             "hold_time_s": state.hold_time_s,
             "wanted": len(state.desired),
             "sent": len(state.sent),
-            "unsendable": [str(prefix) for prefix in state.unsendable] if state.up else [],
-            "notification": None
-            if notification is None
-            else {
-                "received": notification.received,
-                "meaning": meaning(notification.code, notification.subcode),
-                "text": notification.text,
-            },
+            "unsendable": [str(prefix) for prefix in unsendable],
+            "notification": _notification_report(state.notification),
         }

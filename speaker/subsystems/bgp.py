@@ -60,10 +60,15 @@ class BgpSubsystem:
         self.announcer.changed.set()
 
     def _node_facts(self) -> NodeFacts:
-        context, stores = self._context, self._stores
-        links = context.links
+        context = self._context
         return node_facts.collect(
-            stores.nodes, stores.secrets, context.me, context.namespace, links.addresses, links.deprecated, links.vrfs
+            self._stores.nodes,
+            self._stores.secrets,
+            context.me,
+            context.namespace,
+            context.links.addresses,
+            context.links.deprecated,
+            context.links.vrfs,
         )
 
     def tasks(self) -> Tasks:
@@ -82,7 +87,7 @@ class BgpSubsystem:
         """End the sessions. `deletion_seen` says whether a watch has shown that this speaker's Pod is being deleted."""
         peerings = self.announcer.peering_set.peerings
         graceful_restart = any(peering.neighbor.graceful_restart_s for peering in peerings)
-        if graceful_restart and not await self._is_replaced(deletion_seen):
+        if graceful_restart and not await self._is_restarting(deletion_seen):
             # BFD sends no AdminDown, so a router that misses the withdrawals still notices that the node is gone.
             await self.announcer.leave(restarting=False)
             return
@@ -90,13 +95,19 @@ class BgpSubsystem:
         await self.announcer.leave(restarting=True)
         await self.bfd.leave()
 
-    async def _is_replaced(self, deletion_seen: Callable[[], bool]) -> bool:
-        """Return whether the node will go on forwarding. Without a Pod deletion, SIGTERM may come from a host that shuts down."""
+    async def _is_restarting(self, deletion_seen: Callable[[], bool]) -> bool:
+        """Return whether only the speaker restarts, so that the node will go on forwarding.
+
+        A rollout deletes the Pod. Without a deletion, SIGTERM may come from a host that shuts down.
+        """
         context = self._context
         if self._stores.is_node_draining(context.me):
             return False
-        if deletion_seen() or not context.settings.pod_name:  # Outside a Pod, nothing tells a restart from a shutdown.
+        if deletion_seen():
             return True
+        if not context.settings.pod_name:
+            return True  # Outside a Pod, nothing distinguishes a restart from a shutdown.
+        # SIGTERM can arrive before the watch event, so ask the API server directly.
         try:
             async with asyncio.timeout(POD_READ_TIMEOUT_S):
                 pod = await context.client.get(PODS, context.settings.pod_name, context.namespace)

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from config.model import NodeName, PeerName
 from speaker.bgp.advertising.eligibility import replacements
 from speaker.decide.election import Ineligible
+from speaker.decide.health import NodeHealth
 from speaker.decide.reason import Reason
 from speaker.decide.world import Cluster, Service
 
@@ -20,36 +21,60 @@ Withdrawals = Mapping[PeerName, Ineligible]
 
 def withdrawals(service: Service, cluster: Cluster, me: NodeName) -> Withdrawals:
     """Return the peers from which this node withdraws a Service that it still serves, each with the reason."""
-    return {**_while_unhealthy(service, cluster, me), **_while_terminating(service, cluster, me)}
+    unhealthy = _while_unhealthy(service, cluster, me)
+    terminating = _while_terminating(service, cluster, me)
+    return {**unhealthy, **terminating}
 
 
 def _while_unhealthy(service: Service, cluster: Cluster, me: NodeName) -> Withdrawals:
-    def penalty(node: NodeName) -> int:
-        return sum(cluster.health[node].penalty(address) for address in service.addresses)
+    """Withdraw from each router to which a healthier node can advertise the Service."""
+    own_health = cluster.health.get(me)
+    if own_health is None or not own_health.faults:
+        return {}
+    own_penalty = _penalty(own_health, service)
+    if not own_penalty:
+        return {}
 
     def is_healthier(node: NodeName) -> bool:
-        return node in cluster.health and cluster.health[node].bgp and penalty(node) < penalty(me)
+        health = cluster.health.get(node)
+        if health is None or not health.bgp:
+            return False
+        return _penalty(health, service) < own_penalty
 
-    if me not in cluster.health or not cluster.health[me].faults or not penalty(me):
-        return {}
-    faults = sorted({str(fault) for address in service.addresses for fault in cluster.health[me].faults_for(address)})
-    return {
-        peer: Ineligible(Reason.NODE_UNHEALTHY, f"{'; '.join(faults)}; {node} advertises {service.key} to this router")
-        for peer, node in replacements(service, cluster, me, is_healthier).items()
-        if node is not None
-    }
+    faults: set[str] = set()
+    for address in service.addresses:
+        faults.update(str(fault) for fault in own_health.faults_for(address))
+    cause = "; ".join(sorted(faults))
+
+    withdrawn = {}
+    for peer, replacement in replacements(service, cluster, me, is_healthier).items():
+        if replacement is not None:
+            detail = f"{cause}; {replacement} advertises {service.key} to this router"
+            withdrawn[peer] = Ineligible(Reason.NODE_UNHEALTHY, detail)
+    return withdrawn
+
+
+def _penalty(health: NodeHealth, service: Service) -> int:
+    """Return how badly a node's faults affect the IPs of a Service; 0 if they do not."""
+    return sum(health.penalty(address) for address in service.addresses)
 
 
 def _while_terminating(service: Service, cluster: Cluster, me: NodeName) -> Withdrawals:
-    def is_dependable(node: NodeName) -> bool:
-        health = cluster.health.get(node)
-        return health is None or (not health.faults and health.stand_in is None)
-
+    """Withdraw from each router to which a node with a ready endpoint can advertise the Service."""
     if me not in service.leaving_nodes:
         return {}
-    text = f"all endpoints of {service.key} on {me} are terminating"
-    return {
-        peer: Ineligible(Reason.NO_LOCAL_ENDPOINT, f"{text}, and {node} has a ready endpoint")
-        for peer, node in replacements(service, cluster, me, is_dependable).items()
-        if node is not None
-    }
+
+    def is_dependable(node: NodeName) -> bool:
+        health = cluster.health.get(node)
+        if health is None:
+            return True
+        speaker_restarting = health.stand_in is not None
+        return not health.faults and not speaker_restarting
+
+    cause = f"all endpoints of {service.key} on {me} are terminating"
+    withdrawn = {}
+    for peer, replacement in replacements(service, cluster, me, is_dependable).items():
+        if replacement is not None:
+            detail = f"{cause}, and {replacement} has a ready endpoint"
+            withdrawn[peer] = Ineligible(Reason.NO_LOCAL_ENDPOINT, detail)
+    return withdrawn

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
 from itertools import combinations
+from operator import attrgetter
 from typing import Final
 
 from config.eligibility import selecting
@@ -21,92 +22,117 @@ _HOSTNAME_LABEL: Final = "kubernetes.io/hostname"
 
 def applicable_advertisements(service: Service, cluster: Cluster, node: NodeName) -> tuple[BgpAdvertisement, ...] | Ineligible:
     """Return the BGPAdvertisements that apply to a Service on a node, by name. The checks are in MetalLB's order."""
+    advertisements = _matching_advertisements(service, cluster, node)
+    if isinstance(advertisements, Ineligible):
+        return advertisements
+
+    node_check = election.check_node(cluster.nodes.get(node, Node(node)), cluster)
+    # A node in maintenance keeps a Service that would otherwise go down (decide/maintenance.py).
+    if isinstance(node_check, Ineligible) and node not in service.kept_by:
+        return node_check
+    service_check = election.check_service(service, node, election.node_ips(service, cluster))
+    if isinstance(service_check, Ineligible):
+        return service_check
+    if not service.ready:
+        detail = f"none of the endpoints of {service.key} is ready"
+        return Ineligible(Reason.NO_READY_ENDPOINT, detail)
+    if node in service.nodes_without_sharers:
+        detail = f"another node serves more or older Services on the IP of {service.key}"
+        return Ineligible(Reason.SHARERS_DISAGREE, detail)
+    return advertisements
+
+
+def _matching_advertisements(service: Service, cluster: Cluster, node: NodeName) -> tuple[BgpAdvertisement, ...] | Ineligible:
+    """Return the BGPAdvertisements that select the pool, node and Service, unless two conflict."""
     pool = election.pool_for(service, cluster)
     if isinstance(pool, Ineligible):
         return pool
-    here = _advertisements(cluster, node).get(pool, ())
-    if not here:
-        text = f"no BGPAdvertisement for pool {pool} includes node {node}"
-        return Ineligible(Reason.NO_MATCHING_BGP_ADVERTISEMENT, text)
-    found = selecting(here, pool, service.labels)
-    if not found:
-        text = f"the serviceSelectors of {', '.join(one.name for one in here)} do not match {service.key}"
-        return Ineligible(Reason.NO_MATCHING_BGP_ADVERTISEMENT, text)
-    families = _families(pool, service, cluster)
-    for one, other in combinations(found, 2):
-        if text := _conflict(one, other, families):
-            return Ineligible(Reason.CONFLICTING_LOCAL_PREF, text)
-    fit = election.check_node(cluster.nodes.get(node, Node(node)), cluster)
-    if isinstance(fit, Ineligible) and node not in service.kept_by:
-        return fit
-    fit = election.check_service(service, node, election.node_ips(service, cluster))
-    if isinstance(fit, Ineligible):
-        return fit
-    if not service.ready:
-        return Ineligible(Reason.NO_READY_ENDPOINT, f"none of the endpoints of {service.key} is ready")
-    if node in service.nodes_without_sharers:
-        return Ineligible(Reason.SHARERS_DISAGREE, f"another node serves more or older Services on the IP of {service.key}")
-    return found
+    for_node = _advertisements_by_pool(cluster, node).get(pool, ())
+    if not for_node:
+        detail = f"no BGPAdvertisement for pool {pool} includes node {node}"
+        return Ineligible(Reason.NO_MATCHING_BGP_ADVERTISEMENT, detail)
+    for_service = selecting(for_node, pool, service.labels)
+    if not for_service:
+        names = ", ".join(advertisement.name for advertisement in for_node)
+        detail = f"the serviceSelectors of {names} do not match {service.key}"
+        return Ineligible(Reason.NO_MATCHING_BGP_ADVERTISEMENT, detail)
+    ip_versions = _ip_versions(pool, service, cluster)
+    for first, second in combinations(for_service, 2):
+        if conflict := _conflict(first, second, ip_versions):
+            return Ineligible(Reason.CONFLICTING_LOCAL_PREF, conflict)
+    return for_service
 
 
 @lru_cache(maxsize=16)  # Clusters hash by identity. Other nodes are looked up as replacements.
-def _advertisements(cluster: Cluster, node: NodeName) -> Mapping[PoolName, tuple[BgpAdvertisement, ...]]:
+def _advertisements_by_pool(cluster: Cluster, node: NodeName) -> Mapping[PoolName, tuple[BgpAdvertisement, ...]]:
     """Return the BGPAdvertisements of each pool that select a node, sorted by name."""
     labels = cluster.nodes.get(node, Node(node)).labels
     by_pool: dict[PoolName, tuple[BgpAdvertisement, ...]] = {}
-    for one in sorted(cluster.config.bgp_advertisements, key=lambda each: each.name):
-        if selects(one.node_selectors, labels):
-            for pool in one.pools:
-                by_pool[pool] = (*by_pool.get(pool, ()), one)
+    for advertisement in sorted(cluster.config.bgp_advertisements, key=attrgetter("name")):
+        if selects(advertisement.node_selectors, labels):
+            for pool in advertisement.pools:
+                by_pool[pool] = (*by_pool.get(pool, ()), advertisement)
     return by_pool
 
 
-def _families(pool: PoolName, service: Service, cluster: Cluster) -> frozenset[int]:
+def _ip_versions(pool: PoolName, service: Service, cluster: Cluster) -> frozenset[int]:
     """Return the IP versions of a pool, or of the Service if the pool is currently invalid."""
-    known = cluster.config.pools.get(pool)
-    if known is None:
+    valid_pool = cluster.config.pools.get(pool)
+    if valid_pool is None:
         return frozenset(address.version for address in service.addresses)
-    return frozenset(one.first.version for one in known.ranges)
+    return frozenset(ip_range.first.version for ip_range in valid_pool.ranges)
 
 
-def _conflict(one: BgpAdvertisement, other: BgpAdvertisement, families: frozenset[int]) -> str:
-    """Describe a single-valued attribute on which two advertisements disagree for one prefix and peer; empty if none."""
-    if one.peers is not None and other.peers is not None and one.peers.isdisjoint(other.peers):
+def _conflict(first: BgpAdvertisement, second: BgpAdvertisement, ip_versions: frozenset[int]) -> str:
+    """Describe how two advertisements contradict each other; empty if they do not.
+
+    They can do so only if they send the same prefix to the same peer.
+    """
+    if first.peers is not None and second.peers is not None and first.peers.isdisjoint(second.peers):
         return ""
-    v4 = one.aggregation_length != other.aggregation_length
-    v6 = one.aggregation_length_v6 != other.aggregation_length_v6
-    if (v4 or 4 not in families) and (v6 or 6 not in families):
+    same_v4_prefix = 4 in ip_versions and first.aggregation_length == second.aggregation_length
+    same_v6_prefix = 6 in ip_versions and first.aggregation_length_v6 == second.aggregation_length_v6
+    if not same_v4_prefix and not same_v6_prefix:
         return ""
-    for field, mine, theirs in (
-        ("localPref", one.local_pref, other.local_pref),
-        ("asPathPrepend", one.as_path_prepend, other.as_path_prepend),
+    for field, first_value, second_value in (
+        ("localPref", first.local_pref, second.local_pref),
+        ("asPathPrepend", first.as_path_prepend, second.as_path_prepend),
     ):
-        if mine != theirs:
-            return f"BGPAdvertisement {one.name} sets {field} {mine}, but {other.name} sets {theirs}"
+        if first_value != second_value:
+            return f"BGPAdvertisement {first.name} sets {field} {first_value}, but {second.name} sets {second_value}"
     return ""
 
 
 def replacements(
     service: Service, cluster: Cluster, node: NodeName, accept: Callable[[NodeName], bool]
 ) -> Mapping[PeerName, NodeName | None]:
-    """Return the BGPPeers to which a node may advertise a Service, each with another node that advertises it to the same router.
+    """Map each BGPPeer to which `node` may advertise a Service to a replacement node, or to None.
 
-    That node must be accepted by `accept`, and for a Local Service have an endpoint that is not terminating. None if there is none.
+    A replacement may advertise the Service to the same router, and passes the caller's test `accept`.
+    For a Local Service, it also has an endpoint that is not terminating.
     """
 
-    def replaces(other: NodeName, peer: PeerName) -> bool:
-        lasting = other in service.ready_nodes and other not in service.terminating_nodes
-        if other == node or (service.policy is TrafficPolicy.LOCAL and not lasting) or not accept(other):
+    def can_replace(other: NodeName, its_peer: PeerName) -> bool:
+        if other == node:
             return False
-        theirs = applicable_advertisements(service, cluster, other)
-        return not isinstance(theirs, Ineligible) and _lists(theirs, peer)
+        has_lasting_endpoint = other in service.ready_nodes and other not in service.terminating_nodes
+        if service.policy is TrafficPolicy.LOCAL and not has_lasting_endpoint:
+            return False
+        if not accept(other):
+            return False
+        advertisements = applicable_advertisements(service, cluster, other)
+        if isinstance(advertisements, Ineligible):
+            return False
+        return _includes_peer(advertisements, its_peer)
 
-    return {
-        peer.name: next(
-            (other for other, theirs in _sessions(cluster).get(router_of(peer), ()) if replaces(other, theirs)), None
-        )
-        for peer in listed_peers(service, cluster, node)
-    }
+    def replacement_for(peer: Peer) -> NodeName | None:
+        sessions = _sessions_by_router(cluster).get(router_of(peer), ())
+        for other, its_peer in sessions:
+            if can_replace(other, its_peer):
+                return other
+        return None
+
+    return {peer.name: replacement_for(peer) for peer in listed_peers(service, cluster, node)}
 
 
 def listed_peers(service: Service, cluster: Cluster, node: NodeName) -> list[Peer]:
@@ -114,23 +140,33 @@ def listed_peers(service: Service, cluster: Cluster, node: NodeName) -> list[Pee
     advertisements = applicable_advertisements(service, cluster, node)
     if isinstance(advertisements, Ineligible):
         return []
-    return [peer for peer in peers_of_node(cluster, node) if _lists(advertisements, peer.name)]
+    return [peer for peer in peers_of_node(cluster, node) if _includes_peer(advertisements, peer.name)]
 
 
-def _lists(advertisements: Iterable[BgpAdvertisement], peer: PeerName) -> bool:
-    return any(one.peers is None or peer in one.peers for one in advertisements)
+def _includes_peer(advertisements: Iterable[BgpAdvertisement], peer: PeerName) -> bool:
+    for advertisement in advertisements:
+        if advertisement.peers is None:  # No list means all peers.
+            return True
+        if peer in advertisement.peers:
+            return True
+    return False
 
 
 def router_of(peer: Peer) -> object:
-    """Identify the router of a BGPPeer: nodes may each have their own BGPPeer for it, with their own source address.
+    """Return a key that is equal for BGPPeers that lead to the same router.
 
-    An interface name leads to another router in every rack. So unnumbered peers must also agree in the router's ASN, and
-    select the same nodes apart from their host names.
+    Each node may have its own BGPPeer for a router, with its own source address.
+    An unnumbered peer names only an interface, which leads to another router in every rack.
+    So such peers must also agree in the router's ASN, and in their nodeSelectors apart from host names.
     """
     if peer.address is not None:
         return peer.address, peer.port, peer.vrf
-    rack = {frozenset(each for each in one.requirements if each.key != _HOSTNAME_LABEL) for one in peer.node_selectors}
-    return peer.interface, peer.port, peer.vrf, peer.peer_asn, frozenset(filter(None, rack))
+    rack_selectors = set()
+    for selector in peer.node_selectors:
+        terms = frozenset(term for term in selector.requirements if term.key != _HOSTNAME_LABEL)
+        if terms:
+            rack_selectors.add(terms)
+    return peer.interface, peer.port, peer.vrf, peer.peer_asn, frozenset(rack_selectors)
 
 
 @lru_cache(maxsize=4)
@@ -141,13 +177,14 @@ def peers_of_node(cluster: Cluster, node: NodeName) -> tuple[Peer, ...]:
 
 
 @lru_cache(maxsize=2)
-def _sessions(cluster: Cluster) -> Mapping[object, list[tuple[NodeName, PeerName]]]:
+def _sessions_by_router(cluster: Cluster) -> Mapping[object, list[tuple[NodeName, PeerName]]]:
     """Return the sessions of each router with the nodes that may advertise anything, except those that a node reports as down."""
-    found: dict[object, list[tuple[NodeName, PeerName]]] = {}
+    sessions: dict[object, list[tuple[NodeName, PeerName]]] = {}
     index = election.cluster_index(cluster)
     for node in (*index.candidates, *sorted(index.in_maintenance)):
         health = cluster.health.get(node)
         for peer in peers_of_node(cluster, node):
-            if health is None or peer_id(peer.name) not in health.peers_down:
-                found.setdefault(router_of(peer), []).append((node, peer.name))
-    return found
+            reported_down = health is not None and peer_id(peer.name) in health.peers_down
+            if not reported_down:
+                sessions.setdefault(router_of(peer), []).append((node, peer.name))
+    return sessions

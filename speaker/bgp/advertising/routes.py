@@ -1,8 +1,10 @@
 """Decides which routes this node advertises over BGP, and to which peers. No I/O.
 
-The speaker calls decide() for each affected Service and stores the results in a RouteTable, which holds the desired routes of
-every session. A Service that is not advertised to a peer has a Reason for that peer. neighbors.py decides which sessions exist;
-rib.py tracks what was actually sent.
+1. decide() turns a Service into offers: one for each of its IPs and BGPAdvertisements.
+2. RouteTable merges the offers of all Services into one route per prefix and session.
+3. peer_verdicts() explains for each peer what it gets of a Service, or why it gets nothing.
+
+peers/neighbors.py decides which sessions exist; exabgp/rib.py tracks what was actually sent.
 """
 
 from __future__ import annotations
@@ -45,6 +47,10 @@ class Offer(msgspec.Struct, frozen=True):
     endpoints: int = 0
     prepended: int = 0
 
+    def is_for(self, peer: PeerName) -> bool:
+        """Return whether the BGPAdvertisement includes this peer."""
+        return self.peers is None or peer in self.peers
+
 
 class BgpDecision(msgspec.Struct, frozen=True):
     """The decision for one Service on this node, independent of peers. Without offers, `reason` and `detail` say why.
@@ -62,11 +68,13 @@ class BgpDecision(msgspec.Struct, frozen=True):
 
     def reaches(self, peer: PeerName) -> bool:
         """Return whether any offer is for this peer."""
-        return any(offer.peers is None or peer in offer.peers for offer in self.offers)
+        return any(offer.is_for(peer) for offer in self.offers)
 
     def advertises(self, addresses: Sequence[IPAddress]) -> bool:
         """Return whether an offer covers the first IP of a Service. A second one may come and go without interrupting it."""
-        return bool(addresses) and any(addresses[0] in offer.prefix for offer in self.offers)
+        if not addresses:
+            return False
+        return any(addresses[0] in offer.prefix for offer in self.offers)
 
 
 class Verdict(msgspec.Struct, frozen=True):
@@ -80,42 +88,80 @@ class Verdict(msgspec.Struct, frozen=True):
 
 def decide(service: Service, cluster: Cluster, me: NodeName) -> BgpDecision:
     """Decide one Service from a snapshot of the cluster. Deterministic."""
-    found = applicable_advertisements(service, cluster, me)
-    if isinstance(found, Ineligible):
-        return BgpDecision(service.key, (), found.reason, found.detail)
-    if withdrawn := withdrawals(service, cluster, me):
-        rest = frozenset(one.name for one in peers_of_node(cluster, me)).difference(withdrawn)
-        found = tuple(replace(one, peers=kept) for one in found if (kept := rest if one.peers is None else rest & one.peers))
-        if not found:
-            first = withdrawn[min(withdrawn)]
-            return BgpDecision(service.key, (), first.reason, first.detail, withdrawn=withdrawn)
-    own, problems = requested_communities(service, found, cluster.config)
+    advertisements = applicable_advertisements(service, cluster, me)
+    if isinstance(advertisements, Ineligible):
+        return BgpDecision(service.key, (), advertisements.reason, advertisements.detail)
+
+    withdrawn = withdrawals(service, cluster, me)
+    if withdrawn:
+        own_peers = frozenset(peer.name for peer in peers_of_node(cluster, me))
+        advertisements = _limited_to(advertisements, own_peers.difference(withdrawn))
+        if not advertisements:
+            first_peer = min(withdrawn)
+            cause = withdrawn[first_peer]
+            return BgpDecision(service.key, (), cause.reason, cause.detail, withdrawn=withdrawn)
+
+    service_communities, problems = requested_communities(service, advertisements, cluster.config)
     endpoints = service.ready_nodes.get(me, 0) if service.policy is TrafficPolicy.LOCAL else 0
-    offers = dict.fromkeys(_offer(one, address, own[one.name], endpoints) for one in found for address in service.addresses)
-    detail = f"BGPAdvertisements {', '.join(one.name for one in found)} offer {', '.join(_texts(one.prefix for one in offers))}"
-    keeper = me in service.kept_by
-    return BgpDecision(service.key, tuple(offers), Reason.BGP_OFFERED, detail, problems, withdrawn or NO_WITHDRAWALS, keeper)
+    offers: list[Offer] = []
+    for advertisement in advertisements:
+        for address in service.addresses:
+            offer = _offer(advertisement, address, service_communities[advertisement.name], endpoints)
+            if offer not in offers:
+                offers.append(offer)
+
+    names = ", ".join(advertisement.name for advertisement in advertisements)
+    prefixes = _format_prefixes(offer.prefix for offer in offers)
+    return BgpDecision(
+        service=service.key,
+        offers=tuple(offers),
+        reason=Reason.BGP_OFFERED,
+        detail=f"BGPAdvertisements {names} offer {prefixes}",
+        problems=problems,
+        withdrawn=withdrawn or NO_WITHDRAWALS,
+        kept_in_maintenance=me in service.kept_by,
+    )
 
 
-def _texts(prefixes: Iterable[Prefix]) -> list[str]:
-    return list(dict.fromkeys(map(str, prefixes)))
+def _limited_to(advertisements: Iterable[BgpAdvertisement], peers: frozenset[PeerName]) -> tuple[BgpAdvertisement, ...]:
+    """Narrow the advertisements to these peers, and drop those that have no peer left."""
+    limited = []
+    for advertisement in advertisements:
+        remaining = peers if advertisement.peers is None else peers & advertisement.peers
+        if remaining:
+            limited.append(replace(advertisement, peers=remaining))
+    return tuple(limited)
 
 
-def _offer(one: BgpAdvertisement, address: IPAddress, own: frozenset[Community], endpoints: int) -> Offer:
-    prefix, weight = _prefix(one, address), endpoints if one.weighted else 0
-    return Offer(one.name, prefix, one.local_pref, one.communities | own, one.peers, weight, one.as_path_prepend)
+def _format_prefixes(prefixes: Iterable[Prefix]) -> str:
+    distinct = dict.fromkeys(map(str, prefixes))
+    return ", ".join(distinct)
 
 
-def _prefix(one: BgpAdvertisement, address: IPAddress) -> Prefix:
+def _offer(
+    advertisement: BgpAdvertisement, address: IPAddress, service_communities: frozenset[Community], endpoints: int
+) -> Offer:
+    return Offer(
+        advertisement=advertisement.name,
+        prefix=_prefix(advertisement, address),
+        local_pref=advertisement.local_pref,
+        communities=advertisement.communities | service_communities,
+        peers=advertisement.peers,
+        endpoints=endpoints if advertisement.weighted else 0,
+        prepended=advertisement.as_path_prepend,
+    )
+
+
+def _prefix(advertisement: BgpAdvertisement, address: IPAddress) -> Prefix:
     if isinstance(address, IPv4Address):
-        return IPv4Network((int(address), one.aggregation_length), strict=False)
-    return IPv6Network((int(address), one.aggregation_length_v6), strict=False)
+        return IPv4Network((int(address), advertisement.aggregation_length), strict=False)
+    return IPv6Network((int(address), advertisement.aggregation_length_v6), strict=False)
 
 
 def _filter_reason(offer: Offer, peering: Peering) -> Reason | None:
     """Return why an offer is not advertised to a peer; None if it is."""
     family = Family.of(offer.prefix)
-    if offer.peers is not None and peering.peer not in offer.peers:
+    if not offer.is_for(peering.peer):
         return Reason.PEER_NOT_LISTED
     if peering.neighbor.peer_as == RESERVED_AS:
         return Reason.PEER_AS_UNKNOWN
@@ -127,24 +173,33 @@ def _filter_reason(offer: Offer, peering: Peering) -> Reason | None:
 
 
 def _route(prefix: Prefix, offers: Mapping[Offer, int], peering: Peering) -> Route | None:
-    """Merge all offers of a prefix into one route: the highest LOCAL_PREF, all communities, all endpoints.
+    """Merge all offers of a prefix into the route for one session; None if the session gets none.
 
-    `offers` counts the Services behind each. AS_PATH prepending applies to eBGP only: an iBGP peer would detect a loop (RFC
-    4271 section 9.1.2).
+    `offers` maps each offer to the number of Services that make it.
     """
     accepted = [offer for offer in offers if _filter_reason(offer, peering) is None]
     if not accepted:
         return None
-    communities = frozenset[Community]().union(*(offer.communities for offer in accepted))
-    preference = max(offer.local_pref for offer in accepted)
-    endpoints = Counter[str]()
+    communities: set[Community] = set()
+    endpoints_by_advertisement = Counter[str]()
     for offer in accepted:
-        endpoints[offer.advertisement] += offer.endpoints * offers[offer]
-    share = max(endpoints.values())  # Two advertisements count the same endpoints.
-    extended = (link_bandwidth(share, peering.neighbor),) if share else ()
-    internal = peering.neighbor.peer_as == peering.neighbor.local_as
-    prepended = 0 if internal else min(offer.prepended for offer in accepted)
-    return Route(prefix, peering.next_hops[Family.of(prefix)], preference, tuple(sorted(communities)), extended, prepended)
+        communities |= offer.communities
+        endpoints_by_advertisement[offer.advertisement] += offer.endpoints * offers[offer]
+    # Not the sum, because two advertisements count the same endpoints.
+    endpoints = max(endpoints_by_advertisement.values())
+
+    # An iBGP peer would take our prepended ASN for a loop (RFC 4271 section 9.1.2).
+    prepended = 0
+    if peering.neighbor.peer_as != peering.neighbor.local_as:
+        prepended = min(offer.prepended for offer in accepted)
+    return Route(
+        prefix=prefix,
+        next_hop=peering.next_hops[Family.of(prefix)],
+        local_pref=max(offer.local_pref for offer in accepted),
+        communities=tuple(sorted(communities)),
+        extended=(link_bandwidth(endpoints, peering.neighbor),) if endpoints else (),
+        prepended=prepended,
+    )
 
 
 def peer_verdicts(decision: BgpDecision, peering_set: PeeringSet) -> tuple[Verdict, ...]:
@@ -157,38 +212,53 @@ def peer_verdicts(decision: BgpDecision, peering_set: PeeringSet) -> tuple[Verdi
         if problem.severity is Severity.ERROR:
             detail = f"{problem.path}: {problem.message}"
             verdicts.append(_without_session(decision, PeerName(problem.object.name), Reason.PEER_REFUSED, detail))
-    return tuple(sorted(verdicts, key=lambda one: one.peer))
+    return tuple(sorted(verdicts, key=lambda verdict: verdict.peer))
 
 
 def _without_session(decision: BgpDecision, peer: PeerName, reason: Reason, detail: str) -> Verdict:
-    """A missing session is the cause only for a Service that the peer would otherwise get."""
+    """Return the verdict for a peer without a session, which is to blame only if nothing else is."""
     if not decision.offers:
         return Verdict(peer, (), decision.reason, decision.detail)
-    listed = any(offer.peers is None or peer in offer.peers for offer in decision.offers)
-    if not listed and reason is Reason.PEER_REFUSED:
+    if reason is Reason.PEER_REFUSED and not decision.reaches(peer):
         return Verdict(peer, (), Reason.PEER_NOT_LISTED, Reason.PEER_NOT_LISTED.sentence)
     return Verdict(peer, (), reason, detail)
 
 
 def _verdict(decision: BgpDecision, peering: Peering) -> Verdict:
-    if (why_not := decision.withdrawn.get(peering.peer)) is not None:
-        return Verdict(peering.peer, (), why_not.reason, why_not.detail)
-    if decision.withdrawn and not decision.offers:
+    """Return the verdict for a peer that has a session on this node."""
+    withdrawal = decision.withdrawn.get(peering.peer)
+    if withdrawal is not None:
+        return Verdict(peering.peer, (), withdrawal.reason, withdrawal.detail)
+    if decision.offers:
+        return _verdict_on_offers(decision, peering)
+    if decision.withdrawn:
+        # The Service was withdrawn from all of its peers, and this is not one of them.
         return Verdict(peering.peer, (), Reason.PEER_NOT_LISTED, Reason.PEER_NOT_LISTED.sentence)
-    if not decision.offers:
-        return Verdict(peering.peer, (), decision.reason, decision.detail)
-    reasons = {offer: _filter_reason(offer, peering) for offer in decision.offers}
-    advertised = tuple(dict.fromkeys(offer.prefix for offer, why in reasons.items() if why is None))
-    filtered = {offer.prefix: why for offer, why in reasons.items() if why is not None and offer.prefix not in advertised}
-    missing = "; ".join(f"{prefix} is not advertised: {why.sentence}" for prefix, why in filtered.items())
+    return Verdict(peering.peer, (), decision.reason, decision.detail)
+
+
+def _verdict_on_offers(decision: BgpDecision, peering: Peering) -> Verdict:
+    advertised: list[Prefix] = []
+    filtered: dict[Prefix, Reason] = {}
+    for offer in decision.offers:
+        if offer.prefix in advertised:
+            continue
+        reason = _filter_reason(offer, peering)
+        if reason is None:
+            advertised.append(offer.prefix)
+            filtered.pop(offer.prefix, None)  # One accepted offer is enough for a prefix.
+        else:
+            filtered[offer.prefix] = reason
+
+    omissions = [f"{prefix} is not advertised: {why.sentence}" for prefix, why in filtered.items()]
     if not advertised:
-        return Verdict(peering.peer, (), next(iter(filtered.values())), missing)
-    details = [", ".join(_texts(advertised))]
-    if filtered:
-        details.append(missing)
-    if decision.reason is not Reason.BGP_OFFERED:  # The route stays only for now.
+        first_reason = next(iter(filtered.values()))
+        return Verdict(peering.peer, (), first_reason, "; ".join(omissions))
+    details = [_format_prefixes(advertised), *omissions]
+    withdrawal_delayed = decision.reason is not Reason.BGP_OFFERED
+    if withdrawal_delayed:
         details.append(decision.detail)
-    return Verdict(peering.peer, advertised, Reason.BGP_ANNOUNCED, "; ".join(details))
+    return Verdict(peering.peer, tuple(advertised), Reason.BGP_ANNOUNCED, "; ".join(details))
 
 
 class RouteTable:
@@ -217,13 +287,14 @@ class RouteTable:
     def set_peerings(self, peering_set: PeeringSet) -> None:
         """Replace the set of sessions."""
         before = {peering.peer: peering for peering in self._peering_set.peerings}
+        routes = {}
+        for peering in peering_set.peerings:
+            if before.get(peering.peer) == peering:
+                routes[peering.peer] = self._routes[peering.peer]
+            else:
+                routes[peering.peer] = dict(self._build_routes(peering))
         self._peering_set = peering_set
-        self._routes = {
-            peering.peer: self._routes[peering.peer]
-            if before.get(peering.peer) == peering
-            else dict(self._build_routes(peering))
-            for peering in peering_set.peerings
-        }
+        self._routes = routes
 
     def _build_routes(self, peering: Peering) -> Iterator[tuple[Prefix, Route]]:
         for prefix, offers in self._offers.items():
@@ -242,17 +313,23 @@ class RouteTable:
         return self._replace(self._decisions.pop(service, None), None)
 
     def _replace(self, before: BgpDecision | None, after: BgpDecision | None) -> frozenset[PeerName]:
-        old, new = (frozenset(one.offers) if one is not None else frozenset[Offer]() for one in (before, after))
-        for offer in old - new:
+        old_offers = frozenset(before.offers if before is not None else ())
+        new_offers = frozenset(after.offers if after is not None else ())
+        for offer in old_offers - new_offers:
             self._drop(offer)
-        for offer in new - old:
-            counts = self._offers.setdefault(offer.prefix, {})
-            counts[offer] = counts.get(offer, 0) + 1
-        changed = set[PeerName]()
-        self._touched.update(offer.prefix for offer in old ^ new)
-        for prefix in {offer.prefix for offer in old ^ new}:
-            changed |= self._recompute(prefix)
-        return frozenset(changed)
+        for offer in new_offers - old_offers:
+            self._add(offer)
+
+        changed_prefixes = {offer.prefix for offer in old_offers ^ new_offers}
+        self._touched |= changed_prefixes
+        changed_peers: set[PeerName] = set()
+        for prefix in changed_prefixes:
+            changed_peers |= self._recompute(prefix)
+        return frozenset(changed_peers)
+
+    def _add(self, offer: Offer) -> None:
+        counts = self._offers.setdefault(offer.prefix, {})
+        counts[offer] = counts.get(offer, 0) + 1
 
     def _drop(self, offer: Offer) -> None:
         counts = self._offers[offer.prefix]
@@ -263,6 +340,7 @@ class RouteTable:
             del self._offers[offer.prefix]
 
     def _recompute(self, prefix: Prefix) -> set[PeerName]:
+        """Update the route to a prefix in every session; return the peers for which it changed."""
         offers = self._offers.get(prefix, {})
         changed = set[PeerName]()
         for peering in self._peering_set.peerings:
@@ -279,7 +357,8 @@ class RouteTable:
 
     def touched(self) -> frozenset[Prefix]:
         """Return the prefixes whose routes may have changed in place since the last call, for Supervisor.want()."""
-        touched, self._touched = frozenset(self._touched), set()
+        touched = frozenset(self._touched)
+        self._touched.clear()
         return touched
 
     def peers_of(self, service: ServiceKey) -> tuple[PeerName, ...]:
@@ -288,8 +367,13 @@ class RouteTable:
         As in MetalLB, only the prefix counts: Services that share an IP or an aggregate have the same peers.
         """
         decision = self._decisions.get(service)
-        prefixes = {offer.prefix for offer in decision.offers} if decision is not None else set[Prefix]()
-        return tuple(sorted(peer for peer, table in self._routes.items() if any(prefix in table for prefix in prefixes)))
+        if decision is None:
+            return ()
+        peers = []
+        for peer, routes in self._routes.items():
+            if any(offer.prefix in routes for offer in decision.offers):
+                peers.append(peer)
+        return tuple(sorted(peers))
 
     def verdicts(self, service: ServiceKey) -> tuple[Verdict, ...]:
         """Return a Service's verdict for each peer; empty if the Service has not been decided."""

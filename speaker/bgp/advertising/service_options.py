@@ -31,27 +31,31 @@ def requested_communities(
     service: Service, advertisements: Sequence[BgpAdvertisement], config: Config
 ) -> tuple[Mapping[str, frozenset[Community]], tuple[Problem, ...]]:
     """Return the communities that a Service may add, by advertisement, and a problem for each rejected one."""
-    granted: dict[str, set[Community]] = {one.name: set() for one in advertisements}
+    granted: dict[str, frozenset[Community]] = {advertisement.name: frozenset() for advertisement in advertisements}
     problems: list[Problem] = []
     for text in service.communities:
         try:
             community = config.communities.get(text) or parse_community(text)
-        except TextError as problem:
-            unknown = f"no Community object defines {quoted(text)}" if ":" not in text else problem.message
-            problems.append(_problem(service, unknown, f"define it, or {COMMUNITY_REMEDY}", text))
+        except TextError as error:
+            is_alias = ":" not in text
+            message = f"no Community object defines {quoted(text)}" if is_alias else error.message
+            problems.append(_problem(service, message, f"define it, or {COMMUNITY_REMEDY}", text))
             continue
-        allowing = [one.name for one in advertisements if any(community in pattern for pattern in one.allowed)]
-        for name in allowing:
-            granted[name].add(community)
-        if not allowing:
-            names = ", ".join(one.name for one in advertisements)
-            message = f"community {text} is not allowed by BGPAdvertisement {names}; the routes are advertised without it"
-            problems.append(
-                _problem(
-                    service, message, f"remove it, or allow it with the BGPAdvertisement annotation {ALLOWED_COMMUNITIES}", text
-                )
-            )
-    return {name: frozenset(communities) for name, communities in granted.items()}, tuple(problems)
+        allowed = False
+        for advertisement in advertisements:
+            if any(community in pattern for pattern in advertisement.allowed):
+                granted[advertisement.name] |= {community}
+                allowed = True
+        if not allowed:
+            problems.append(_not_allowed(service, advertisements, text))
+    return granted, tuple(problems)
+
+
+def _not_allowed(service: Service, advertisements: Sequence[BgpAdvertisement], community: str) -> Problem:
+    names = ", ".join(advertisement.name for advertisement in advertisements)
+    message = f"community {community} is not allowed by BGPAdvertisement {names}; the routes are advertised without it"
+    remedy = f"remove it, or allow it with the BGPAdvertisement annotation {ALLOWED_COMMUNITIES}"
+    return _problem(service, message, remedy, community)
 
 
 def _problem(service: Service, message: str, remedy: str, value: str) -> Problem:
@@ -64,6 +68,11 @@ def link_bandwidth(endpoints: int, neighbor: Neighbor) -> int:
 
     For eBGP it must be transitive, or the first router drops it.
     """
-    kind = LINK_BANDWIDTH | (NOT_TRANSITIVE if neighbor.local_as == neighbor.peer_as else 0)
-    number = neighbor.local_as if neighbor.local_as < 1 << 16 else AS_TRANS
-    return int.from_bytes(struct.pack("!HHf", kind, number, float(endpoints * ENDPOINT_BYTES_PER_S)), "big")
+    community_type = LINK_BANDWIDTH
+    is_ibgp = neighbor.local_as == neighbor.peer_as
+    if is_ibgp:
+        community_type |= NOT_TRANSITIVE
+    two_octet_asn = neighbor.local_as if neighbor.local_as <= 0xFFFF else AS_TRANS
+    bytes_per_s = float(endpoints * ENDPOINT_BYTES_PER_S)
+    encoded = struct.pack("!HHf", community_type, two_octet_asn, bytes_per_s)
+    return int.from_bytes(encoded, "big")

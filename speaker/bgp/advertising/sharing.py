@@ -1,6 +1,8 @@
-"""Keeps the route to an IP that Local Services with different Pods share on the nodes that serve the most of them. No I/O.
+"""Chooses the nodes that advertise an IP which several Local Services share. No I/O.
 
-A router balances by IP, not by port, so it would send one Service's connections to a node that has only the other's Pods.
+A router balances by IP, not by port. If the Services (the "sharers") have different Pods, it would
+send one Service's connections to a node that has only the other's Pods. So only the nodes that
+serve the most sharers advertise the IP.
 """
 
 from __future__ import annotations
@@ -19,34 +21,53 @@ from speaker.decide.world import NO_NODES, Cluster, Service, World
 
 
 def with_shared_endpoints(service: Service, world: World) -> Service:
-    """Return the Service as BGP treats it, given the others that have its IPs, whether for good or during a transfer."""
+    """Return a copy of the Service that accounts for the other Services on its IPs.
+
+    An IP is shared either permanently, or while it is transferred from one Service to another.
+    """
     service = with_transfer_endpoints(service, world)
     service = maintenance.with_keepers(service, world, _keepers)
     if not service.different_pods or not sharing.is_shared(service, world):
         return service
+
     group = sharing.linked_group(service, world)
+    # `kept_by` are nodes that must keep the route in spite of maintenance. They take precedence.
     best = service.kept_by or sharing.serving_nodes(group, world, _best_nodes)
     left_out = frozenset(service.ready_nodes) - best if best else NO_NODES
     # The Services have one route, so it leaves a node for the terminating Pods of any of them.
     leaving = best & sharing.serving_nodes(group, world, _leaving_nodes)
-    return replace(service, nodes_without_sharers=left_out, terminating_nodes=leaving, announce_while_terminating=False)
+    return replace(
+        service,
+        nodes_without_sharers=left_out,
+        terminating_nodes=leaving,
+        announce_while_terminating=False,
+    )
 
 
 def _best_nodes(group: Group, world: World) -> frozenset[NodeName]:
+    """Return the nodes that serve the most Services of the group, avoiding broken nodes."""
     cluster = world.cluster
-    candidates = []
+    nodes_per_service = []
+    all_nodes: set[NodeName] = set()
     for service in group.services:
         sharer = with_transfer_endpoints(service, world)
-        candidates.append([node for node in sharer.ready_nodes if _may_advertise(cluster, sharer, node)])
-    broken = {node for node in set().union(*candidates) if _is_broken(cluster, group, node)}
-    return sharing.best_nodes(candidates, broken)
+        nodes = [node for node in sharer.ready_nodes if _may_advertise(cluster, sharer, node)]
+        nodes_per_service.append(nodes)
+        all_nodes.update(nodes)
+    broken = {node for node in all_nodes if _is_broken(cluster, group, node)}
+    return sharing.best_nodes(nodes_per_service, broken)
 
 
 def _leaving_nodes(group: Group, _world: World) -> frozenset[NodeName]:
-    return frozenset(node for service in group.services for node in service.leaving_nodes)
+    """Return the nodes on which any Service of the group has only terminating endpoints."""
+    nodes: set[NodeName] = set()
+    for service in group.services:
+        nodes.update(service.leaving_nodes)
+    return frozenset(nodes)
 
 
 def _keepers(group: Group, world: World) -> frozenset[NodeName]:
+    """Return the nodes that go on advertising the group although they are in maintenance."""
     may_advertise = partial(_may_advertise, world.cluster)
     is_broken = partial(_is_broken, world.cluster, group)
     return maintenance.keepers(group, world, may_advertise, is_broken)
@@ -57,14 +78,19 @@ def _may_advertise(cluster: Cluster, service: Service, node: NodeName) -> bool:
 
 
 def _is_broken(cluster: Cluster, group: Group, node: NodeName) -> bool:
-    """A speaker that is alone does not judge the others: a firewall may block memberlist, while their BGP sessions work."""
+    """Return whether a node cannot deliver the group's traffic."""
     if cluster.members is not None and node not in cluster.members:
+        # A speaker that is alone does not judge the others: a firewall may block memberlist,
+        # while their BGP sessions work.
         return len(cluster.members) > 1
     health = cluster.health.get(node)
     if health is None:
         return False
-    restarting = health.stand_in is not None or health.bgp_starting
-    routes_retained = restarting and any(peer.graceful_restart for peer in peers_of_node(cluster, node))
-    if not health.bgp and not routes_retained:
-        return True
-    return all(health.penalty(ip) is Penalty.BROKEN for service in group.services for ip in service.addresses)
+    if not health.bgp:
+        speaker_restarting = health.stand_in is not None or health.bgp_starting
+        graceful_restart = any(peer.graceful_restart for peer in peers_of_node(cluster, node))
+        routers_retain_routes = speaker_restarting and graceful_restart
+        if not routers_retain_routes:
+            return True
+    group_ips = [ip for service in group.services for ip in service.addresses]
+    return all(health.penalty(ip) is Penalty.BROKEN for ip in group_ips)

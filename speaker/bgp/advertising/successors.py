@@ -1,4 +1,8 @@
-"""Finds the other node in the handover of a route: the one that serves until this node starts, or the one that it waits for. No I/O."""
+"""Finds the other node when a route is handed over from one node to another. No I/O.
+
+A node may delay a new route only while a predecessor serves the traffic.
+A node that gives up a route waits until a successor advertises it.
+"""
 
 from __future__ import annotations
 
@@ -36,28 +40,43 @@ def predecessor(service: Service, world: World) -> NodeName | None:
 def awaited(
     service: Service, before: BgpDecision, after: BgpDecision, world: World, advertisers: Advertisers
 ) -> NodeName | None:
-    """Return a node that has yet to start, if going from one decision to the other would leave a router without a route."""
-    own_peers = peers_of_node(world.cluster, world.me)
-    dropped = [peer for peer in own_peers if before.reaches(peer.name) and not after.reaches(peer.name)]
-    if not dropped:
+    """Return the successor to wait for before the decision `after` replaces `before`.
+
+    Return None if no router would be left without a route, or if there is no successor.
+    """
+    dropped_peers = []
+    for peer in peers_of_node(world.cluster, world.me):
+        loses_route = before.reaches(peer.name) and not after.reaches(peer.name)
+        if loses_route:
+            dropped_peers.append(peer)
+    if not dropped_peers:
         return None
+
     sessions = list(_other_sessions(service, world))
-    for peer in dropped:
-        same_router = [session for session in sessions if router_of(session.peer) == router_of(peer)]
+    if not sessions:
+        return None
+    for peer in dropped_peers:
+        router = router_of(peer)
+        same_router = [session for session in sessions if router_of(session.peer) == router]
         successors = same_router or sessions  # The Pod may have moved to another rack.
-        if successors and not any(_has_started(session, world.cluster, advertisers) for session in successors):
+        if not any(_has_started(session, world.cluster, advertisers) for session in successors):
             return successors[0].node
     return None
 
 
 def _other_sessions(service: Service, world: World) -> Iterator[_Session]:
-    for node in sorted(service.ready_nodes.keys() - service.leaving_nodes - {world.me}):
+    """Yield the sessions over which other nodes with a lasting endpoint may advertise the Service."""
+    other_nodes = service.ready_nodes.keys() - service.leaving_nodes - {world.me}
+    for node in sorted(other_nodes):
         if still_serves(node, service.addresses[0], world):
             for peer in listed_peers(service, world.cluster, node):
                 yield _Session(node, peer)
 
 
 def _has_started(session: _Session, cluster: Cluster, advertisers: Advertisers) -> bool:
-    """A status also lists the peers whose session is down."""
-    peers_down = cluster.health.get(session.node, NodeHealth()).peers_down
-    return (session.node, session.peer.name) in advertisers and peer_id(session.peer.name) not in peers_down
+    """Return whether the Service is already advertised over a session."""
+    if (session.node, session.peer.name) not in advertisers:
+        return False
+    # A ServiceBGPStatus also lists the peers whose session is down.
+    health = cluster.health.get(session.node, NodeHealth())
+    return peer_id(session.peer.name) not in health.peers_down
