@@ -1,4 +1,4 @@
-"""Generates the reference pages of the custom resources from KINDS, one page per kind.
+"""Generates the reference pages of the custom resources from KINDS: an index, and a page for each kind that users write.
 
 They use the same schema as the CRDs, so the pages, `kubectl explain` and validation agree. `lbctl generate` writes them to
 docs/reference. Label selectors and conditions are standard, so their fields are not listed.
@@ -23,21 +23,29 @@ BOUNDS: Final = {
 }
 HEADS: Final = ("field", "type", "default", "validation", "description")
 SELECTOR: Final = frozenset({"matchLabels", "matchExpressions"})
+STATUS_KINDS: Final = ("ServiceL2Status", "ServiceBGPStatus", "ConfigurationState")
+"""Only the daemons write these, so they are sections of the index."""
+CONFIGURATION_KINDS: Final = tuple(kind for kind in KINDS.values() if kind.name not in STATUS_KINDS)
 
 Row = tuple[str, ...]
 
 
 def files() -> dict[str, str]:
     """Return all pages by file name. The output is deterministic."""
-    pages = {f"{kind.singular}.md": page(kind) for kind in KINDS.values()}
+    pages = {f"{kind.singular}.md": page(kind) for kind in CONFIGURATION_KINDS}
     return {"resources.md": index(), **pages}
 
 
 def index() -> str:
-    """Return the page that lists the kinds."""
+    """Return the page that lists the configuration kinds and describes the status kinds."""
     lines = [NOTE, "# Custom resources", "", f"All belong to the API group `{GROUP}` and live in the metallb-py namespace.", ""]
     lines += ["| kind | purpose |", "|---|---|"]
-    lines += (f"| [{kind.name}]({kind.singular}.md) | {_description(_schema(kind.storage))} |" for kind in KINDS.values())
+    lines += (f"| [{kind.name}]({kind.singular}.md) | {_description(_schema(kind.storage))} |" for kind in CONFIGURATION_KINDS)
+    for name in STATUS_KINDS:
+        version = KINDS[name].storage
+        purpose = _description(_schema(version))
+        lines += ["", f"## {name}", "", f"{purpose} The daemons write it, as `{GROUP}/{version.name}`."]
+        lines += _table(list(_rows(version)))
     return "\n".join(lines) + "\n"
 
 

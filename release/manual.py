@@ -68,13 +68,18 @@ def page(source: str, *lines: str) -> str:
     return "\n".join((NOTE.format(source), *lines)) + "\n"
 
 
+def with_generated_end(name: str, source: str, lines: Iterable[str]) -> str:
+    """Return a handwritten page, with these lines in place of all that follows the note about their source."""
+    current = (REFERENCE / name).read_text(encoding="utf-8")
+    handwritten = current.partition(NOTE.format(source))[0]
+    return handwritten + page(source, *lines)
+
+
 def differences_page() -> str:
     """Return the page about differences from MetalLB. Only the table at its end is generated."""
-    note = NOTE.format("cli/migrate/differences.py")
-    written = (REFERENCE / "differences-from-metallb.md").read_text(encoding="utf-8").partition(note)[0]
     rows = ((f"`{row.name}`", row.scope, row.theirs, row.ours, row.remedy) for row in DIFFERENCES)
     lines = table(("Name", "Release and mode", "MetalLB", "metallb-py", "Remedy"), rows)
-    return written + "\n".join((note, *lines)) + "\n"
+    return with_generated_end("differences-from-metallb.md", "cli/migrate/differences.py", lines)
 
 
 def annotations_page() -> str:
@@ -166,6 +171,7 @@ def metrics_page() -> str:
 
     def rows(some: Iterable[Metric]) -> Iterator[Sequence[str]]:
         for one in sorted(some, key=lambda family: family.name):
+            assert one.samples, f"{one.name} needs a sample here, because its labels are read from that"
             kind = "counter" if one.type == "unknown" else one.type
             name = f"{one.name}_total" if one.type == "counter" else one.name
             labels = dict.fromkeys(label for sample in one.samples for label in sample.labels if label != "le")
@@ -224,28 +230,16 @@ def _speaker_metrics() -> Iterable[Metric]:
     metrics.foreign_claims(address, 1)
     metrics.node_unhealthy.labels("n1", "NoCarrier").set(0)
     metrics.steering.services.labels("steered").set(0)
+    metrics.steering.failing.labels("connections").set(0)
+    metrics.steering.shares.labels("default/web", address, "n1").set(1)
     return registry.collect()
 
 
 def events_page() -> str:
-    """Return the page about Events and conditions."""
-    return page(
-        "kube/event_reasons.py",
-        "# Events and conditions",
-        "",
-        "    kubectl describe service web     # one object",
-        "    lbctl events                     # IP moves of all Services",
-        "",
-        "One Event is recorded per change and cause, so the latest reflects the current state. Warnings end with a remedy. By default the API",
-        "server keeps Events for an hour.",
-        "",
-        *table(("reason", "on", "when"), ((f"`{one.name}`", one.on, one.when) for one in EVENT_REASONS)),
-        "",
-        "## Service conditions",
-        "",
-        "Conditions do not expire. `lb.metallb-py.io/AddressAssigned` lists the Service's IPs, or says why it has none.",
-        "[`lb.metallb-py.io/Announced`](announced.md) says whether speakers announce them by layer 2 or BGP, or why not.",
-    )
+    """Return the page about Events and conditions. Only the table at its end is generated."""
+    rows = ((f"`{reason.name}`", reason.on, reason.when) for reason in EVENT_REASONS)
+    lines = table(("reason", "on", "when"), rows)
+    return with_generated_end("events.md", "kube/event_reasons.py", lines)
 
 
 def _subparsers(parser: argparse.ArgumentParser) -> Mapping[str, argparse.ArgumentParser]:

@@ -73,8 +73,7 @@ class BGPPeerSpec(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omi
     hold_time: Annotated[
         str | None,
         Meta(
-            description="BGP hold time: 0s (disabled) or at least 3s. Default: three times keepaliveTime if set, otherwise the BGP "
-            "implementation's."
+            description="BGP hold time: 0s (disabled) or at least 3s. Default: three times keepaliveTime if set, otherwise 90s."
         ),
     ] = None
     keepalive_time: Annotated[

@@ -193,7 +193,7 @@ spec:
               holdTime:
                 type: string
                 description: 'BGP hold time: 0s (disabled) or at least 3s. Default: three times keepaliveTime if set, otherwise
-                  the BGP implementation''s.'
+                  90s.'
               keepaliveTime:
                 type: string
                 description: 'BGP keepalive interval, at most holdTime. Default: a third of holdTime.'

@@ -4,10 +4,14 @@ from config import reference
 from config.kinds import KINDS
 
 
-def test_there_is_a_page_for_each_kind_and_one_that_lists_them() -> None:
+def test_each_kind_has_a_page_or_a_section_of_the_index() -> None:
     pages = reference.files()
-    assert set(pages) == {"resources.md", *(f"{kind.singular}.md" for kind in KINDS.values())}
-    assert all(f"[{kind}]" in pages["resources.md"] for kind in KINDS)
+    index = pages["resources.md"]
+    for kind in KINDS.values():
+        has_page = f"{kind.singular}.md" in pages
+        assert (f"[{kind.name}]" in index) == has_page
+        assert (f"## {kind.name}\n" in index) != has_page
+    assert "| `status.peers` | list of strings |" in index
     assert reference.files() == pages
 
 
