@@ -23,6 +23,10 @@ SET_UP_DONE := $(addprefix --assume-old=,$(SET_UP))
 SIDE_BY_SIDE := $(PYTHON) -m tools.run_tests $(SET_UP_DONE)
 .PHONY: $(SET_UP) $(CORE_JOBS) $(SYSTEM_JOBS)
 .DEFAULT_GOAL := set-up
+ifeq ($(MAKECMDGOALS),)
+$(info Plain `make` installs Python packages into .venv, and with apt the lab's missing Debian packages, such as nginx, FRR and BIRD.)
+$(info requirements/debian.txt lists them, and their services stay disabled. `make help` lists the other targets.)
+endif
 
 # Each makes .venv and installs these groups of requirements/debian.txt. Those for tests also make the downloads in advance.
 # set-up-image is the exception: it installs only pip, for IMAGE_PYTHON.
