@@ -84,7 +84,8 @@ ANNOTATIONS: Final[Mapping[str, tuple[Annotation, ...]]] = MappingProxyType(
             Annotation(
                 f"{OWN_PREFIX}direct-server-return",
                 "true",
-                "Layer 2: all nodes with a ready endpoint serve the IP. Needs externalTrafficPolicy: Local and traffic steering.",
+                "Nodes divide the IP's connections among them. With BGP, connections then survive a rehash. "
+                "Needs traffic steering, and in layer 2 mode externalTrafficPolicy: Local.",
             ),
             Annotation(
                 ANNOUNCE_WHILE_TERMINATING,

@@ -44,7 +44,7 @@ async def run(settings: Settings, credentials: Credentials, namespace: str) -> N
             for task in tasks:
                 task.cancel()
         # The node of a replaced speaker still gets traffic, so its rules stay in the kernel.
-        await speaker.steering.stop(replaced=replaced)
+        await speaker.steering.stop(replaced=replaced or speaker.attracts_shared_ips())
         await speaker.layer2.return_paths.stop(replaced=replaced)
     finally:
         await client.close()
@@ -110,6 +110,7 @@ class Speaker:
     async def leave(self) -> bool:
         """End the BGP sessions and hand over the layer 2 IPs. Return whether another speaker stands in."""
         self.context.log.info("speaker_stopping")
+        self.membership.health.before_closing_sessions()
         async with asyncio.TaskGroup() as group:
             leave_routers = self.bgp.leave(self.membership.health.is_pod_deleted)
             group.create_task(leave_routers, name="leave the routers")
@@ -119,6 +120,11 @@ class Speaker:
         self.layer2.close()
         await self.membership.stop()
         return memberlist_task.result()
+
+    def attracts_shared_ips(self) -> bool:
+        """Return whether, after leave(), a router still sends this node packets that other nodes serve."""
+        all_shares = self.layer2.direct_return.shares.values()
+        return self.bgp.routes_retained and any(shares.routed for shares in all_shares)
 
     def report(self) -> Mapping[str, Any]:
         """Return the body of /status."""

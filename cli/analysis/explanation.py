@@ -441,7 +441,10 @@ def _chain(
     health = sorted(node_health.service_notes(key, facts).items(), key=lambda one: one[0] not in announcing_nodes.layer2)
     steps += (Step("health", f"{node}: {text}", "/status") for node, text in health)
     announcing = announcing_nodes.nodes
-    shares = steering.share_notes(key, address.addresses, announcing_nodes.layer2, facts)
+    if announcing and not announcing_nodes.layer2:
+        shares = steering.bgp_share_notes(key, address.addresses, facts)
+    else:
+        shares = steering.share_notes(key, address.addresses, announcing_nodes.layer2, facts)
     steps += (Step(_SHARES, text, "/status") for text in shares)
     steps += (Step("steering", text, "/status") for text in steering.service_notes(key, address.addresses, announcing, facts))
     last = facts.about(key).events[-1:]

@@ -105,10 +105,32 @@ def share_notes(key: str, ips: Collection[str], announcers: Collection[str], fac
         report = facts.speakers.get(node, {}).get("direct_server_return", {})
         if why := report.get("obstacles", {}).get(key):
             yield f"{node} serves all connections: {why}"
-        for ip in ips:
-            if shares := report.get("shares", {}).get(ip):
-                yield f"{ip} is served by {join_limited([f'{name} ({share:.0%})' for name, share in shares.items()], SHARES_SHOWN)}"
-                yield from (f"{name} takes no share of {ip}: {why}" for name, why in report["left_out"][ip].items())
+        yield from _divisions(report, ips)
+
+
+def bgp_share_notes(key: str, ips: Collection[str], facts: Facts) -> Iterator[str]:
+    """Yield the same for BGP, where every node divides the connections, and each segment has its own shares."""
+    nodes_by_obstacle: dict[str, list[str]] = defaultdict(list)
+    notes: list[str] = []
+    for node, status in sorted(facts.speakers.items()):
+        report = status.get("direct_server_return", {})
+        if obstacle := report.get("obstacles", {}).get(key):
+            nodes_by_obstacle[obstacle].append(node)
+        notes += _divisions(report, ips)
+    for obstacle, nodes in nodes_by_obstacle.items():
+        yield f"off on {join_limited(nodes, NODES_SHOWN)}: {obstacle}"
+    yield from dict.fromkeys(notes)
+
+
+def _divisions(report: Status, ips: Collection[str]) -> Iterator[str]:
+    for ip in ips:
+        shares = report.get("shares", {}).get(ip)
+        if not shares:
+            continue
+        holders = [f"{node} ({share:.0%})" for node, share in shares.items()]
+        yield f"{ip} is served by {join_limited(holders, SHARES_SHOWN)}"
+        for node, reason in report["left_out"][ip].items():
+            yield f"{node} takes no share of {ip}: {reason}"
 
 
 def forwarded_to(node: str, facts: Facts) -> int | None:

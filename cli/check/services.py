@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -19,16 +19,21 @@ from controller.decide.world import Service
 from kube import objects
 from speaker.decide.shares import DIRECT_RETURN
 
+_NEEDS_LOCAL: Final = "it has no effect with externalTrafficPolicy: Cluster"
 
-def findings(document: Mapping[str, Any]) -> Iterator[Finding]:
-    """Yield unknown annotations, requests that cannot be parsed, and annotations that would have no effect."""
+
+def findings(document: Mapping[str, Any], *, with_bgp: bool = False) -> Iterator[Finding]:
+    """Yield unknown annotations, requests that cannot be parsed, and annotations that would have no effect.
+
+    `with_bgp` says that the files also have a BGPAdvertisement.
+    """
     try:
         service = msgspec.convert(document, objects.Service)
     except msgspec.ValidationError:
         return  # The API server reports that itself.
     yield from known_annotations.unknown("Service", service.metadata.annotations or {})
-    yield from _local_switch(service, DIRECT_RETURN)
-    yield from _local_switch(service, ANNOUNCE_WHILE_TERMINATING)
+    yield from _switch(service, DIRECT_RETURN, "" if with_bgp else f"{_NEEDS_LOCAL} in layer 2 mode")
+    yield from _switch(service, ANNOUNCE_WHILE_TERMINATING, _NEEDS_LOCAL)
     seen = observe.service(service)
     for problem in filter(None, (seen.request_problem, seen.retention_problem)):
         message, _, remedy = problem.partition("; ")
@@ -37,13 +42,16 @@ def findings(document: Mapping[str, Any]) -> Iterator[Finding]:
         )
 
 
-def _local_switch(service: objects.Service, annotation: str) -> Iterator[Finding]:
-    """Check an annotation that turns a feature of Local Services on or off."""
+def _switch(service: objects.Service, annotation: str, cluster_warning: str) -> Iterator[Finding]:
+    """Check an annotation that turns a feature on or off. `cluster_warning` is empty if it works with both traffic policies."""
     value = (service.metadata.annotations or {}).get(annotation, "false")
+    has_cluster_policy = service.spec.type == "LoadBalancer" and service.spec.external_traffic_policy != "Local"
     if value not in {"true", "false"}:
-        message, remedy = f'invalid value "{sanitize(value)}"', 'set it to "true" or "false"'
-    elif value == "true" and service.spec.type == "LoadBalancer" and service.spec.external_traffic_policy != "Local":
-        message, remedy = "it has no effect with externalTrafficPolicy: Cluster", "set spec.externalTrafficPolicy to Local"
+        message = f'invalid value "{sanitize(value)}"'
+        remedy = 'set it to "true" or "false"'
+    elif value == "true" and has_cluster_policy and cluster_warning:
+        message = cluster_warning
+        remedy = "set spec.externalTrafficPolicy to Local"
     else:
         return
     path = f'metadata.annotations["{annotation}"]'

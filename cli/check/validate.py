@@ -30,11 +30,12 @@ def check(documents: Sequence[Document], namespace: str | None = None, releases:
     """
     watched = [namespace] if namespace else namespaces(releases) or [DEFAULT_NAMESPACE]
     resources = [reference(one.value) for one in documents if is_configuration(one.value)]
+    with_bgp = any(resource.kind == "BGPAdvertisement" for resource in resources)
     values_files = {file for one in releases for file in (*one.files, real(one.source.file))}
     found = [
         (one, Problem.of(reference(one.value), finding))
         for one in documents
-        for finding in _document_findings(one, watched, alone=not resources)
+        for finding in _document_findings(one, watched, alone=not resources, with_bgp=with_bgp)
         if reference(one.value).kind or finding.code == foreign.FOREIGN or real(one.file) not in values_files
     ]
     load_balancers = [document for document in documents if at(document.value, "spec.type", "") == "LoadBalancer"]
@@ -54,7 +55,7 @@ def check(documents: Sequence[Document], namespace: str | None = None, releases:
     return list(dict.fromkeys(FileProblem(one.file, problem, one.line_of(problem.path)) for one, problem in found))
 
 
-def _document_findings(document: Document, watched: Sequence[str], *, alone: bool) -> Iterator[Finding]:
+def _document_findings(document: Document, watched: Sequence[str], *, alone: bool, with_bgp: bool) -> Iterator[Finding]:
     """Yield the findings that need no other document."""
     value, ref = document.value, reference(document.value)
     if not isinstance(value, Mapping):
@@ -63,6 +64,6 @@ def _document_findings(document: Document, watched: Sequence[str], *, alone: boo
         yield from envelope.problems(value, ref.namespace if ref.namespace in watched else watched[0])
         yield from known_annotations.unknown(ref.kind, metadata_map(value, "annotations"))
     elif ref.kind == "Service" and value.get("apiVersion") == "v1":
-        yield from services.findings(value)
+        yield from services.findings(value, with_bgp=with_bgp)
     elif other := foreign.finding(document, alone=alone):
         yield other

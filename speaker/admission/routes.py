@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
+from typing import Final
 
 from msgspec.structs import replace
 
 from config.model import ServiceKey
 from speaker.admission.advertisers import AdvertiserLookup
-from speaker.admission.proxy_gate import ProxyGate
+from speaker.admission.proxy_gate import WAIT_S, ProxyGate
 from speaker.admission.runner import Admission
 from speaker.bgp.advertising import successors
 from speaker.bgp.advertising.routes import BgpDecision
 from speaker.decide.admission import HANDOVER_WAIT_S, Facts, admit_route
 from speaker.decide.reason import Reason
 from speaker.decide.world import Service, World
+
+RULES_POLL_S: Final = 0.1
 
 
 class RouteAdmission:
@@ -27,6 +30,7 @@ class RouteAdmission:
         self._advertisers = advertisers
         self._now = asyncio.get_running_loop().time
         self._handover_deadlines: dict[ServiceKey, float] = {}
+        self._rules_deadlines: dict[ServiceKey, float] = {}
 
     def admit(
         self, service: Service, wanted: BgpDecision, current: Mapping[ServiceKey, BgpDecision], world: World
@@ -35,31 +39,47 @@ class RouteAdmission:
         before = current.get(service.key)
         if before is not None and before.advertises(service.addresses):
             return self._continue(service, before, wanted, world)
-        self.forget(service.key)
         if not wanted.offers:
+            self.forget(service.key)
             return wanted
+        self._end_handover(service.key)
         sharers = (current[key] for key in world.sharers.get(service.addresses[0], ()) if key in current)
         if any(sharer.advertises(service.addresses) for sharer in sharers):  # The traffic comes here anyway.
             return wanted
         return self._start(service, wanted, world)
 
     def forget(self, key: ServiceKey) -> None:
-        """End a Service's handover, if it has one."""
+        """End all that a Service waits for."""
+        self._rules_deadlines.pop(key, None)
+        self._end_handover(key)
+
+    def _end_handover(self, key: ServiceKey) -> None:
         self._handover_deadlines.pop(key, None)
         self._advertisers.forget(key)
 
     def _start(self, service: Service, wanted: BgpDecision, world: World) -> BgpDecision:
-        deadline = self._proxy_gate.group_deadline(service, world)
+        now = self._now()
+        proxy_deadline = self._proxy_gate.group_deadline(service, world)
         if world.join_wait:
-            deadline = max(deadline, self._proxy_gate.boot_deadline())
-        if not deadline:
+            proxy_deadline = max(proxy_deadline, self._proxy_gate.boot_deadline())
+        rules_deadline = 0.0
+        if service.direct_return and self._admission.is_steering_starting():
+            rules_deadline = self._rules_deadlines.setdefault(service.key, now + WAIT_S)
+        if not proxy_deadline and not rules_deadline:
             return wanted
-        facts = Facts(previous_owner=successors.predecessor(service, world), wait_for_proxy_until=deadline)
-        verdict = admit_route(service, world, facts, self._now())
+        facts = Facts(
+            previous_owner=successors.predecessor(service, world),
+            wait_for_proxy_until=proxy_deadline,
+            wait_for_rules_until=rules_deadline,
+        )
+        verdict = admit_route(service, world, facts, now)
         if verdict is None:
             return wanted
-        self._proxy_gate.ask_about_group(service, world)
-        self._admission.recheck(service.addresses[0], deadline)
+        if verdict.reason is Reason.WAITING_FOR_STEERING:
+            self._admission.recheck(service.addresses[0], now + RULES_POLL_S)
+        else:
+            self._proxy_gate.ask_about_group(service, world)
+            self._admission.recheck(service.addresses[0], proxy_deadline)
         return BgpDecision(service.key, (), verdict.reason, verdict.detail)
 
     def _continue(self, service: Service, before: BgpDecision, wanted: BgpDecision, world: World) -> BgpDecision:

@@ -33,7 +33,8 @@ class Admission:
         self, plan: Plan, dirty: asyncio.Event, split_brain: SplitBrainGuard, conflicts: ConflictDetector, proxy_gate: ProxyGate
     ) -> None:
         self.wait_for_rules_until: Callable[[IPAddress], float] = lambda _: 0.0
-        """Replaced if traffic steering is on."""
+        self.is_steering_starting: Callable[[], bool] = lambda: False
+        """Both are replaced if traffic steering is on."""
         self._plan = plan
         self._split_brain = split_brain
         self._conflicts = conflicts

@@ -133,8 +133,8 @@ class Announcer:
 
         self._first_pass = True
         """True until every Service has been decided once."""
-        self._waiting_for_proxy: set[ServiceKey] = set()
-        """The Services of the first pass that still wait for kube-proxy."""
+        self._delayed: set[ServiceKey] = set()
+        """The Services of the first pass that still wait for kube-proxy or traffic steering."""
         self._complete = False
         """Whether the table has all initial routes, so that End-of-RIB may be sent."""
 
@@ -194,11 +194,11 @@ class Announcer:
         """Decide one Service, or forget it if it was deleted."""
         before = self.table.decisions.get(key)
         after = self._admitted_decision(key, service, world)
-        waits_for_proxy = after is not None and after.reason is Reason.WAITING_FOR_KUBE_PROXY
-        if not waits_for_proxy:
-            self._waiting_for_proxy.discard(key)
+        is_delayed = after is not None and after.reason in {Reason.WAITING_FOR_KUBE_PROXY, Reason.WAITING_FOR_STEERING}
+        if not is_delayed:
+            self._delayed.discard(key)
         elif self._first_pass:
-            self._waiting_for_proxy.add(key)
+            self._delayed.add(key)
         self._listener.decided(key, service, before, after)
         if after == before:
             return
@@ -255,7 +255,7 @@ class Announcer:
     def flush(self, *, all_decided: bool, configured: bool = True) -> None:
         """Pass changes to the supervisor, once the whole configuration is known.
 
-        The first routes are sent while other Services are still being decided, or wait for kube-proxy. Only End-of-RIB waits
+        The first routes are sent while other Services are still being decided, or are delayed. Only End-of-RIB waits
         for all of them, because it makes a router drop the stale routes of the previous speaker.
         """
         if not self._complete:
@@ -268,7 +268,7 @@ class Announcer:
 
     def _finish_first_pass(self) -> None:
         self._first_pass = False
-        if not self._waiting_for_proxy:
+        if not self._delayed:
             self._complete = True
             self._dirty = True
             self._listener.complete()

@@ -93,9 +93,8 @@ def admit(ip: IPAddress, elections: Sequence[Decision], world: World, facts: Fac
         return Verdict(Answer.AFTER_CHECK, Reason.ASKING_FIRST, f"{ip} is new: {world.me} is probing for IP conflicts")
     if verdict := _wait_for_proxy(ip, world, facts, now):
         return verdict
-    if now < facts.wait_for_rules_until:
-        detail = f"{world.me} is loading the nftables rules for {ip}"
-        return Verdict(Answer.AFTER_RULES, Reason.WAITING_FOR_STEERING, detail, facts.wait_for_rules_until)
+    if verdict := _wait_for_rules(ip, world, facts, now):
+        return verdict
     return Verdict(Answer.YES, won.reason, won.detail)
 
 
@@ -108,7 +107,11 @@ def admit_route(service: Service, world: World, facts: Facts, now: float) -> Ver
     if facts.successor and now < facts.wait_for_successor_until and still_serves(world.me, ip, world):
         detail = f"{world.me} keeps the route until {facts.successor} advertises {service.key}"
         return Verdict(Answer.YES, Reason.WAITING_FOR_SUCCESSOR, detail, facts.wait_for_successor_until)
-    return _wait_for_proxy(ip, world, facts, now)
+    if verdict := _wait_for_proxy(ip, world, facts, now):
+        return verdict
+    if facts.previous_owner is None:  # No other node has connections that this one could break.
+        return None
+    return _wait_for_rules(ip, world, facts, now)
 
 
 def _keep_after_outage(facts: Facts, now: float) -> Verdict | None:
@@ -126,6 +129,14 @@ def _wait_for_proxy(ip: IPAddress, world: World, facts: Facts, now: float) -> Ve
         return None
     detail = f"kube-proxy on {world.me} reports no endpoint for {ip} yet, and {facts.previous_owner} still serves it"
     return Verdict(Answer.AFTER_CHECK, Reason.WAITING_FOR_KUBE_PROXY, detail, facts.wait_for_proxy_until)
+
+
+def _wait_for_rules(ip: IPAddress, world: World, facts: Facts, now: float) -> Verdict | None:
+    """Without its traffic steering rules, a node would reset the connections that other nodes serve."""
+    if now >= facts.wait_for_rules_until:
+        return None
+    detail = f"{world.me} is loading the nftables rules for {ip}"
+    return Verdict(Answer.AFTER_RULES, Reason.WAITING_FOR_STEERING, detail, facts.wait_for_rules_until)
 
 
 def still_serves(node: NodeName, ip: IPAddress, world: World) -> bool:

@@ -5,14 +5,16 @@ Interface names differ between nodes, so a link is known by the address ranges o
 
 from __future__ import annotations
 
-from binascii import crc32
+from binascii import crc32, crc_hqx
 from collections.abc import Collection
 from typing import Final
 
 import msgspec
 
 from config.model import AddressRange, Config, IPAddress
+from config.networks import Network
 
+SUBNETS_MAX: Final = 8
 RANGES_MAX: Final = 6
 EVERY_RANGE: Final = 0
 """Stands for more than RANGES_MAX ranges, for which memberlist metadata has no room."""
@@ -28,6 +30,15 @@ class Evidence(msgspec.Struct, frozen=True, array_like=True):
     unproven: tuple[int, ...] = ()
     unnumbered: tuple[int, ...] = ()
     unrouted: tuple[int, ...] = ()
+    proven: tuple[int, ...] = ()
+    """The subnet_id() of each subnet on a link to a BGP router whose probe has passed."""
+    loaded: tuple[int, ...] = ()
+    """Those of `proven` for which the node has since loaded its rules. Only then may it get a share."""
+
+
+def subnet_id(subnet: Network) -> int:
+    """Return the form in which a subnet is published. It need only differ from the node's other subnets."""
+    return crc_hqx(subnet.network_address.packed, subnet.prefixlen)
 
 
 def range_ids(ranges: Collection[AddressRange]) -> tuple[int, ...]:

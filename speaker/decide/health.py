@@ -47,6 +47,7 @@ class Rules(IntEnum):
     MAINTENANCE = 4
     ANNOUNCE_WHILE_TERMINATING = 5
     ROUTE_HANDOVER = 6
+    ROUTED_SHARES = 7
 
 
 class Steers(IntEnum):
@@ -154,6 +155,8 @@ class NodeHealth(msgspec.Struct, frozen=True):
     """The MAC address of each probed IPv4 address, if the node has further interfaces. Linux answers ARP on all of them."""
     bgp_starting: bool = False
     """Whether its speaker has just started, and has yet to open a session with graceful restart."""
+    bgp_restarting: bool = False
+    """Whether its speaker is stopping or being replaced, and had all its BGP sessions until then."""
 
     def faults_for(self, address: IPAddress, advertisements: Collection[str] = ()) -> list[Fault]:
         """Return the faults that affect an IP. One working L2Advertisement of those given is enough."""

@@ -26,6 +26,8 @@ DIRECT_RETURN: Final = f"{OWN_PREFIX}direct-server-return"
 NO_RETURN_ROUTE: Final = (
     "it has no default route or its gateway does not answer; give it the route to the clients that the other nodes have"
 )
+NEEDS_HEALTH: Final = "it needs memberlist and node health on all speakers, and none of MetalLB's"
+NOT_PROVEN: Final = "no probe has shown that the network passes its frames; see lbctl doctor"
 
 
 class Shares(msgspec.Struct, frozen=True):
@@ -42,11 +44,20 @@ class Shares(msgspec.Struct, frozen=True):
     """The ready endpoints of the nodes that are left out."""
     even: bool = True
     """False while a speaker of release 0.5 runs, with which all others must agree."""
+    routed: bool = False
+    """Whether a BGP router sends the IP's packets to any node, so that there is no announcing node."""
+    router_waits: bool = False
+    """Whether that router has no BFD, and so keeps sending to a silent node for its hold time."""
 
     @property
     def assignment(self) -> Assignment:
         """The buckets of each node."""
         return buckets.assign(self.weights, self.absent, even=self.even)
+
+    @property
+    def ratios(self) -> dict[NodeName, float]:
+        """The part of the buckets that each node has."""
+        return {node: mask.bit_count() / buckets.BUCKETS for node, mask in self.assignment.items()}
 
     def among(self, weights: Mapping[NodeName, int]) -> Assignment:
         """Return the buckets of each node if only these nodes served."""
@@ -54,17 +65,22 @@ class Shares(msgspec.Struct, frozen=True):
         return buckets.assign(weights, absent, even=self.even)
 
 
+def invalid_value(service: Service) -> str:
+    """Return the obstacle of a Service whose annotation is neither "true" nor "false"."""
+    return f'the annotation {DIRECT_RETURN} is "{sanitize(service.direct_return)}"; set it to "true" or "false"'
+
+
 def obstacle(service: Service, announcer: NodeName, world: World) -> str:
     """Return why a Service with the annotation is served by the announcing node alone; empty if it is shared."""
     if service.direct_return != "true":
-        return f'the annotation {DIRECT_RETURN} is "{sanitize(service.direct_return)}"; set it to "true" or "false"'
+        return invalid_value(service)
     if service.policy is not TrafficPolicy.LOCAL:
         return "spec.externalTrafficPolicy is Cluster; set it to Local"
     for other in _sharers(service, world):
         if other.direct_return != "true" or other.policy is not TrafficPolicy.LOCAL:
             return f"{other.key} shares the IP; give it the annotation and externalTrafficPolicy: Local too"
     if announcer not in world.cluster.health:
-        return "it needs memberlist and node health on all speakers, and none of MetalLB's"
+        return NEEDS_HEALTH
     if world.cluster.health[announcer].steers is Steers.NO:
         return f"traffic steering is off or does not work on {announcer}; turn it on, and see lbctl doctor"
     unproven = _evidence(world.cluster).get(announcer, Evidence()).unproven
@@ -93,7 +109,7 @@ def shares(service: Service, address: IPAddress, announcer: NodeName, world: Wor
         if own.steers is not Steers.READY:
             return "its speaker is starting" if own.steers is Steers.LOADING else "its speaker does not steer"
         if node in evidence and covers(evidence[node].unproven, address, world.cluster.config):
-            return "no probe has shown that the network passes its frames; see lbctl doctor"
+            return NOT_PROVEN
         in_subnet = node == announcer or (segment is not None and own.address_in(segment) is not None)
         if not in_subnet and not all(_is_on_link(one, address, world.cluster) for one in (node, announcer)):
             return f"it is not on the network of {announcer}"

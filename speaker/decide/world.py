@@ -204,6 +204,14 @@ class Link(msgspec.Struct, frozen=True):
     failovers: int = 0
     """Changes when switches must relearn this node's MAC addresses, as after a bond failover."""
 
+    def subnets_of(self, version: int) -> list[Network]:
+        """Return its subnets of one IP version."""
+        return [subnet for subnet in self.subnets if subnet.version == version]
+
+    def has_neighbor(self, address: IPAddress) -> bool:
+        """Return whether an address is in one of its subnets."""
+        return any(address in subnet for subnet in self.subnets)
+
     @property
     def link_local(self) -> bytes | None:
         """The source address of NDP messages."""

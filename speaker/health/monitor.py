@@ -130,6 +130,13 @@ class HealthMonitor:
         if self._restarts is not None:
             self._restarts.follow(changed)
 
+    def before_closing_sessions(self) -> None:
+        """On SIGTERM, tell the other speakers that the end of the BGP sessions is no sign of a network fault."""
+        world = self._observer.world
+        own = world.cluster.health.get(world.me)
+        if self._exchange is not None and own is not None:
+            self._exchange.update(bgp_restarting=own.bgp and not own.peers_down)
+
     async def keep_ips_in_place(self) -> bool:
         """On SIGTERM, return whether a peer stands in. Without a Pod deletion the signal may come from a host that shuts down."""
         if self._restarts is None or not self._restarts.enabled or not self._observer.world.cluster.health:

@@ -50,6 +50,7 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag="health1"):
     macs: Mapping[bytes, bytes] = {}
     """See NodeHealth."""
     bgp_starting: bool = False
+    bgp_restarting: bool = False
 
     def __post_init__(self) -> None:
         for one in self.addresses:
@@ -107,6 +108,7 @@ def cluster_health(members: Collection[NodeName], reports: Mapping[NodeName, Rep
             evidence=report.evidence,
             macs=report.macs,
             bgp_starting=report.bgp_starting,
+            bgp_restarting=report.bgp_restarting,
         )
 
     health = {node: health_of(report) for node, report in live.items()}
@@ -119,4 +121,6 @@ def cluster_health(members: Collection[NodeName], reports: Mapping[NodeName, Rep
             health[node] = replace(health[node], faults=tuple(sorted({*health[node].faults, *last.faults})), steers=steers)
         else:
             health[node] = replace(health_of(last), bgp=False, stand_in=stand_in)
+        had_all_sessions = last.bgp and not last.peers_down  # Its last report may be from before SIGTERM.
+        health[node] = replace(health[node], bgp_restarting=last.bgp_restarting or had_all_sessions)
     return health

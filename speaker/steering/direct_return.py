@@ -1,24 +1,47 @@
-"""Keeps the shares of the Services with direct server return up to date, and reports them. Traffic steering applies them."""
+"""Keeps the shares of the Services with direct server return up to date, and reports them.
+
+A share is the part of an IP's new connections that one node serves. decide/shares.py computes them
+for layer 2, bgp/shares.py for BGP, and traffic steering applies both alike.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from itertools import islice
 from typing import Any
 
+import msgspec
 from msgspec.structs import replace
 from prometheus_client import Gauge
 
 from config.model import IPAddress, NodeName, ServiceKey
-from speaker.decide import shares
-from speaker.decide.buckets import BUCKETS
+from speaker.decide import shares as layer2_shares
 from speaker.decide.plan import NAMED_MAX, Plan, decide
 from speaker.decide.shares import NO_RETURN_ROUTE, Shares
 from speaker.decide.world import Service, World
+from speaker.steering.bgp import shares as bgp_shares
+
+
+class _Division(msgspec.Struct):
+    """The shares of one Service's IPs. `obstacle` says why some or all of its IPs have none."""
+
+    inputs: object
+    """What it was computed from."""
+    by_ip: dict[IPAddress, Shares] = {}
+    obstacle: str = ""
+    warning: str = ""
+    """The Event that this speaker writes about the obstacle, if any."""
+    reported_here: bool = False
+    """Whether this is the one speaker that exports the shares."""
 
 
 class DirectReturn:
-    """`is_ready` says whether the local kube-proxy serves a Service. `warn` writes an Event; `gauge` has a Service, IP and node."""
+    """The reconcile loop calls sync(), and passes `shares` to traffic steering.
+
+    `is_ready` says whether the local kube-proxy serves a Service, and `warn` writes an Event.
+    The labels of `gauge` are a Service, an IP and a node.
+    """
 
     def __init__(
         self, plan: Plan, is_ready: Callable[[Service], bool], warn: Callable[[ServiceKey, str, str], None], gauge: Gauge
@@ -30,10 +53,10 @@ class DirectReturn:
         self.warn = warn
         self._gauge = gauge
         self._world = World(NodeName(""))
-        self._divided: dict[tuple[ServiceKey, NodeName], tuple[str, Mapping[IPAddress, Shares]]] = {}
         self._annotated: list[Service] = []
-        self._obstacles: dict[ServiceKey, str] = {}
-        self._warned: dict[ServiceKey, str] = {}
+        self._bgp_inputs: dict[ServiceKey, bgp_shares.Inputs] = {}
+        self._divisions: dict[ServiceKey, _Division] = {}
+        self._warned: set[tuple[ServiceKey, str]] = set()
         self._unrouted: set[tuple[ServiceKey, IPAddress, NodeName]] = set()
         self._exported: dict[tuple[str, str, str], float] = {}
 
@@ -42,69 +65,131 @@ class DirectReturn:
         if world.services is not self._world.services:
             self._annotated = [service for service in world.services.values() if service.direct_return]
         if world is not self._world:
-            self._world, self._divided = world, {}
-        found: dict[IPAddress, Shares] = {}
-        obstacles, announced = dict[ServiceKey, str](), set[ServiceKey]()
-        for service in () if world.join_wait else self._annotated:
-            decision = self._plan.decisions.get(service.key)
-            if decision is None or decision.winner is None or decision.addresses != service.addresses:
-                continue
-            if decision.announce is not None:
-                announced.add(service.key)
-            why, by_ip = self._divide(service, decision.winner)
-            if why:
-                obstacles[service.key] = why
-                continue
-            waiting = world.me in service.weights and not self._is_ready(service)
-            for ip, divided in by_ip.items():  # A shared IP waits for kube-proxy to serve each of its Services.
-                found[ip] = replace(divided, waiting=True) if waiting else found.get(ip, divided)
-        if found != self.shares:
-            self.shares = found
-        self._obstacles = obstacles
-        self._report(announced)
+            self._world = world
+            self._bgp_inputs = self._collect_bgp_inputs()
+        self._divisions = dict(self._divide_all())
+        shares = self._shares_by_ip()
+        if shares != self.shares:
+            self.shares = shares
+        self._warn_about_obstacles()
+        self._warn_about_return_routes()
+        self._export()
 
-    def _divide(self, service: Service, winner: NodeName) -> tuple[str, Mapping[IPAddress, Shares]]:
-        """Return a Service's obstacle, or else the shares of its IPs. All batches of one snapshot reuse the result."""
-        world, key = self._world, (service.key, winner)
-        if key not in self._divided:
-            if winner not in world.cluster.health:  # It is lost, and a later batch replaces it. The shares must not lapse.
-                winner = decide(service, world).winner or winner
-            why = shares.obstacle(service, winner, world)
-            self._divided[key] = why, {} if why else {ip: shares.shares(service, ip, winner, world) for ip in service.addresses}
-        return self._divided[key]
+    def _collect_bgp_inputs(self) -> dict[ServiceKey, bgp_shares.Inputs]:
+        inputs = {}
+        for service in self._annotated:
+            if pool := bgp_shares.routed_pool(service, self._world.cluster):
+                inputs[service.key] = bgp_shares.inputs_of(service, pool, self._world)
+        return inputs
 
-    def _report(self, announced: set[ServiceKey]) -> None:
-        """Only the announcing node writes Events and exports the shares."""
-        before, self._warned = self._warned, {key: why for key, why in self._obstacles.items() if key in announced}
-        for key, why in self._warned.items() - before.items():
-            self.warn(key, "DirectServerReturnUnavailable", f"One node serves all connections: {why}")
-        shared = [(key, ip) for key in announced - self._obstacles.keys() for ip in self._world.services[key].addresses]
-        unrouted = {
-            (key, ip, node) for key, ip in shared for node, why in self.shares[ip].left_out.items() if why == NO_RETURN_ROUTE
-        }
+    def _divide_all(self) -> Iterator[tuple[ServiceKey, _Division]]:
+        if self._world.join_wait:
+            return
+        for service in self._annotated:
+            if service.key in self._bgp_inputs:
+                yield service.key, self._divide_for_bgp(service)
+            elif division := self._divide_for_layer2(service):
+                yield service.key, division
+
+    def _reusable(self, service: Service, inputs: object) -> _Division | None:
+        """sync() runs after every batch of decisions, and mostly nothing has changed."""
+        previous = self._divisions.get(service.key)
+        if previous is not None and previous.inputs == inputs:
+            return previous
+        return None
+
+    def _divide_for_layer2(self, service: Service) -> _Division | None:
+        """Return None while no node announces the Service. The node that does also reports."""
+        world = self._world
+        decision = self._plan.decisions.get(service.key)
+        if decision is None or decision.winner is None or decision.addresses != service.addresses:
+            return None
+        inputs = (world, decision)
+        if previous := self._reusable(service, inputs):
+            return previous
+        winner = decision.winner
+        if winner not in world.cluster.health:  # It is lost, and a later batch replaces it. The shares must not lapse.
+            winner = decide(service, world).winner or winner
+        division = _Division(inputs, reported_here=decision.announce is not None)
+        division.obstacle = layer2_shares.obstacle(service, winner, world)
+        if not division.obstacle:
+            division.by_ip = {ip: layer2_shares.shares(service, ip, winner, world) for ip in service.addresses}
+        elif division.reported_here:
+            division.warning = f"One node serves all connections: {division.obstacle}"
+        return division
+
+    def _divide_for_bgp(self, service: Service) -> _Division:
+        """No node is elected, so the first holder by name exports the shares, and the first speaker warns."""
+        inputs = self._bgp_inputs[service.key]
+        if previous := self._reusable(service, inputs):
+            return previous
+        division = _Division(inputs)
+        for ip in service.addresses:
+            if obstacle := bgp_shares.obstacle(ip, inputs):
+                division.obstacle = obstacle
+                continue
+            shares = bgp_shares.shares(ip, inputs)
+            division.by_ip[ip] = shares
+            division.reported_here = inputs.me == min(shares.weights)
+        speakers = inputs.cluster.members or inputs.cluster.nodes
+        is_first_speaker = inputs.me == min(speakers, default=inputs.me)
+        # The probes begin only with the annotation. One that fails has an Event of its own.
+        if is_first_speaker and division.obstacle not in {"", bgp_shares.NO_PROBE_PASSED}:
+            division.warning = f"Connections break when the router chooses another node: {division.obstacle}"
+        return division
+
+    def _shares_by_ip(self) -> dict[IPAddress, Shares]:
+        """An IP that several Services share waits for kube-proxy to serve each of them."""
+        by_ip: dict[IPAddress, Shares] = {}
+        for key, division in self._divisions.items():
+            service = self._world.services[key]
+            has_pod_here = self._world.me in service.weights
+            for ip, shares in division.by_ip.items():
+                if has_pod_here and not self._is_ready(service):
+                    by_ip[ip] = replace(shares, waiting=True)
+                else:
+                    by_ip.setdefault(ip, shares)
+        return by_ip
+
+    def _reported_shares(self) -> Iterator[tuple[ServiceKey, IPAddress, Shares]]:
+        for key, division in self._divisions.items():
+            if division.reported_here:
+                for ip in division.by_ip:
+                    yield key, ip, self.shares[ip]
+
+    def _warn_about_obstacles(self) -> None:
+        warnings = {(key, division.warning) for key, division in self._divisions.items() if division.warning}
+        for key, warning in warnings - self._warned:
+            self.warn(key, "DirectServerReturnUnavailable", warning)
+        self._warned = warnings
+
+    def _warn_about_return_routes(self) -> None:
+        unrouted = set()
+        for key, ip, shares in self._reported_shares():
+            for node, reason in shares.left_out.items():
+                if reason == NO_RETURN_ROUTE:
+                    unrouted.add((key, ip, node))
         for key, ip, node in unrouted - self._unrouted:
             self.warn(key, "NoReturnRoute", f"{node} takes no share of {ip}: {NO_RETURN_ROUTE}")
         self._unrouted = unrouted
-        exported = {
-            (str(key), str(ip), str(node)): buckets.bit_count() / BUCKETS
-            for key, ip in shared
-            for node, buckets in self.shares[ip].assignment.items()
-        }
+
+    def _export(self) -> None:
+        exported = {}
+        for key, ip, shares in self._reported_shares():
+            for node, ratio in shares.ratios.items():
+                exported[str(key), str(ip), str(node)] = ratio
         for labels in self._exported.keys() - exported.keys():
             with suppress(KeyError):
                 self._gauge.remove(*labels)
-        for labels, share in exported.items() - self._exported.items():
-            self._gauge.labels(*labels).set(share)
+        for labels, ratio in exported.items() - self._exported.items():
+            self._gauge.labels(*labels).set(ratio)
         self._exported = exported
 
     def status(self) -> Mapping[str, Any]:
         """Return the shares of each IP, and why annotated Services have none, for /status."""
         return {
-            "obstacles": self._obstacles,
+            "obstacles": {key: division.obstacle for key, division in self._divisions.items() if division.obstacle},
             "no_return_route": sorted({(node, ip.version) for _, ip, node in self._unrouted}),
-            "shares": {
-                str(ip): {node: buckets.bit_count() / BUCKETS for node, buckets in split.assignment.items()}
-                for ip, split in self.shares.items()
-            },
-            "left_out": {str(ip): dict(list(split.left_out.items())[:NAMED_MAX]) for ip, split in self.shares.items()},
+            "shares": {str(ip): shares.ratios for ip, shares in self.shares.items()},
+            "left_out": {str(ip): dict(islice(shares.left_out.items(), NAMED_MAX)) for ip, shares in self.shares.items()},
         }

@@ -12,6 +12,7 @@ from itertools import chain
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from config.model import IPAddress, NodeName, ServiceKey
 from kube.objects import Node, ObjectKey
@@ -66,6 +67,9 @@ class Steering:
         self.kernel = Kernel(self._forwarder, self._step)
         self.probes = Probes(observer.world, self._probed, enabled=probing)
         self._complete = self._ready = False
+        self._started = False
+        """Whether the first rules are loaded, also those that waited for a probe."""
+        self._loaded_subnets: tuple[int, ...] = ()
         self._gap = ""
         self._gap_inputs: tuple[object, ...] = ()
         hosts.listeners.append(self._step_soon)
@@ -107,6 +111,17 @@ class Steering:
     def held_until(self, address: IPAddress) -> float:
         """Return until when to wait for the rules of an IP; 0 once they are loaded."""
         return self._forwarder.holds.until.get(address, 0.0)
+
+    def is_starting(self) -> bool:
+        """Return whether this node has no forwarding rules yet, but should have them soon."""
+        kernel = self.kernel
+        if not kernel.checked.is_set():
+            return True
+        if self._started or self._forwarder.inherited:
+            return False
+        if kernel.proxy_problem and not kernel.proxy_starting:
+            return False
+        return not (kernel.forwarding_problem or kernel.loader.problem)
 
     def _on_event(self, event: MemberEvent) -> None:
         if isinstance(event, MessageReceived) and (message := census.decode(event.payload)):
@@ -172,14 +187,41 @@ class Steering:
             payload = msgspec.json.encode(message)
             self._membership.send_to_node(node, payload, reliably=len(payload) > DATAGRAM_MAX)
 
+    def _publish_state(self) -> None:
+        forwarder = self._forwarder
+        probed = self.probes.results
+        works = forwarder.enabled and not self.kernel.loader.problem
+        current = self._rules_are_current()
+        if current or not self._ready:  # Until it is ready, the node gets no new share anyway.
+            self._loaded_subnets = probed.evidence.proven
+        self._ready = works and (self._ready or current)
+        awaits_probe = bool(probed.untested and probed.evidence.unproven)
+        self._started = self._ready and (self._started or (current and not awaits_probe))
+
+        steers = Steers.READY if self._ready else Steers.LOADING
+        if not forwarder.enabled:
+            steers = Steers.NO
+        elif probed.problem and not evidence_counts(self._observer.world.cluster.health):
+            steers = Steers.NO  # Older speakers understand nothing finer.
+        loaded = tuple(subnet for subnet in probed.evidence.proven if subnet in self._loaded_subnets)
+        self._publish(steers, replace(probed.evidence, loaded=loaded))
+
+    def _rules_are_current(self) -> bool:
+        """Shares follow from what this speaker has published, which takes a turn of the reconcile loop."""
+        if not self._complete or self._forwarder.policies != self._forwarder.loaded:
+            return False
+        world = self._observer.world
+        published = world.cluster.health.get(world.me)
+        if published is None:
+            return True
+        if published.steers is Steers.NO or published.evidence is None:
+            return False
+        return published.evidence.proven == self.probes.results.evidence.proven
+
     def _report(self) -> None:
         forwarder, kernel, world = self._forwarder, self.kernel, self._observer.world
-        works = forwarder.enabled and not kernel.loader.problem
-        self._ready = works and (self._ready or (self._complete and forwarder.policies == forwarder.loaded))
-        probed, steers = self.probes.results, Steers.READY if self._ready else Steers.LOADING
-        if not forwarder.enabled or (probed.problem and not evidence_counts(world.cluster.health)):
-            steers = Steers.NO  # Older speakers understand nothing finer.
-        self._publish(steers, probed.evidence)
+        probed = self.probes.results
+        self._publish_state()
         if self._complete and self._gap_inputs != (world.cluster, world.links):
             self._gap_inputs, self._gap = (world.cluster, world.links), forwarder.neighbors.gap(self._plan)
         pending = probed.untested if probed.evidence.unproven else ""

@@ -35,6 +35,8 @@ class BgpSubsystem:
     """The reconcile loop drives `announcer`; `bfd` watches the paths to the peers."""
 
     def __init__(self, context: Context, api: ApiSubsystem, admission: Admission, proxy_gate: ProxyGate) -> None:
+        self.routes_retained = False
+        """Whether leave() has asked a router to keep the routes for a graceful restart."""
         self._context = context
         self._stores = api.stores
         log = context.log
@@ -91,6 +93,7 @@ class BgpSubsystem:
             # BFD sends no AdminDown, so a router that misses the withdrawals still notices that the node is gone.
             await self.announcer.leave(restarting=False)
             return
+        self.routes_retained = graceful_restart
         # A router that retains routes for a graceful restart would drop them if BFD went down first.
         await self.announcer.leave(restarting=True)
         await self.bfd.leave()

@@ -57,6 +57,7 @@ class Layer2Subsystem:
         self.admission = Admission(context.plan, context.dirty, self._split_brain, self._conflicts, self.proxy_gate)
         if steering is not None:
             self.admission.wait_for_rules_until = steering.held_until
+            self.admission.is_steering_starting = steering.is_starting
         self.ownership = Ownership(
             context.plan,
             source,

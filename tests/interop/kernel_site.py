@@ -24,6 +24,7 @@ from metallb_kernel.netfilter.table import Table
 from speaker.decide.shares import DIRECT_RETURN
 from tests.interop.cable import namespaces
 from tests.interop.steered import FAMILY, name, nft, run
+from tests.simulation.routed import Router, with_bgp
 from tests.simulation.speakers import Host, this_host
 from tests.simulation.steered import SteeredSite
 from tests.unit.speaker.objects import advertisement, endpoints, node, pool, service
@@ -62,6 +63,8 @@ class KernelSite(SteeredSite):
     """Change `apps` or `maintenance`, and call publish(). `rejections` is how many of each node's next transactions fail."""
 
     dual_stack = True
+    reset_after_s = 7
+    """By then the connections of a dead node get a reset."""
 
     def __init__(self, size: int, seed: int, patch, stack: ExitStack) -> None:
         super().__init__(size, seed, patch)
@@ -163,6 +166,28 @@ class KernelSite(SteeredSite):
             self.note(f"the client sends {ip} to {host.name}")
             self.owner[ip] = host
             run("client", f"ip neighbour replace {ip} lladdr {mac(host)} dev eth0")
+
+
+class RoutedKernelSite(KernelSite):
+    """BGP advertises the IPs. The client plays the router, and sends each IP to one of the nodes that advertise it."""
+
+    reset_after_s = 14
+    rehashes = True
+
+    def __init__(self, *arguments) -> None:
+        super().__init__(*arguments)
+        self._router = Router(self)
+
+    def objects(self, stores) -> list:
+        return with_bgp(super().objects(stores), stores)
+
+    def rehash(self) -> None:
+        if not self.rehashes:
+            return
+        for app in self.apps:
+            for ip in app.ips:
+                if next_hops := self._router.next_hops(ip):
+                    self.claims(ip, self.chance.choice(next_hops))
 
 
 def _add(device: str, numbers) -> str:

@@ -19,7 +19,7 @@ from itertools import count
 import pytest
 
 from config.model import IPAddress
-from tests.interop.kernel_site import CLIENTS, PROXY, App, KernelSite, address
+from tests.interop.kernel_site import CLIENTS, PROXY, App, KernelSite, RoutedKernelSite, address
 from tests.interop.steered import nft, run
 from tests.marks import long
 from tests.simulation import virtual_time
@@ -154,19 +154,23 @@ class Sequence:
         for host in site.hosts.values():
             site.start(host)
         await asyncio.sleep(12)
+        self.check()
         while done < steps:
             (event,) = self.chance.choices(list(weights), list(weights.values()))
             app, node = self.chance.choice(site.apps), self.chance.choice(list(site.hosts))
             site.note(f"STEP {done}: {event.__name__} {node} {app}, in maintenance {sorted(site.maintenance)}")
             done += await event(app, node) is not False
-            self.clients.check()
+            self.check()
+
+    def check(self) -> None:
+        self.clients.check()
 
     async def _watch(self, seconds: float) -> None:
         """Publish the changes, and use the flows while the speakers follow."""
         self.site.publish()
         for part in (0.05, 0.05, 0.1, 0.2, 0.6):
             await asyncio.sleep(seconds * part)
-            self.clients.check()
+            self.check()
 
     def _create(self, app: App, *, local: bool) -> None:
         app.services, app.local, app.direct = [f"s{next(self._names)}"], local, local and self.chance.random() < 0.5
@@ -242,7 +246,7 @@ class Sequence:
         site, host = self.site, self.site.hosts[node]
         await self.chance.choice((site.kill, site.delete_pod))(host)
         await asyncio.sleep(self.chance.uniform(0.5, 2))
-        self.clients.check()
+        self.check()
         site.rejections[node] = 0
         site.start(host)
         await self._watch(5)
@@ -253,7 +257,8 @@ class Sequence:
             lost = [flow for app in site.apps for flow in self.clients.lose(app, node)]
             run("client", f"ip link set {node} nomaster")
             await site.kill(host, Power.HOST_GONE)
-            await asyncio.sleep(7)
+            await asyncio.sleep(site.reset_after_s)
+            self.check()
             self.clients.check_lost(lost)
             nft(node, PROXY)
             run(node, "conntrack --flush")
@@ -266,15 +271,51 @@ class Sequence:
         return applies
 
 
-@pytest.mark.parametrize(("seed", "steps"), [(0, 200), *(pytest.param(seed, 200, marks=long) for seed in range(1, 10))])
-def test_flows_stay_with_their_pods_through_any_sequence_of_events(seed, steps, monkeypatch):
+class RoutedSequence(Sequence):
+    """All Services have direct server return, and the router chooses another node before every check."""
+
+    def check(self) -> None:
+        self.site.rehash()
+        super().check()
+
+    def _create(self, app: App, *, local: bool) -> None:
+        super()._create(app, local=local and app is self.site.apps[0])
+        app.direct = True
+
+    async def annotate(self, app, node):
+        """Turn it off and on again. Meanwhile the router keeps its choice, and UDP flows would move."""
+        for flow in [flow for flow in self.clients.flows if flow.ip in app.ips and flow.kind == UDP]:
+            self.clients.close(flow)
+        self.site.rehashes = app.direct = False
+        await self._watch(2)
+        await self.connect(app, node)
+        app.direct = True
+        await self._watch(5)
+        self.site.rehashes = True
+
+
+SET_UPS = {"layer2": (KernelSite, Sequence), "bgp": (RoutedKernelSite, RoutedSequence)}
+
+
+@pytest.mark.parametrize(
+    ("mode", "seed", "steps"),
+    [
+        ("layer2", 0, 200),
+        ("bgp", 0, 80),
+        *(pytest.param("layer2", seed, 200, marks=long) for seed in range(1, 10)),
+        *(pytest.param("bgp", seed, 200, marks=long) for seed in range(1, 5)),
+    ],
+)
+def test_flows_stay_with_their_pods_through_any_sequence_of_events(mode, seed, steps, monkeypatch):
+    make_site, make_sequence = SET_UPS[mode]
+
     async def scenario():
         with ExitStack() as stack:
-            site = KernelSite(3 + seed % 2, seed, monkeypatch, stack)
+            site = make_site(3 + seed % 2, seed, monkeypatch, stack)
             stack.callback(gc.unfreeze)
             stack.callback((clients := Clients(site)).stop)
             try:
-                await Sequence(site, clients, seed).play(steps)
+                await make_sequence(site, clients, seed).play(steps)
             except AssertionError:
                 for host in (one for one in site.hosts.values() if one.speaker):
                     for ip, holders in host.speaker.steering.steering._forwarder.placement.holders.items():

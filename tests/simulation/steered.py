@@ -58,7 +58,7 @@ class Table:
         return True
 
     async def listing(self) -> str:
-        hears = self._host.reachable() and self._host in self._site.owner.values()
+        hears = self._host.reachable() and self._site.gets_traffic(self._host)
         return self._site.tables.get(self._host, "").replace(" counter", f" counter packets {hears:d}")
 
     def contains(self, name: str, numbers) -> set[int]:
@@ -190,9 +190,15 @@ class SteeredSite(Site):
         self.flows[host].add(flow)
         return flow, host
 
+    def first_hop(self, flow: Flow) -> Host:
+        return self.owner[flow.address]
+
+    def gets_traffic(self, host: Host) -> bool:
+        return host in self.owner.values()
+
     def deliver(self, flow: Flow, *, syn: bool = False) -> Host | None:
         """Return the host whose stack gets a packet; None if it is lost."""
-        host, ttl, bucket = self.owner[flow.address], 64, flow.bucket(by_client=False)
+        host, ttl, bucket = self.first_hop(flow), 64, flow.bucket(by_client=False)
         while host.reachable(self.interface_of(flow.address)):
             policy = self.policies(host).get(flow.address)
             route = policy and next((one for _, routes in policy.routes for one in routes if one.buckets >> bucket & 1), None)

@@ -47,7 +47,7 @@ def _matching_advertisements(service: Service, cluster: Cluster, node: NodeName)
     pool = election.pool_for(service, cluster)
     if isinstance(pool, Ineligible):
         return pool
-    for_node = _advertisements_by_pool(cluster, node).get(pool, ())
+    for_node = advertisements_by_pool(cluster, node).get(pool, ())
     if not for_node:
         detail = f"no BGPAdvertisement for pool {pool} includes node {node}"
         return Ineligible(Reason.NO_MATCHING_BGP_ADVERTISEMENT, detail)
@@ -64,7 +64,7 @@ def _matching_advertisements(service: Service, cluster: Cluster, node: NodeName)
 
 
 @lru_cache(maxsize=16)  # Clusters hash by identity. Other nodes are looked up as replacements.
-def _advertisements_by_pool(cluster: Cluster, node: NodeName) -> Mapping[PoolName, tuple[BgpAdvertisement, ...]]:
+def advertisements_by_pool(cluster: Cluster, node: NodeName) -> Mapping[PoolName, tuple[BgpAdvertisement, ...]]:
     """Return the BGPAdvertisements of each pool that select a node, sorted by name."""
     labels = cluster.nodes.get(node, Node(node)).labels
     by_pool: dict[PoolName, tuple[BgpAdvertisement, ...]] = {}

@@ -22,7 +22,8 @@ from speaker.decide.world import NO_NODES, TrafficPolicy, World
 from speaker.failover.selection import DNS_PORT
 from speaker.steering.forwarding import routes
 from speaker.steering.forwarding.census import CENSUS_S, Answer, Census, Query
-from speaker.steering.forwarding.forward_rules import IDLE_S
+from speaker.steering.forwarding.comebacks import Comebacks
+from speaker.steering.forwarding.forward_rules import IDLE_S, SHARED_IDLE_S
 from speaker.steering.forwarding.holds import Holds
 from speaker.steering.forwarding.moves import Draining, Holders, Placement
 from speaker.steering.forwarding.neighbors import Neighbors
@@ -33,6 +34,8 @@ from speaker.steering.probe.results import Results
 GRACE_S: Final = 1.8
 """How long packets still go to a node that is lost. With detection that outlasts a pause of 2 s, and ends before TCP
 retransmits at 3 s, for the next attempt is at 6.2 s."""
+ROUTER_GRACE_S: Final = 9.0
+"""The same for TCP behind a router without BFD, where a longer pause breaks nothing either. It is the recommended hold time."""
 
 _BLOCKING: Final = frozenset({Check.NOT_FORWARDING, Check.UNREACHABLE, Check.NO_CARRIER})
 
@@ -55,6 +58,7 @@ class Forwarder:
         self.census = Census(world.me, self.placement.holders, self._passed_on)
         self._me, self._world, self._plan = world.me, world, plan
         self._hosts = Presence()
+        self._comebacks = Comebacks()
         self._orphaned: set[IPAddress] = set()
         self.neighbors = Neighbors(world)
         self._planned = self._alone = False
@@ -72,6 +76,8 @@ class Forwarder:
         complete: bool,
     ) -> None:
         """Follow a batch of decisions. `complete` says that no Service waits for its decision."""
+        if self._planned and shares:
+            self._comebacks.follow(self._world.cluster.health, world.cluster.health, now)
         self._world, self._hosts = world, hosts
         self.neighbors.update(world)
         taken: list[IPAddress] = []
@@ -89,7 +95,7 @@ class Forwarder:
                 (taken if seen else unseen).extend(after.announce.addresses)
                 if before is not None and before.winner is not None and seen:
                     self.holds.owner_failed(ip for ip in after.addresses if self._fault(before.winner, ip))
-        self.placement.share(shares, now, follow=self.enabled, starting=not self._planned)
+        self._share(shares, now)
         self._guess(unseen, now)
         self.holds.hold(filter(self.placement.needs_rules, [*taken, *unseen]), now)
         if complete and not self._planned:
@@ -140,6 +146,8 @@ class Forwarder:
                     stays = message.connections.get(str(address)) or _may_still_announce(node, holders, now)
                     masks[address] = holders.buckets_of(node) if stays else 0
         for address, mask in masks.items():
+            if self.placement.is_unshared(address):  # No node can tell which of its connections are old.
+                continue
             if (found := self.placement.track(address)) is None or self._fault(node, address):
                 continue
             found.remove(node, now, ALL & ~mask)
@@ -172,6 +180,7 @@ class Forwarder:
             self._on_query(self.early.popleft())
         if hosts.alone and not was_alone:  # On its return this node may answer ARP before it knows who stood in.
             self._guess([*self._plan.layer2(), *self.placement.shares], now)
+        self._tell_returned_nodes(now)
         for address, holders in self.placement.holders.items() if enabled else ():
             for node, drain in list(holders.draining.items()):
                 if not self._lasts(node, drain, address, now):
@@ -190,8 +199,10 @@ class Forwarder:
         times = [
             *self.holds.until.values(),
             *(until for until, _ in self.census.asking.values()),
-            *(drain.fault_at + GRACE_S for drain in draining if drain.fault),
+            *(drain.fault_at + (ROUTER_GRACE_S if drain.overdue else GRACE_S) for drain in draining if drain.fault),
         ]
+        if (comeback_at := self._comebacks.wake_at()) is not None:
+            times.append(comeback_at)
         return min([*times, self.census.due_at] if draining else times, default=None)
 
     def to_count(self) -> dict[IPAddress, int]:
@@ -209,6 +220,18 @@ class Forwarder:
         return found
 
     # Rings
+
+    def _share(self, shares: Mapping[IPAddress, Shares], now: float) -> None:
+        delayed = frozenset(self._comebacks.until)
+        self.placement.share(shares, delayed, now, follow=self.enabled, starting=not self._planned)
+
+    def _tell_returned_nodes(self, now: float) -> None:
+        """Say which buckets this node has, and give the shares back when their delay is over."""
+        if not self._comebacks.until:
+            return
+        for node in self._comebacks.take_due(now):
+            self.census.answer(node, dict.fromkeys(self.placement.shares, False))
+        self._share(self.placement.shares, now)
 
     def _moved(self, address: IPAddress, last_holders: Iterable[NodeName], now: float) -> None:
         """A node that joins a ring knows only its last holder. It asks that one who else is in it, and those also tell it."""
@@ -254,7 +277,16 @@ class Forwarder:
             drain.fault, drain.fault_at = fault, now
             if fault:
                 self._orphaned.add(address)
-        return now < drain.heard_at + IDLE_S and not (fault and now >= drain.fault_at + GRACE_S)
+        drain.overdue = bool(fault) and now >= drain.fault_at + GRACE_S
+        if fault and now >= drain.fault_at + self._grace_s(address):
+            return False
+        # BGP does not depend on memberlist, so its connections should outlast a closed port.
+        unheard_max_s = SHARED_IDLE_S if self.placement.is_routed(address) else IDLE_S
+        return now < drain.heard_at + unheard_max_s
+
+    def _grace_s(self, address: IPAddress) -> float:
+        shares = self.placement.shares.get(address)
+        return ROUTER_GRACE_S if shares is not None and shares.router_waits else GRACE_S
 
     def _fault(self, node: NodeName, address: IPAddress) -> str:
         """Return why a node cannot serve its connections to an IP; empty if it may."""
@@ -279,8 +311,10 @@ class Forwarder:
     def _udp_bypass(self, address: IPAddress, holders: Holders, without_rules: frozenset[NodeName]) -> UdpBypass:
         """UDP has no SYN, so new flows go round the ring too, and a node `without_rules` would keep them."""
         others = frozenset(holders.draining) - {self._me}
+        if self.placement.is_unshared(address):  # The last holders would keep every new flow.
+            return UdpBypass(others)
         confirmed = {node for node in others if holders.draining[node].confirmed}
-        stopped = set(filter(self._has_stopped, others))
+        stopped = {node for node in others if holders.draining[node].overdue or self._has_stopped(node)}
 
         def bypassed(unfit: frozenset[NodeName]) -> frozenset[NodeName]:
             nodes = unfit | without_rules | stopped

@@ -36,6 +36,8 @@ class Draining(msgspec.Struct):
     fault: str = ""
     fault_at: float = 0.0
     empty_at: float | None = None
+    overdue: bool = False
+    """Whether the fault has lasted so long that UDP no longer waits for the node."""
 
 
 class Holders:
@@ -124,6 +126,7 @@ class Placement:
         """The buckets whose rings this node has joined. It should have no older connections there, so they need not wait for conntrack."""
         self._me, self._moved = me, moved
         self._weights: dict[NodeName, int] = {}
+        self._delayed: frozenset[NodeName] = frozenset()
         self._newly_shared: set[IPAddress] = set()
         """The IPs that were draining when they got shares, until the new holders have rules."""
 
@@ -140,26 +143,70 @@ class Placement:
             self._move(address, {winner: ALL}, now)
         self.winners[address] = winner
 
-    def share(self, shares: Mapping[IPAddress, Shares], now: float, *, follow: bool, starting: bool) -> None:
-        """Record the shares of all IPs. A speaker that is `starting` takes them to be in effect already."""
-        before, self.shares = self.shares, shares
-        if not follow or (shares is before and shares.keys() <= self.holders.keys()):
+    def share(
+        self, shares: Mapping[IPAddress, Shares], delayed: frozenset[NodeName], now: float, *, follow: bool, starting: bool
+    ) -> None:
+        """Record the shares of all IPs. A speaker that is `starting` takes them to be in effect already.
+
+        The shares of the `delayed` nodes stay where they are; see comebacks.py.
+        """
+        before = self.shares
+        unchanged = shares is before and delayed == self._delayed and shares.keys() <= self.holders.keys()
+        self.shares = shares
+        self._delayed = delayed
+        if unchanged or not follow:
             return
-        for address in (before.keys() - shares.keys()) & self.winners.keys():
-            self.won(address, self.winners[address], now, follow=True)
+        for address in before.keys() - shares.keys():
+            if address in self.winners:
+                self.won(address, self.winners[address], now, follow=True)
+            elif before[address].routed and address in self.holders:  # See is_unshared().
+                self._move(address, {self._me: ALL}, now)
         for address, wanted in shares.items():
-            self._weights |= wanted.weights
             if not starting:
                 self.track(address)
-            holders = self.holders.setdefault(address, Holders(self._me, wanted.assignment))
-            if address not in before and holders.draining:
-                self._newly_shared.add(address)
-            if holders.by_client != wanted.by_client:
-                self.fresh.pop(address, None)
-            holders.rehash(by_client=wanted.by_client, now=now)
-            # A share that this node cannot serve yet stays with its last holder, the only one that expects it back.
-            taken = {node: mask for node, mask in wanted.assignment.items() if node != self._me or not wanted.waiting}
-            self._move(address, taken, now)
+            if wanted.routed:
+                self._follow_routed_shares(address, wanted, before.get(address), now)
+            else:
+                self._follow_shares(address, wanted, now, new=address not in before)
+
+    def _follow_shares(self, address: IPAddress, wanted: Shares, now: float, *, new: bool) -> None:
+        self._weights |= wanted.weights
+        holders = self.holders.setdefault(address, Holders(self._me, wanted.assignment))
+        if new and holders.draining:
+            self._newly_shared.add(address)
+        if holders.by_client != wanted.by_client:
+            self.fresh.pop(address, None)
+        holders.rehash(by_client=wanted.by_client, now=now)
+        taken = dict(wanted.assignment)
+        if wanted.waiting:  # The share stays with its last holder, the only one that expects it back.
+            taken.pop(self._me, None)
+        for node in sorted(self._delayed & taken.keys()):
+            holders.add(node, taken.pop(node), now)  # It still accepts the connections that reach it.
+        self._move(address, taken, now)
+
+    def _follow_routed_shares(self, address: IPAddress, wanted: Shares, before: Shares | None, now: float) -> None:
+        """Until nodes share an IP, the router places its connections, so each node may have some in any bucket."""
+        self.winners.pop(address, None)
+        begins = before is None or address not in self.holders
+        self._follow_shares(address, wanted, now, new=False)
+        holders = self.holders[address]
+        strangers = set(wanted.weights) - {self._me}
+        if begins:
+            holders.add(self._me, ALL, now)
+        elif before is not None:
+            strangers -= before.weights.keys()
+        if strangers and holders.buckets_of(self._me) == ALL:
+            for node in sorted(strangers):
+                holders.add(node, ALL, now)
+            self._moved(address, strangers, now)
+
+    def is_unshared(self, address: IPAddress) -> bool:
+        """Return whether a BGP IP has lost its shares. Each node then holds all buckets, and the last holders drain."""
+        return address not in self.shares and address not in self.winners
+
+    def is_routed(self, address: IPAddress) -> bool:
+        """Return whether a BGP IP has shares."""
+        return address in self.shares and self.shares[address].routed
 
     def reached(self, node: NodeName, now: float) -> None:
         """The share of a node that could not be reached so far has stayed here, and now drains."""
@@ -202,6 +249,7 @@ class Placement:
         found = {
             address: {node: drain.connections for node, drain in holders.draining.items() if holders.drained_by(node, self._me)}
             for address, holders in self.holders.items()
+            if not self.is_unshared(address)
         }
         return {address: nodes for address, nodes in found.items() if nodes}
 

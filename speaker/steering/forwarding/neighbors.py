@@ -8,8 +8,11 @@ from config.model import IPAddress, NodeName, PoolName
 from speaker.decide.evidence import covers
 from speaker.decide.health import NodeHealth, Steers
 from speaker.decide.plan import Plan
+from speaker.decide.sharing import services_at
 from speaker.decide.world import Link, World
 from speaker.layer2 import arrival
+from speaker.steering.bgp import segment
+from speaker.steering.bgp.shares import routed_pool
 from speaker.steering.forwarding import routes
 from speaker.steering.forwarding.moves import Holders
 from speaker.steering.forwarding.routes import NO_BYPASS, Hop, Policy, UdpBypass
@@ -57,12 +60,28 @@ class Neighbors:
         return [routes.device(link, self._world.links) for link in self.links(address)]
 
     def _find_links(self, address: IPAddress) -> list[Link]:
-        pool, probed = self._world.cluster.config.pool_of((address,)), self._probed
-        name = None if pool is None else pool.name
+        probed = self._probed
+        name = self._pool_of(address)
         if name not in self._announcing:
-            self._announcing[name] = arrival.announcing_links(pool, self._world)
+            self._announcing[name] = self._links_of_pool(name)
         links = {(link.name, address.version): link for link in arrival.links_for(address, self._announcing[name])}
         return [link for key, link in links.items() if key not in probed.failed and (link.subnets or key in probed.macs)]
+
+    def _pool_of(self, address: IPAddress) -> PoolName | None:
+        """An invalid pool has no ranges, so only its Services lead to it."""
+        cluster = self._world.cluster
+        if pool := cluster.config.pool_of((address,)):
+            return pool.name
+        services = services_at(address, self._world)
+        return routed_pool(services[0], cluster) if services else None
+
+    def _links_of_pool(self, name: PoolName | None) -> list[Link]:
+        config = self._world.cluster.config
+        if name is None:
+            return arrival.announcing_links(None, self._world)
+        if segment.is_routed(name, config):
+            return segment.router_links(name, self._world)
+        return arrival.announcing_links(config.pools[name], self._world)
 
     def addresses(self, node: NodeName) -> list[IPAddress]:
         """Return a node's addresses."""

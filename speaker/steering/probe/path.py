@@ -74,6 +74,11 @@ class Path:
         return self.link.up and self.link.carrier and (self._probing or self.unnumbered)
 
     @property
+    def proven(self) -> bool:
+        """Whether a probe has passed. A user who turns the probes off vouches for the network."""
+        return self.verdict is Verdict.PASSES or not self._probing
+
+    @property
     def settled(self) -> bool:
         """Whether no result is to be expected within moments."""
         return not self.sends or self._resting or self._attempts > FAST_ATTEMPTS

@@ -10,7 +10,7 @@ import msgspec
 
 from config.model import AddressRange, NodeName
 from config.text import join_limited
-from speaker.decide.evidence import Evidence, range_ids
+from speaker.decide.evidence import SUBNETS_MAX, Evidence, range_ids, subnet_id
 from speaker.steering.probe.frames import ETHERTYPE, PORT
 from speaker.steering.probe.path import Path, Verdict
 from speaker.steering.probe.targets import Key, Target
@@ -65,11 +65,19 @@ def summarize(
     return Results(
         failed,
         {key: {names[peer]: mac for peer, mac in path.macs.items()} for key, path in paths.items() if path.macs},
-        Evidence(range_ids(unproven), range_ids(unnumbered)),
+        Evidence(range_ids(unproven), range_ids(unnumbered), proven=_proven_subnets(targets, paths)),
         "; ".join(text.format(_named(at_fault[verdict])) for verdict, text in _PROBLEMS.items() if at_fault[verdict]),
         f"no other speaker has confirmed a steering probe on {_named(untested)}" if untested else "",
         {key: {names[peer]: mac for peer, mac in path.exact_macs.items()} for key, path in paths.items() if path.exact_macs},
     )
+
+
+def _proven_subnets(targets: Mapping[Key, Target], paths: Mapping[Key, Path]) -> tuple[int, ...]:
+    subnet_ids: set[int] = set()
+    for key, target in targets.items():
+        if target.routed and paths[key].proven:
+            subnet_ids.update(map(subnet_id, target.link.subnets_of(target.version)))
+    return tuple(sorted(subnet_ids)[:SUBNETS_MAX])
 
 
 def _named(keys: set[Key]) -> str:

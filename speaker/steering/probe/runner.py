@@ -50,6 +50,7 @@ class Probes:
         self._ids: Mapping[NodeName, int] = {}
         self._names: Mapping[int, NodeName] = {}
         self._targets: Mapping[Key, Target] = {}
+        self._routed_pools = targets.routed_pools(world)
         self._paths: dict[Key, Path] = {}
         self._ports: dict[Key, Port] = {}
         self._tapped: dict[Key, list[Link]] = {}
@@ -61,7 +62,10 @@ class Probes:
         """Take note of the world, once the caches have synced."""
         before, self._world = self._world, world
         self._started.set()
-        if world.cluster is not before.cluster or world.links is not before.links:
+        pools_before = self._routed_pools
+        if world.services is not before.services or world.cluster.config is not before.cluster.config:
+            self._routed_pools = targets.routed_pools(world)
+        if world.cluster is not before.cluster or world.links is not before.links or self._routed_pools != pools_before:
             self._wake.set()
 
     async def run(self) -> None:
@@ -90,9 +94,15 @@ class Probes:
     def _sync(self) -> None:
         """A path lasts as long as its interface, because connections may still drain where nothing is announced any more."""
         world, now = self._world, self._now()
-        if (inputs := (world.cluster.config, world.cluster.nodes, world.links)) == self._inputs:
+        inputs = (world.cluster.config, world.cluster.nodes, world.links, self._routed_pools)
+        if inputs == self._inputs:
             return
-        self._inputs, self._targets = inputs, targets.targets(world)
+        self._inputs = inputs
+        targets_before = self._targets
+        self._targets = targets.targets(world, self._routed_pools)
+        for key, target in self._targets.items():
+            if target.routed and key not in targets_before:  # An earlier result may be weeks old.
+                self._paths.pop(key, None)
         self._ids = {name: frames.node_id(node) for name, node in world.cluster.nodes.items()}
         self._names = {number: name for name, number in self._ids.items() if name != world.me}
         links = {(link.name, link.index, link.incarnation): link for link in world.links}

@@ -7,11 +7,13 @@ from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from typing import TypeAlias
 
-from config.model import AddressRange, InterfaceName, NodeName
+from config.model import AddressRange, InterfaceName, NodeName, PoolName
 from speaker.decide import election
-from speaker.decide.health import Check
+from speaker.decide.health import Check, Rules
 from speaker.decide.world import Link, World
 from speaker.layer2 import arrival
+from speaker.steering.bgp import segment
+from speaker.steering.bgp.shares import routed_pool
 
 Key: TypeAlias = tuple[InterfaceName, int]
 """A link and an IP version."""
@@ -25,12 +27,58 @@ class Target:
     """
 
     link: Link
+    version: int
     ranges: list[AddressRange] = field(default_factory=list)
     nodes: set[NodeName] = field(default_factory=set)
     named: bool = False
+    layer2: bool = True
+    routed: bool = False
+    """Whether a BGP router sends it packets for a Service with direct server return."""
 
 
-def targets(world: World) -> dict[Key, Target]:
+RoutedPools: TypeAlias = frozenset[tuple[PoolName, int]]
+"""Pools, each with an IP version."""
+
+
+def routed_pools(world: World) -> RoutedPools:
+    """Return the BGP pools in which a Service asks for direct server return.
+
+    Only those are probed, because some networks punish a foreign source IP.
+    """
+    pools: set[tuple[PoolName, int]] = set()
+    for service in world.services.values():
+        if service.direct_return != "true":
+            continue
+        if pool := routed_pool(service, world.cluster):
+            pools.update((pool, address.version) for address in service.addresses)
+    return frozenset(pools)
+
+
+def targets(world: World, routed: RoutedPools) -> dict[Key, Target]:
+    """Return the links on which this node may have to forward packets."""
+    by_key = _layer2_targets(world)
+    for name, version in sorted(routed):
+        pool = world.cluster.config.pools.get(name)
+        for link in segment.router_links(name, world):
+            if not link.subnets_of(version):
+                continue
+            target = by_key.setdefault((link.name, version), Target(link, version, layer2=False))
+            target.routed = True
+            target.nodes |= _possible_neighbors(link, world)
+            if pool is not None:  # An invalid pool has no ranges, but its Services keep their IPs.
+                target.ranges += [span for span in pool.ranges if span.first.version == version]
+    return by_key
+
+
+def _possible_neighbors(link: Link, world: World) -> set[NodeName]:
+    """Return the nodes that may be on a link. The Nodes' addresses tell only if it is their network."""
+    nodes = world.cluster.nodes
+    on_link = {name for name, node in nodes.items() if any(map(link.has_neighbor, node.addresses))}
+    possible = on_link if world.me in on_link else set(nodes)
+    return possible - {world.me}
+
+
+def _layer2_targets(world: World) -> dict[Key, Target]:
     """Return the links on which packets for the pools of this node's L2Advertisements are expected."""
     index, found = election.cluster_index(world.cluster), dict[Key, Target]()
     for pool in world.cluster.config.pools.values():
@@ -42,7 +90,7 @@ def targets(world: World) -> dict[Key, Target]:
         for span in pool.ranges:
             inner = (subnet.network_address for link in links for subnet in link.subnets if subnet.network_address in span)
             for link in dict.fromkeys(link for ip in (span.first, span.last, *inner) for link in arrival.links_for(ip, links)):
-                target = found.setdefault((link.name, span.first.version), Target(link))
+                target = found.setdefault((link.name, span.first.version), Target(link, span.first.version))
                 target.ranges.append(span)
                 target.nodes |= nodes - {world.me}
                 target.named |= any(fnmatchcase(link.name, name) for advert in advertisements for name in advert.interfaces)
@@ -54,11 +102,12 @@ def witnesses(target: Target, world: World) -> Iterator[NodeName]:
 
     Nobody is expected on a link that has no address and that no L2Advertisement lists: it may be a spare NIC.
     """
-    address = target.ranges[0].first
-    subnets = [subnet for subnet in target.link.subnets if subnet.version == address.version]
+    subnets = target.link.subnets_of(target.version)
     for node in target.nodes & world.cluster.health.keys():
         health = world.cluster.health[node]
         if health.evidence is None or health.stand_in is not None:
+            continue
+        if not target.layer2 and health.rules < Rules.ROUTED_SHARES:  # It does not listen there.
             continue
         if any(fault.check in {Check.NO_CARRIER, Check.NO_INTERFACE, Check.UNREACHABLE} for fault in health.faults):
             continue

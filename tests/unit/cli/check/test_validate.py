@@ -111,6 +111,12 @@ def test_direct_server_return_that_does_what_it_says_is_not_reported(value: str,
     assert not found(text.replace("ports:", f"externalTrafficPolicy: {policy}, ports:"))
 
 
+def test_direct_server_return_with_cluster_policy_is_valid_with_bgp() -> None:
+    service = SERVICE % "lb.metallb-py.io/direct-server-return: 'true'"
+    assert "in layer 2 mode" in str(*found(f"{GOOD}---\n{service}"))
+    assert not found(f"{GOOD.replace('L2', 'BGP')}---\n{service}")
+
+
 def test_a_request_of_a_service_that_cannot_be_read_is_an_error() -> None:
     (only,) = found(SERVICE % "metallb.io/loadBalancerIPs: 192.0.2.300")
     assert only.problem.severity is Severity.ERROR

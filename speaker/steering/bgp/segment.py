@@ -1,0 +1,62 @@
+"""Finds the interfaces on which routers deliver a pool's packets to this node. No I/O.
+
+The nodes on those interfaces' subnets are this node's segment. With direct server return they
+pass packets to each other by MAC address, which cannot cross a router.
+"""
+
+from __future__ import annotations
+
+from config.model import Config, Peer, PoolName
+from config.selectors import selects
+from speaker.decide import interfaces
+from speaker.decide.world import Link, Node, World
+from speaker.layer2 import arrival
+
+
+def is_routed(pool: PoolName, config: Config) -> bool:
+    """Return whether BGP advertises a pool, and layer 2 does not announce it."""
+    if any(pool in advertisement.pools for advertisement in config.l2_advertisements):
+        return False
+    return any(pool in advertisement.pools for advertisement in config.bgp_advertisements)
+
+
+def router_links(pool: PoolName, world: World) -> list[Link]:
+    """Return the interfaces that lead to the routers of a pool."""
+    node = world.cluster.nodes.get(world.me, Node(world.me))
+    peers = _peers_of_pool(pool, world.cluster.config)
+    own_peers = [peer for peer in peers if selects(peer.node_selectors, node.labels)]
+    links: set[Link] = set()
+    # A node that has just lost its BGPPeers may still have connections, so it stays in its segment.
+    for peer in own_peers or peers:
+        links.update(_links_to(peer, node, world.links))
+    return [link for link in world.links if link in links and _can_forward(link)]
+
+
+def _peers_of_pool(pool: PoolName, config: Config) -> list[Peer]:
+    listed: set[str] = set()
+    for advertisement in config.bgp_advertisements:
+        if pool not in advertisement.pools:
+            continue
+        if advertisement.peers is None:
+            return list(config.peers)
+        listed |= advertisement.peers
+    return [peer for peer in config.peers if peer.name in listed]
+
+
+def _links_to(peer: Peer, node: Node, links: tuple[Link, ...]) -> list[Link]:
+    """A router that is no neighbor is probably behind the default gateway, or on the Node's network.
+
+    A wrong guess does no harm: packets that arrive on another interface stay on this node.
+    """
+    if peer.vrf:
+        return []
+    if peer.address is None:
+        return [link for link in links if link.name == peer.interface]
+    adjacent = [link for link in links if link.has_neighbor(peer.address)]
+    with_gateway = [link for link in links if link.gateways]
+    with_node_address = [link for link in links if any(map(link.has_neighbor, node.addresses))]
+    return adjacent or with_gateway or with_node_address
+
+
+def _can_forward(link: Link) -> bool:
+    return interfaces.unusable_reason(link) is None and arrival.is_plain(link.name)

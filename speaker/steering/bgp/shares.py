@@ -1,0 +1,238 @@
+"""Direct server return with BGP: divides the connections of an IP among the nodes of a segment. No I/O.
+
+Every node of the segment computes the same shares, and passes each packet to the node that holds
+its share. So it does not matter which node the router chooses, or that it later chooses another.
+decide/shares.py does the same for layer 2.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from config.eligibility import selecting
+from config.model import IPAddress, NodeName, PoolName
+from config.networks import Network
+from speaker.bgp.advertising import eligibility
+from speaker.bgp.advertising.sharing import with_shared_endpoints
+from speaker.decide import election, sharing
+from speaker.decide.evidence import Evidence, subnet_id
+from speaker.decide.health import Rules, Steers, peer_id
+from speaker.decide.shares import NEEDS_HEALTH, NO_RETURN_ROUTE, NOT_PROVEN, Shares, invalid_value
+from speaker.decide.world import Cluster, Link, Service, TrafficPolicy, World
+from speaker.steering.bgp import segment
+
+NO_PROBE_PASSED: Final = (
+    "no probe has shown that the network passes forwarded frames to another node of the segment; see lbctl doctor"
+)
+_ELSEWHERE: Final = "it is on another segment"
+"""This reason is not reported, because the node may well hold a share there."""
+
+
+class Inputs(msgspec.Struct, frozen=True):
+    """All that the shares of a Service depend on, so that they can be reused while it stays equal."""
+
+    me: NodeName
+    cluster: Cluster
+    pool: PoolName
+    services: tuple[Service, ...]
+    """The Service and those that share its IPs. One division serves them all."""
+    links: tuple[Link, ...]
+    """This node's interfaces to the routers."""
+
+
+def routed_pool(service: Service, cluster: Cluster) -> PoolName | None:
+    """Return a Service's pool, if only BGP advertises it."""
+    pool = election.pool_for(service, cluster)
+    if isinstance(pool, election.Ineligible) or not segment.is_routed(pool, cluster.config):
+        return None
+    return pool
+
+
+def inputs_of(service: Service, pool: PoolName, world: World) -> Inputs:
+    """Collect the inputs for a Service of a routed_pool()."""
+    group = sharing.linked_group(service, world)
+    services = tuple(with_shared_endpoints(sharer, world) for sharer in group.services)
+    links = tuple(segment.router_links(pool, world))
+    return Inputs(world.me, world.cluster, pool, services, links)
+
+
+def obstacle(address: IPAddress, inputs: Inputs) -> str:
+    """Return why this node keeps whatever the router sends it; empty if it shares the IP."""
+    for service in inputs.services:
+        if not service.direct_return:
+            return f"{service.key} shares the IP; give it the annotation too"
+        if service.direct_return != "true":
+            return invalid_value(service)
+    health = inputs.cluster.health.get(inputs.me)
+    if health is None or health.rules == Rules.FIRST:  # Without memberlist, no rules are published.
+        return NEEDS_HEALTH
+    if sharing.rules_in_effect(inputs.cluster) < Rules.ROUTED_SHARES:
+        return "a speaker runs an older release; finish the rollout"
+    if health.steers is Steers.NO or health.evidence is None:
+        return "traffic steering is off or does not work; turn it on, and see lbctl doctor"
+    if not _subnets(address, inputs):
+        return f"it needs an Ethernet interface to the router that has an IPv{address.version} subnet and is in no VRF"
+    if conflict := _policy_conflict(address, inputs):
+        return conflict
+    if not _covers_segment(health.evidence.proven, address, inputs):
+        return NO_PROBE_PASSED
+    return ""
+
+
+def shares(address: IPAddress, inputs: Inputs) -> Shares:
+    """Return the shares of an IP that has no obstacle()."""
+    weights = _weights(inputs)
+    holders, left_out = _choose_holders(sorted(weights), address, inputs)
+    held = {node: weights[node] for node in holders}
+    if not held:  # Each node then keeps the new connections that the router sends it.
+        held = {inputs.me: 1}
+        left_out.pop(inputs.me, None)
+    peers = eligibility.peers_of_node(inputs.cluster, inputs.me)
+    return Shares(
+        weights=held,
+        left_out={node: reason for node, reason in left_out.items() if reason != _ELSEWHERE},
+        by_client=any(service.affinity for service in inputs.services),
+        absent={node: weights[node] for node in left_out},
+        routed=True,
+        router_waits=not any(peer.bfd_profile for peer in peers),
+    )
+
+
+def _weights(inputs: Inputs) -> dict[NodeName, int]:
+    """With Cluster all nodes are equal. With Local, the Service with the fewest Pods on a node counts."""
+    weights: dict[NodeName, int] = {}
+    for service in inputs.services:
+        if service.policy is TrafficPolicy.CLUSTER:
+            continue
+        for node in service.ready_nodes:
+            pods = service.weights.get(node, 1)  # Terminating Pods have no weight, but still serve.
+            weights[node] = min(pods, weights.get(node, pods))
+    return weights or dict.fromkeys(inputs.cluster.nodes, 1)
+
+
+class _Candidates:
+    """The nodes that may still get a share, and the reason for each that may not."""
+
+    def __init__(self, nodes: list[NodeName]) -> None:
+        self.nodes = nodes
+        self.left_out: dict[NodeName, str] = {}
+
+    def require(self, condition: Callable[[NodeName], bool], otherwise: str) -> None:
+        """Leave out the nodes that do not meet a condition."""
+        for node in self.nodes:
+            if not condition(node):
+                self.left_out[node] = otherwise
+        self.nodes = [node for node in self.nodes if node not in self.left_out]
+
+    def prefer(self, flaw: Callable[[NodeName], int], otherwise: str) -> None:
+        """Keep the nodes with the least of a flaw. One that all of them have leaves none out."""
+        flaws = {node: flaw(node) for node in self.nodes}
+        least = min(flaws.values(), default=0)
+        self.require(lambda node: flaws[node] == least, otherwise)
+
+
+def _choose_holders(nodes: list[NodeName], address: IPAddress, inputs: Inputs) -> tuple[list[NodeName], dict[NodeName, str]]:
+    """Return the nodes that hold a share, and why the others do not."""
+    health = inputs.cluster.health
+    services = inputs.services
+    local_services = [service for service in services if service.policy is TrafficPolicy.LOCAL]
+
+    def evidence(node: NodeName) -> Evidence:
+        return health[node].evidence or Evidence()
+
+    def unadvertised(node: NodeName) -> int:
+        return sum(not eligibility.listed_peers(service, inputs.cluster, node) for service in services)
+
+    def terminating(node: NodeName) -> int:
+        return sum(node in service.terminating_nodes for service in local_services)
+
+    def incomplete(node: NodeName) -> int:
+        return sum(node in service.incomplete_nodes for service in local_services)
+
+    candidates = _Candidates(nodes)
+    candidates.require(lambda node: node in health, "its speaker is down, or not in the memberlist cluster")
+    candidates.require(lambda node: _is_on_segment(node, address, inputs), _ELSEWHERE)
+    candidates.require(lambda node: unadvertised(node) < len(services), "it is excluded or not selected")
+    candidates.prefer(lambda node: not _reaches_router(node, inputs), "it has no BGP session with the router")
+    candidates.prefer(lambda node: health[node].penalty(address), "it is unhealthy")
+    candidates.prefer(unadvertised, "it does not serve all Services on the IP")
+    candidates.prefer(terminating, "its endpoints are terminating")
+    candidates.prefer(incomplete, "its endpoints do not serve all ports")
+
+    # If most nodes have no default route, the clients need none.
+    unrouted = {node for node in candidates.nodes if address.version in evidence(node).unrouted}
+    if 2 * len(unrouted) <= len(candidates.nodes):
+        candidates.require(lambda node: node not in unrouted, NO_RETURN_ROUTE)
+
+    # Steering comes last, or a broken node that steers would take the traffic of a good one that does not.
+    candidates.require(lambda node: health[node].steers is not Steers.NO, "its speaker does not steer")
+    candidates.require(lambda node: health[node].steers is Steers.READY, "its speaker is starting")
+    candidates.require(lambda node: _covers_segment(evidence(node).loaded, address, inputs), NOT_PROVEN)
+    return candidates.nodes, candidates.left_out
+
+
+def _reaches_router(node: NodeName, inputs: Inputs) -> bool:
+    """A node forwards while its speaker is replaced, so its share need not move there and back."""
+    health = inputs.cluster.health[node]
+    if health.bgp_restarting:
+        return True
+    if not health.bgp:
+        return False
+    for service in inputs.services:
+        for peer in eligibility.listed_peers(service, inputs.cluster, node):
+            if peer_id(peer.name) not in health.peers_down:
+                return True
+    return False
+
+
+def _subnets(address: IPAddress, inputs: Inputs) -> list[list[Network]]:
+    """Return the subnets of an IP's family, for each interface to a router that has some."""
+    by_link = (link.subnets_of(address.version) for link in inputs.links)
+    return [subnets for subnets in by_link if subnets]
+
+
+def _is_on_segment(node: NodeName, address: IPAddress, inputs: Inputs) -> bool:
+    """A packet leaves on the interface on which it came, so the node must be on each of them."""
+    health = inputs.cluster.health[node]
+    return all(any(map(health.address_in, subnets)) for subnets in _subnets(address, inputs))
+
+
+def _covers_segment(subnet_ids: tuple[int, ...], address: IPAddress, inputs: Inputs) -> bool:
+    """Return whether a node's published subnets include one of each interface to a router."""
+    published = set(subnet_ids)
+    return all(published.intersection(map(subnet_id, subnets)) for subnets in _subnets(address, inputs))
+
+
+def _policy_conflict(address: IPAddress, inputs: Inputs) -> str:
+    """Shares treat the nodes of a segment alike, which would defeat a policy that prefers some of them."""
+    node_by_policy: dict[frozenset[object], NodeName] = {}
+    for node in sorted(inputs.cluster.health):
+        if not _is_on_segment(node, address, inputs):
+            continue
+        if policy := _routing_policy(node, address, inputs):
+            node_by_policy.setdefault(policy, node)
+    if len(node_by_policy) <= 1:
+        return ""
+    first, second, *_ = node_by_policy.values()
+    return (
+        f"{first} and {second} differ in their routers, localPref, asPathPrepend, communities or aggregation, "
+        "which shares would override; advertise the IP alike from all nodes of a segment"
+    )
+
+
+def _routing_policy(node: NodeName, address: IPAddress, inputs: Inputs) -> frozenset[object]:
+    """Return the routers to which a node is configured to advertise an IP, each with the route's attributes."""
+    of_pool = eligibility.advertisements_by_pool(inputs.cluster, node).get(inputs.pool, ())
+    peers = eligibility.peers_of_node(inputs.cluster, node)
+    policy: set[object] = set()
+    for service in inputs.services:
+        for advertisement in selecting(of_pool, inputs.pool, service.labels):
+            length = advertisement.aggregation_length if address.version == 4 else advertisement.aggregation_length_v6
+            attributes = (length, advertisement.local_pref, advertisement.as_path_prepend, advertisement.communities)
+            for peer in peers:
+                if advertisement.peers is None or peer.name in advertisement.peers:
+                    policy.add((eligibility.router_of(peer), attributes))
+    return frozenset(policy)
