@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from itertools import islice
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -18,9 +18,12 @@ from prometheus_client import Gauge
 from config.model import IPAddress, NodeName, ServiceKey
 from speaker.decide import shares as layer2_shares
 from speaker.decide.plan import NAMED_MAX, Plan, decide
+from speaker.decide.reason import Reason
 from speaker.decide.shares import NO_RETURN_ROUTE, Shares
 from speaker.decide.world import Service, World
 from speaker.steering.bgp import shares as bgp_shares
+
+NOT_SELECTED: Final = "no L2Advertisement selects the Service; with BGP alone, give it a pool that has no L2Advertisement"
 
 
 class _Division(msgspec.Struct):
@@ -102,6 +105,8 @@ class DirectReturn:
         """Return None while no node announces the Service. The node that does also reports."""
         world = self._world
         decision = self._plan.decisions.get(service.key)
+        if decision is not None and decision.reason is Reason.NO_MATCHING_ADVERTISEMENT:
+            return _Division(None, obstacle=NOT_SELECTED)
         if decision is None or decision.winner is None or decision.addresses != service.addresses:
             return None
         inputs = (world, decision)
