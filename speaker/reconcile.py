@@ -1,8 +1,12 @@
 """The speaker's reconcile loop: observe, decide for layer 2 and BGP, apply, report.
 
-It is the only writer of the Plan. A decision is applied in the same event loop iteration in which it is made, so nothing delays
-the first gratuitous ARP after a watch event. The loop works in batches, and yields to memberlist and the ARP responder between
-them. Announcements stay in place for as long as nothing changes.
+It is the only writer of the Plan, which holds the layer 2 decision about each Service. A decision
+is applied in the same event loop iteration in which it is made, so nothing delays the first
+gratuitous ARP after a watch event.
+
+Services that need a new decision wait in a backlog. The loop takes them in batches, and lets
+memberlist and the ARP responder run in between. Each step runs under `failures.isolate()`, which
+reports an exception and carries on, so that one bad object cannot stop the others.
 """
 
 from __future__ import annotations
@@ -10,7 +14,8 @@ from __future__ import annotations
 import asyncio
 import gc
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -39,6 +44,35 @@ from speaker.reporting.status import StatusReporter
 from speaker.steering.direct_return import DirectReturn
 from speaker.steering.runner import Steering
 from telemetry.log_protocol import Logger
+
+
+class Change(NamedTuple):
+    """A Service's layer 2 decision before and after a batch. None means that the Service does not exist."""
+
+    key: ServiceKey
+    before: Decision | None
+    after: Decision | None
+
+
+@dataclass
+class _Batch:
+    """What the decisions of one batch ask of layer 2."""
+
+    changes: list[Change] = field(default_factory=list)
+    touched_ips: set[IPAddress] = field(default_factory=set)
+    """The IPs for which this node may have to start or stop answering."""
+    successors: dict[IPAddress, NodeName] = field(default_factory=dict)
+    """The new owner of each IP that another node has won."""
+    slow_handovers: set[IPAddress] = field(default_factory=set)
+    """The IPs whose new owner first waits for its kube-proxy, so that this node must answer for longer."""
+    sticky_decisions: list[Decision] = field(default_factory=list)
+    """The decisions of elections in which the current owner keeps the IP."""
+
+
+def _announced_ips(decision: Decision | None) -> frozenset[IPAddress]:
+    if decision is None or decision.announce is None:
+        return frozenset()
+    return frozenset(decision.announce.addresses)
 
 
 class Reconciler:
@@ -111,7 +145,9 @@ class Reconciler:
     def _check_synced(self) -> bool:
         if self.caches_synced.is_set():
             return True
-        waiting = self._observer.stores.waiting_for() + (() if self._links.synced else ("links",))
+        waiting = self._observer.stores.waiting_for()
+        if not self._links.synced:
+            waiting += ("links",)
         if waiting:
             if waiting != self._logged_waiting:
                 self._logged_waiting = waiting
@@ -123,103 +159,148 @@ class Reconciler:
         return True
 
     def _observe(self, speakers: Speakers) -> None:
+        """Take a new snapshot, and add the Services that it affects to the backlog."""
         self._metrics.isolated.set(bool(speakers.isolation))
-        before, links, compiled = self._observer.world, self._observer.links, self._observer.compiled
-        owned_at_isolation: frozenset[IPAddress] = frozenset()
-        if speakers.isolation:
-            owned_at_isolation = before.owned_at_isolation if before.isolation else self._ownership.settled()
-            if not speakers.carrier:  # They would be announced when carrier returns, although they may have a new holder.
-                owned_at_isolation = owned_at_isolation.difference(self._ownership.sticky_table.holders)
+        failures = self._observer.failures
+        links_before = self._observer.links
+        config_before = self._observer.compiled
         changes = self._observer.observe(
             speakers,
             links=self._links.links,
             socket_errors=self._ownership.unusable_links(),
-            owned_at_isolation=owned_at_isolation,
+            owned_at_isolation=self._owned_at_isolation(speakers),
             holders=self._ownership.sticky_table.holders,
         )
-        world = self._observer.world
-        changes = replace(changes, services=changes.services | self._admission.sync(world, speakers))
-        if self._observer.compiled is not compiled:
-            with self._observer.failures.isolate("the configuration", "reporting its problems"):
-                self._report_problems(compiled, self._observer.compiled)
-        if self._observer.links != links:
+        world = self.world
+        due_for_recheck = self._admission.sync(world, speakers)
+        changes = replace(changes, services=changes.services | due_for_recheck)
+
+        if self._observer.compiled is not config_before:
+            with failures.isolate("the configuration", "reporting its problems"):
+                self._report_problems(config_before, self._observer.compiled)
+        if self._observer.links != links_before:
             self._ownership.set_links(self._observer.links)
         if changes:
             self._metrics.updates.increase()
-            requested = self._request_sampler.newest_first() if changes.lost else ()
-            self._backlog.add(changes, self.plan.decisions, world.services, world.me, requested)
+            # After the loss of a node, the IPs that clients have asked for most recently come first.
+            requested_ips = self._request_sampler.newest_first() if changes.lost else ()
+            self._backlog.add(changes, self.plan.decisions, world.services, world.me, requested_ips)
         if self._bgp is not None:
-            with self._observer.failures.isolate("BGPPeers", "computing the BGP sessions"):
+            with failures.isolate("BGPPeers", "computing the BGP sessions"):
                 self._bgp.sync(world.cluster.config)
         if self._health is not None:
-            with self._observer.failures.isolate(f"Node {world.me}", "checking its health"):
+            with failures.isolate(f"Node {world.me}", "checking its health"):
                 self._health.sync(bgp_sessions=self.bgp_sessions())
 
+    def _owned_at_isolation(self, speakers: Speakers) -> frozenset[IPAddress]:
+        """Return the IPs that a speaker may keep while it suspects a network partition: those that it had before."""
+        if not speakers.isolation:
+            return frozenset()
+        was_isolated = bool(self.world.isolation)
+        owned = self.world.owned_at_isolation if was_isolated else self._ownership.settled()
+        if speakers.carrier:
+            return owned
+        # Sticky IPs stay with the node that takes them meanwhile, so they must not be announced when carrier returns.
+        return owned.difference(self._ownership.sticky_table.holders)
+
     def _reconcile_batch(self, speakers: Speakers) -> None:
-        """Decide one batch of Services and apply the result."""
-        world, failures = self._observer.world, self._observer.failures
-        keys = self._backlog.take(len(election.cluster_index(world.cluster).candidates))
-        changed: list[tuple[ServiceKey, Decision | None, Decision | None]] = []
-        touched: set[IPAddress] = set()
-        successors: dict[IPAddress, NodeName] = {}
-        patient: set[IPAddress] = set()
-        sticky: list[Decision] = []
-        for key in keys:
-            before, service = self.plan.decisions.get(key), world.services.get(key)
+        """Decide one batch of Services, apply the result, and report it."""
+        world = self.world
+        failures = self._observer.failures
+        # An election costs more with more nodes, so their number limits the batch.
+        node_count = len(election.cluster_index(world.cluster).candidates)
+        batch = _Batch()
+        for key in self._backlog.take(node_count):
             if self._bgp is not None:
                 with failures.isolate(f"Service {key}", "computing its routes"):
-                    self._bgp.decide(key, service, world)
-            after = before
-            with failures.isolate(f"Service {key}", "electing its node"):
-                after = self._admission.decide(key)
-            if after is not None and after.sticky:
-                sticky.append(after)
-            if after == before:
-                continue
-            touched |= self.plan.forget(key) if after is None else self.plan.adopt(after)
-            changed.append((key, before, after))
-            if before is not None:
-                touched.update(address for address in before.addresses if address in self._ownership.handover)
-                if after is not None and after.winner is not None and after.winner != world.me:
-                    successors |= {address: after.winner for address in before.addresses if address in after.addresses}
-                    restarting = world.cluster.health.get(after.winner, NodeHealth()).stand_in is not None
-                    if service and service.health_port and still_serves(world.me, after.addresses[0], world) and not restarting:
-                        patient.update(after.addresses)
-        self._ownership.observe_speakers(speakers)
-        if speakers.died:
-            self._record_takeovers(changed, speakers.died)
-        with failures.isolate("traffic steering", "preparing for a move"):
-            self._steer(changed)
-        self._ownership.apply(sorted(touched, key=status_view.by_family), successors, sticky, patient)
-        if self._health is not None and changed:
-            self._health.follow((key, after) for key, _, after in changed)
-        if self._bgp is not None:
-            with failures.isolate("BGP", "applying the routes"):
-                self._bgp.flush(configured=self._observer.stores.bgp_known, all_decided=not self._backlog)
-        for key, before, after in changed:
-            with failures.isolate(f"Service {key}", "reporting the decision"):
-                self._report(key, before, after)
-        if not self._backlog and not world.join_wait:
+                    self._bgp.decide(key, world.services.get(key), world)
+            self._decide_layer2(key, batch)
+
+        self._apply(batch, speakers)
+
+        for change in batch.changes:
+            with failures.isolate(f"Service {change.key}", "reporting the decision"):
+                self._report(change)
+        if self._is_plan_complete():
             self._applied = True
             self._reporter.plan_complete()
             self._ownership.reannounce_after_partition(speakers.healed_partitions)
 
-    def _steer(self, changed: Sequence[tuple[ServiceKey, Decision | None, Decision | None]]) -> None:
+    def _is_plan_complete(self) -> bool:
+        return not self._backlog and not self.world.join_wait
+
+    def _decide_layer2(self, key: ServiceKey, batch: _Batch) -> None:
+        """Run a Service's election, and record a change in the plan and the batch."""
+        before = self.plan.decisions.get(key)
+        after = before  # If the election raises an exception, the old decision stays.
+        with self._observer.failures.isolate(f"Service {key}", "electing its node"):
+            after = self._admission.decide(key)
+        if after is not None and after.sticky:
+            batch.sticky_decisions.append(after)
+        if after == before:
+            return
+
+        batch.changes.append(Change(key, before, after))
+        if after is None:
+            batch.touched_ips |= self.plan.forget(key)
+        else:
+            batch.touched_ips |= self.plan.adopt(after)
+        if before is not None:
+            self._plan_handover(before, after, batch)
+
+    def _plan_handover(self, before: Decision, after: Decision | None, batch: _Batch) -> None:
+        """In a handover, this node answers for an IP until the new owner has announced it."""
+        for address in before.addresses:
+            if address in self._ownership.handover:  # One is running, and may now have another successor.
+                batch.touched_ips.add(address)
+
+        world = self.world
+        if after is None or after.winner is None or after.winner == world.me:
+            return
+        for address in before.addresses:
+            if address in after.addresses:
+                batch.successors[address] = after.winner
+
+        service = world.services.get(after.service)
+        if service is None or not service.health_port:  # Only for a Local Service does a node wait for kube-proxy.
+            return
+        winner_health = world.cluster.health.get(after.winner, NodeHealth())
+        winner_is_restarting = winner_health.stand_in is not None
+        if not winner_is_restarting and still_serves(world.me, after.addresses[0], world):
+            batch.slow_handovers.update(after.addresses)
+
+    def _apply(self, batch: _Batch, speakers: Speakers) -> None:
+        failures = self._observer.failures
+        self._ownership.observe_speakers(speakers)
+        if speakers.died:
+            self._record_takeovers(batch.changes, speakers.died)
+        # Steering comes first, because it delays an announcement until its forwarding rules are loaded.
+        with failures.isolate("traffic steering", "preparing for a move"):
+            self._steer(batch.changes)
+        touched_ips = sorted(batch.touched_ips, key=status_view.by_family)
+        self._ownership.apply(touched_ips, batch.successors, batch.sticky_decisions, batch.slow_handovers)
+        if self._health is not None and batch.changes:
+            self._health.follow((change.key, change.after) for change in batch.changes)
+        if self._bgp is not None:
+            with failures.isolate("BGP", "applying the routes"):
+                self._bgp.flush(configured=self._observer.stores.bgp_known, all_decided=not self._backlog)
+
+    def _steer(self, changes: Sequence[Change]) -> None:
         if self._direct_return is not None:
             self._direct_return.sync(self.world)
         if self._steering is not None:
             shares = {} if self._direct_return is None else self._direct_return.shares
-            self._steering.decided(changed, shares, complete=not self._backlog and not self.world.join_wait)
+            self._steering.decided(changes, shares, complete=self._is_plan_complete())
 
-    def _record_takeovers(
-        self, changed: Sequence[tuple[ServiceKey, Decision | None, Decision | None]], died: Mapping[NodeName, float]
-    ) -> None:
+    def _record_takeovers(self, changes: Sequence[Change], died_at: Mapping[NodeName, float]) -> None:
         """Record the decision latency for IPs that this node takes over from a dead node."""
         now = asyncio.get_running_loop().time()
-        for _, before, after in changed:
-            died_at = None if before is None or before.winner is None else died.get(before.winner)
-            if died_at is not None and after is not None and after.announce is not None:
-                self._metrics.takeover_decided(after.announce.addresses, now - died_at)
+        for _, before, after in changes:
+            if before is None or before.winner is None or before.winner not in died_at:
+                continue
+            if after is not None and after.announce is not None:
+                latency_s = now - died_at[before.winner]
+                self._metrics.takeover_decided(after.announce.addresses, latency_s)
 
     async def hand_over_all(self) -> None:
         """Stop reconciling; return when other nodes have announced all of this node's IPs, or the handover times out.
@@ -228,55 +309,57 @@ class Reconciler:
         """
         self._leaving = True
         self._dirty.set()
-        me = self._observer.world.me
         successors: dict[IPAddress, NodeName] = {}
         for decision in self.plan.decisions.values():
-            successor = next((node for node in decision.ranking if node != me), None)
-            if decision.announce is not None and successor is not None:
-                successors |= dict.fromkeys(decision.announce.addresses, successor)
+            if decision.announce is None:
+                continue
+            other_candidates = [node for node in decision.ranking if node != self.world.me]
+            if other_candidates:
+                successors |= dict.fromkeys(decision.announce.addresses, other_candidates[0])
         await self._ownership.hand_over(successors)
 
-    def _report(self, key: ServiceKey, before: Decision | None, after: Decision | None) -> None:
+    def _report(self, change: Change) -> None:
         """Log, count and publish a changed decision. Reasons for not announcing are in /status only."""
-        old = frozenset() if before is None or before.announce is None else frozenset(before.announce.addresses)
-        new = frozenset() if after is None or after.announce is None else frozenset(after.announce.addresses)
-        me = self._observer.world.me
-        for address in sorted(old - new, key=status_view.by_family):
-            reason, detail = (Reason.SERVICE_DELETED, "") if after is None else (after.reason, after.detail)
-            self._log.info("address_withdrawn", address=str(address), service=key, node=me, reason=reason.value, detail=detail)
-        for address in sorted(new - old, key=status_view.by_family):
-            assert after is not None
-            was = None if before is None else before.winner
-            self._log.info(
-                "address_announced",
-                address=str(address),
-                service=key,
-                node=me,
-                was=was,
-                reason=after.reason.value,
-                detail=after.detail,
-            )
-        self._metrics.withdrawn(key, old - new)
-        self._metrics.announced(key, new - old)
+        key, before, after = change
+        old_ips = _announced_ips(before)
+        new_ips = _announced_ips(after)
+        withdrawn = old_ips - new_ips
+        announced = new_ips - old_ips
+        if withdrawn:
+            self._log_ips("address_withdrawn", withdrawn, change)
+        if announced:
+            previous_owner = None if before is None else before.winner
+            self._log_ips("address_announced", announced, change, was=previous_owner)
+        self._metrics.withdrawn(key, withdrawn)
+        self._metrics.announced(key, announced)
         if after is not None and after.reason is Reason.NO_USABLE_INTERFACE:
             self._log.warning("announce_failed", service=key, detail=after.detail)
         self._reporter.changed(key, before, after)
 
+    def _log_ips(self, event: str, addresses: frozenset[IPAddress], change: Change, **fields: object) -> None:
+        if change.after is None:
+            fields.update(reason=Reason.SERVICE_DELETED.value, detail="")
+        else:
+            fields.update(reason=change.after.reason.value, detail=change.after.detail)
+        for address in sorted(addresses, key=status_view.by_family):
+            self._log.info(event, address=str(address), service=change.key, node=self.world.me, **fields)
+
     def _report_conflicts(self) -> None:
         """Report other hosts that claim IPs of this node."""
-        for one in self._ownership.take_conflict_reports():
-            with self._observer.failures.isolate(str(one.address), "reporting an IP conflict"):
-                self._report_conflict(one)
+        for conflict in self._ownership.take_conflict_reports():
+            with self._observer.failures.isolate(str(conflict.address), "reporting an IP conflict"):
+                self._report_conflict(conflict)
 
-    def _report_conflict(self, one: ConflictReport) -> None:
-        mac = one.mac.hex(":")
-        fields = {"address": str(one.address), "interface": one.interface, "mac": mac, "count": one.count}
-        if one.speaker is not None:
-            self._log.warning("address_claimed_by_speaker", node=one.speaker, **fields)
+    def _report_conflict(self, conflict: ConflictReport) -> None:
+        mac = conflict.mac.hex(":")
+        address = conflict.address
+        fields = {"address": str(address), "interface": conflict.interface, "mac": mac, "count": conflict.count}
+        if conflict.speaker is not None:
+            self._log.warning("address_claimed_by_speaker", node=conflict.speaker, **fields)
             return
         self._log.warning("address_claimed_by_stranger", **fields)
-        for service in self.plan.services_at(one.address):
-            text = f'{mac} on {one.interface} claims {one.address}, which is announced from node "{self._observer.world.me}"'
+        text = f'{mac} on {conflict.interface} claims {address}, which is announced from node "{self.world.me}"'
+        for service in self.plan.services_at(address):
             self._reporter.warn(service, "addressConflict", text)
 
     def _report_problems(self, before: Compiled, compiled: Compiled) -> None:
@@ -302,7 +385,9 @@ class Reconciler:
         """Return why the first plan has not been applied yet; empty once it has."""
         if not self.caches_synced.is_set():
             return f"waiting for caches to sync: {', '.join(self._logged_waiting)}"
-        return "" if self._applied else self.world.join_wait or "applying the first plan"
+        if self._applied:
+            return ""
+        return self.world.join_wait or "applying the first plan"
 
     def bgp_pending(self) -> str:
         """Return what BGP waits for; empty if all sessions are established."""
@@ -315,30 +400,39 @@ class Reconciler:
         """Return for each BGPPeer of this node whether its session is established."""
         if self._bgp is None:
             return {}
-        states = {one.peer: self._bgp.state_of(one) for one in self._bgp.peering_set.peerings}
-        return {peer: state is not None and state.up for peer, state in states.items()}
+        established: dict[str, bool] = {}
+        for peering in self._bgp.peering_set.peerings:
+            state = self._bgp.state_of(peering)
+            established[peering.peer] = state is not None and state.up
+        return established
 
     def report(self) -> Mapping[str, Any]:
         """Return the world and the plan for /status."""
-        now, speakers = asyncio.get_running_loop().time(), self._membership.speakers.node_of
+        report: dict[str, Any] = {}
+        if self._bgp is not None:
+            report["bgp"] = self._bgp.report()
+        report["health"] = health_status.write(self.world.cluster.health)
+        report["failures"] = self._observer.failures.report()
+        report["world"] = {
+            **status_view.world_summary(self.world),
+            "waiting_for": list(self._observer.stores.waiting_for()),
+            "problems": sorted({str(problem) for problem in self._observer.compiled.problems}),
+        }
+        report["plan"] = self._plan_report()
+        return report
+
+    def _plan_report(self) -> Mapping[str, Any]:
+        now = asyncio.get_running_loop().time()
+        node_by_mac = self._membership.speakers.node_of
+        services = {}
+        for key, decision in sorted(self.plan.decisions.items()):
+            explained = self._admission.explain(decision)
+            services[key] = status_view.decision(explained)
+        conflicts = self._ownership.defense.conflicts(now)
         return {
-            **({} if self._bgp is None else {"bgp": self._bgp.report()}),
-            "health": health_status.write(self.world.cluster.health),
-            "failures": self._observer.failures.report(),
-            "world": {
-                **status_view.world_summary(self._observer.world),
-                "waiting_for": list(self._observer.stores.waiting_for()),
-                "problems": sorted({str(problem) for problem in self._observer.compiled.problems}),
-            },
-            "plan": {
-                "pending": len(self._backlog),
-                "handover": status_view.by_address(self._ownership.handover.successors, str),
-                "services": {
-                    key: status_view.decision(self._admission.explain(one)) for key, one in sorted(self.plan.decisions.items())
-                },
-                "conflicts": status_view.by_address(
-                    self._ownership.defense.conflicts(now), lambda found: status_view.claims(found, speakers, now)
-                ),
-                "owned": status_view.by_address(self._ownership.owned(), sorted),
-            },
+            "pending": len(self._backlog),
+            "handover": status_view.by_address(self._ownership.handover.successors, str),
+            "services": services,
+            "conflicts": status_view.by_address(conflicts, lambda claims: status_view.claims(claims, node_by_mac, now)),
+            "owned": status_view.by_address(self._ownership.owned(), sorted),
         }

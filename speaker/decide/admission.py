@@ -1,9 +1,11 @@
-"""Decides whether a node attracts an IP's traffic: admit() can overrule a layer 2 election, and admit_route() a BGP decision.
+"""Decides whether a node may attract an IP's traffic right now.
 
-Both protocols make before they break. A node starts only when it can serve the IP, and one that still serves stops only when
-another has started. Every wait has a limit.
+The election and the BGP decision say which nodes should. admit() can delay or overrule the first,
+and admit_route() the second. Both make before they break: a node starts only when it can serve the
+IP, and one that still serves stops only when another has started. Every wait has a limit.
 
-speaker/admission/ gathers the facts about this node, and health/proxy_arp.py those about a node whose speaker restarts.
+speaker/admission/ gathers the facts about this node. health/proxy_arp.py gathers those about a node
+whose speaker restarts.
 """
 
 from __future__ import annotations
@@ -37,25 +39,34 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     """What a node knows about one IP beyond its World. The defaults raise no objection, and times are on a monotonic clock."""
 
     answering: bool = False
+    """Whether the node already announces or advertises the IP."""
     outage_grace_until: float = 0.0
+    """Until then, missing endpoints are put down to a network outage that has just ended."""
     unreached: str = ""
     """Which speakers this one cannot join, and why."""
     split_brain_probe: ProbeState | bytes = ProbeState.FREE
+    """Whether one of those speakers answers for the IP. If so, this is its MAC address."""
     conflict_probe: ProbeState | bytes = ProbeState.FREE
+    """Whether a host outside the cluster has the IP. If so, this is its MAC address."""
     previous_owner: NodeName | None = None
+    """The node that has the traffic until this one starts."""
     wait_for_proxy_until: float = 0.0
+    """The limit of the wait for the local kube-proxy; 0 once it serves the IP."""
     wait_for_rules_until: float = 0.0
+    """The limit of the wait for the nftables rules of traffic steering; 0 once they are loaded."""
     successor: NodeName | None = None
-    """For BGP: a node that is to take over, and has not started. layer2/handover.py waits for a successor's gratuitous ARP."""
+    """For BGP: a node that is to take over, and has not started."""
     wait_for_successor_until: float = 0.0
 
 
 class Answer(IntEnum):
-    """Whether a node answers. With AFTER_RULES it already owns the IP, and its frames are queued."""
+    """Whether a node answers for an IP, from the firmest refusal to consent."""
 
     NO = 0
     AFTER_CHECK = 1
+    """Not before a probe or kube-proxy has replied."""
     AFTER_RULES = 2
+    """The node owns the IP, but queues its frames until its nftables rules are loaded."""
     YES = 3
 
 
@@ -69,60 +80,102 @@ class Verdict(msgspec.Struct, frozen=True):
 
 
 def admit(ip: IPAddress, elections: Sequence[Decision], world: World, facts: Facts, now: float) -> Verdict:
-    """Return whether `world.me` answers for an IP, given the elections of all Services on it. The first rule that matches wins."""
-    won = next((election for election in elections if election.announces(ip)), None)
-
+    """Return whether `world.me` answers for an IP, given the elections of all Services on it."""
     no_endpoints = all(election.reason is Reason.NO_READY_ENDPOINT for election in elections)
-    if no_endpoints and (verdict := _keep_after_outage(facts, now)):
-        return verdict
+    if no_endpoints and _is_in_outage_grace(facts, now):
+        return _kept_after_outage(facts)
+    won = _won_election(ip, elections)
     if won is None:
         return Verdict(Answer.NO, elections[0].reason, elections[0].detail)
+    # Each rule returns None unless it objects, and the first objection counts.
+    return (
+        _wait_for_members(ip, world)
+        or _refuse_gateway(ip, world)
+        or _avoid_split_brain(ip, facts)
+        or _avoid_conflict(ip, world, facts)
+        or _wait_for_proxy(ip, world, facts, now)
+        or _wait_for_rules(ip, world, facts, now)
+        or Verdict(Answer.YES, won.reason, won.detail)
+    )
+
+
+def admit_route(service: Service, world: World, facts: Facts, now: float) -> Verdict | None:
+    """Return YES to keep a Service's route for now, and another answer to delay it; None to follow the BGP decision."""
+    ip = service.addresses[0]
+    no_endpoints = not any(sharer.ready for sharer in sharing.services_at(ip, world))
+    if no_endpoints and _is_in_outage_grace(facts, now):
+        return _kept_after_outage(facts)
+    awaits_successor = facts.successor is not None and now < facts.wait_for_successor_until
+    if awaits_successor and still_serves(world.me, ip, world):
+        detail = f"{world.me} keeps the route until {facts.successor} advertises {service.key}"
+        return Verdict(Answer.YES, Reason.WAITING_FOR_SUCCESSOR, detail, facts.wait_for_successor_until)
+    if facts.previous_owner is None:  # No other node would serve during a wait.
+        return None
+    return _wait_for_proxy(ip, world, facts, now) or _wait_for_rules(ip, world, facts, now)
+
+
+def _won_election(ip: IPAddress, elections: Sequence[Decision]) -> Decision | None:
+    for election in elections:
+        if election.announces(ip):
+            return election
+    return None
+
+
+def _is_in_outage_grace(facts: Facts, now: float) -> bool:
+    """After a long outage, Kubernetes calls running Pods not ready until their kubelets report.
+
+    No other node would take the IP then, so the node that has it keeps it.
+    """
+    return facts.answering and now < facts.outage_grace_until
+
+
+def _kept_after_outage(facts: Facts) -> Verdict:
+    return Verdict(Answer.YES, Reason.NO_READY_ENDPOINT, "kept after a network outage", facts.outage_grace_until)
+
+
+def _wait_for_members(ip: IPAddress, world: World) -> Verdict | None:
+    """A speaker that does not see the others wins every election, which proves nothing."""
     if world.join_wait:
         return Verdict(Answer.NO, Reason.WAITING_FOR_MEMBERS, world.join_wait)
     if world.isolation and ip not in world.owned_at_isolation:
         return Verdict(Answer.NO, Reason.ISOLATED, world.isolation)
-    if any(ip in link.gateways for link in world.links):
-        detail = f"{ip} is the default gateway of {world.me}; announcing it would conflict with the router"
-        return Verdict(Answer.NO, Reason.ADDRESS_OF_GATEWAY, detail)
-    if (mac := facts.split_brain_probe) is not ProbeState.FREE:
-        found = f"{mac.hex(':')} answers for {ip}" if isinstance(mac, bytes) else f"probing {ip} first"
-        return Verdict(Answer.AFTER_CHECK, Reason.WAITING_FOR_MEMBERS, f"{facts.unreached}; {found}")
-    if isinstance(mac := facts.conflict_probe, bytes):
-        return Verdict(Answer.NO, Reason.ADDRESS_TAKEN, f"{mac.hex(':')} has {ip}, so no node announces it")
-    if facts.conflict_probe is ProbeState.PENDING:
-        return Verdict(Answer.AFTER_CHECK, Reason.ASKING_FIRST, f"{ip} is new: {world.me} is probing for IP conflicts")
-    if verdict := _wait_for_proxy(ip, world, facts, now):
-        return verdict
-    if verdict := _wait_for_rules(ip, world, facts, now):
-        return verdict
-    return Verdict(Answer.YES, won.reason, won.detail)
+    return None
 
 
-def admit_route(service: Service, world: World, facts: Facts, now: float) -> Verdict | None:
-    """Return why `world.me` must not start or stop advertising a Service yet; None if it may."""
-    ip = service.addresses[0]
-    no_endpoints = not any(sharer.ready for sharer in sharing.services_at(ip, world))
-    if no_endpoints and (verdict := _keep_after_outage(facts, now)):
-        return verdict
-    if facts.successor and now < facts.wait_for_successor_until and still_serves(world.me, ip, world):
-        detail = f"{world.me} keeps the route until {facts.successor} advertises {service.key}"
-        return Verdict(Answer.YES, Reason.WAITING_FOR_SUCCESSOR, detail, facts.wait_for_successor_until)
-    if verdict := _wait_for_proxy(ip, world, facts, now):
-        return verdict
-    if facts.previous_owner is None:  # No other node has connections that this one could break.
+def _refuse_gateway(ip: IPAddress, world: World) -> Verdict | None:
+    for link in world.links:
+        if ip in link.gateways:
+            detail = f"{ip} is the default gateway of {world.me}; announcing it would conflict with the router"
+            return Verdict(Answer.NO, Reason.ADDRESS_OF_GATEWAY, detail)
+    return None
+
+
+def _avoid_split_brain(ip: IPAddress, facts: Facts) -> Verdict | None:
+    """Speakers that cannot join each other hold separate elections, so one of the others may have the IP."""
+    result = facts.split_brain_probe
+    if result is ProbeState.FREE:
         return None
-    return _wait_for_rules(ip, world, facts, now)
+    state = f"probing {ip} first"
+    if isinstance(result, bytes):
+        state = f"{result.hex(':')} answers for {ip}"
+    return Verdict(Answer.AFTER_CHECK, Reason.WAITING_FOR_MEMBERS, f"{facts.unreached}; {state}")
 
 
-def _keep_after_outage(facts: Facts, now: float) -> Verdict | None:
-    """After a long outage Kubernetes calls running Pods not ready until their kubelets report. No other node would take the IP."""
-    if facts.answering and now < facts.outage_grace_until:
-        return Verdict(Answer.YES, Reason.NO_READY_ENDPOINT, "kept after a network outage", facts.outage_grace_until)
+def _avoid_conflict(ip: IPAddress, world: World, facts: Facts) -> Verdict | None:
+    result = facts.conflict_probe
+    if isinstance(result, bytes):
+        return Verdict(Answer.NO, Reason.ADDRESS_TAKEN, f"{result.hex(':')} has {ip}, so no node announces it")
+    if result is ProbeState.PENDING:
+        detail = f"{ip} is new: {world.me} is probing for IP conflicts"
+        return Verdict(Answer.AFTER_CHECK, Reason.ASKING_FIRST, detail)
     return None
 
 
 def _wait_for_proxy(ip: IPAddress, world: World, facts: Facts, now: float) -> Verdict | None:
-    """Without another node that serves, waiting gains nothing, and a false alarm would cost the whole wait."""
+    """kube-proxy drops a Local Service's packets until it has programmed the node's new endpoint.
+
+    Waiting for that helps only while another node serves the IP.
+    """
     if facts.answering or now >= facts.wait_for_proxy_until:
         return None
     if facts.previous_owner is None or not still_serves(facts.previous_owner, ip, world):
@@ -144,26 +197,43 @@ def still_serves(node: NodeName, ip: IPAddress, world: World) -> bool:
     cluster = world.cluster
     if node not in cluster.nodes or cluster.nodes[node].network_unavailable:
         return False
-    if cluster.members is not None and node not in cluster.members and not world.join_wait:  # Before the join, all are missing.
+    speaker_is_missing = cluster.members is not None and node not in cluster.members
+    if speaker_is_missing and not world.join_wait:  # Before this speaker has joined, all others are missing.
         return False
     if cluster.health.get(node, NodeHealth()).penalty(ip) is Penalty.BROKEN:
         return False
-    services = sharing.services_at(ip, world)
-    return any(service.policy is TrafficPolicy.CLUSTER or node in service.ready_nodes for service in services)
+    for service in sharing.services_at(ip, world):
+        if service.policy is TrafficPolicy.CLUSTER or node in service.ready_nodes:
+            return True
+    return False
 
 
 def apply_verdicts(election: Decision, verdicts: Mapping[IPAddress, Verdict], before: Decision | None) -> Decision:
-    """Return the decision about a Service, given the one in effect. Its IPs start together, because they have one status."""
+    """Combine a Service's election with the verdicts on its IPs. `before` is the decision in effect."""
     if election.announce is None:
-        if before is not None and before.announce is not None and before.addresses == election.addresses:
-            verdict = verdicts[before.announce.addresses[0]]
-            if verdict.answer is Answer.YES and verdict.reason is Reason.NO_READY_ENDPOINT:
-                return before
+        if before is not None and _survives_outage(before, election, verdicts):
+            return before
         return election
-    refused = {ip: verdicts[ip] for ip in election.announce.addresses if verdicts[ip].answer < Answer.AFTER_RULES}
-    if not refused:
+
+    won_ips = election.announce.addresses
+    refusals = {ip: verdicts[ip] for ip in won_ips if verdicts[ip].answer < Answer.AFTER_RULES}
+    if not refusals:
         return election
-    worst = min(refused.values(), key=lambda refusal: refusal.answer)
-    kept = tuple(ip for ip in election.announce.addresses if ip not in refused and before is not None and before.announces(ip))
-    announce = replace(election.announce, addresses=kept) if kept else None
-    return replace(election, announce=announce, reason=worst.reason, detail=worst.detail)
+
+    # The IPs of a dual-stack Service start together, because they have one status.
+    # So after a refusal, the other IP is announced only if it has been so far.
+    kept_ips: tuple[IPAddress, ...] = ()
+    if before is not None:
+        admitted_ips = [ip for ip in won_ips if ip not in refusals]
+        kept_ips = tuple(filter(before.announces, admitted_ips))
+    announce = replace(election.announce, addresses=kept_ips) if kept_ips else None
+    firmest = min(refusals.values(), key=lambda refusal: refusal.answer)
+    return replace(election, announce=announce, reason=firmest.reason, detail=firmest.detail)
+
+
+def _survives_outage(before: Decision, election: Decision, verdicts: Mapping[IPAddress, Verdict]) -> bool:
+    """Return whether the previous announcement stays, because its verdict is _kept_after_outage()."""
+    if before.announce is None or before.addresses != election.addresses:
+        return False
+    verdict = verdicts[before.announce.addresses[0]]
+    return verdict.answer is Answer.YES and verdict.reason is Reason.NO_READY_ENDPOINT

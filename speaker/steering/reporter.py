@@ -1,9 +1,14 @@
-"""Shows what traffic steering does in the log, Events, metrics and /status."""
+"""Shows what traffic steering does in the log, Events, metrics and /status.
+
+Steering has two parts. Forwarding passes the open connections of an IP to the node that had it
+before. Avoidance keeps new connections away from the endpoints on a failed node.
+"""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from config.model import IPAddress, NodeName
 from kube.events import EventRecorder
@@ -14,70 +19,81 @@ from telemetry.log import get_logger
 
 SERVICES_SHOWN: Final = 3
 
+Forwarded: TypeAlias = Mapping[IPAddress, Mapping[NodeName, int | None]]
+"""For each IP, the open connections on each of its previous owners; None until they are counted."""
+
 
 class Reporter:
     """Each method takes the current state, and reports what has changed."""
 
     def __init__(self, me: NodeName, recorder: EventRecorder, metrics: SteeringMetrics) -> None:
         self.untested = ""
-        """Why this node steers on some link without proof."""
+        """Why this node steers on a link that no probe has tested; empty if it does not."""
         self._me = me
         self._recorder = recorder
         self._metrics = metrics
         self._log = get_logger("steering")
-        self._problem, self._warned = "it is starting", ""
+        self._problem = "it is starting"
+        self._last_warning = ""
         self._avoided: Mapping[NodeName, str] = {}
         self._redirects = Redirects()
-        self._passing: Mapping[IPAddress, Mapping[NodeName, int | None]] = {}
-        self._holders: set[NodeName] = set()
+        self._forwarded: Forwarded = {}
+        self._forwarded_to: set[NodeName] = set()
 
-    def problems(self, keeping: str, avoiding: str, *, quietly: bool = False) -> None:
-        """Report why connections are not kept, and why endpoints are not avoided; empty if they are."""
-        parts = (
-            f"{what}: {why}"
-            for what, why in (("cannot keep connections", keeping), ("cannot avoid endpoints", avoiding))
-            if why
-        )
-        self._problem = text = keeping if keeping == avoiding else "; ".join(parts)
-        self._metrics.available.set(not text)
-        for part, why in (("connections", keeping), ("endpoints", avoiding)):
-            self._metrics.failing.labels(part).set(bool(why))
-        if text and text != self._warned and not quietly:
-            self._log.warning("traffic_steering_unavailable", reason=text)
-            node_events.warn(self._recorder, self._me, "TrafficSteeringUnavailable", text)
-        self._warned = "" if quietly else text
+    def problems(self, forwarding_problem: str, avoidance_problem: str, *, quietly: bool = False) -> None:
+        """Report why each part does not work; empty if it does. `quietly` leaves out the log and the Event."""
+        self._problem = _describe_problems(forwarding_problem, avoidance_problem)
+        self._metrics.available.set(not self._problem)
+        self._metrics.failing.labels("connections").set(bool(forwarding_problem))
+        self._metrics.failing.labels("endpoints").set(bool(avoidance_problem))
+        warning = "" if quietly else self._problem
+        if warning and warning != self._last_warning:
+            self._log.warning("traffic_steering_unavailable", reason=warning)
+            node_events.warn(self._recorder, self._me, "TrafficSteeringUnavailable", warning)
+        self._last_warning = warning
 
-    def avoiding(self, avoided: Mapping[NodeName, str], redirects: Redirects, *, with_event: bool) -> None:
-        """Report the avoided nodes, each with the reason."""
-        avoided = avoided if redirects.steered or redirects.skipped else {}
+    def avoided_nodes(self, avoided: Mapping[NodeName, str], redirects: Redirects, *, with_event: bool) -> None:
+        """Report the nodes whose endpoints are avoided, each with the reason."""
+        affects_a_service = redirects.steered or redirects.skipped
+        if not affects_a_service:
+            avoided = {}
         for node in sorted(avoided.keys() - self._avoided.keys()):
-            skipped = [f"{key}: {why}" for key, why in sorted(redirects.skipped.items())[:SERVICES_SHOWN]]
-            self._log.warning(
-                "endpoints_avoided", member=node, reason=avoided[node], services=len(redirects.steered), skipped=skipped
-            )
-            note = f"{self._me} avoids this node's endpoints for {len(redirects.steered)} Services, because it {avoided[node]}"
-            if skipped:
-                note += f". {len(redirects.skipped)} are left to kube-proxy: {'; '.join(skipped)}"
-            if with_event:
-                node_events.warn(self._recorder, node, "EndpointsAvoided", note)
+            self._report_newly_avoided(node, avoided[node], redirects, with_event=with_event)
         for node in sorted(self._avoided.keys() - avoided.keys()):
             self._log.info("endpoints_no_longer_avoided", member=node)
-        self._avoided, self._redirects = avoided, redirects
+        self._avoided = avoided
+        self._redirects = redirects
         self._metrics.services.labels("steered").set(len(redirects.steered))
         self._metrics.services.labels("skipped").set(len(redirects.skipped))
 
-    def passing(self, passing: Mapping[IPAddress, Mapping[NodeName, int | None]]) -> None:
-        """Report the previous owners of the IPs that this node announces."""
-        holders = {node for owners in passing.values() for node, count in owners.items() if count}
-        for node in sorted(holders - self._holders):
-            count = sum(owners.get(node) or 0 for owners in passing.values())
-            self._log.info("connections_forwarded", to=node, connections=count)
-            note = f"{self._me} forwards {count} open connections to this node, which announced their IPs before"
+    def _report_newly_avoided(self, node: NodeName, reason: str, redirects: Redirects, *, with_event: bool) -> None:
+        steered_count = len(redirects.steered)
+        first_skipped = sorted(redirects.skipped.items())[:SERVICES_SHOWN]
+        skipped = [f"{service}: {why}" for service, why in first_skipped]
+        self._log.warning("endpoints_avoided", member=node, reason=reason, services=steered_count, skipped=skipped)
+        if not with_event:
+            return
+        note = f"{self._me} avoids this node's endpoints for {steered_count} Services, because it {reason}"
+        if skipped:
+            note += f". {len(redirects.skipped)} are left to kube-proxy: {'; '.join(skipped)}"
+        node_events.warn(self._recorder, node, "EndpointsAvoided", note)
+
+    def forwarded_connections(self, forwarded: Forwarded) -> None:
+        """Report the open connections that this node forwards to the previous owners of its IPs."""
+        totals: Counter[NodeName] = Counter()
+        for counts in forwarded.values():
+            for node, count in counts.items():
+                if count:
+                    totals[node] += count
+        for node in sorted(totals.keys() - self._forwarded_to):
+            self._log.info("connections_forwarded", to=node, connections=totals[node])
+            note = f"{self._me} forwards {totals[node]} open connections to this node, which announced their IPs before"
             node_events.inform(self._recorder, node, "ConnectionsForwarded", note)
-        for node in sorted(self._holders - holders):
+        for node in sorted(self._forwarded_to - totals.keys()):
             self._log.info("connections_no_longer_forwarded", to=node)
-        self._passing, self._holders = passing, holders
-        self._metrics.connections.set(sum(count or 0 for owners in passing.values() for count in owners.values()))
+        self._forwarded = forwarded
+        self._forwarded_to = set(totals)
+        self._metrics.connections.set(totals.total())
 
     def status(self) -> Mapping[str, Any]:
         """Return the state for /status."""
@@ -87,5 +103,16 @@ class Reporter:
             "avoided": self._avoided,
             "steered": sorted(self._redirects.steered),
             "skipped": self._redirects.skipped,
-            "forwarded": {str(ip): owners for ip, owners in self._passing.items()},
+            "forwarded": {str(ip): owners for ip, owners in self._forwarded.items()},
         }
+
+
+def _describe_problems(forwarding_problem: str, avoidance_problem: str) -> str:
+    if forwarding_problem == avoidance_problem:
+        return forwarding_problem
+    parts = []
+    if forwarding_problem:
+        parts.append(f"cannot keep connections: {forwarding_problem}")
+    if avoidance_problem:
+        parts.append(f"cannot avoid endpoints: {avoidance_problem}")
+    return "; ".join(parts)

@@ -237,5 +237,5 @@ class Steering:
             )
         self._reporter.untested = probed.untested
         reports = bool(self._avoider.avoided) and world.me in heapq.nsmallest(REPORTERS, (world.me, *self._hosts.members))
-        self._reporter.avoiding(self._avoider.avoided, kernel.redirects_loaded, with_event=reports)
-        self._reporter.passing(forwarder.placement.forwarded())
+        self._reporter.avoided_nodes(self._avoider.avoided, kernel.redirects_loaded, with_event=reports)
+        self._reporter.forwarded_connections(forwarder.placement.forwarded())

@@ -1,4 +1,4 @@
-"""Traffic steering (speaker/steering/), if it is turned on."""
+"""Assembles traffic steering (speaker/steering/), which keeps connections open when their traffic moves to another node."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class SteeringSubsystem:
             return
         self._reporter = Reporter(context.me, api.recorder, context.metrics.steering)
         if membership.memberlist is None or membership.hosts is None:
-            self._reporter.problems("it needs memberlist", "it needs memberlist")
+            self._reporter.problems(forwarding_problem="it needs memberlist", avoidance_problem="it needs memberlist")
             return
         health = membership.health
         self.steering = Steering(
@@ -36,9 +36,15 @@ class SteeringSubsystem:
             probing=context.settings.steering_probes,
         )
         kernel = self.steering.kernel
-        self._tasks = {"steering": kernel.forward, "steering-endpoints": kernel.avoid, "steering-flows": kernel.deleting.run}
-        self._tasks["steering-probes"] = self.steering.probes.run
-        if not health.follow_proxy(kernel.proxy_polled):
+        self._tasks = {
+            "steering": kernel.forward,
+            "steering-endpoints": kernel.avoid,
+            "steering-flows": kernel.deleting.run,
+            "steering-probes": self.steering.probes.run,
+        }
+        # Steering works only beside kube-proxy. Node health polls that anyway, unless it is turned off.
+        health_polls_proxy = health.follow_proxy(kernel.proxy_polled)
+        if not health_polls_proxy:
             self._tasks["kube-proxy-check"] = kernel.poll_proxy
 
     def tasks(self) -> Tasks:

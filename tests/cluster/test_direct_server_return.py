@@ -172,7 +172,7 @@ def test_a_rollout_of_the_pods_fails_no_new_connection_and_breaks_only_those_of_
 
 @long
 @recommended
-def test_ipv6_affinity_a_shared_ip_and_source_ranges_work_as_without_it_and_an_idle_speaker_commits_nothing(
+def test_ipv6_affinity_shared_ip_and_source_ranges(
     cluster: Cluster,
 ) -> None:
     add_ipv6_pool(cluster)

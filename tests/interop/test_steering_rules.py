@@ -438,7 +438,7 @@ async def test_rules_are_loaded_and_removed_beside_the_sets_of_a_later_nft(net: 
 @pytest.mark.offered("Debian on amd64")
 @pytest.mark.parametrize("writer", ["bookworm", "trixie"])
 @pytest.mark.installs
-async def test_old_and_new_nft_read_what_the_other_wrote(net: Network, writer: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_tables_are_compatible_between_nft_versions(net: Network, writer: str, monkeypatch: pytest.MonkeyPatch) -> None:
     programs = {suite: debian_releases.nft(suite) for suite in ("bullseye", "bookworm", "trixie")}
     monkeypatch.setitem(ENVIRONMENT, "PATH", f"{programs[writer].parent}:{ENVIRONMENT['PATH']}")
     await fill_both_tables(net)

@@ -148,7 +148,7 @@ def test_no_sequence_of_planned_moves_breaks_a_connection(seed, shared, monkeypa
     run(scenario)
 
 
-def test_a_speaker_whose_updates_keep_failing_keeps_its_rules_says_so_and_recovers(monkeypatch):
+def test_failed_rule_updates_keep_the_old_rules_until_a_retry_succeeds(monkeypatch):
     async def scenario():
         async with a_site(0, monkeypatch) as (site, clients, host):
             site.exclude(host)
