@@ -69,7 +69,7 @@ def pytest_collectstart(collector: pytest.Collector) -> None:
 
 def pytest_collection_finish(session: pytest.Session) -> None:
     """Make the downloads that `make` has not made already."""
-    if session.config.option.collectonly:
+    if session.config.option.collectonly or not session.items:
         return
     from tests import downloads  # noqa: PLC0415 - It imports our code, and plugins are loaded before coverage starts.
 
