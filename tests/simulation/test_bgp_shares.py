@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from metallb_kernel.netlink.routing import ReturnRoute
 from speaker.steering.forwarding.forward_rules import IDLE_S
 from speaker.steering.probe.frames import Kind
 from tests.marks import LONG, long
@@ -168,5 +169,17 @@ def test_node_behind_a_source_filter_neither_forwards_nor_holds_a_share(monkeypa
             (shares,) = site.hosts["n1"].speaker.layer2.direct_return.shares.values()
             assert set(shares.weights) == {"n1", "n3"}
             assert site.gets_traffic(site.hosts["n2"])
+
+    run(scenario)
+
+
+def test_connections_of_a_node_that_lost_the_router_are_reset(monkeypatch):
+    async def scenario():
+        async with a_site(0, monkeypatch) as (site, clients, host):
+            served = sum(server is host for server in clients.open.values())
+            site.routes[host.name] = ReturnRoute.MISSING
+            await asyncio.sleep(6)
+            assert served
+            assert [node for _, _, node in clients.reset] == [host.name] * served
 
     run(scenario)

@@ -27,6 +27,7 @@ from speaker.steering.bgp import segment
 NO_PROBE_PASSED: Final = (
     "no probe has shown that the network passes forwarded frames to another node of the segment; see lbctl doctor"
 )
+_LACKS_SHARERS: Final = "it does not serve all Services on the IP"
 _ELSEWHERE: Final = "it is on another segment"
 """This reason is not reported, because the node may well hold a share there."""
 
@@ -85,6 +86,8 @@ def obstacle(address: IPAddress, inputs: Inputs) -> str:
 def shares(address: IPAddress, inputs: Inputs) -> Shares:
     """Return the shares of an IP that has no obstacle()."""
     weights = _weights(inputs)
+    if not any(service.ready for service in inputs.services):
+        weights = {}
     holders, left_out = _choose_holders(sorted(weights), address, inputs)
     held = {node: weights[node] for node in holders}
     if not held:  # Each node then keeps the new connections that the router sends it.
@@ -139,6 +142,7 @@ def _choose_holders(nodes: list[NodeName], address: IPAddress, inputs: Inputs) -
     health = inputs.cluster.health
     services = inputs.services
     local_services = [service for service in services if service.policy is TrafficPolicy.LOCAL]
+    without_sharers = {node for service in services for node in service.nodes_without_sharers}
 
     def evidence(node: NodeName) -> Evidence:
         return health[node].evidence or Evidence()
@@ -155,10 +159,11 @@ def _choose_holders(nodes: list[NodeName], address: IPAddress, inputs: Inputs) -
     candidates = _Candidates(nodes)
     candidates.require(lambda node: node in health, "its speaker is down, or not in the memberlist cluster")
     candidates.require(lambda node: _is_on_segment(node, address, inputs), _ELSEWHERE)
+    candidates.require(lambda node: node not in without_sharers, _LACKS_SHARERS)
     candidates.require(lambda node: unadvertised(node) < len(services), "it is excluded or not selected")
     candidates.prefer(lambda node: not _reaches_router(node, inputs), "it has no BGP session with the router")
     candidates.prefer(lambda node: health[node].penalty(address), "it is unhealthy")
-    candidates.prefer(unadvertised, "it does not serve all Services on the IP")
+    candidates.prefer(unadvertised, _LACKS_SHARERS)
     candidates.prefer(terminating, "its endpoints are terminating")
     candidates.prefer(incomplete, "its endpoints do not serve all ports")
 

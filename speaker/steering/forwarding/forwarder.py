@@ -278,22 +278,40 @@ class Forwarder:
             if fault:
                 self._orphaned.add(address)
         drain.overdue = bool(fault) and now >= drain.fault_at + GRACE_S
-        if fault and now >= drain.fault_at + self._grace_s(address):
+        if fault and now >= drain.fault_at + self._grace_s(node, address, fault):
             return False
         # BGP does not depend on memberlist, so its connections should outlast a closed port.
         unheard_max_s = SHARED_IDLE_S if self.placement.is_routed(address) else IDLE_S
         return now < drain.heard_at + unheard_max_s
 
-    def _grace_s(self, address: IPAddress) -> float:
+    def _grace_s(self, node: NodeName, address: IPAddress, fault: str) -> float:
         shares = self.placement.shares.get(address)
-        return ROUTER_GRACE_S if shares is not None and shares.router_waits else GRACE_S
+        may_be_paused = fault == "lost" and not self._has_stopped(node)
+        if may_be_paused and shares is not None and shares.router_waits:
+            return ROUTER_GRACE_S
+        return GRACE_S
 
     def _fault(self, node: NodeName, address: IPAddress) -> str:
         """Return why a node cannot serve its connections to an IP; empty if it may."""
         if node not in self._hosts.members and node not in self._hosts.answering:
             return "lost"
+        if self._has_lost_router(node, address):
+            return "broken"
         faults = self._world.cluster.health.get(node, NodeHealth()).faults_for(address)
         return "broken" if any(fault.check in _BLOCKING and not fault.recovering for fault in faults) else ""
+
+    def _has_lost_router(self, node: NodeName, address: IPAddress) -> bool:
+        """Such a node cannot reply. A BGP session that is down does not show that alone, nor does a missing gateway."""
+        health = self._world.cluster.health.get(node)
+        if health is None or health.evidence is None or not self.placement.is_routed(address):
+            return False
+        if health.bgp or health.bgp_restarting:
+            return False
+        return self._has_gateway(self._me, address) and not self._has_gateway(node, address)
+
+    def _has_gateway(self, node: NodeName, address: IPAddress) -> bool:
+        evidence = self._world.cluster.health.get(node, NodeHealth()).evidence
+        return evidence is not None and address.version not in evidence.unrouted
 
     def _ask(self, about: Mapping[NodeName, Collection[IPAddress]], now: float) -> None:
         for node in () if self._hosts.alone else about.keys() & self._hosts.members:
