@@ -83,7 +83,7 @@ class SteeringMetrics:
         )
         self.shares = Gauge(
             "metallb_speaker_direct_server_return_share_ratio",
-            "Share of an IP's new connections that a node serves. Exported by the announcing node.",
+            "Share of an IP's new connections that a node serves. Exported by the announcing node, or with BGP by one node per segment.",
             ["service", "ip", "serving_node"],
             registry=registry,
         )
