@@ -36,7 +36,7 @@ _READY: Final = ("Ready", "True")
 class Outcome(msgspec.Struct):
     """The Pods that one attempt marked, those it left alone with the reason, and the requests that failed.
 
-    `deferred` says that Pods behind UDP ports are left for a later attempt.
+    `deferred` says that some Pods are left for a later attempt, because the node may only be paused.
     """
 
     marked: list[str] = []
@@ -99,7 +99,8 @@ class Marker:
         if candidate.objection:
             self._outcome.skipped[key] = candidate.objection
             return
-        if candidate.udp and self._mark.may_be_paused:
+        mark_breaks_flows = candidate.udp or candidate.routed
+        if mark_breaks_flows and self._mark.may_be_paused:
             self._outcome.deferred = True
             return
         async with self._requests(f"Pod {key}", count=2):

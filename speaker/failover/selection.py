@@ -17,7 +17,7 @@ from config.model import NodeName, ServiceKey
 from config.rules import OWN_PREFIX
 from config.text import sanitize
 from kube.objects import Endpoint, EndpointSlice, ObjectKey, Pod, Service
-from speaker.bgp.advertising.eligibility import replacements
+from speaker.bgp.advertising.eligibility import listed_peers, replacements
 from speaker.decide import election, sharing
 from speaker.decide.failover_scope import Scope
 from speaker.decide.health import Penalty
@@ -41,6 +41,8 @@ class Candidate(msgspec.Struct, frozen=True):
     objection: str
     udp: bool = False
     """Whether it may have UDP flows that should survive a pause."""
+    routed: bool = False
+    """Whether a mark would make its node withdraw a BGP route that survives a pause."""
 
 
 class Selection:
@@ -85,8 +87,18 @@ class Selection:
                 objections = (self._objection(service, surviving) for service in selecting)
                 opted_in = any(_setting(service) == "true" for service in in_scope)
                 udp = any(map(_has_udp_flows, selecting))
-                found.append(Candidate(*identity, frozenset(keys), opted_in, next(filter(None, objections), ""), udp))
+                routed = any(map(self._has_lasting_route, selecting))
+                objection = next(filter(None, objections), "")
+                found.append(Candidate(*identity, frozenset(keys), opted_in, objection, udp, routed))
         return found
+
+    def _has_lasting_route(self, view: Service) -> bool:
+        """A router without BFD waits for a paused node. A withdrawal would make it rehash, which breaks connections."""
+        service = self._world.services.get(ServiceKey(view.key))
+        if service is None or service.policy is not TrafficPolicy.LOCAL:
+            return False
+        peers = listed_peers(service, self._world.cluster, self._node)
+        return any(not peer.bfd_profile for peer in peers)
 
     def _in_scope(self, service: Service | None, scope: Scope) -> bool:
         """Under internalTrafficPolicy Local no other endpoint can take a Pod's clients, so such a Service gains nothing."""

@@ -177,3 +177,19 @@ def test_a_pod_stays_ready_if_no_live_node_serves_its_sharers(config: Config, ma
 def test_dns_pods_do_not_wait_for_a_pause_to_end(ports: list[int], *, waits: bool) -> None:
     (found,) = candidates(service("a", ports=[{"protocol": "UDP", "port": port} for port in ports]))
     assert found.udp == waits
+
+
+@pytest.mark.parametrize(
+    ("config", "policy", "waits"),
+    [
+        (bgp("n1", "n2"), "Local", True),
+        (bgp("n1", "n2"), "Cluster", False),
+        (replace(bgp(), peers=(router("uplink", 2, bfd_profile="quick"),)), "Local", False),
+        (layer2("n1", "n2"), "Local", False),
+    ],
+)
+def test_pod_behind_a_local_bgp_route_waits_out_a_pause(config, policy, waits):
+    announced = replace(a_service(policy=TrafficPolicy(policy), ready_on="n1 n2"), key="shop/a")
+    world = a_world("n1 n2 n3", announced, members="n2 n3", config=config)
+    (candidate,) = candidates(service("a"), world=world)
+    assert candidate.routed == waits
