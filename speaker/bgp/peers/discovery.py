@@ -39,13 +39,13 @@ class Send(msgspec.Struct, frozen=True):
 
 
 class _Link(msgspec.Struct):
-    """One interface. `candidate` is a new router, which replaces the known one at `decide_at` unless that responds."""
+    """One interface. `candidate` is a new router, which replaces the known one at `replace_at` unless that responds."""
 
     own: IPv6Address
     send_at: float
     router: IPv6Address | None = None
     candidate: IPv6Address | None = None
-    decide_at: float = 0.0
+    replace_at: float = 0.0
 
 
 class Discovery:
@@ -67,10 +67,11 @@ class Discovery:
         for name, address in own.items():
             link = self._links.get(name)
             if link is None:
-                link = self._links[name] = _Link(address, now)
+                self._links[name] = _Link(own=address, send_at=now)
                 effects.append(Send(name, ALL_ROUTERS, SOLICITATION))
             elif link.own != address:
-                link.own, link.send_at = address, now
+                link.own = address
+                link.send_at = now
         return [*effects, *self.tick(now)]
 
     def handle(self, name: InterfaceName, source: IPv6Address, hop_limit: int, message: bytes, now: float) -> list[Send]:
@@ -84,7 +85,9 @@ class Discovery:
         if source == link.router:
             link.candidate = None
         elif link.candidate is None:
-            link.candidate, link.decide_at = source, now + RESPONSE_TIMEOUT_S
+            # A second router: ask whether the known one is still there.
+            link.candidate = source
+            link.replace_at = now + RESPONSE_TIMEOUT_S
             return [Send(name, ALL_ROUTERS, SOLICITATION)]
         return []
 
@@ -92,8 +95,9 @@ class Discovery:
         """Send the advertisements that are due, and replace routers that did not respond."""
         effects: list[Send] = []
         for name, link in self._links.items():
-            if link.candidate is not None and link.decide_at <= now:
-                link.router, link.candidate = link.candidate, None
+            if link.candidate is not None and link.replace_at <= now:
+                link.router = link.candidate
+                link.candidate = None
                 link.send_at = now
             if link.send_at <= now:
                 effects.append(self._advertise(name, link, now))
@@ -101,8 +105,12 @@ class Discovery:
 
     def wake_at(self) -> float | None:
         """When tick() must be called next; None without interfaces."""
-        times = [link.send_at for link in self._links.values()]
-        return min([*times, *(link.decide_at for link in self._links.values() if link.candidate is not None)], default=None)
+        deadlines = []
+        for link in self._links.values():
+            deadlines.append(link.send_at)
+            if link.candidate is not None:
+                deadlines.append(link.replace_at)
+        return min(deadlines, default=None)
 
     @staticmethod
     def _advertise(name: InterfaceName, link: _Link, now: float) -> Send:
@@ -111,13 +119,22 @@ class Discovery:
 
 
 def _is_advertisement(source: IPv6Address, hop_limit: int, message: bytes) -> bool:
-    if hop_limit != HOP_LIMIT or not source.is_link_local or len(message) < len(ADVERTISEMENT):
+    from_this_link = hop_limit == HOP_LIMIT and source.is_link_local
+    header_length = len(ADVERTISEMENT)
+    if not from_this_link or len(message) < header_length:
         return False
-    if message[:2] != ADVERTISEMENT[:2]:
+    icmp_type, icmp_code = message[:2]
+    if icmp_type != ADVERTISEMENT_TYPE or icmp_code != 0:
         return False
-    at = len(ADVERTISEMENT)
-    while at < len(message):
-        if at + 1 >= len(message) or not message[at + 1]:
+    return _are_valid_options(message[header_length:])
+
+
+def _are_valid_options(options: bytes) -> bool:
+    """Each option starts with its type and its nonzero length, in units of 8 bytes."""
+    offset = 0
+    while offset + 1 < len(options):
+        length = 8 * options[offset + 1]
+        if length == 0:
             return False
-        at += 8 * message[at + 1]
-    return at == len(message)
+        offset += length
+    return offset == len(options)

@@ -14,7 +14,7 @@ from config.model import InterfaceAddress, InterfaceName, IPAddress, NodeName
 from kube import objects
 from kube.objects import ObjectKey
 from kube.store import Store
-from speaker.bgp.peers.neighbors import NodeFacts
+from speaker.bgp.peers.model import NodeFacts
 from speaker.processes.capabilities import unprivileged_bind_to_device
 
 
@@ -64,20 +64,34 @@ def collect(
     vrfs: Mapping[InterfaceName, InterfaceName] = MappingProxyType({}),
 ) -> NodeFacts:
     """Return the facts of this node; the caller adds those learned from routers."""
-    view = nodes.get(ObjectKey(me))
-    internal = [one.address for one in (view.status.addresses or ()) if one.type == "InternalIP"] if view is not None else []
-    found: list[IPAddress] = []
-    for text in internal:
-        with contextlib.suppress(ValueError):
-            found.append(ip_address(text))
+    node = nodes.get(ObjectKey(me))
+    labels = None if node is None else node.metadata.labels
     return NodeFacts(
         node=me,
         namespace=namespace,
-        labels=MappingProxyType({} if view is None else view.metadata.labels or {}),
+        labels=MappingProxyType(labels or {}),
         links=links,
         deprecated=deprecated,
         vrfs=vrfs,
-        node_addresses=tuple(found),
-        secrets={one.key.rpartition("/")[2]: one.password for one in secrets.snapshot().values() if one.password is not None},
+        node_addresses=() if node is None else _internal_ips(node),
+        secrets=_passwords(secrets),
         binds=unprivileged_bind_to_device(),
     )
+
+
+def _internal_ips(node: objects.Node) -> tuple[IPAddress, ...]:
+    ips = []
+    for entry in node.status.addresses or ():
+        if entry.type == "InternalIP":
+            with contextlib.suppress(ValueError):
+                ips.append(ip_address(entry.address))
+    return tuple(ips)
+
+
+def _passwords(secrets: Store[SecretView]) -> dict[str, bytes]:
+    passwords = {}
+    for secret in secrets.snapshot().values():
+        if secret.password is not None:
+            _namespace, _, name = secret.key.rpartition("/")
+            passwords[name] = secret.password
+    return passwords

@@ -13,11 +13,11 @@ from typing import Any, Final
 
 from config.model import InterfaceName, PeerName
 from config.peer_limits import PASSWORD_BYTES_MAX
-from speaker.bgp.peers.neighbors import NodeFacts
+from speaker.bgp.peers.model import NodeFacts
 
 USABLE: Final = b"usable"
 UNUSABLE: Final = b"\xff"
-"""Placeholders for the passwords, which /status omits."""
+"""Placeholders for the passwords, which /status omits. The second is not valid UTF-8, so it is rejected."""
 
 
 def write(facts: NodeFacts) -> Mapping[str, Any]:
@@ -37,10 +37,10 @@ def read(data: Mapping[str, Any], facts: NodeFacts) -> NodeFacts:
     """Return `facts`, taken from the Node object, completed with the output of write()."""
     return replace(
         facts,
-        links={InterfaceName(name): tuple(map(ip_interface, some)) for name, some in data["links"].items()},
+        links={InterfaceName(name): tuple(map(ip_interface, addresses)) for name, addresses in data["links"].items()},
         deprecated=frozenset(map(ip_interface, data.get("deprecated", ()))),
         vrfs=data.get("vrfs", {}),
-        secrets={name: USABLE if usable else UNUSABLE for name, usable in data["secrets"].items()},
+        secrets={name: _placeholder(usable=usable) for name, usable in data["secrets"].items()},
         routers={InterfaceName(name): IPv6Address(address) for name, address in data["routers"].items()},
         asns={PeerName(name): int(number) for name, number in data["asns"].items()},
         binds=bool(data["binds"]),
@@ -48,4 +48,12 @@ def read(data: Mapping[str, Any], facts: NodeFacts) -> NodeFacts:
 
 
 def _is_usable(password: bytes) -> bool:
-    return len(password) <= PASSWORD_BYTES_MAX and password.decode(errors="ignore").encode() == password
+    try:
+        password.decode()
+    except UnicodeDecodeError:
+        return False
+    return len(password) <= PASSWORD_BYTES_MAX
+
+
+def _placeholder(*, usable: bool) -> bytes:
+    return USABLE if usable else UNUSABLE

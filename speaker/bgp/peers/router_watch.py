@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+import struct
 import sys
 from collections.abc import Callable, Mapping
 from ipaddress import IPv6Address
@@ -44,7 +45,7 @@ class RouterWatch:
         self._discovery = Discovery()
         self._wanted: Mapping[InterfaceName, IPv6Address] = {}
         self._sockets: dict[InterfaceName, _Socket] = {}
-        self._failed: dict[InterfaceName, str] = {}
+        self._errors: dict[InterfaceName, str] = {}
         self._wake = asyncio.Event()
 
     @property
@@ -66,61 +67,67 @@ class RouterWatch:
                 self._wake.clear()
                 self._sync_sockets()
                 before = self.routers
-                present = {name: one.address for name, one in self._sockets.items()}
+                present = {name: entry.address for name, entry in self._sockets.items()}
                 self._apply_effects(self._discovery.want(present, loop.time()))
                 self._report_changes(before)
                 wake_at = self._discovery.wake_at()
-                if self._failed:
-                    wake_at = min(loop.time() + RETRY_S, wake_at or float("inf"))
+                if self._errors:
+                    retry_at = loop.time() + RETRY_S
+                    wake_at = retry_at if wake_at is None else min(wake_at, retry_at)
                 await wait_until(self._wake, wake_at)
         finally:
             for name in list(self._sockets):
                 self._close(name)
 
     def _sync_sockets(self) -> None:
-        for name, one in list(self._sockets.items()):
-            if self._wanted.get(name) != one.address or _index(name) != one.index:
+        for name, entry in list(self._sockets.items()):
+            still_wanted = self._wanted.get(name) == entry.address
+            interface_replaced = _interface_index(name) != entry.index
+            if interface_replaced or not still_wanted:
                 self._close(name)
-        self._failed = {name: why for name, why in self._failed.items() if name in self._wanted}
+        self._errors = {name: error for name, error in self._errors.items() if name in self._wanted}
         for name, address in self._wanted.items():
-            if name in self._sockets:
-                continue
-            try:
-                index = socket.if_nametoindex(name)
-                opened = _open_socket(name, address, index)
-            except OSError as error:
-                if self._failed.get(name) != str(error):
-                    self._log.warning("router_discovery_failed", interface=name, error=str(error))
-                self._failed[name] = str(error)
-                continue
-            self._failed.pop(name, None)
-            self._sockets[name] = _Socket(address, index, opened)
-            asyncio.get_running_loop().add_reader(opened, self._read, name, opened)
+            if name not in self._sockets:
+                self._open(name, address)
+
+    def _open(self, name: InterfaceName, address: IPv6Address) -> None:
+        """Start listening on an interface. A repeated error is logged only once."""
+        try:
+            index = socket.if_nametoindex(name)
+            sock = _open_socket(name, address, index)
+        except OSError as error:
+            if self._errors.get(name) != str(error):
+                self._log.warning("router_discovery_failed", interface=name, error=str(error))
+            self._errors[name] = str(error)
+            return
+        self._errors.pop(name, None)
+        self._sockets[name] = _Socket(address, index, sock)
+        asyncio.get_running_loop().add_reader(sock, self._read, name, sock)
 
     def _close(self, name: InterfaceName) -> None:
         closed = self._sockets.pop(name).socket
         asyncio.get_running_loop().remove_reader(closed)
         closed.close()
 
-    def _read(self, name: InterfaceName, from_: socket.socket) -> None:
-        before, now = self.routers, asyncio.get_running_loop().time()
+    def _read(self, name: InterfaceName, sock: socket.socket) -> None:
+        before = self.routers
+        now = asyncio.get_running_loop().time()
         for _ in range(MESSAGES_PER_WAKE):
             try:
-                message, extra, _, sender = from_.recvmsg(_MAX_MESSAGE, socket.CMSG_SPACE(4))
+                message, ancillary, _, sender = sock.recvmsg(_MAX_MESSAGE, socket.CMSG_SPACE(4))
             except OSError:  # No more messages, or the interface is down for the moment.
                 break
-            hop_limit = next(
-                (int.from_bytes(data, sys.byteorder) for _, kind, data in extra if kind == socket.IPV6_HOPLIMIT), 0
-            )
-            source = IPv6Address(sender[0].partition("%")[0])
-            self._apply_effects(self._discovery.handle(name, source, hop_limit, message, now))
+            source, _, _zone = sender[0].partition("%")
+            effects = self._discovery.handle(name, IPv6Address(source), _hop_limit(ancillary), message, now)
+            self._apply_effects(effects)
         self._report_changes(before)
-        self._wake.set()  # The next deadline may have moved forward.
+        self._wake.set()  # The next deadline may be earlier now.
 
     def _apply_effects(self, effects: list[Send]) -> None:
-        for one in effects:
+        for send in effects:
+            sock = self._sockets[send.interface].socket
             with contextlib.suppress(OSError):  # The interface is down; try again next time.
-                self._sockets[one.interface].socket.sendto(one.message, (str(one.destination), 0))
+                sock.sendto(send.message, (str(send.destination), 0))
 
     def _report_changes(self, before: Mapping[InterfaceName, IPv6Address]) -> None:
         for name, router in self.routers.items():
@@ -130,7 +137,7 @@ class RouterWatch:
             self._dirty()
 
 
-def _index(name: InterfaceName) -> int:
+def _interface_index(name: InterfaceName) -> int:
     """Return the index of an interface, which changes when it is recreated; 0 if it does not exist."""
     try:
         return socket.if_nametoindex(name)
@@ -138,20 +145,33 @@ def _index(name: InterfaceName) -> int:
         return 0
 
 
+def _hop_limit(ancillary: list[tuple[int, int, bytes]]) -> int:
+    for _level, kind, data in ancillary:
+        if kind == socket.IPV6_HOPLIMIT:
+            return int.from_bytes(data, sys.byteorder)
+    return 0
+
+
+def _advertisement_filter() -> bytes:
+    """Return an ICMPv6 filter that passes only Router Advertisements (RFC 3542 section 3.2)."""
+    blocked_types = [0xFFFFFFFF] * 8  # One bit for each of the 256 types.
+    word, bit = divmod(ADVERTISEMENT_TYPE, 32)
+    blocked_types[word] &= ~(1 << bit)
+    return struct.pack("=8I", *blocked_types)
+
+
 def _open_socket(name: InterfaceName, address: IPv6Address, index: int) -> socket.socket:
     """Return a socket for the router advertisements of one link."""
     opened = socket.socket(socket.AF_INET6, socket.SOCK_RAW | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC, socket.IPPROTO_ICMPV6)
     try:
-        blocked = bytearray(b"\xff" * 32)  # One bit per type, in host byte order (RFC 3542 section 3.2).
-        word = ADVERTISEMENT_TYPE // 32 * 4
-        blocked[word : word + 4] = (0xFFFFFFFF ^ 1 << ADVERTISEMENT_TYPE % 32).to_bytes(4, sys.byteorder)
-        opened.setsockopt(socket.IPPROTO_ICMPV6, _ICMP6_FILTER, bytes(blocked))
+        opened.setsockopt(socket.IPPROTO_ICMPV6, _ICMP6_FILTER, _advertisement_filter())
         opened.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, name.encode() + b"\0")
         opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVHOPLIMIT, 1)
         opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, HOP_LIMIT)
         opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 0)
         opened.bind((str(address), 0, 0, index))
-        with contextlib.suppress(BlockingIOError):  # Until now, the socket has also received the messages of other links.
+        # Discard what arrived before the socket was bound: it may come from other links.
+        with contextlib.suppress(BlockingIOError):
             for _ in range(MESSAGES_PER_WAKE):
                 opened.recv(1)
     except OSError:
