@@ -34,7 +34,7 @@ from speaker.bfd.packet import Diagnostic, State
 
 SHUTDOWN_TIMEOUT_S: Final = 1.0
 _PRIORITY: Final = -10
-_MS: Final = 1000.0
+_MS_PER_S: Final = 1000.0
 
 
 def main() -> int:
@@ -46,11 +46,7 @@ def main() -> int:
 
 
 async def _run() -> int:
-    def report(effect: Report | Forget) -> None:
-        name = PathName.of(effect.path)
-        _emit(SessionEnded(name) if isinstance(effect, Forget) else _changed(name, effect))
-
-    engine = Engine(report, lambda path, problem: _emit(Fault(PathName.of(path), problem)))
+    engine = Engine(_emit_report, _emit_fault)
     try:
         engine.start()
     except OSError as fault:
@@ -60,7 +56,7 @@ async def _run() -> int:
         return 1
     try:
         _emit(Ready(os.getpid()))
-        async for line in await _lines():
+        async for line in await _stdin_reader():
             _handle_command(engine, line)
         await engine.shutdown(SHUTDOWN_TIMEOUT_S)
     finally:
@@ -71,7 +67,8 @@ async def _run() -> int:
 def _handle_command(engine: Engine, line: bytes) -> None:
     try:
         command = messages.decode_command(line)
-        wanted = [session.config for session in command.sessions] if isinstance(command, Sessions) else []
+        specs = command.sessions if isinstance(command, Sessions) else ()
+        wanted = [spec.config for spec in specs]  # This validates the addresses.
     except (msgspec.DecodeError, ValueError) as error:
         sys.stderr.write(f"bfd: invalid command: {error}\n")
         return
@@ -79,12 +76,12 @@ def _handle_command(engine: Engine, line: bytes) -> None:
         case Sessions():
             engine.apply(wanted)
         case StatusRequest():
-            engine.sync_vrfs()
+            engine.sync_vrfs()  # The speaker asks every second, so this needs no timer of its own.
             engine.catch_up()
             _emit(_status(engine))
 
 
-async def _lines() -> asyncio.StreamReader:
+async def _stdin_reader() -> asyncio.StreamReader:
     reader = asyncio.StreamReader(limit=16 * 1024 * 1024)
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
     return reader
@@ -94,6 +91,18 @@ def _emit(notification: Notification) -> None:
     with contextlib.suppress(BrokenPipeError):  # The speaker has exited; stdin will reach EOF too.
         sys.stdout.buffer.write(messages.encode(notification) + b"\n")
         sys.stdout.buffer.flush()
+
+
+def _emit_report(effect: Report | Forget) -> None:
+    name = PathName.of(effect.path)
+    if isinstance(effect, Forget):
+        _emit(SessionEnded(name))
+    else:
+        _emit(_changed(name, effect))
+
+
+def _emit_fault(path: Path, problem: str) -> None:
+    _emit(Fault(PathName.of(path), problem))
 
 
 def _changed(name: PathName, report: Report) -> StateChanged:
@@ -128,7 +137,8 @@ def _status(engine: Engine) -> Status:
 
 
 def _session_status(engine: Engine, path: Path) -> SessionStatus:
-    session, stats = engine.hub.sessions[path], engine.hub.stats[path]
+    session = engine.hub.sessions[path]
+    stats = engine.hub.stats[path]
     return SessionStatus(
         path=PathName.of(path),
         discriminators=(session.discriminator, session.peer_discriminator),
@@ -136,14 +146,14 @@ def _session_status(engine: Engine, path: Path) -> SessionStatus:
         diagnostic=_diagnostic_name(session.diagnostic),
         peer_state=_state_name(session.peer_state),
         peer_diagnostic=_diagnostic_name(session.peer_diagnostic),
-        transmit_interval_ms=session.transmit_interval_us / _MS,
-        detection_time_ms=session.detection_time_us / _MS,
+        transmit_interval_ms=session.transmit_interval_us / messages.US_PER_MS,
+        detection_time_ms=session.detection_time_us / messages.US_PER_MS,
         peer_demands=session.peer_demands,
         packets_in=stats.packets_in,
         packets_out=stats.packets_out,
         ups=stats.ups,
         downs=stats.downs,
-        longest_gap_ms=round(stats.longest_gap_s * _MS, 1),
+        longest_gap_ms=round(stats.longest_gap_s * _MS_PER_S, 1),
         fault=engine.faults.get(path, ""),
     )
 

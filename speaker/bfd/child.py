@@ -47,7 +47,8 @@ class BfdProcess:
         self._on_notification = on_notification
         self._spawner = spawner
         self._wanted: tuple[SessionSpec, ...] = ()
-        self._up: dict[PathName, tuple[int, int]] = {}  # Session → discriminators.
+        self._resumable: dict[PathName, tuple[int, int]] = {}
+        """The discriminators of the sessions that are up, for the next process."""
         self._needed = asyncio.Event()
         self._responded = asyncio.Event()
         self._writer: asyncio.StreamWriter | None = None
@@ -76,7 +77,7 @@ class BfdProcess:
         """Send AdminDown to all peers and stop the process."""
         self._leaving = True
         if self._writer is not None:
-            self._writer.close()
+            self._writer.close()  # The process shuts down at the end of its input.
             await wait_until(self._exited, asyncio.get_running_loop().time() + SHUTDOWN_TIMEOUT_S)
 
     def _on_lost(self, reason: str, delay_s: float, is_new: bool) -> None:  # noqa: FBT001 - as restart_with_backoff() calls it
@@ -90,11 +91,12 @@ class BfdProcess:
         """Start the process and serve it until it is lost; returns only after leave()."""
         with contextlib.ExitStack() as opened:
             async with self._spawner.child() as child:
-                (theirs_in, writes), (reads, theirs_out) = os.pipe(), os.pipe()
-                child.start(b"bfd", theirs_in, theirs_out)
-                os.close(theirs_in)
-                os.close(theirs_out)
-                reader, writer = await streams(reads, writes, _LINE_MAX, opened)
+                child_stdin, write_fd = os.pipe()
+                read_fd, child_stdout = os.pipe()
+                child.start(b"bfd", child_stdin, child_stdout)
+                os.close(child_stdin)
+                os.close(child_stdout)
+                reader, writer = await streams(read_fd, write_fd, _LINE_MAX, opened)
                 self._exited.clear()
                 self._responded.clear()
                 try:
@@ -106,7 +108,8 @@ class BfdProcess:
                     if not self._leaving:
                         raise
                 finally:
-                    self._writer, self.pid = None, None
+                    self._writer = None
+                    self.pid = None
                     self._exited.set()
 
     async def _read(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -116,18 +119,21 @@ class BfdProcess:
             except msgspec.DecodeError as error:
                 raise LostError(f"invalid output: {error}") from None
             if isinstance(notification, Ready):
-                self._writer, self.pid = writer, notification.pid
-                self._send(Sessions(tuple(self._resumed(one) for one in self._wanted)))
+                self._writer = writer
+                self.pid = notification.pid
+                sessions = tuple(self._resumed(session) for session in self._wanted)
+                self._send(Sessions(sessions))
                 self._responded.set()
             elif isinstance(notification, Status):
-                self._up = {one.path: one.discriminators for one in notification.sessions if one.state == "up"}
+                up = [session for session in notification.sessions if session.state == "up"]
+                self._resumable = {session.path: session.discriminators for session in up}
                 self._responded.set()
             elif isinstance(notification, StateChanged) and notification.state != "up":
-                self._up.pop(notification.path, None)
+                self._resumable.pop(notification.path, None)
             self._on_notification(notification)
 
     def _resumed(self, session: SessionSpec) -> SessionSpec:
-        return msgspec.structs.replace(session, resumed=self._up.get(session.name))
+        return msgspec.structs.replace(session, resumed=self._resumable.get(session.name))
 
     async def _poll(self) -> None:
         """Wait until the process is ready, then check that it keeps answering."""
@@ -140,7 +146,7 @@ class BfdProcess:
 
     async def _await_response(self, timeout_s: float) -> None:
         if not await responds(self._responded, timeout_s):
-            self._up.clear()  # The routers have timed out by now.
+            self._resumable.clear()  # The routers have timed out by now.
             raise LostError(f"no response within {timeout_s:g} s")
 
     def _send(self, command: Command) -> None:

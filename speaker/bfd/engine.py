@@ -1,7 +1,8 @@
-"""Runs the BFD hub on UDP sockets and the event loop's clock.
+"""Runs the BFD sessions of hub.py on UDP sockets and the event loop's clock.
 
-The hub's deadlines and urgent packets (kernel_filter.py) wake the engine. It then reads all queued packets, runs the timers and
-sends the hub's packets.
+Each listener has two sockets (kernel_filter.py). Packets that only say "still up" queue in the
+routine socket, and wake nobody. All others reach the urgent socket. An urgent packet or a timer
+calls catch_up(), which reads both sockets, runs the hub's timers and sends its packets.
 """
 
 from __future__ import annotations
@@ -15,10 +16,22 @@ import socket
 import time
 from collections.abc import Callable, Iterable
 from ipaddress import ip_address
+from itertools import chain
 
 from metallb_kernel.netlink.tcp import source_towards
 from metallb_kernel.timer import Timer, wait_until
-from speaker.bfd.hub import MULTIHOP_PORT, SINGLE_HOP_PORT, Forget, Hub, HubEffect, Path, Report, SessionConfig, Transmit
+from speaker.bfd.hub import (
+    MULTIHOP_PORT,
+    SINGLE_HOP_PORT,
+    Datagram,
+    Forget,
+    Hub,
+    HubEffect,
+    Path,
+    Report,
+    SessionConfig,
+    Transmit,
+)
 from speaker.bfd.kernel_filter import ArrivalClock
 from speaker.bfd.packet import State
 from speaker.bfd.sockets import Listener, dial, vrf_of
@@ -34,16 +47,16 @@ class Engine:
         self.hub = Hub(random.random, lambda: secrets.randbits(32))
         self._on_report = on_report
         self._on_fault = on_fault
-        self._by_vrf: dict[int, list[Listener]] = {}
+        self._listeners_by_vrf: dict[int, list[Listener]] = {}
         """The listeners, by the interface index of their VRF."""
         self._poller = select.poll()
         self._arrivals = ArrivalClock(self._now(), time.time())
-        self._up: list[int] = []
+        self._filtered_discriminators: list[int] = []
         self._senders: dict[Path, socket.socket] = {}
         self.faults: dict[Path, str] = {}
         self._timer = Timer(self.catch_up)
-        self._idle = asyncio.Event()
-        self._idle.set()
+        self._no_sessions = asyncio.Event()
+        self._no_sessions.set()
 
     def start(self) -> None:
         """Listen on both ports in both families. OSError when a port is taken."""
@@ -58,22 +71,24 @@ class Engine:
                 continue
             try:
                 index = socket.if_nametoindex(vrf)
-                if index not in self._by_vrf:
+                if index not in self._listeners_by_vrf:
                     self._listen(index, vrf)
                 needed.add(index)
             except OSError as error:
-                self._fault(path, error)
-        for index in self._by_vrf.keys() - needed:
+                self._record_fault(path, error)
+        for index in self._listeners_by_vrf.keys() - needed:
             self._stop_listening(index)
+        uses_vrfs = needed != {_DEFAULT_VRF}
         for listener in self._listeners:
-            listener.resolve_vrfs = len(needed) > 1
+            listener.resolve_vrfs = uses_vrfs
 
     @property
     def _listeners(self) -> list[Listener]:
-        return [listener for listeners in self._by_vrf.values() for listener in listeners]
+        return list(chain.from_iterable(self._listeners_by_vrf.values()))
 
     def _listen(self, index: int, vrf: str) -> None:
-        listeners = self._by_vrf[index] = []
+        listeners: list[Listener] = []
+        self._listeners_by_vrf[index] = listeners
         for port in (SINGLE_HOP_PORT, MULTIHOP_PORT):
             listeners.append(self._open(socket.AF_INET, port, vrf))
             with contextlib.suppress(OSError):  # A host without IPv6 has no IPv6 peers.
@@ -81,22 +96,22 @@ class Engine:
 
     def _open(self, family: socket.AddressFamily, port: int, vrf: str) -> Listener:
         listener = Listener(family, port, vrf)
-        for listening in (listener.urgent, listener.routine):
-            self._poller.register(listening, select.POLLIN)
+        for sock in (listener.urgent, listener.routine):
+            self._poller.register(sock, select.POLLIN)
         asyncio.get_running_loop().add_reader(listener.urgent, self.catch_up)
         return listener
 
     def _stop_listening(self, index: int) -> None:
-        for listener in self._by_vrf.pop(index):
-            for listening in (listener.urgent, listener.routine):
-                self._poller.unregister(listening)
+        for listener in self._listeners_by_vrf.pop(index):
+            for sock in (listener.urgent, listener.routine):
+                self._poller.unregister(sock)
             asyncio.get_running_loop().remove_reader(listener.urgent)
             listener.close()
 
     def close(self) -> None:
         """Close all sockets immediately, without notifying the peers."""
         self._timer.cancel()
-        for index in list(self._by_vrf):
+        for index in list(self._listeners_by_vrf):
             self._stop_listening(index)
         for sender in self._senders.values():
             sender.close()
@@ -104,30 +119,40 @@ class Engine:
 
     def apply(self, wanted: Iterable[SessionConfig]) -> None:
         """Replace the set of sessions."""
-        effects = [*self._receive(), *self.hub.apply(wanted, self._now())]
+        effects = self._receive()
+        effects += self.hub.apply(wanted, self._now())
         self.sync_vrfs()
         self._apply_effects(effects)
 
     async def shutdown(self, timeout_s: float) -> None:
         """End all sessions; return when all peers have been notified, or after `timeout_s`."""
         self.apply(())
-        await wait_until(self._idle, asyncio.get_running_loop().time() + timeout_s)
+        await wait_until(self._no_sessions, asyncio.get_running_loop().time() + timeout_s)
 
     def catch_up(self) -> None:
         """Read all queued packets and run the timers that are due."""
-        effects = self._receive()  # Packets that arrived while this process did not run must not count as silence.
-        self._apply_effects([*effects, *self.hub.tick(self._now())])
+        # Read first: packets that arrived while this process slept must not count as silence.
+        effects = self._receive()
+        effects += self.hub.tick(self._now())
+        self._apply_effects(effects)
 
     def _receive(self) -> list[HubEffect]:
-        """Pass queued packets to the hub, routine ones first: they arrived before any urgent one that ends a session."""
+        """Pass all queued packets to the hub."""
         readable = {descriptor for descriptor, _ in self._poller.poll(0)}
-        urgent = [one for each in self._listeners if each.urgent.fileno() in readable for one in each.read(each.urgent)]
-        routine = [one for each in self._listeners if each.routine.fileno() in readable for one in each.read(each.routine)]
-        effects: list[HubEffect] = []
+        urgent: list[tuple[Datagram, float]] = []
+        routine: list[tuple[Datagram, float]] = []
+        for listener in self._listeners:
+            if listener.urgent.fileno() in readable:
+                urgent += listener.read(listener.urgent)
+            if listener.routine.fileno() in readable:
+                routine += listener.read(listener.routine)
+
         now = self._now()
         self._arrivals.read(now, time.time())
-        for datagram, stamp in routine:
-            effects += self.hub.receive(datagram, self._arrivals.at(stamp))
+        effects: list[HubEffect] = []
+        # Routine packets go first, because they arrived before any urgent one that ends their session.
+        for datagram, wall_time in routine:
+            effects += self.hub.receive(datagram, self._arrivals.at(wall_time))
         for datagram, _ in urgent:
             effects += self.hub.receive(datagram, now)
         return effects
@@ -146,20 +171,20 @@ class Engine:
                 case Report():
                     self._on_report(effect)
         if self.hub.sessions:
-            self._idle.clear()
+            self._no_sessions.clear()
         else:
-            self._idle.set()
+            self._no_sessions.set()
         self._update_filter()
         self._timer.set(self.hub.wake_at())
 
     def _update_filter(self) -> None:
         """Update the kernel filter with the sessions that are up."""
         up = [session.discriminator for session in self.hub.sessions.values() if session.state is State.UP]
-        if up != self._up:
-            self._up = up
+        if up != self._filtered_discriminators:
+            self._filtered_discriminators = up
             for listener in self._listeners:
                 with contextlib.suppress(OSError):  # Out of memory: the old filter stays in effect.
-                    listener.set_up_sessions(up)
+                    listener.set_established(up)
 
     def _send(self, path: Path, data: bytes) -> None:
         if self._source_changed(path):
@@ -172,19 +197,26 @@ class Engine:
             self.faults.pop(path, None)
         except OSError as fault:
             self._close_sender(path)
-            self._fault(path, fault)
+            self._record_fault(path, fault)
         else:
             self.faults.pop(path, None)
 
     def _source_changed(self, path: Path) -> bool:
-        """Return whether a session is down, and the kernel now prefers another source. IPv6 would go on using a removed one."""
+        """Return whether the kernel now prefers another source address for a session that is not up.
+
+        An IPv6 socket goes on sending from a removed address, and reports no error.
+        """
         sender = self._senders.get(path)
         session = self.hub.sessions.get(path)
-        if sender is None or session is None or path.local is not None or session.state is State.UP:
+        if sender is None or session is None:
             return False
-        return source_towards(path.peer, path.interface) != ip_address(sender.getsockname()[0])
+        source_is_configured = path.local is not None
+        if source_is_configured or session.state is State.UP:
+            return False
+        current_source = ip_address(sender.getsockname()[0])
+        return source_towards(path.peer, path.interface) != current_source
 
-    def _fault(self, path: Path, error: OSError) -> None:
+    def _record_fault(self, path: Path, error: OSError) -> None:
         problem = error.strerror or str(error)
         if self.faults.get(path) != problem:
             self.faults[path] = problem

@@ -19,7 +19,20 @@ import msgspec
 
 from config.model import IPAddress
 from speaker.bfd.packet import DiscardReason, PacketError, State, decode, encode
-from speaker.bfd.session import Changed, Disable, Effect, Ended, Ignored, Received, Resume, Send, Session, SetTimers, Timers
+from speaker.bfd.session import (
+    Changed,
+    Disable,
+    Effect,
+    Ended,
+    Ignored,
+    Input,
+    Received,
+    Resume,
+    Send,
+    Session,
+    SetTimers,
+    Timers,
+)
 
 SINGLE_HOP_PORT: Final = 3784
 MULTIHOP_PORT: Final = 4784
@@ -47,8 +60,9 @@ class Path(msgspec.Struct, frozen=True):
 
     @property
     def vrf(self) -> str:
-        """The device that needs listeners of its own: `interface`, unless that is only the link of an IPv6 link-local peer."""
-        return "" if self.peer.version == 6 and self.peer.is_link_local else self.interface
+        """The VRF that `interface` names. For an IPv6 link-local peer it names a link instead."""
+        unnumbered = self.peer.version == 6 and self.peer.is_link_local
+        return "" if unnumbered else self.interface
 
 
 class Discriminators(msgspec.Struct, frozen=True):
@@ -120,13 +134,17 @@ class Hub:
     def __init__(self, random: Callable[[], float], discriminators: Callable[[], int]) -> None:
         """`random` returns floats in [0, 1); `discriminators` returns random 32-bit numbers (0 and used ones are skipped)."""
         self._random = random
-        self._last_jitter = (0.0, random())
-        self._discriminators = discriminators
+        self._last_jitter = random()
+        self._jitter_drawn_at = 0.0
+        self._random_discriminator = discriminators
         self._sessions: dict[Path, Session] = {}
         self._ending: set[Path] = set()
+        """The removed sessions that are still sending AdminDown."""
         self._by_discriminator: dict[int, Path] = {}
         self._by_peer: dict[tuple[IPAddress, int], list[Path]] = {}
-        self._restart: dict[Path, SessionConfig] = {}
+        """The paths by peer address and port."""
+        self._restart_after_end: dict[Path, SessionConfig] = {}
+        """The sessions that were configured again while they were ending."""
         self.stats: dict[Path, SessionStats] = {}
         self.discarded: Counter[DiscardReason] = Counter()
 
@@ -137,39 +155,41 @@ class Hub:
 
     def apply(self, wanted: Iterable[SessionConfig], now: float) -> list[HubEffect]:
         """Replace the set of sessions: start new ones, end missing ones, renegotiate changed timers."""
-        by_path = {one.path: one for one in wanted}
+        by_path = {config.path: config for config in wanted}
         effects: list[HubEffect] = []
         for path in self._sessions.keys() - by_path.keys():
             effects += self._end(path, now)
-        for path, one in by_path.items():
-            session = self._sessions.get(path)
-            if session is None:
-                session = self._begin(one)
-                if one.resumed is not None:
-                    effects += self._translate(path, session.handle(Resume(one.resumed.peer), now))
+        for path, config in by_path.items():
+            if path not in self._sessions:
+                self._begin(config)
+                if config.resumed is not None:
+                    effects += self._deliver(path, Resume(config.resumed.peer), now)
             elif path in self._ending:
-                self._restart[path] = one
+                self._restart_after_end[path] = config
             else:
-                effects += self._translate(path, session.handle(SetTimers(one.timers), now))
+                effects += self._deliver(path, SetTimers(config.timers), now)
         return effects
 
-    def _begin(self, wanted: SessionConfig) -> Session:
+    def _begin(self, wanted: SessionConfig) -> None:
         path = wanted.path
-        number = wanted.resumed.own if wanted.resumed is not None else 0
-        while number == 0 or number in self._by_discriminator:
-            number = self._discriminators()
-        session = self._sessions[path] = Session(wanted.timers, number, self._jitter)
-        self._by_discriminator[number] = path
+        discriminator = wanted.resumed.own if wanted.resumed is not None else 0
+        while discriminator == 0 or discriminator in self._by_discriminator:
+            discriminator = self._random_discriminator()
+        self._sessions[path] = Session(wanted.timers, discriminator, self._jitter)
+        self._by_discriminator[discriminator] = path
         self._by_peer.setdefault((path.peer, path.port), []).append(path)
         self.stats[path] = SessionStats()
-        return session
 
     def _end(self, path: Path, now: float) -> list[HubEffect]:
-        self._restart.pop(path, None)
+        self._restart_after_end.pop(path, None)
         if path in self._ending:
             return []
         self._ending.add(path)
-        return self._translate(path, self._sessions[path].handle(Disable(), now))
+        return self._deliver(path, Disable(), now)
+
+    def _deliver(self, path: Path, event: Input, now: float) -> list[HubEffect]:
+        session_effects = self._sessions[path].handle(event, now)
+        return self._translate(path, session_effects)
 
     def receive(self, datagram: Datagram, now: float) -> list[HubEffect]:
         """Decode a datagram and pass it to its session; count and discard it if it has none."""
@@ -188,6 +208,7 @@ class Hub:
         return self._translate(path, session.handle(Received(packet), now))
 
     def _path_of(self, datagram: Datagram, your_discriminator: int) -> Path:
+        """Return the path of a packet's session, or raise PacketError."""
         if your_discriminator:
             path = self._by_discriminator.get(your_discriminator)
             if path is None:
@@ -195,61 +216,79 @@ class Hub:
             if not _matches(path, datagram):
                 raise PacketError(DiscardReason.WRONG_ADDRESS)
         else:
-            candidates = self._by_peer.get((datagram.source, datagram.port), ())
-            path = next((candidate for candidate in candidates if _matches(candidate, datagram)), None)
-            if path is None:
-                raise PacketError(DiscardReason.UNKNOWN_SESSION)
-        if datagram.ttl < (path.minimum_ttl if path.multihop else TTL):
+            path = self._path_by_address(datagram)  # The peer has not learned our discriminator yet.
+        minimum_ttl = path.minimum_ttl if path.multihop else TTL
+        if datagram.ttl < minimum_ttl:
             raise PacketError(DiscardReason.TTL)
         return path
 
+    def _path_by_address(self, datagram: Datagram) -> Path:
+        for path in self._by_peer.get((datagram.source, datagram.port), ()):
+            if _matches(path, datagram):
+                return path
+        raise PacketError(DiscardReason.UNKNOWN_SESSION)
+
     def tick(self, now: float) -> list[HubEffect]:
         """Send and expire everything that is due."""
-        effects = self._each(lambda session: session.tick(now))
+        effects = self._step_sessions(lambda session: session.tick(now))
         if any(isinstance(effect, Transmit) for effect in effects):
-            effects += self._each(lambda session: session.send_early(now))
+            effects += self._step_sessions(lambda session: session.send_early(now))
         return effects
 
     def wake_at(self) -> float | None:
         """Return when tick() must be called next."""
-        return min((at for session in self._sessions.values() if (at := session.wake_at()) is not None), default=None)
+        deadlines = [session.wake_at() for session in self._sessions.values()]
+        return min((deadline for deadline in deadlines if deadline is not None), default=None)
 
-    def _each(self, step: Callable[[Session], list[Effect]]) -> list[HubEffect]:
-        results = [(path, step(session)) for path, session in self._sessions.items()]
-        return [effect for path, result in results if result for effect in self._translate(path, result)]
+    def _step_sessions(self, step: Callable[[Session], list[Effect]]) -> list[HubEffect]:
+        effects: list[HubEffect] = []
+        for path, session in list(self._sessions.items()):  # A copy, because a step may end a session.
+            session_effects = step(session)
+            if session_effects:
+                effects += self._translate(path, session_effects)
+        return effects
 
     def _jitter(self, now: float) -> float:
-        if self._last_jitter[0] != now:
-            self._last_jitter = (now, self._random())
-        return self._last_jitter[1]
+        """Return a random value, the same for all sessions that send at this moment."""
+        if now != self._jitter_drawn_at:
+            self._jitter_drawn_at = now
+            self._last_jitter = self._random()
+        return self._last_jitter
 
     def _translate(self, path: Path, effects: Iterable[Effect]) -> list[HubEffect]:
-        found: list[HubEffect] = []
-        stats, ended = self.stats[path], False
+        """Turn the effects of a session into those of the hub, and count them."""
+        hub_effects: list[HubEffect] = []
+        stats = self.stats[path]
+        ended = False
         for effect in effects:
             match effect:
                 case Send(packet=packet):
                     stats.packets_out += 1
-                    found.append(Transmit(path, encode(packet)))
+                    hub_effects.append(Transmit(path, encode(packet)))
                 case Changed():
-                    stats.ups += effect.state is State.UP
-                    stats.downs += effect.before is State.UP
-                    found.append(Report(path, effect))
+                    if effect.state is State.UP:
+                        stats.ups += 1
+                    if effect.before is State.UP:
+                        stats.downs += 1
+                    hub_effects.append(Report(path, effect))
                 case Ignored(reason=reason):
                     self.discarded[reason] += 1
                 case Ended():
                     ended = True
-        return [*found, *self._forget(path)] if ended else found
+        if ended:
+            hub_effects += self._forget(path)
+        return hub_effects
 
     def _forget(self, path: Path) -> list[HubEffect]:
         session = self._sessions.pop(path)
         self._ending.discard(path)
-        del self._by_discriminator[session.discriminator], self.stats[path]
+        del self._by_discriminator[session.discriminator]
+        del self.stats[path]
         siblings = self._by_peer[path.peer, path.port]
         siblings.remove(path)
         if not siblings:
             del self._by_peer[path.peer, path.port]
-        restart = self._restart.pop(path, None)
+        restart = self._restart_after_end.pop(path, None)
         if restart is not None:
             self._begin(restart)
             return []

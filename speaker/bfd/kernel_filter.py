@@ -17,11 +17,12 @@ URGENT: Final = 0
 ROUTINE: Final = 1
 """The program's return value: the index of a socket in the SO_REUSEPORT group."""
 MAX_SESSIONS: Final = 100
-"""With more sessions all packets are urgent: the routine ones would not fit into the socket's buffer."""
+"""The packets of any further sessions are urgent, because the routine socket's buffer is limited."""
 _STATE_OFFSET: Final = 1
 _YOUR_DISCRIMINATOR_OFFSET: Final = 8
 _STATE_POLL_FINAL: Final = 0xF0
 _STILL_UP: Final = 0xC0
+"""State Up, with neither Poll nor Final."""
 
 
 def program(up: Iterable[int]) -> list[Instruction]:
@@ -29,6 +30,7 @@ def program(up: Iterable[int]) -> list[Instruction]:
 
     The kernel runs it on the payload of each datagram. A packet too short for a load counts as urgent.
     """
+    # The two middle numbers of a jump say how many instructions to skip if equal, and if not.
     instructions = [
         Instruction(LOAD_BYTE, 0, 0, _STATE_OFFSET),
         Instruction(AND, 0, 0, _STATE_POLL_FINAL),
@@ -37,8 +39,10 @@ def program(up: Iterable[int]) -> list[Instruction]:
         Instruction(LOAD_WORD, 0, 0, _YOUR_DISCRIMINATOR_OFFSET),
     ]
     for discriminator in islice(up, MAX_SESSIONS):
-        instructions += [Instruction(JUMP_EQUAL, 0, 1, discriminator), Instruction(RETURN, 0, 0, ROUTINE)]
-    return [*instructions, Instruction(RETURN, 0, 0, URGENT)]
+        instructions.append(Instruction(JUMP_EQUAL, 0, 1, discriminator))
+        instructions.append(Instruction(RETURN, 0, 0, ROUTINE))
+    instructions.append(Instruction(RETURN, 0, 0, URGENT))
+    return instructions
 
 
 class ArrivalClock:
@@ -49,14 +53,17 @@ class ArrivalClock:
     """
 
     def __init__(self, now: float, wall: float) -> None:
-        self._offset = self._previous_offset = now - wall
+        self._offset = now - wall
+        self._previous_offset = self._offset
         self._now = now
 
     def read(self, now: float, wall: float) -> None:
         """Compare both clocks; call this each time before packets are read."""
         self._now = now
-        self._previous_offset, self._offset = self._offset, now - wall
+        self._previous_offset = self._offset
+        self._offset = now - wall
 
     def at(self, stamp: float) -> float:
         """Return the monotonic arrival time; valid for packets that arrived since the previous read()."""
-        return min(self._now, stamp + max(self._offset, self._previous_offset))
+        latest_arrival = stamp + max(self._offset, self._previous_offset)
+        return min(self._now, latest_arrival)

@@ -57,22 +57,21 @@ class SessionSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True,
     @property
     def config(self) -> SessionConfig:
         """Convert to the hub's configuration. Raises ValueError for an invalid address."""
-        return SessionConfig(
-            Path(
-                peer=ip_address(self.peer),
-                local=ip_address(self.local) if self.local else None,
-                interface=self.interface,
-                multihop=self.multihop,
-                minimum_ttl=self.minimum_ttl,
-            ),
-            Timers(
-                desired_min_tx_us=self.transmit_interval_ms * US_PER_MS,
-                required_min_rx_us=self.receive_interval_ms * US_PER_MS,
-                detect_multiplier=self.detect_multiplier,
-                passive=self.passive,
-            ),
-            None if self.resumed is None else Discriminators(*self.resumed),
+        path = Path(
+            peer=ip_address(self.peer),
+            local=ip_address(self.local) if self.local else None,
+            interface=self.interface,
+            multihop=self.multihop,
+            minimum_ttl=self.minimum_ttl,
         )
+        timers = Timers(
+            desired_min_tx_us=self.transmit_interval_ms * US_PER_MS,
+            required_min_rx_us=self.receive_interval_ms * US_PER_MS,
+            detect_multiplier=self.detect_multiplier,
+            passive=self.passive,
+        )
+        resumed = None if self.resumed is None else Discriminators(*self.resumed)
+        return SessionConfig(path, timers, resumed)
 
 
 class Sessions(msgspec.Struct, frozen=True, tag="sessions", tag_field="say"):

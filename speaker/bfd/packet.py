@@ -18,6 +18,18 @@ LENGTH: Final = 24
 _LENGTH_WITH_AUTHENTICATION: Final = 26
 _LAYOUT: Final = struct.Struct("!BBBBIIIII")
 
+# The first byte: version and diagnostic.
+_VERSION_SHIFT: Final = 5
+_DIAGNOSTIC_MASK: Final = 0x1F
+# The second byte: state and flags.
+_STATE_SHIFT: Final = 6
+_POLL: Final = 0x20
+_FINAL: Final = 0x10
+_CONTROL_PLANE_INDEPENDENT: Final = 0x08
+_AUTHENTICATION: Final = 0x04
+_DEMAND: Final = 0x02
+_MULTIPOINT: Final = 0x01
+
 
 class State(IntEnum):
     """bfd.SessionState, as on the wire (RFC 5880 section 4.1)."""
@@ -89,10 +101,18 @@ class ControlPacket(msgspec.Struct, frozen=True, kw_only=True):
 
 def encode(packet: ControlPacket) -> bytes:
     """Return the 24 bytes of a packet (RFC 5880 section 4.1)."""
-    flags = packet.poll << 5 | packet.final << 4 | packet.control_plane_independent << 3 | packet.demand << 1
+    flags = 0
+    if packet.poll:
+        flags |= _POLL
+    if packet.final:
+        flags |= _FINAL
+    if packet.control_plane_independent:
+        flags |= _CONTROL_PLANE_INDEPENDENT
+    if packet.demand:
+        flags |= _DEMAND
     return _LAYOUT.pack(
-        VERSION << 5 | packet.diagnostic,
-        packet.state << 6 | flags,
+        VERSION << _VERSION_SHIFT | packet.diagnostic,
+        packet.state << _STATE_SHIFT | flags,
         packet.detect_multiplier,
         LENGTH,
         packet.my_discriminator,
@@ -111,37 +131,49 @@ def decode(data: bytes) -> ControlPacket:
     """
     if len(data) < LENGTH:
         raise PacketError(DiscardReason.SHORT)
-    first, second, multiplier, length, mine, yours, desired_tx, required_rx, echo_rx = _LAYOUT.unpack_from(data)
-    if first >> 5 != VERSION:
+    (
+        version_and_diagnostic,
+        state_and_flags,
+        multiplier,
+        length,
+        my_discriminator,
+        your_discriminator,
+        desired_tx,
+        required_rx,
+        echo_rx,
+    ) = _LAYOUT.unpack_from(data)
+    if version_and_diagnostic >> _VERSION_SHIFT != VERSION:
         raise PacketError(DiscardReason.VERSION)
-    authenticated = bool(second & 0x04)
-    if not (_LENGTH_WITH_AUTHENTICATION if authenticated else LENGTH) <= length <= len(data):
+    authenticated = bool(state_and_flags & _AUTHENTICATION)
+    minimum_length = _LENGTH_WITH_AUTHENTICATION if authenticated else LENGTH
+    if not minimum_length <= length <= len(data):
         raise PacketError(DiscardReason.LENGTH)
     if multiplier == 0:
         raise PacketError(DiscardReason.MULTIPLIER)
-    if second & 0x01:
+    if state_and_flags & _MULTIPOINT:
         raise PacketError(DiscardReason.MULTIPOINT)
-    if mine == 0:
+    if my_discriminator == 0:
         raise PacketError(DiscardReason.NO_DISCRIMINATOR)
-    state = State(second >> 6)
-    if yours == 0 and state not in {State.DOWN, State.ADMIN_DOWN}:
+    state = State(state_and_flags >> _STATE_SHIFT)
+    if your_discriminator == 0 and state not in {State.DOWN, State.ADMIN_DOWN}:
         raise PacketError(DiscardReason.NOBODY)
     if authenticated:
         raise PacketError(DiscardReason.AUTHENTICATION)
-    poll, final = bool(second & 0x20), bool(second & 0x10)
+    poll = bool(state_and_flags & _POLL)
+    final = bool(state_and_flags & _FINAL)
     if poll and final:
         raise PacketError(DiscardReason.POLL_AND_FINAL)
     return ControlPacket(
         state=state,
-        my_discriminator=mine,
-        your_discriminator=yours,
+        my_discriminator=my_discriminator,
+        your_discriminator=your_discriminator,
         desired_min_tx_us=desired_tx,
         required_min_rx_us=required_rx,
         detect_multiplier=multiplier,
-        diagnostic=first & 0x1F,
+        diagnostic=version_and_diagnostic & _DIAGNOSTIC_MASK,
         poll=poll,
         final=final,
-        demand=bool(second & 0x02),
-        control_plane_independent=bool(second & 0x08),
+        demand=bool(state_and_flags & _DEMAND),
+        control_plane_independent=bool(state_and_flags & _CONTROL_PLANE_INDEPENDENT),
         required_min_echo_rx_us=echo_rx,
     )

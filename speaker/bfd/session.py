@@ -24,7 +24,9 @@ ADMIN_DOWN_PACKETS: Final = 3
 """How many AdminDown packets to send if the peer does not react."""
 STALL_GRACE_S: Final = 1.5
 """How long after a local stall the peer may still report it: a peer that timed out sends once a second."""
-_US: Final = 1_000_000
+_INITIAL_PEER_MIN_RX_US: Final = 1
+"""bfd.RemoteMinRxInterval while the peer is unknown (RFC 5880 section 6.8.1)."""
+_US_PER_S: Final = 1_000_000
 
 Transition = tuple[State, Diagnostic]
 
@@ -118,24 +120,31 @@ class Session:
         self.timers = timers
         self.state = State.DOWN
         self.diagnostic = Diagnostic.NONE
+        self._state_since = 0.0
+        self._random = random
+
+        # From the peer's last packet.
         self.peer_state = State.DOWN
         self.peer_diagnostic = 0
         self.peer_discriminator = 0
         self.peer_demands = False
-        self._random = random
-        self._peer_min_rx_us = 1
+        self._peer_min_rx_us = _INITIAL_PEER_MIN_RX_US
         self._peer_desired_tx_us = SLOW_START_US
         self._peer_multiplier = 1
-        self._polling = False
-        self._tx_until_final_us = 0
-        self._rx_until_final_us = 0
-        self._sent_at: float | None = None
-        self._up_at = 0.0
-        self._stall_ended_at: float | None = None
-        self._armed_for_us = 0
-        self._send_at: float | None = None if timers.passive else 0.0
-        self._may_send_at = 0.0
         self._expires_at: float | None = None
+
+        # A Poll Sequence announces new intervals (RFC 5880 section 6.5). An old interval that must
+        # stay in effect until the peer answers with Final is kept here; 0 means none.
+        self._polling = False
+        self._old_tx_us = 0
+        self._old_rx_us = 0
+
+        # Sending. The next packet is due at _send_at; the jitter allows it from _earliest_send_at.
+        self._sent_at: float | None = None
+        self._send_at: float | None = None if timers.passive else 0.0
+        self._earliest_send_at = 0.0
+        self._scheduled_interval_us = 0
+        self._stall_ended_at: float | None = None
         self._admin_down_sent = 0
 
     @property
@@ -149,18 +158,21 @@ class Session:
         """The interval of periodic packets before jitter; 0 when the peer wants none (RFC 5880 section 6.8.7)."""
         if self._peer_min_rx_us == 0:
             return 0
-        return max(self._tx_until_final_us or self.desired_min_tx_us, self._peer_min_rx_us)
+        own_interval_us = self._old_tx_us or self.desired_min_tx_us
+        return max(own_interval_us, self._peer_min_rx_us)
 
     @property
     def detection_time_us(self) -> int:
         """How long the peer may be silent before the session goes down (RFC 5880 section 6.8.4)."""
-        required = max(self.timers.required_min_rx_us, self._rx_until_final_us)
+        required = max(self.timers.required_min_rx_us, self._old_rx_us)
         return self._peer_multiplier * max(required, self._peer_desired_tx_us)
 
     def wake_at(self) -> float | None:
         """Return when tick() must be called next; None when no deadline is set."""
-        if self._send_at is None or self._expires_at is None:
-            return self._send_at if self._expires_at is None else self._expires_at
+        if self._send_at is None:
+            return self._expires_at
+        if self._expires_at is None:
+            return self._send_at
         return min(self._send_at, self._expires_at)
 
     def handle(self, event: Input, now: float) -> list[Effect]:
@@ -169,7 +181,7 @@ class Session:
             case Received(packet=packet):
                 return self._receive(packet, now)
             case SetTimers(timers=timers):
-                return self._change(timers, now)
+                return self._set_timers(timers, now)
             case Disable():
                 return self._disable(now)
             case Resume(peer_discriminator=peer_discriminator):
@@ -186,7 +198,9 @@ class Session:
 
     def send_early(self, now: float) -> list[Effect]:
         """Send the next periodic packet early if its jitter allows it, because another session sends now."""
-        return [] if self._send_at is None or now < self._may_send_at else self._transmit(now)
+        if self._send_at is None or now < self._earliest_send_at:
+            return []
+        return self._transmit(now)
 
     # Receiving.
 
@@ -194,41 +208,55 @@ class Session:
         if self.state is State.ADMIN_DOWN:
             return self._receive_in_admin_down(packet, now)
         self.peer_discriminator = packet.my_discriminator
-        self.peer_state, self.peer_diagnostic = packet.state, packet.diagnostic
+        self.peer_state = packet.state
+        self.peer_diagnostic = packet.diagnostic
         self.peer_demands = packet.demand
         self._peer_min_rx_us = packet.required_min_rx_us
         self._peer_desired_tx_us = packet.desired_min_tx_us
         self._peer_multiplier = packet.detect_multiplier
         if packet.final:
-            self._polling = False
-            self._tx_until_final_us = self._rx_until_final_us = 0
+            self._end_poll_sequence()
         effects: list[Effect] = []
         transition = TRANSITIONS.get((self.state, packet.state))
         if transition is not None:
             effects += self._transition(*transition, now)
-        self._expires_at = now + self.detection_time_us / _US
+        self._expires_at = now + self.detection_time_us / _US_PER_S
         if packet.poll:
             effects.append(Send(self._packet(final=True)))
         if transition is not None:
             effects += self._transmit(now)
         else:
-            self._arm(now)
+            self._schedule_next(now)
         return effects
 
     def _transition(self, state: State, diagnostic: Diagnostic, now: float) -> list[Effect]:
-        silent = self.state is State.UP and (self._is_stalled(now) or self._was_stalled(now))
-        before, self.state, self.diagnostic = self.state, state, diagnostic
-        self._tx_until_final_us = self._rx_until_final_us = 0
-        self._polling = state is State.UP  # The interval just changed from the slow rate to the configured one.
-        self._up_at = now
-        return [Changed(state, before, diagnostic, self.peer_state, self.peer_diagnostic, silent)]
+        before = self.state
+        stalled = self._is_stalled(now) or self._stalled_recently(now)
+        caused_by_stall = before is State.UP and stalled
+        self.state = state
+        self.diagnostic = diagnostic
+        self._state_since = now
+        self._end_poll_sequence()
+        if state is State.UP:
+            self._polling = True  # The interval changes from the slow rate to the configured one.
+        return [Changed(state, before, diagnostic, self.peer_state, self.peer_diagnostic, silent=caused_by_stall)]
+
+    def _end_poll_sequence(self) -> None:
+        self._polling = False
+        self._old_tx_us = 0
+        self._old_rx_us = 0
 
     def _is_stalled(self, now: float) -> bool:
         """Return whether this end sent nothing for the peer's detection time, because the process was not scheduled."""
-        peer_detection_s = self.timers.detect_multiplier * self.transmit_interval_us / _US
-        return self._sent_at is not None and 0 < peer_detection_s < now - max(self._sent_at, self._up_at)
+        interval_us = self.transmit_interval_us
+        if self._sent_at is None or interval_us == 0:
+            return False
+        peer_detection_s = self.timers.detect_multiplier * interval_us / _US_PER_S
+        # The long pauses from before the session came up do not count.
+        silent_since = max(self._sent_at, self._state_since)
+        return now - silent_since > peer_detection_s
 
-    def _was_stalled(self, now: float) -> bool:
+    def _stalled_recently(self, now: float) -> bool:
         return self._stall_ended_at is not None and now - self._stall_ended_at <= STALL_GRACE_S
 
     def _expire(self, now: float) -> list[Effect]:
@@ -241,43 +269,46 @@ class Session:
             self.peer_state = State.DOWN
             effects += self._transition(State.DOWN, Diagnostic.DETECTION_TIME_EXPIRED, now)
             effects += self._transmit(now)
-        self._peer_min_rx_us = 1
-        self._arm(now)
+        self._peer_min_rx_us = _INITIAL_PEER_MIN_RX_US
+        self._schedule_next(now)
         return effects
 
     # Configuration.
 
-    def _change(self, timers: Timers, now: float) -> list[Effect]:
+    def _set_timers(self, timers: Timers, now: float) -> list[Effect]:
         if timers == self.timers:
             return []
         before = self.timers
-        if self.state is State.UP:
-            self._polling = True
-            if timers.desired_min_tx_us > before.desired_min_tx_us:  # Send more slowly only after the peer agreed.
-                self._tx_until_final_us = self._tx_until_final_us or before.desired_min_tx_us
-            if timers.required_min_rx_us < before.required_min_rx_us:  # Expect packets sooner only after the peer agreed.
-                self._rx_until_final_us = max(self._rx_until_final_us, before.required_min_rx_us)
         self.timers = timers
-        if self.state is State.UP:
-            return self._transmit(now)
-        self._arm(now)
-        return []
+        if self.state is not State.UP:
+            self._schedule_next(now)
+            return []
+
+        # Two changes could cause a false timeout, so they wait for Final (RFC 5880 section 6.8.3).
+        self._polling = True
+        sends_slower = timers.desired_min_tx_us > before.desired_min_tx_us
+        if sends_slower and not self._old_tx_us:
+            self._old_tx_us = before.desired_min_tx_us
+        expects_faster = timers.required_min_rx_us < before.required_min_rx_us
+        if expects_faster:
+            self._old_rx_us = max(self._old_rx_us, before.required_min_rx_us)
+        return self._transmit(now)
 
     def _resume(self, peer_discriminator: int, now: float) -> list[Effect]:
-        self.state = self.peer_state = State.UP
+        self.state = State.UP
+        self.peer_state = State.UP
         self.peer_discriminator = peer_discriminator
-        self._up_at = self._stall_ended_at = now
-        self._expires_at = now + self.detection_time_us / _US
+        self._state_since = now
+        self._stall_ended_at = now  # To the peer, the restart of the process was a stall.
+        self._expires_at = now + self.detection_time_us / _US_PER_S
         return self._transmit(now)
 
     def _disable(self, now: float) -> list[Effect]:
         if self.state is State.ADMIN_DOWN:
             return []
-        silent = not self._may_send()
         effects = self._transition(State.ADMIN_DOWN, Diagnostic.ADMINISTRATIVELY_DOWN, now)
-        self._polling = False
         self._expires_at = None
-        if silent or not self.peer_discriminator:
+        if not self.peer_discriminator:  # There is no peer to notify.
             self._send_at = None
             return [*effects, Ended()]
         return [*effects, *self._transmit(now)]
@@ -295,7 +326,8 @@ class Session:
     # Sending.
 
     def _may_send(self) -> bool:
-        return bool(self.peer_discriminator) or not self.timers.passive
+        heard_from_peer = self.peer_discriminator != 0
+        return heard_from_peer or not self.timers.passive
 
     def _transmit(self, now: float) -> list[Effect]:
         """Send a packet unless the session is passive and has received none; schedule the next."""
@@ -305,30 +337,32 @@ class Session:
         if self.state is State.UP and self._is_stalled(now):
             self._stall_ended_at = now
         effects: list[Effect] = [Send(self._packet())]
-        self._sent_at, self._send_at = now, None
+        self._sent_at = now
+        self._send_at = None
         if self.state is State.ADMIN_DOWN:
             self._admin_down_sent += 1
             if self._admin_down_sent >= ADMIN_DOWN_PACKETS:
                 return [*effects, Ended()]
-        self._arm(now)
+        self._schedule_next(now)
         return effects
 
-    def _arm(self, now: float) -> None:
+    def _schedule_next(self, now: float) -> None:
         """Set the time of the next periodic packet, counted from the last one, unless it is already set for this interval."""
         interval_us = self.transmit_interval_us
         if interval_us == 0 or not self._may_send():
             self._send_at = None
             return
-        if self._send_at is not None and interval_us == self._armed_for_us:
+        if self._send_at is not None and interval_us == self._scheduled_interval_us:
             return
-        self._armed_for_us = interval_us
+        self._scheduled_interval_us = interval_us
         if self._sent_at is None:
             self._send_at = now
             return
-        least = JITTER_MIN_MULTIPLIER_1 if self.timers.detect_multiplier == 1 else 0.0
-        early = least + self._random(now) * (JITTER_MAX - least)
-        self._send_at = max(now, self._sent_at + interval_us * (1 - early) / _US)
-        self._may_send_at = self._sent_at + interval_us * (1 - JITTER_MAX) / _US
+        jitter_min = JITTER_MIN_MULTIPLIER_1 if self.timers.detect_multiplier == 1 else 0.0
+        jitter = jitter_min + self._random(now) * (JITTER_MAX - jitter_min)
+        pause_s = interval_us * (1 - jitter) / _US_PER_S
+        self._send_at = max(now, self._sent_at + pause_s)
+        self._earliest_send_at = self._sent_at + interval_us * (1 - JITTER_MAX) / _US_PER_S
 
     def _packet(self, *, final: bool = False) -> ControlPacket:
         return ControlPacket(

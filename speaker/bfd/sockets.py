@@ -10,6 +10,7 @@ from functools import cache, lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final
 
+from config.model import IPAddress
 from metallb_kernel.netlink import client
 from metallb_kernel.packets.sockets import attach
 from speaker.bfd import kernel_filter
@@ -19,15 +20,16 @@ SOURCE_PORTS: Final = (49152, 65535)
 """The source ports of our packets (RFC 5881 section 4)."""
 CONTROL_TRAFFIC: Final = 0xC0
 """The DSCP class of network control, CS6."""
+_BIND_TRIES: Final = 20
 _READ_BATCH: Final = 256
 _DATAGRAM_MAX: Final = 512
-_ANCILLARY: Final = 256
+_ANCILLARY_MAX: Final = 256
 _PKTINFO4: Final = struct.Struct("i4s4s")
 _PKTINFO6: Final = struct.Struct("16si")
 _INT: Final = struct.Struct("i")
 _TIMESPEC: Final = struct.Struct("ll")
-_NS: Final = 1e-9
-_address: Final = lru_cache(ip_address)
+_S_PER_NS: Final = 1e-9
+_parse_address: Final = lru_cache(ip_address)
 
 
 class _Linux:
@@ -55,30 +57,42 @@ class Listener:
         self.urgent = _open_listener(family)
         self.routine = _open_listener(family)
         try:
-            for bound in (self.urgent, self.routine) if vrf else ():
-                bound.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, vrf.encode())
-                bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-            self.urgent.bind(("", port))  # In the default VRF not shared yet, to detect another BFD daemon on this host.
-            for sharing in (self.urgent, self.routine):
-                sharing.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-            self.routine.setsockopt(socket.SOL_SOCKET, _Linux.SO_TIMESTAMPNS, 1)
-            self.routine.bind(self.urgent.getsockname())
-            self.set_up_sessions(())
+            self._bind_both(vrf)
+            self.set_established(())
         except OSError:
             self.close()
             raise
 
-    def set_up_sessions(self, up: Iterable[int]) -> None:
+    def _bind_both(self, vrf: str) -> None:
+        """Bind the sockets to one port. Their order gives the indexes that the kernel filter returns."""
+        if vrf:
+            for sock in (self.urgent, self.routine):
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, vrf.encode())
+            self._share_port()  # The listener of the default VRF has the port already.
+            self.urgent.bind(("", self._port))
+        else:
+            # Bind before sharing, so that this fails if another BFD daemon has the port.
+            self.urgent.bind(("", self._port))
+            self._share_port()
+        self.routine.setsockopt(socket.SOL_SOCKET, _Linux.SO_TIMESTAMPNS, 1)
+        self.routine.bind(self.urgent.getsockname())
+
+    def _share_port(self) -> None:
+        for sock in (self.urgent, self.routine):
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+
+    def set_established(self, up: Iterable[int]) -> None:
         """Set the established sessions, by local discriminator, whose keepalives count as routine."""
-        self._known_ingress = cache(self._ingress)  # An interface keeps its name and VRF while its sessions are up.
+        # Start an empty cache: an interface keeps its name and VRF only while its sessions are up.
+        self._cached_ingress = cache(self._ingress)
         attach(self.urgent, kernel_filter.program(up), _Linux.SO_ATTACH_REUSEPORT_CBPF)
 
     def read(self, sock: socket.socket) -> Iterator[tuple[Datagram, float]]:
         """Yield the packets queued in a socket; routine ones with their wall-clock arrival time."""
-        ingress = self._known_ingress if sock is self.routine else self._ingress
+        ingress = self._cached_ingress if sock is self.routine else self._ingress
         for _ in range(_READ_BATCH):
             try:
-                data, ancillary, _, source = sock.recvmsg(_DATAGRAM_MAX, _ANCILLARY)
+                data, ancillary, _, source = sock.recvmsg(_DATAGRAM_MAX, _ANCILLARY_MAX)
             except BlockingIOError:
                 return
             except OSError:  # An ICMP error of an earlier packet; the detection time decides.
@@ -88,9 +102,11 @@ class Listener:
     def _ingress(self, index: int) -> tuple[str, str]:
         """Return the names of an interface and of its VRF."""
         try:
-            return socket.if_indextoname(index), _master(index) if self.resolve_vrfs else ""
+            interface = socket.if_indextoname(index)
+            vrf = _master(index) if self.resolve_vrfs else ""
         except OSError:
             return "", ""
+        return interface, vrf
 
     def close(self) -> None:
         """Close the sockets."""
@@ -113,7 +129,9 @@ def _open_listener(family: socket.AddressFamily) -> socket.socket:
 
 def vrf_of(path: Path) -> str:
     """Return the VRF in which the packets of a path arrive; empty for the default VRF."""
-    if path.vrf or not path.interface:
+    if not path.interface:
+        return ""
+    if path.vrf:
         return path.vrf
     try:
         return _master(socket.if_nametoindex(path.interface))  # An unnumbered path names only its link.
@@ -124,14 +142,21 @@ def vrf_of(path: Path) -> str:
 def _master(index: int) -> str:
     """Return the master device of an interface, if it has one."""
     _, _, attributes = client.link(index)
-    return socket.if_indextoname(*_INT.unpack(master)) if (master := attributes.get(client.IFLA_MASTER)) else ""
+    master = attributes.get(client.IFLA_MASTER)
+    if not master:
+        return ""
+    (master_index,) = _INT.unpack(master)
+    return socket.if_indextoname(master_index)
 
 
 def _datagram(
     data: bytes, ancillary: list[tuple[int, int, bytes]], source: str, port: int, ingress: Callable[[int], tuple[str, str]]
 ) -> tuple[Datagram, float]:
-    """Combine a datagram with its ancillary data."""
-    ttl, index, destination, stamp = 0, 0, b"\0\0\0\0", 0.0
+    """Return a datagram and its arrival time. `ingress` maps an interface index to its name and VRF."""
+    ttl = 0
+    index = 0
+    destination = b"\0\0\0\0"
+    arrived_at = 0.0
     for level, kind, value in ancillary:
         match level, kind:
             case (socket.IPPROTO_IP, socket.IP_TTL) | (socket.IPPROTO_IPV6, socket.IPV6_HOPLIMIT):
@@ -142,10 +167,13 @@ def _datagram(
                 destination, index = _PKTINFO6.unpack_from(value)
             case (socket.SOL_SOCKET, _Linux.SO_TIMESTAMPNS):
                 seconds, nanoseconds = _TIMESPEC.unpack_from(value)
-                stamp = seconds + nanoseconds * _NS
+                arrived_at = seconds + nanoseconds * _S_PER_NS
             case _:
                 pass
-    return Datagram(data, _address(source.partition("%")[0]), _address(destination), port, ttl, *ingress(index)), stamp
+    source_ip, _, _zone = source.partition("%")
+    interface, vrf = ingress(index)
+    datagram = Datagram(data, _parse_address(source_ip), _parse_address(destination), port, ttl, interface, vrf)
+    return datagram, arrived_at
 
 
 def dial(path: Path) -> socket.socket:
@@ -161,26 +189,32 @@ def dial(path: Path) -> socket.socket:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, CONTROL_TRAFFIC)
         if path.interface:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, path.interface.encode() + b"\0")
-        _bind(sock, "" if path.local is None else str(path.local), path.interface)
-        sock.connect(_sockaddr(str(path.peer), path.port, path.interface if path.peer.is_link_local else ""))
+        _bind_random_port(sock, path)
+        sock.connect(_sockaddr(path.peer, path.port, path.interface))
     except OSError:
         sock.close()
         raise
     return sock
 
 
-def _bind(sock: socket.socket, address: str, interface: str) -> None:
+def _bind_random_port(sock: socket.socket, path: Path) -> None:
     low, high = SOURCE_PORTS
-    scope = interface if address and ip_address(address).is_link_local else ""
-    for _ in range(20):
+    for _ in range(_BIND_TRIES):
+        port = low + secrets.randbelow(high - low + 1)
         try:
-            sock.bind(_sockaddr(address, low + secrets.randbelow(high - low + 1), scope))
-        except OSError as fault:
-            problem = fault
+            sock.bind(_sockaddr(path.local, port, path.interface))
+        except OSError as error:
+            last_error = error
         else:
             return
-    raise problem
+    raise last_error
 
 
-def _sockaddr(address: str, port: int, interface: str) -> tuple[str, int] | tuple[str, int, int, int]:
-    return (address, port, 0, socket.if_nametoindex(interface)) if interface and ":" in address else (address, port)
+def _sockaddr(address: IPAddress | None, port: int, interface: str) -> tuple[str, int] | tuple[str, int, int, int]:
+    """Return the argument for bind() or connect(); None is the wildcard address."""
+    if address is None:
+        return "", port
+    needs_scope = address.version == 6 and address.is_link_local
+    if needs_scope and interface:
+        return str(address), port, 0, socket.if_nametoindex(interface)
+    return str(address), port

@@ -38,7 +38,7 @@ def test_routine_packets_wait_in_a_socket_of_their_own(listener: Listener) -> No
         ([OURS], packet(poll=True), listener.urgent),
         ([7], packet(), listener.urgent),
     ):
-        listener.set_up_sessions(up)
+        listener.set_established(up)
         before = time.time()
         assert arrived(listener, data) is expected
         ((datagram, stamp),) = listener.read(expected)
