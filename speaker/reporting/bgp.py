@@ -53,22 +53,37 @@ class BgpReport:
     def decided(self, key: ServiceKey, service: Service | None, before: BgpDecision | None, after: BgpDecision | None) -> None:
         """Count and log advertised and withdrawn IPs; emit an Event when the advertisement changed."""
         self._reporter.set_kept(key, kept=after is not None and after.kept_in_maintenance)
+        old_offers = () if before is None else before.offers
+        new_offers = () if after is None else after.offers
+        advertised: frozenset[IPAddress] = frozenset()
+        if service is not None and new_offers:
+            advertised = frozenset(service.addresses)
+        self._report_addresses(key, advertised, after)
+        if advertised and new_offers != old_offers:
+            self._reporter.assigned(key, BGP)
+        if after is not None:
+            self._report_rejected_communities(key, before, after)
+
+    def _report_addresses(self, key: ServiceKey, new: frozenset[IPAddress], decision: BgpDecision | None) -> None:
         old = self._announced.pop(key, frozenset())
-        new = frozenset(service.addresses) if service is not None and after is not None and after.offers else frozenset()
         if new:
             self._announced[key] = new
-        if old != new:
-            self._metrics.withdrawn(key, old - new, BGP)
-            self._metrics.announced(key, new - old, BGP)
-            reason, detail = ("SERVICE_DELETED", "") if after is None else (after.reason.value, after.detail)
-            event = "bgp_addresses_announced" if new else "bgp_addresses_withdrawn"
-            self._log.info(event, service=key, addresses=sorted(map(str, new or old)), reason=reason, detail=detail)
-        if new and (before is None or after is None or before.offers != after.offers):
-            self._reporter.assigned(key, BGP)
-        for problem in () if after is None else after.problems:
-            if before is None or problem not in before.problems:
+        if old == new:
+            return
+        self._metrics.withdrawn(key, old - new, BGP)
+        self._metrics.announced(key, new - old, BGP)
+        event = "bgp_addresses_announced" if new else "bgp_addresses_withdrawn"
+        addresses = sorted(map(str, new or old))
+        reason = "SERVICE_DELETED" if decision is None else decision.reason.value
+        detail = "" if decision is None else decision.detail
+        self._log.info(event, service=key, addresses=addresses, reason=reason, detail=detail)
+
+    def _report_rejected_communities(self, key: ServiceKey, before: BgpDecision | None, after: BgpDecision) -> None:
+        already_reported = () if before is None else before.problems
+        for problem in after.problems:
+            if problem not in already_reported:
                 self._log.warning("bgp_wish_refused", problem=str(problem))
-                self._reporter.warn(key, "communityRefused", f"{problem.path}: {problem.message} ({problem.remedy})")
+                self._reporter.warn(key, "communityRefused", _event_note(problem))
 
     def peers(self, service: ServiceKey, peers: Sequence[PeerName]) -> None:
         """Write the peers that get a Service's routes."""
@@ -83,10 +98,12 @@ class BgpReport:
         for problem in problems:
             if problem in self._reported or problem.code == NO_ROUTER:
                 continue
-            served = problem.severity is not Severity.ERROR
-            self._log.warning("bgp_peer_differs" if served else "bgp_peer_not_served", problem=str(problem))
-            note = f"{problem.path}: {problem.message} ({problem.remedy})"
-            self._emit(problem.object.name, "PeerDiffers" if served else "PeerNotServed", note)
+            if problem.severity is Severity.ERROR:
+                self._log.warning("bgp_peer_not_served", problem=str(problem))
+                self._emit(problem.object.name, "PeerNotServed", _event_note(problem))
+            else:
+                self._log.warning("bgp_peer_differs", problem=str(problem))
+                self._emit(problem.object.name, "PeerDiffers", _event_note(problem))
         self._reported = frozenset(problems)
 
     def too_many_routes(self, routes: int) -> None:
@@ -118,6 +135,7 @@ class BgpReport:
         self._metrics.bgp_convergence.observe(took_s)
 
     def _emit(self, peer: str, reason: str, note: str, kind: EventType = "Warning") -> None:
+        """Emit an Event on a BGPPeer, if it still exists."""
         ref = ObjectRef("BGPPeer", self._namespace, peer)
         if (raw := self._find(ref)) is not None:
             self._reporter.about(ref, raw, reason, f'on node "{self._me}": {note}', kind)
@@ -127,27 +145,40 @@ def _duration(seconds: float) -> str:
     """Return a duration such as 5s, 3m20s or 2h05m."""
     minutes, rest = divmod(round(seconds), 60)
     hours, minutes = divmod(minutes, 60)
-    return f"{hours}h{minutes:02}m" if hours else f"{minutes}m{rest:02}s" if minutes else f"{rest}s"
+    if hours:
+        return f"{hours}h{minutes:02}m"
+    if minutes:
+        return f"{minutes}m{rest:02}s"
+    return f"{rest}s"
+
+
+def _event_note(problem: Problem) -> str:
+    return f"{problem.path}: {problem.message} ({problem.remedy})"
 
 
 async def warn_about_bgpextras(client: KubeClient, namespace: str, log: Logger) -> None:
-    """Warn that raw FRR configuration, which MetalLB appends to its own, has no effect here. Return once that is checked."""
-
-    async def check() -> None:
-        found = await client.get(CONFIG_MAPS, EXTRAS, namespace)
-        if any(text.strip() for text in (found.data or {}).values()):
-            remedy = "move its settings to BGPPeers and BGPAdvertisements, then delete the ConfigMap"
-            log.warning("frr_configuration_ignored", configmap=f"{namespace}/{EXTRAS}", remedy=remedy)
-
+    """Warn once if the ConfigMap bgpextras has raw FRR configuration, which has no effect here."""
     while True:
         try:
-            try:
-                await check()
-            except Forbidden:
-                await lacks_permission(client, namespace, check)  # Either check() has succeeded now, or RBAC forbids it.
+            await _check_bgpextras(client, namespace, log)
         except NotFound:
             return
         except KubeError:
             await client.pause(EXTRAS_RETRY_S)
         else:
             return
+
+
+async def _check_bgpextras(client: KubeClient, namespace: str, log: Logger) -> None:
+    async def read_and_warn() -> None:
+        config_map = await client.get(CONFIG_MAPS, EXTRAS, namespace)
+        data = config_map.data or {}
+        if any(text.strip() for text in data.values()):
+            remedy = "move its settings to BGPPeers and BGPAdvertisements, then delete the ConfigMap"
+            log.warning("frr_configuration_ignored", configmap=f"{namespace}/{EXTRAS}", remedy=remedy)
+
+    try:
+        await read_and_warn()
+    except Forbidden:
+        # The denial may be temporary. This call retries; if RBAC really forbids the read, we go without.
+        await lacks_permission(client, namespace, read_and_warn)

@@ -15,7 +15,6 @@ from math import inf
 from typing import Final
 
 import msgspec
-from msgspec.structs import replace
 
 from speaker.bfd.messages import Notification, PathName, SessionEnded, SessionSpec, StateChanged, Status
 from speaker.bgp.model import Neighbor, NeighborKey
@@ -32,21 +31,30 @@ REPORT_AFTER_S: Final = 30.0
 
 
 class _Path(msgspec.Struct):
+    """The path that one BFD session watches, and the BGP sessions that depend on it."""
+
     peerings: list[Peering]
     blocked: bool = False
     lost_at: float = -inf
+    """When the path last failed."""
     probe_delay_s: float = PROBE_DELAY_S
     probe_at: float = 0.0
     down_since: float | None = None
+    """Since when BFD is not up, whatever the reason. Used only for reporting."""
 
     @property
-    def sessions(self) -> frozenset[NeighborKey]:
-        return frozenset(one.neighbor.key for one in self.peerings)
+    def block_expires_at(self) -> float:
+        return self.lost_at + BLOCK_MAX_S
 
     def fail(self, now: float) -> None:
         flapping = now < self.lost_at + FLAP_WINDOW_S
-        self.probe_delay_s = min(2 * self.probe_delay_s, BLOCK_MAX_S) if flapping else PROBE_DELAY_S
-        self.blocked, self.lost_at, self.probe_at = True, now, now + self.probe_delay_s
+        if flapping:
+            self.probe_delay_s = min(2 * self.probe_delay_s, BLOCK_MAX_S)
+        else:
+            self.probe_delay_s = PROBE_DELAY_S
+        self.blocked = True
+        self.lost_at = now
+        self.probe_at = now + self.probe_delay_s
 
 
 class BfdGate:
@@ -58,7 +66,11 @@ class BfdGate:
     @property
     def blocked(self) -> frozenset[NeighborKey]:
         """The BGP sessions to block now."""
-        return frozenset(key for path in self._paths.values() if path.blocked for key in path.sessions)
+        keys: set[NeighborKey] = set()
+        for path in self._paths.values():
+            if path.blocked:
+                keys.update(peering.neighbor.key for peering in path.peerings)
+        return frozenset(keys)
 
     @property
     def peerings(self) -> Mapping[PathName, list[Peering]]:
@@ -67,42 +79,45 @@ class BfdGate:
 
     def overdue(self, status: Status, now: float) -> list[PathName]:
         """Record a status of the BFD process; return the configured sessions that have been down for REPORT_AFTER_S."""
-        up = {one.path for one in status.sessions if one.state == "up"}
-        found = []
+        up = {session.path for session in status.sessions if session.state == "up"}
+        overdue = []
         for name, path in self._paths.items():
             if name in up:
                 path.down_since = None
             elif path.down_since is None:
                 path.down_since = now
             elif path.down_since + REPORT_AFTER_S <= now:
-                found.append(name)
-        return found
+                overdue.append(name)
+        return overdue
 
     def want(self, peerings: Iterable[Peering]) -> tuple[SessionSpec, ...]:
         """Set the peers of this node; return their BFD sessions. Peers at one address share one, with the timers of the first."""
         specs: dict[PathName, SessionSpec] = {}
-        users: dict[PathName, list[Peering]] = {}
+        peerings_by_path: dict[PathName, list[Peering]] = {}
         for peering in peerings:
             if peering.bfd is not None:
                 spec = _spec(peering.bfd)
                 specs.setdefault(spec.name, spec)
-                users.setdefault(spec.name, []).append(peering)
-        self._paths = {name: replace(self._paths.get(name, _Path([])), peerings=peers) for name, peers in users.items()}
+                peerings_by_path.setdefault(spec.name, []).append(peering)
+
+        previous = self._paths
+        self._paths = {}
+        for name, protected in peerings_by_path.items():
+            path = previous.get(name) or _Path(protected)  # A known path keeps its block and timers.
+            path.peerings = protected
+            self._paths[name] = path
         return tuple(specs.values())
 
     def handle(self, notification: Notification, now: float) -> None:
         """Handle a notification from the BFD process."""
-        if not isinstance(notification, StateChanged | SessionEnded) or notification.path not in self._paths:
+        if not isinstance(notification, StateChanged | SessionEnded):
             return
-        path = self._paths[notification.path]
+        path = self._paths.get(notification.path)
+        if path is None:
+            return
         if isinstance(notification, SessionEnded) or notification.state == "up":
             path.blocked = False
-        elif (
-            notification.before == "up"
-            and notification.state == "down"
-            and notification.peer_state != "admin_down"
-            and not notification.silent
-        ):
+        elif _is_path_failure(notification):
             path.fail(now)
 
     def reached(self, name: PathName, now: float) -> None:
@@ -113,20 +128,29 @@ class BfdGate:
 
     def wake_at(self) -> float | None:
         """Return when tick() must be called next; None if no timer is set."""
-        return min(
-            (min(path.probe_at, path.lost_at + BLOCK_MAX_S) for path in self._paths.values() if path.blocked), default=None
-        )
+        deadlines = []
+        for path in self._paths.values():
+            if path.blocked:
+                deadlines += [path.probe_at, path.block_expires_at]
+        return min(deadlines, default=None)
 
     def tick(self, now: float) -> dict[PathName, Neighbor]:
         """Release the sessions whose block has expired; return the routers to probe now."""
         probes = {}
         for name, path in self._paths.items():
-            if path.lost_at + BLOCK_MAX_S <= now:
+            if path.block_expires_at <= now:
                 path.blocked = False
             if path.blocked and path.probe_at <= now:
                 path.probe_at = now + PROBE_INTERVAL_S
                 probes[name] = path.peerings[0].neighbor
         return probes
+
+
+def _is_path_failure(change: StateChanged) -> bool:
+    went_down = change.before == "up" and change.state == "down"
+    router_disabled_bfd = change.peer_state == "admin_down"
+    own_process_stalled = change.silent
+    return went_down and not router_disabled_bfd and not own_process_stalled
 
 
 def _spec(bfd: Bfd) -> SessionSpec:

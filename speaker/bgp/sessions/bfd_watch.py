@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 from prometheus_client.metrics_core import Metric
@@ -24,7 +24,7 @@ from speaker.bgp.peers.neighbors import Peering
 from speaker.bgp.sessions.bfd_gate import PROBE_INTERVAL_S, BfdGate
 from speaker.bgp.sessions.health import REPORT_INTERVAL_S, ConnectResult
 from speaker.bgp.sessions.probe import connect
-from speaker.bgp.sessions.session_metrics import COUNTER, FRR_K8S, GAUGE, peer_labels
+from speaker.bgp.sessions.session_metrics import COUNTER, FRR_K8S, GAUGE, SessionName, peer_labels
 from speaker.processes.child import Spawner
 from telemetry.log_protocol import Logger
 
@@ -37,6 +37,13 @@ class BgpSessions(Protocol):
         ...
 
 
+class WatchedPath(NamedTuple):
+    """A configured BFD session. `status` is None while the BFD process reports none."""
+
+    peerings: list[Peering]
+    status: SessionStatus | None
+
+
 class PathWatch:
     """Monitors the peers passed to want() with BFD, and blocks their BGP sessions."""
 
@@ -45,7 +52,7 @@ class PathWatch:
     ) -> None:
         """`on_down` gets each peer whose BFD session stays down, with the likely cause, and again every REPORT_INTERVAL_S."""
         self._on_down = on_down
-        self._down: dict[PeerName, str] = {}
+        self._down_causes: dict[PeerName, str] = {}
         self._report_at: dict[PeerName, float] = {}
         self._log = log
         self._bgp = bgp
@@ -53,14 +60,14 @@ class PathWatch:
         self._blocked: frozenset[NeighborKey] = frozenset()
         self._timer = Timer(self._tick)
         self._probes = asyncio.Queue[tuple[PathName, Neighbor]]()
-        self._child = BfdProcess(log, self._on_notification, spawner)
+        self._process = BfdProcess(log, self._on_notification, spawner)
         self.status = Status(sessions=(), refused={})
-        self.leave = self._child.leave
+        self.leave = self._process.leave
 
     async def run(self) -> None:
         """Run the BFD process and the probes of failed paths until cancelled."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._child.run(), name="bfd: process")
+            group.create_task(self._process.run(), name="bfd: process")
             while True:
                 name, neighbor = await self._probes.get()
                 group.create_task(self._probe(name, neighbor), name=f"bfd: probe of {name.peer}")
@@ -68,12 +75,13 @@ class PathWatch:
     async def _probe(self, name: PathName, neighbor: Neighbor) -> None:
         if await connect(neighbor, PROBE_INTERVAL_S) is ConnectResult.ACCEPTED:
             self._gate.reached(name, asyncio.get_running_loop().time())
-            self._sync()
+            self._apply_gate()
 
     def want(self, peerings: Sequence[Peering]) -> None:
         """Watch the paths to those of these peers that have a BFD profile."""
-        self._child.want(self._gate.want(peerings))
-        self._sync()
+        bfd_sessions = self._gate.want(peerings)
+        self._process.want(bfd_sessions)
+        self._apply_gate()
 
     def _on_notification(self, notification: Notification) -> None:
         match notification:
@@ -95,26 +103,36 @@ class PathWatch:
             case _:
                 pass
         self._gate.handle(notification, asyncio.get_running_loop().time())
-        self._sync()
+        self._apply_gate()
 
-    def sessions(self) -> dict[PathName, tuple[list[Peering], SessionStatus | None]]:
-        """Return the configured sessions with their peers and status; the status is None while the BFD process has none."""
-        statuses = {one.path: one for one in self.status.sessions}
-        return {name: (peerings, statuses.get(name)) for name, peerings in self._gate.peerings.items()}
+    def sessions(self) -> dict[PathName, WatchedPath]:
+        """Return the configured BFD sessions."""
+        statuses = {status.path: status for status in self.status.sessions}
+        sessions = {}
+        for name, peerings in self._gate.peerings.items():
+            sessions[name] = WatchedPath(peerings, statuses.get(name))
+        return sessions
 
     def _report_down(self) -> None:
-        now, sessions = asyncio.get_running_loop().time(), self.sessions()
-        overdue = [sessions[name] for name in self._gate.overdue(self.status, now)]
-        self._down = {one.peer: self._cause(status) for peerings, status in overdue for one in peerings}
-        self._report_at = {peer: self._report_at.get(peer, now) for peer in self._down}
-        for peer, cause in self._down.items():
-            if self._report_at[peer] <= now:
+        """Report the peers whose BFD session stays down: at once, then every REPORT_INTERVAL_S."""
+        now = asyncio.get_running_loop().time()
+        sessions = self.sessions()
+        self._down_causes = {}
+        for name in self._gate.overdue(self.status, now):
+            session = sessions[name]
+            for peering in session.peerings:
+                self._down_causes[peering.peer] = self._cause(session.status)
+
+        for recovered in self._report_at.keys() - self._down_causes.keys():
+            del self._report_at[recovered]
+        for peer, cause in self._down_causes.items():
+            if self._report_at.get(peer, now) <= now:
                 self._report_at[peer] = now + REPORT_INTERVAL_S
                 self._on_down(peer, cause)
 
     def _cause(self, status: SessionStatus | None) -> str:
         if status is None:
-            return f"the BFD process is not running: {self._child.problem}"
+            return f"the BFD process is not running: {self._process.problem}"
         port = MULTIHOP_PORT if status.path.multihop else SINGLE_HOP_PORT
         if status.fault:
             return f"cannot reach UDP port {port} of {status.path.peer}: {status.fault}"
@@ -124,7 +142,7 @@ class PathWatch:
             return f"the router does not receive this node's BFD packets; allow UDP port {port} towards it"
         return f"no valid BFD packets from {status.path.peer}; enable BFD on the router and allow UDP port {port}"
 
-    def _sync(self) -> None:
+    def _apply_gate(self) -> None:
         blocked = self._gate.blocked
         if blocked != self._blocked:
             self._blocked = blocked
@@ -132,31 +150,32 @@ class PathWatch:
         self._timer.set(self._gate.wake_at())
 
     def _tick(self) -> None:
-        for probe in self._gate.tick(asyncio.get_running_loop().time()).items():
-            self._probes.put_nowait(probe)
-        self._sync()
+        due_probes = self._gate.tick(asyncio.get_running_loop().time())
+        for name, neighbor in due_probes.items():
+            self._probes.put_nowait((name, neighbor))
+        self._apply_gate()
 
     def report(self) -> Mapping[str, Any]:
         """Return the sessions for /status, and the number of discarded packets by reason."""
         return {
-            "pid": self._child.pid,
-            "restarts": self._child.restarts,
-            "problem": self._child.problem,
-            "down": self._down,
+            "pid": self._process.pid,
+            "restarts": self._process.restarts,
+            "problem": self._process.problem,
+            "down": self._down_causes,
             "waiting": sorted(str(key.peer) for key in self._blocked),
             **msgspec.to_builtins(self.status),
         }
 
 
 SERIES: Final[Mapping[str, tuple[str, Callable[[SessionStatus], int]]]] = {
-    "metallb_bfd_session_up": ("1 while the BFD session is up.", lambda one: int(one.state == "up")),
-    "metallb_bfd_control_packet_input": ("Control packets received.", lambda one: one.packets_in),
-    "metallb_bfd_control_packet_output": ("Control packets sent.", lambda one: one.packets_out),
+    "metallb_bfd_session_up": ("1 while the BFD session is up.", lambda session: int(session.state == "up")),
+    "metallb_bfd_control_packet_input": ("Control packets received.", lambda session: session.packets_in),
+    "metallb_bfd_control_packet_output": ("Control packets sent.", lambda session: session.packets_out),
     "metallb_bfd_echo_packet_input": ("Always 0: echo mode is not supported.", lambda _: 0),
     "metallb_bfd_echo_packet_output": ("Always 0: echo mode is not supported.", lambda _: 0),
-    "metallb_bfd_session_up_events": ("Number of times the BFD session came up.", lambda one: one.ups),
-    "metallb_bfd_session_down_events": ("Number of times the BFD session went down.", lambda one: one.downs),
-    "metallb_bfd_zebra_notifications": ("State changes reported to BGP.", lambda one: one.ups + one.downs),
+    "metallb_bfd_session_up_events": ("Number of times the BFD session came up.", lambda session: session.ups),
+    "metallb_bfd_session_down_events": ("Number of times the BFD session went down.", lambda session: session.downs),
+    "metallb_bfd_zebra_notifications": ("State changes reported to BGP.", lambda session: session.ups + session.downs),
 }
 """MetalLB's names, each with the function that reads its value from a session."""
 
@@ -176,14 +195,25 @@ class PathMetrics(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Return the current values."""
-        sessions = self._watch.sessions()
-        labels = peer_labels([(path.peer, peerings[0].vrf, _our_end(path)) for path, (peerings, _) in sessions.items()])
-        for name, (text, value) in self._series.items():
-            metric = Metric(name, text, GAUGE if name.endswith("_session_up") else COUNTER)
-            for peer, (_, status) in zip(labels, sessions.values(), strict=True):
-                metric.add_sample(name, peer, 0 if status is None else value(status))
+        names = []
+        statuses = []
+        for path, session in self._watch.sessions().items():
+            names.append(SessionName(path.peer, session.peerings[0].vrf, suffix=_our_end(path)))
+            statuses.append(session.status)
+        label_sets = peer_labels(names)
+
+        for name, (help_text, read) in self._series.items():
+            kind = GAUGE if name.endswith("_session_up") else COUNTER
+            metric = Metric(name, help_text, kind)
+            for labels, status in zip(label_sets, statuses, strict=True):
+                value = 0 if status is None else read(status)
+                metric.add_sample(name, labels, value)
             yield metric
 
 
 def _our_end(path: PathName) -> str:
-    return " ".join(filter(None, (path.local, path.interface, "multihop" if path.multihop else "")))
+    """Describe what distinguishes a path from others to the same router."""
+    words = [path.local, path.interface]
+    if path.multihop:
+        words.append("multihop")
+    return " ".join(word for word in words if word)

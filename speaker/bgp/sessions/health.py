@@ -63,6 +63,7 @@ Effect = Established | Lost | Diagnose
 class _Session(msgspec.Struct):
     snapshot: SessionSnapshot
     since: float
+    """When the session last came up or went down."""
     diagnose_at: float
     report_at: float
 
@@ -78,36 +79,55 @@ class SessionHealth:
         """Compare the sessions with their state at the last call."""
         for peer in self._sessions.keys() - sessions.keys():
             del self._sessions[peer]
-        return [effect for peer, snapshot in sessions.items() for effect in self._update_one(peer, snapshot, now)]
-
-    def _update_one(self, peer: PeerName, snapshot: SessionSnapshot, now: float) -> list[Effect]:
         effects: list[Effect] = []
-        known = self._sessions.get(peer)
-        if known is None:
-            known = self._sessions[peer] = _Session(
-                SessionSnapshot(up=False, reason=snapshot.reason), now, *self._deadlines(now)
-            )
-        before, known.snapshot = known.snapshot, snapshot
-        reestablished = snapshot.established > before.established
-        if before.up and (reestablished or not snapshot.up):
-            effects.append(Lost(peer, now - known.since, snapshot.reason))
-            known.since, (known.diagnose_at, known.report_at) = now, self._deadlines(now)
-        if snapshot.up and (reestablished or not before.up):
-            effects.append(Established(peer))
-            known.since = now
-        if not snapshot.up and known.diagnose_at <= now:
-            due = known.report_at <= now
-            known.diagnose_at, known.report_at = now + DIAGNOSIS_INTERVAL_S, now + REPORT_INTERVAL_S if due else known.report_at
-            effects.append(Diagnose(peer, now - known.since, due))
+        for peer, snapshot in sessions.items():
+            if peer not in self._sessions:
+                self._sessions[peer] = self._down_since(now)
+            effects += self._transitions(peer, snapshot, now)
+            effects += self._diagnose_if_due(peer, now)
         return effects
 
-    def _deadlines(self, now: float) -> tuple[float, float]:
-        """Return when to diagnose and when to report a session that goes down now."""
-        return now + min(FIRST_DIAGNOSIS_S, self._report_after_s), now + self._report_after_s
+    def _transitions(self, peer: PeerName, snapshot: SessionSnapshot, now: float) -> list[Effect]:
+        session = self._sessions[peer]
+        before = session.snapshot
+        # The counter reveals a session that went down and came up again between two snapshots.
+        reestablished = snapshot.established > before.established
+        changed = reestablished or snapshot.up != before.up
+
+        effects: list[Effect] = []
+        if changed and before.up:
+            effects.append(Lost(peer, now - session.since, snapshot.reason))
+            session = self._down_since(now)
+            self._sessions[peer] = session
+        if changed and snapshot.up:
+            effects.append(Established(peer))
+            session.since = now
+        session.snapshot = snapshot
+        return effects
+
+    def _diagnose_if_due(self, peer: PeerName, now: float) -> list[Effect]:
+        session = self._sessions[peer]
+        if session.snapshot.up or now < session.diagnose_at:
+            return []
+        session.diagnose_at = now + DIAGNOSIS_INTERVAL_S
+        report_due = session.report_at <= now
+        if report_due:
+            session.report_at = now + REPORT_INTERVAL_S
+        return [Diagnose(peer, now - session.since, report_due)]
+
+    def _down_since(self, now: float) -> _Session:
+        """Return the record of a session that goes down now."""
+        return _Session(
+            snapshot=SessionSnapshot(up=False),
+            since=now,
+            diagnose_at=now + min(FIRST_DIAGNOSIS_S, self._report_after_s),
+            report_at=now + self._report_after_s,
+        )
 
     def wake_at(self) -> float | None:
         """When update() must be called next; None while every session is up."""
-        return min((one.diagnose_at for one in self._sessions.values() if not one.snapshot.up), default=None)
+        down = [session for session in self._sessions.values() if not session.snapshot.up]
+        return min((session.diagnose_at for session in down), default=None)
 
 
 PEER_LACKS_GTSM: Final = (
@@ -135,10 +155,10 @@ def likely_cause(neighbor: Neighbor, result: ConnectResult, state: State) -> str
     """Return the most likely reason why a session does not come up, given a TCP probe and the session's history."""
     if state.down_reason.startswith((reasons.NO_EXABGP, reasons.HELD_BY_OTHER)):
         return state.down_reason
-    at = f"port {neighbor.port}"
+    port = f"port {neighbor.port}"
     match result:
         case ConnectResult.REFUSED:
-            return f"connection refused on {at}: the router is not listening for BGP on this address and port"
+            return f"connection refused on {port}: the router is not listening for BGP on this address and port"
         case ConnectResult.UNREACHABLE:
             return "host unreachable: the router is down, or there is no route to it"
         case ConnectResult.IMPOSSIBLE:
@@ -146,21 +166,22 @@ def likely_cause(neighbor: Neighbor, result: ConnectResult, state: State) -> str
         case ConnectResult.NO_TCP_MD5:
             return "this node's kernel has no TCP MD5 (CONFIG_TCP_MD5SIG): remove the password, or use another kernel"
         case ConnectResult.ACCEPTED_WITHOUT_PASSWORD:
-            return f"{at} responds only without a password: the router has no password configured for this node"
+            return f"{port} responds only without a password: the router has no password configured for this node"
         case ConnectResult.ACCEPTED_WITH_OTHER_TTL if neighbor.incoming_ttl is not None:
             return PEER_LACKS_GTSM
         case ConnectResult.ACCEPTED_WITH_OTHER_TTL:
-            return f"{at} responds only to TTL 255: the router requires GTSM, or is not directly connected (ebgpMultiHop)"
+            return f"{port} responds only to TTL 255: the router requires GTSM, or is not directly connected (ebgpMultiHop)"
         case ConnectResult.SILENT:
             password = "the password (MD5) does not match" if neighbor.password else "the router requires a password (MD5)"
-            return f"{at} does not respond: {password}, or a firewall drops the packets, or the router is off"
+            return f"{port} does not respond: {password}, or a firewall drops the packets, or the router is off"
         case ConnectResult.ACCEPTED | ConnectResult.IN_USE:
             return _cause_after_connect(neighbor, state)
 
 
 def _cause_after_connect(neighbor: Neighbor, state: State) -> str:
     """Return the reason when the TCP connection itself works."""
-    peer_open, reason = state.peer, state.down_reason
+    peer_open = state.peer
+    reason = state.down_reason
     if peer_open is not None and neighbor.peer_as is not None and peer_open.asn != neighbor.peer_as:
         if peer_open.asn == neighbor.local_as:
             return f"wrong AS: the router uses {peer_open.asn}, which is the local ASN, but an external peer is expected"
@@ -171,11 +192,16 @@ def _cause_after_connect(neighbor: Neighbor, state: State) -> str:
         return reasons.describe_down_reason(reason)
     if state.lost_reason == reasons.PREFIX_LIMIT:  # The router says so only once.
         return reasons.describe_down_reason(state.lost_reason)
-    if peer_open is None and reason != reasons.CLOSED and neighbor.incoming_ttl is not None:
+
+    # With GTSM on one side only, that side drops the other's packets, so only one OPEN arrives.
+    we_use_gtsm = neighbor.incoming_ttl is not None
+    open_received = peer_open is not None
+    closed_by_router = reason == reasons.CLOSED
+    if we_use_gtsm and not open_received and not closed_by_router:
         return PEER_LACKS_GTSM
-    if peer_open is not None and not state.established and neighbor.incoming_ttl is None:
+    if not we_use_gtsm and open_received and not state.established:
         return "the router sends OPEN but ignores this node's packets: it requires GTSM (ttl-security)"
-    if reason != reasons.CLOSED:
+    if not closed_by_router:
         return reasons.NO_OPEN
     own = f" {neighbor.local}" if neighbor.local is not None else ""
     return f"the router closes every connection: this node's address{own} is not configured as a neighbor, or is shut down"

@@ -42,7 +42,8 @@ async def probe(neighbor: Neighbor, timeout_s: float = TIMEOUT_S) -> ConnectResu
         result = await connect(variant, timeout_s)
         if result is ConnectResult.ACCEPTED:
             return conclusion
-        if result is not ConnectResult.SILENT:  # A closed port cannot sign its refusal, so only a variant sees that.
+        if result is not ConnectResult.SILENT:
+            # For example a closed port: its TCP reset has no MD5 signature, so the first try ignored it.
             return result
     return ConnectResult.SILENT
 
@@ -54,12 +55,13 @@ async def connect(neighbor: Neighbor, timeout_s: float) -> ConnectResult:
     family = socket.AF_INET if neighbor.peer.version == 4 else socket.AF_INET6
     with contextlib.ExitStack() as opened:
         try:
-            sock = opened.enter_context(socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC))
+            sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
+            opened.enter_context(sock)
             _prepare(sock, neighbor)
         except OSError as error:
-            return (
-                ConnectResult.NO_TCP_MD5 if neighbor.password and error.errno == errno.ENOPROTOOPT else ConnectResult.IMPOSSIBLE
-            )
+            if neighbor.password and error.errno == errno.ENOPROTOOPT:
+                return ConnectResult.NO_TCP_MD5
+            return ConnectResult.IMPOSSIBLE
         try:
             async with asyncio.timeout(timeout_s):
                 await asyncio.get_running_loop().sock_connect(sock, (str(neighbor.peer), neighbor.port))
@@ -94,4 +96,5 @@ def md5_key(peer: IPAddress, password: bytes) -> bytes:
         address = struct.pack("=HH4s", socket.AF_INET, 0, peer.packed)
     else:
         address = struct.pack("=HHI16sI", socket.AF_INET6, 0, 0, peer.packed, 0)
+    # The fields: address, flags, prefix length, key length, interface index, key.
     return struct.pack("=128sBBHi80s", address, 0, 0, len(password), 0, password)

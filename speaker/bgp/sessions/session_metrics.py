@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
@@ -16,23 +16,58 @@ from prometheus_client.registry import Collector
 from speaker.bgp.announcer import Announcer
 from speaker.bgp.model import Neighbor
 from speaker.bgp.notifications import meaning
+from speaker.bgp.peers.neighbors import Peering
 from speaker.bgp.state import State
 
-FRR, FRR_K8S = "frr", "frr-k8s"
+Labels = dict[str, str]
+
+FRR: Final = "frr"
+FRR_K8S: Final = "frr-k8s"
 DEFAULT_VRF: Final = "default"
-GAUGE, COUNTER = "gauge", "unknown"
-"""MetalLB's counters lack the suffix `_total` that prometheus_client would add."""
-Series = tuple[str, str, Callable[[State], int]]
-"""The type, the help text, and the function that reads the value from a session."""
+GAUGE: Final = "gauge"
+COUNTER: Final = "unknown"
+"""Not "counter", because prometheus_client would add the suffix `_total` to MetalLB's names."""
 
 
-def _messages(prefix: str, text: str) -> Series:
-    return COUNTER, text, lambda state: sum(count for name, count in state.messages.items() if name.startswith(prefix))
+class Series(NamedTuple):
+    """A metric, with the function that reads its value from a session."""
+
+    kind: str
+    help_text: str
+    read: Callable[[State], int]
+
+
+class SessionName(NamedTuple):
+    """What the labels of a session are made from."""
+
+    address: str
+    vrf: str | None
+    """None omits the label `vrf`."""
+    suffix: str
+    """Appended to the address if another session has the same address and VRF."""
+
+
+def _messages(prefix: str, help_text: str) -> Series:
+    """Return a counter of the BGP messages whose names in State.messages start with `prefix`."""
+
+    def total(state: State) -> int:
+        return sum(count for name, count in state.messages.items() if name.startswith(prefix))
+
+    return Series(COUNTER, help_text, total)
+
+
+def _advertised_prefixes(state: State) -> int:
+    return len(state.sent) if state.up else 0
+
+
+def _flaps(state: State) -> int:
+    """Every session that came up has been lost, except the current one."""
+    return state.established - int(state.up)
 
 
 _COMMON: Final[Mapping[str, Series]] = {
-    "session_up": (GAUGE, "1 while the session is established.", lambda state: int(state.up)),
-    "announced_prefixes_total": (GAUGE, "Prefixes advertised to the peer.", lambda state: len(state.sent) if state.up else 0),
+    "session_up": Series(GAUGE, "1 while the session is established.", lambda state: int(state.up)),
+    "announced_prefixes_total": Series(GAUGE, "Prefixes advertised to the peer.", _advertised_prefixes),
     "opens_sent": _messages("send-open", "OPEN messages sent."),
     "opens_received": _messages("receive-open", "OPEN messages received."),
     "notifications_sent": _messages("send-notification", "NOTIFICATION messages sent."),
@@ -45,14 +80,16 @@ _COMMON: Final[Mapping[str, Series]] = {
 }
 SERIES: Final[Mapping[str, Series]] = {
     **{f"metallb_bgp_{name}": series for name, series in _COMMON.items()},
-    "metallb_bgp_pending_prefixes_total": (GAUGE, "Prefixes that should be advertised.", lambda state: len(state.desired)),
-    "metallb_bgp_updates_total": (COUNTER, "Prefix advertisements and withdrawals sent.", lambda state: state.updates),
-    "metallb_bgp_session_flaps_total": (COUNTER, "Established sessions lost.", lambda state: state.established - state.up),
+    "metallb_bgp_pending_prefixes_total": Series(
+        GAUGE, "Prefixes that should be advertised.", lambda state: len(state.desired)
+    ),
+    "metallb_bgp_updates_total": Series(COUNTER, "Prefix advertisements and withdrawals sent.", lambda state: state.updates),
+    "metallb_bgp_session_flaps_total": Series(COUNTER, "Established sessions lost.", _flaps),
 }
 FRR_K8S_SERIES: Final[Mapping[str, Series]] = {
     **{f"frrk8s_bgp_{name}": series for name, series in _COMMON.items()},
     "frrk8s_bgp_updates_total": _messages("send-update", "UPDATE messages sent."),
-    "frrk8s_bgp_received_prefixes_total": (GAUGE, "Always 0: routes from peers are not accepted.", lambda _: 0),
+    "frrk8s_bgp_received_prefixes_total": Series(GAUGE, "Always 0: routes from peers are not accepted.", lambda _: 0),
 }
 ACKNOWLEDGED: Final = "metallb_bgp_acknowledged_prefixes_total"
 NOTIFICATION: Final = "metallb_bgp_last_notification"
@@ -62,6 +99,7 @@ EXTRA_GAUGES: Final[Mapping[str, str]] = {
 }
 """Gauges that need more than the state of a session, with their help."""
 EXTRA_LABELS: Final[Mapping[str, tuple[str, ...]]] = {NOTIFICATION: ("code", "meaning")}
+"""For the generated reference of metrics."""
 
 
 class SessionMetrics(Collector):
@@ -78,41 +116,68 @@ class SessionMetrics(Collector):
     def collect(self) -> Iterator[Metric]:
         """Return the current values."""
         peerings = self._announcer.peering_set.peerings
-        states = [self._announcer.state_of(one) for one in peerings]
-        with_vrf = self._bgp_type in {FRR, FRR_K8S}
-        labels = peer_labels([(_endpoint(one.neighbor), one.vrf if with_vrf else None, one.peer) for one in peerings])
-        yield from _collect(SERIES, labels, states)
-        acknowledged, notification = (Metric(name, EXTRA_GAUGES[name], GAUGE) for name in (ACKNOWLEDGED, NOTIFICATION))
-        for peering, peer, state in zip(peerings, labels, states, strict=True):
-            acknowledged.add_sample(ACKNOWLEDGED, peer, self._announcer.acknowledged(peering))
-            if state is not None and (last := state.notification) is not None:
-                details = f"{last.code}/{last.subcode}", meaning(last.code, last.subcode)
-                notification.add_sample(NOTIFICATION, peer | dict(zip(EXTRA_LABELS[NOTIFICATION], details, strict=True)), 1)
-        yield from (acknowledged, notification)
+        states = [self._announcer.state_of(peering) for peering in peerings]
+        label_sets = peer_labels([self._metallb_name(peering) for peering in peerings])
+        yield from _collect(SERIES, label_sets, states)
+        yield self._acknowledged(label_sets, peerings)
+        yield _last_notifications(label_sets, states)
         if self._bgp_type == FRR_K8S:
-            labels = peer_labels([(str(one.neighbor.peer), one.vrf, one.peer) for one in peerings])
-            yield from _collect(FRR_K8S_SERIES, labels, states)
+            label_sets = peer_labels([_frr_k8s_name(peering) for peering in peerings])
+            yield from _collect(FRR_K8S_SERIES, label_sets, states)
+
+    def _metallb_name(self, peering: Peering) -> SessionName:
+        vrf = peering.vrf if self._bgp_type in {FRR, FRR_K8S} else None
+        return SessionName(_endpoint(peering.neighbor), vrf, suffix=peering.peer)
+
+    def _acknowledged(self, label_sets: Sequence[Labels], peerings: Sequence[Peering]) -> Metric:
+        metric = Metric(ACKNOWLEDGED, EXTRA_GAUGES[ACKNOWLEDGED], GAUGE)
+        for labels, peering in zip(label_sets, peerings, strict=True):
+            metric.add_sample(ACKNOWLEDGED, labels, self._announcer.acknowledged(peering))
+        return metric
+
+
+def _frr_k8s_name(peering: Peering) -> SessionName:
+    return SessionName(str(peering.neighbor.peer), peering.vrf, suffix=peering.peer)
 
 
 def _collect(
-    series: Mapping[str, Series], labels: Sequence[dict[str, str]], states: Sequence[State | None]
+    series_by_name: Mapping[str, Series], label_sets: Sequence[Labels], states: Sequence[State | None]
 ) -> Iterator[Metric]:
-    for name, (kind, text, value) in series.items():
-        metric = Metric(name, text, kind)
-        for peer, state in zip(labels, states, strict=True):
-            metric.add_sample(name, peer, 0 if state is None else value(state))
+    for name, series in series_by_name.items():
+        metric = Metric(name, series.help_text, series.kind)
+        for labels, state in zip(label_sets, states, strict=True):
+            value = 0 if state is None else series.read(state)
+            metric.add_sample(name, labels, value)
         yield metric
 
 
-def peer_labels(sessions: Sequence[tuple[str, str | None, str]]) -> list[dict[str, str]]:
-    """Return unique labels for (address, VRF or None for no such label, suffix). Only duplicates get their suffix."""
-    count = Counter((address, vrf) for address, vrf, _ in sessions)
-    return [
-        {"peer": address if count[address, vrf] == 1 else f"{address} {suffix}"}
-        | ({} if vrf is None else {"vrf": vrf or DEFAULT_VRF})
-        for address, vrf, suffix in sessions
-    ]
+def _last_notifications(label_sets: Sequence[Labels], states: Sequence[State | None]) -> Metric:
+    metric = Metric(NOTIFICATION, EXTRA_GAUGES[NOTIFICATION], GAUGE)
+    for labels, state in zip(label_sets, states, strict=True):
+        if state is None or state.notification is None:
+            continue
+        code = state.notification.code
+        subcode = state.notification.subcode
+        details = {"code": f"{code}/{subcode}", "meaning": meaning(code, subcode)}
+        metric.add_sample(NOTIFICATION, labels | details, 1)
+    return metric
+
+
+def peer_labels(sessions: Sequence[SessionName]) -> list[Labels]:
+    """Return a unique set of labels for each session."""
+    occurrences = Counter((session.address, session.vrf) for session in sessions)
+    label_sets = []
+    for session in sessions:
+        labels = {"peer": session.address}
+        if occurrences[session.address, session.vrf] > 1:
+            labels["peer"] += f" {session.suffix}"
+        if session.vrf is not None:
+            labels["vrf"] = session.vrf or DEFAULT_VRF
+        label_sets.append(labels)
+    return label_sets
 
 
 def _endpoint(neighbor: Neighbor) -> str:
-    return f"{neighbor.peer}:{neighbor.port}" if neighbor.peer.version == 4 else f"[{neighbor.peer}]:{neighbor.port}"
+    if neighbor.peer.version == 4:
+        return f"{neighbor.peer}:{neighbor.port}"
+    return f"[{neighbor.peer}]:{neighbor.port}"

@@ -68,11 +68,12 @@ class SessionWatch:
         self._probes = asyncio.Semaphore(MAX_CONCURRENT_PROBES)
         self._diagnosing: set[PeerName] = set()
         self._reported: dict[PeerName, set[str]] = {}
-        """The causes reported recently."""
+        """The causes reported in and since the last periodic report."""
 
     async def run(self) -> None:
         """Watch until cancelled."""
-        clock, changed = asyncio.get_running_loop().time, self._announcer.changed
+        clock = asyncio.get_running_loop().time
+        changed = self._announcer.changed
         async with asyncio.TaskGroup() as group:
             group.create_task(self._announcer.measure(self._listener.converged), name="bgp: convergence")
             while True:
@@ -82,7 +83,8 @@ class SessionWatch:
 
     def _update(self, now: float, group: asyncio.TaskGroup) -> None:
         sessions = self._sessions()
-        self._annotate(bgp_sessions.write({peer: snapshot.up for peer, snapshot in sessions.items()}))
+        up_by_peer = {peer: snapshot.up for peer, snapshot in sessions.items()}
+        self._annotate(bgp_sessions.write(up_by_peer))
         for gone in self._announcer.causes.keys() - sessions.keys():
             del self._announcer.causes[gone]
             self._reported.pop(gone, None)
@@ -93,23 +95,26 @@ class SessionWatch:
                     self._reported.pop(peer, None)
                     self._listener.session_up(peer)
                 case Lost(peer=peer, lasted_s=lasted_s, reason=reason):
-                    self._listener.session_lost(
-                        peer, lasted_s, BFD_DOWN if self._blocked_by_bfd(peer) else describe_down_reason(reason)
-                    )
+                    cause = BFD_DOWN if self._blocked_by_bfd(peer) else describe_down_reason(reason)
+                    self._listener.session_lost(peer, lasted_s, cause)
                 case Diagnose() if effect.due or effect.peer not in self._diagnosing:
                     group.create_task(self._diagnose(effect), name=f"bgp: why {effect.peer} is down")
 
     def _sessions(self) -> Mapping[PeerName, SessionSnapshot]:
-        found = {}
+        snapshots = dict.fromkeys(self._undiscovered(), SessionSnapshot(up=False))
         for peering in self._announcer.peering_set.peerings:
             state = self._announcer.state_of(peering)
-            found[peering.peer] = (
-                SessionSnapshot(up=False) if state is None else SessionSnapshot(state.up, state.established, state.down_reason)
-            )
-        return dict.fromkeys(self._undiscovered(), SessionSnapshot(up=False)) | found
+            if state is None:
+                snapshots[peering.peer] = SessionSnapshot(up=False)
+            else:
+                snapshots[peering.peer] = SessionSnapshot(state.up, state.established, state.down_reason)
+        return snapshots
 
     def _peering(self, peer: PeerName) -> Peering | None:
-        return next((one for one in self._announcer.peering_set.peerings if one.peer == peer), None)
+        for peering in self._announcer.peering_set.peerings:
+            if peering.peer == peer:
+                return peering
+        return None
 
     def _blocked_by_bfd(self, peer: PeerName) -> bool:
         peering = self._peering(peer)
@@ -117,37 +122,47 @@ class SessionWatch:
 
     def _undiscovered(self) -> Mapping[PeerName, str]:
         """Return the unnumbered peers whose router is not discovered yet, each with an explanation."""
-        problems = self._announcer.peering_set.problems
-        return {PeerName(one.object.name): f"{one.message} ({one.remedy})" for one in problems if one.code == NO_ROUTER}
+        explanations = {}
+        for problem in self._announcer.peering_set.problems:
+            if problem.code == NO_ROUTER:
+                explanations[PeerName(problem.object.name)] = f"{problem.message} ({problem.remedy})"
+        return explanations
 
-    async def _diagnose(self, found: Diagnose) -> None:
-        self._diagnosing.add(found.peer)
+    async def _diagnose(self, request: Diagnose) -> None:
+        self._diagnosing.add(request.peer)
         try:
-            await self._find_cause(found)
+            cause = await self._find_cause(request.peer)
         finally:
-            self._diagnosing.discard(found.peer)
+            self._diagnosing.discard(request.peer)
+        if cause is not None:
+            self._announcer.causes[request.peer] = cause
+            self._report_cause(request, cause)
 
-    async def _find_cause(self, found: Diagnose) -> None:
-        peer = found.peer
-        why = self._undiscovered().get(peer)
+    async def _find_cause(self, peer: PeerName) -> str | None:
+        """Return why a session is down; None if it came up or was removed meanwhile."""
         peering = self._peering(peer)
-        if peering is not None and self._announcer.waits_for_path(peering):
-            why = f"{BFD_DOWN}; BGP is held down until the path recovers"
-        elif peering is not None:
-            async with self._probes:
-                result = await probe(peering.neighbor)
-            if result is ConnectResult.ACCEPTED and peer in self._announcer.causes:
-                # The known cause may just have been fixed. Only ExaBGP's next attempt can show another one.
-                await asyncio.sleep(min(2 * peering.neighbor.connect_time_s, DIAGNOSIS_INTERVAL_S))
-            state = self._announcer.state_of(peering)
-            if state is None or state.up:
-                return
-            why = likely_cause(peering.neighbor, result, state)
-        if why is not None:
-            self._announcer.causes[peer] = why
-            reported = self._reported.setdefault(peer, set())
-            if found.due:
-                reported.clear()
-            if found.due or (reported and why not in reported):
-                reported.add(why)
-                self._listener.session_missing(peer, found.down_s, why)
+        if peering is None:
+            return self._undiscovered().get(peer)
+        if self._announcer.waits_for_path(peering):
+            return f"{BFD_DOWN}; BGP is held down until the path recovers"
+
+        async with self._probes:
+            result = await probe(peering.neighbor)
+        if result is ConnectResult.ACCEPTED and peer in self._announcer.causes:
+            # The known cause may just have been fixed. Only ExaBGP's next attempt can show another one.
+            await asyncio.sleep(min(2 * peering.neighbor.connect_time_s, DIAGNOSIS_INTERVAL_S))
+        state = self._announcer.state_of(peering)
+        if state is None or state.up:
+            return None
+        return likely_cause(peering.neighbor, result, state)
+
+    def _report_cause(self, request: Diagnose, cause: str) -> None:
+        """Report when a periodic report is due. Between two of those, report each new cause once."""
+        reported = self._reported.setdefault(request.peer, set())
+        before_first_report = not reported
+        if request.due:
+            reported.clear()
+        elif before_first_report or cause in reported:
+            return
+        reported.add(cause)
+        self._listener.session_missing(request.peer, request.down_s, cause)
