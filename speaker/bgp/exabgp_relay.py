@@ -18,8 +18,8 @@ def main() -> None:
     ours, theirs = socket.socketpair()
     with theirs, socket.socket(fileno=2) as speaker:  # Closed here, so that the connection ends when ExaBGP ends.
         socket.send_fds(speaker, [b"\n"], [0, 1, theirs.fileno()])
-    for one in (0, 1):
-        os.close(one)
+    os.close(0)
+    os.close(1)
     ours.recv(1)
 
 

@@ -48,7 +48,8 @@ class Route(msgspec.Struct, frozen=True):
 
 def with_graceful_shutdown(route: Route) -> Route:
     """Return the route tagged GRACEFUL_SHUTDOWN; the low LOCAL_PREF is for iBGP peers."""
-    return replace(route, local_pref=1, communities=tuple(sorted({*route.communities, GRACEFUL_SHUTDOWN})))
+    communities = sorted({*route.communities, GRACEFUL_SHUTDOWN})
+    return replace(route, local_pref=1, communities=tuple(communities))
 
 
 class Neighbor(msgspec.Struct, frozen=True, kw_only=True):

@@ -60,7 +60,11 @@ SUBCODES: Final[Mapping[tuple[int, int], tuple[str, str]]] = MappingProxyType({
 
 def meaning(code: int, subcode: int) -> str:
     """Describe a NOTIFICATION, for example `UPDATE Message Error, Malformed AS_PATH (3/11)`."""
-    kind = CODES.get(code, "unknown error")
-    name, explanation = SUBCODES.get((code, subcode), ("", ""))
-    text = f"{', '.join(filter(None, (kind, name)))} ({code}/{subcode})"
-    return f"{text}: {explanation}" if explanation else text
+    text = CODES.get(code, "unknown error")
+    subcode_name, explanation = SUBCODES.get((code, subcode), ("", ""))
+    if subcode_name:
+        text += f", {subcode_name}"
+    text += f" ({code}/{subcode})"
+    if explanation:
+        text += f": {explanation}"
+    return text

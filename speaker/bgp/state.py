@@ -21,7 +21,9 @@ class State(msgspec.Struct):
     desired: Routes
     up: bool = False
     local: IPAddress | None = None
+    """The source address of the connection."""
     families: frozenset[Family] = frozenset()
+    """The negotiated address families."""
     hold_time_s: int | None = None
     peer: PeerOpen | None = None
     notification: PeerNotification | None = None
@@ -35,18 +37,22 @@ class State(msgspec.Struct):
     """How many prefix advertisements and withdrawals were passed to ExaBGP for this neighbor."""
     messages: Counter[str] = msgspec.field(default_factory=Counter)
     """BGP messages of all connections to this neighbor, by names such as `send-open` or `receive-update`."""
+
+    # The Adj-RIB-Out.
     sent: dict[Prefix, Route] = msgspec.field(default_factory=dict)
     uncertain: set[Prefix] = msgspec.field(default_factory=set)
     """The prefixes that the router may or may not have: from an earlier session, or from a rejected command."""
     dirty: dict[Prefix, None] = msgspec.field(default_factory=dict)
-    """The prefixes that may need another command; all others are in sync."""
+    """The prefixes that may need another command, as an ordered set; all others are in sync."""
     unacknowledged: int = 0
+    """The number of commands that ExaBGP has yet to acknowledge."""
     in_flight: set[Prefix] = msgspec.field(default_factory=set)
     """The prefixes in unacknowledged commands."""
     deferred: set[Prefix] = msgspec.field(default_factory=set)
     """In-flight prefixes that need another command. It must wait, because ExaBGP may reorder two changes to one prefix."""
     end_of_rib_due: bool = False
     tries: dict[Prefix, int] = msgspec.field(default_factory=dict)
+    """How often in a row ExaBGP has rejected each prefix."""
     retry_at: dict[Prefix, float] = msgspec.field(default_factory=dict)
     graceful_until: float | None = None
     """Until this time, removed routes are tagged GRACEFUL_SHUTDOWN instead of withdrawn."""
@@ -54,14 +60,28 @@ class State(msgspec.Struct):
     @property
     def keeps_routes(self) -> bool:
         """Whether the router keeps our routes when the session ends without a NOTIFICATION (RFC 4724)."""
-        ours, theirs = self.neighbor.graceful_restart_s, self.peer and self.peer.graceful_restart_s
-        return self.up and ours is not None and theirs is not None
+        we_offer = self.neighbor.graceful_restart_s is not None
+        router_offers = self.peer is not None and self.peer.graceful_restart_s is not None
+        return self.up and we_offer and router_offers
+
+    def router_may_have(self, prefix: Prefix) -> bool:
+        """Return whether the router has, or may have, our route to a prefix."""
+        return prefix in self.sent or prefix in self.uncertain
+
+    def record_sent(self, prefix: Prefix, route: Route | None) -> None:
+        """Record that a dirty prefix was announced with this route, or withdrawn if it is None."""
+        del self.dirty[prefix]
+        self.uncertain.discard(prefix)
+        self.sent.pop(prefix, None)
+        if route is not None:
+            self.sent[prefix] = route
 
     def due(self, prefix: Prefix) -> Route | None:
         """Return the route that the router should have for a prefix now."""
         wanted = self.desired.get(prefix)
         route = None if wanted is None else self.sendable(prefix, wanted)
-        if route is None and self.graceful_until is not None and prefix in self.sent:
+        being_withdrawn = route is None and prefix in self.sent
+        if being_withdrawn and self.graceful_until is not None:
             return with_graceful_shutdown(self.sent[prefix])
         return route
 
@@ -69,8 +89,10 @@ class State(msgspec.Struct):
         """Return the route with its next hop for this session; None if the session cannot carry it."""
         if Family.of(prefix) not in self.families:
             return None
-        if self.neighbor.peer_as is None and self.peer is not None and self.peer.asn == self.neighbor.local_as:
-            return None  # The router must be external; neighbors.py is about to reject this session.
+        must_be_external = self.neighbor.peer_as is None  # The BGPPeer has dynamicASN: external.
+        is_internal = self.peer is not None and self.peer.asn == self.neighbor.local_as
+        if must_be_external and is_internal:
+            return None  # peers/peering.py is about to reject this session.
         if route.next_hop is not None:
             return route
         if self.local is None or self.local.version != prefix.version:

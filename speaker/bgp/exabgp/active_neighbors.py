@@ -1,7 +1,7 @@
-"""Chooses the neighbors in ExaBGP's configuration: all except those whose BFD path is down.
+"""Chooses the neighbors in ExaBGP's configuration: all except those that BFD blocks.
 
-supervisor.py loads `neighbors` into ExaBGP. Excluding a neighbor ends its session, and patches.py sends a NOTIFICATION. A neighbor
-is restored only after ExaBGP has loaded a configuration without it.
+Leaving a neighbor out ends its session. Even if the block is lifted at once, the neighbor returns
+only after ExaBGP has loaded a configuration without it, so that the old session really ends.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from speaker.bgp.model import Neighbor, NeighborKey
 
 
 class ActiveNeighbors:
-    """State machine whose result is `neighbors`."""
+    """Takes its input from want(), block() and applied(); supervisor.py loads the resulting `neighbors`."""
 
     def __init__(self) -> None:
         self._wanted: tuple[Neighbor, ...] = ()

@@ -16,7 +16,10 @@ from config.model import IPAddress
 from speaker.bgp.model import Family, NeighborKey, PeerNotification, PeerOpen, Prefix, Route
 
 PREFIXES_PER_LINE: Final = 49
+"""The most that ExaBGP processes in one iteration of its loop; see MAX_QUEUED_STEPS in rib.py."""
 CEASE: Final = 6
+_GRACEFUL_RESTART_CAPABILITY: Final = "64"
+_FOUR_OCTET_AS_CAPABILITY: Final = "65"
 LINE_MAX: Final = 1024 * 1024
 """The longest line to read; ExaBGP writes longer ones only when something is wrong."""
 
@@ -86,30 +89,45 @@ def announce(key: NeighborKey, routes: Iterable[Route]) -> Iterator[tuple[str, t
 
     Each command has one address family, because ExaBGP would encode all its prefixes as one family.
     """
-    by_attributes: dict[tuple[str, int], list[Prefix]] = {}
+    groups: dict[tuple[str, int], list[Prefix]] = {}
     for route in routes:
-        by_attributes.setdefault((_attributes(route, key.local_as), route.prefix.version), []).append(route.prefix)
-    for (attributes, _), prefixes in by_attributes.items():
-        for first in range(0, len(prefixes), PREFIXES_PER_LINE):
-            batch = tuple(prefixes[first : first + PREFIXES_PER_LINE])
-            yield f"{select(key)} announce attributes {attributes} nlri {' '.join(map(str, batch))}", batch
+        attributes = _attributes(route, key.local_as)
+        group = groups.setdefault((attributes, route.prefix.version), [])
+        group.append(route.prefix)
+    for (attributes, _version), prefixes in groups.items():
+        for start in range(0, len(prefixes), PREFIXES_PER_LINE):
+            batch = tuple(prefixes[start : start + PREFIXES_PER_LINE])
+            yield f"{select(key)} announce attributes {attributes} nlri {_spaced(batch)}", batch
 
 
 def _attributes(route: Route, local_as: int) -> str:
     words = [f"next-hop {route.next_hop}"]
-    if route.prepended:  # Replaces ExaBGP's own AS_PATH, which has our ASN once.
-        words.append(f"as-path [{' '.join([str(local_as)] * (route.prepended + 1))}]")
+    if route.prepended:
+        # This replaces ExaBGP's own AS_PATH, which has our ASN once.
+        as_path = [local_as] * (route.prepended + 1)
+        words.append(f"as-path [{_spaced(as_path)}]")
     if route.local_pref:
         words.append(f"local-preference {route.local_pref}")
-    plain = [community for community in route.communities if not community.large]
-    large = [community for community in route.communities if community.large]
-    if plain:
-        words.append(f"community [{' '.join(map(str, plain))}]")
+
+    standard = []
+    large = []
+    for community in route.communities:
+        if community.large:
+            large.append(":".join(map(str, community.parts)))
+        else:
+            standard.append(str(community))
+    if standard:
+        words.append(f"community [{_spaced(standard)}]")
     if large:
-        words.append(f"large-community [{' '.join(':'.join(map(str, one.parts)) for one in large)}]")
+        words.append(f"large-community [{_spaced(large)}]")
     if route.extended:
-        words.append(f"extended-community [{' '.join(f'0x{one:016x}' for one in route.extended)}]")
+        extended = [f"0x{community:016x}" for community in route.extended]
+        words.append(f"extended-community [{_spaced(extended)}]")
     return " ".join(words)
+
+
+def _spaced(values: Iterable[object]) -> str:
+    return " ".join(map(str, values))
 
 
 def withdraw(key: NeighborKey, prefixes: Iterable[Prefix]) -> Iterator[tuple[str, tuple[Prefix, ...]]]:
@@ -145,9 +163,11 @@ def decode(line: str) -> Message:
             return Ack(done=False)
     if not line.startswith("{"):
         return Text(line)
+    # ExaBGP writes an unknown AS or address in Python's notation.
+    line = line.replace('"peer": None', '"peer": null')
+    line = line.replace('"local": "None"', '"local": null')
     try:
-        # ExaBGP writes an unknown AS in Python's notation (`"peer": None`).
-        event = _decoder.decode(line.replace('"peer": None', '"peer": null').replace('"local": "None"', '"local": null'))
+        event = _decoder.decode(line)
         return _event(event)
     except (msgspec.DecodeError, KeyError, TypeError, ValueError, AttributeError) as error:
         return Unreadable(f"{type(error).__name__}: {error}")
@@ -163,16 +183,19 @@ def _event(event: Mapping[str, Any]) -> Message:
             return _state(key, neighbor)
         case "negotiated":
             agreed = neighbor.get("negotiated") or event["negotiated"]
-            known = {family.value: family for family in Family}
-            families = frozenset(known[name] for name in agreed["families"] if name in known)
+            supported = {family.value: family for family in Family}
+            families = frozenset(supported[name] for name in agreed["families"] if name in supported)
             return Negotiated(key, families, int(agreed["hold_time"]))
         case "open" if neighbor.get("direction") == "receive":
             return _open(key, neighbor["open"])
         case "notification":
             notification = neighbor.get("notification") or event["notification"]
-            received = neighbor.get("direction") == "receive"
             return PeerNotification(
-                key, received, int(notification["code"]), int(notification["subcode"]), _shutdown_communication(notification)
+                key,
+                received=neighbor.get("direction") == "receive",
+                code=int(notification["code"]),
+                subcode=int(notification["subcode"]),
+                text=_shutdown_communication(notification),
             )
         case "refresh":
             return Refresh(key)
@@ -194,14 +217,14 @@ def _state(key: NeighborKey, neighbor: Mapping[str, Any]) -> Message:
 
 def _open(key: NeighborKey, message: Mapping[str, Any]) -> PeerOpen:
     capabilities: Mapping[str, Any] = message.get("capabilities", {})
-    four_bytes = capabilities.get("65", {}).get("asn4")
-    graceful = capabilities.get("64")
+    four_octet_asn = capabilities.get(_FOUR_OCTET_AS_CAPABILITY, {}).get("asn4")
+    graceful_restart = capabilities.get(_GRACEFUL_RESTART_CAPABILITY)
     return PeerOpen(
         key,
-        int(message["asn"] if four_bytes is None else four_bytes),
-        str(message["router_id"]),
-        int(message["hold_time"]),
-        None if graceful is None else int(graceful["time"]),
+        asn=int(message["asn"] if four_octet_asn is None else four_octet_asn),
+        router_id=str(message["router_id"]),
+        hold_time_s=int(message["hold_time"]),
+        graceful_restart_s=None if graceful_restart is None else int(graceful_restart["time"]),
     )
 
 
@@ -209,8 +232,13 @@ def _shutdown_communication(notification: Mapping[str, Any]) -> str:
     """Return the Shutdown Communication (RFC 9003), safe for a terminal; other NOTIFICATIONs carry no text."""
     if int(notification["code"]) != CEASE:
         return ""
-    text = str(notification.get("message") or "").removeprefix('Shutdown Communication: "').removesuffix('"')
-    return "".join(one if one.isprintable() else "?" for one in text)
+    text = str(notification.get("message") or "")
+    text = text.removeprefix('Shutdown Communication: "').removesuffix('"')
+    return "".join(map(_printable, text))
+
+
+def _printable(character: str) -> str:
+    return character if character.isprintable() else "?"
 
 
 def _key(neighbor: Mapping[str, Any]) -> NeighborKey:
@@ -224,4 +252,5 @@ def _key(neighbor: Mapping[str, Any]) -> NeighborKey:
 
 
 def _address(text: str) -> IPAddress:
-    return ip_address(text.partition("%")[0])
+    address, _, _zone = text.partition("%")
+    return ip_address(address)

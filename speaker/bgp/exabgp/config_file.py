@@ -21,22 +21,27 @@ PROCESS: Final = "speaker"
 def check(neighbors: Sequence[Neighbor]) -> dict[str, Finding]:
     """Return a finding, by name, for each neighbor that ExaBGP cannot tell from an earlier one."""
     problems: dict[str, Finding] = {}
-    taken: dict[object, str] = {}
+    names_by_key: dict[object, str] = {}
     for neighbor in neighbors:
-        if neighbor.key in taken:
-            message = f"BGPPeer {taken[neighbor.key]} already peers with {neighbor.peer} using the same source address, ASN and router ID"
+        if neighbor.key in names_by_key:
+            message = f"BGPPeer {names_by_key[neighbor.key]} already peers with {neighbor.peer} using the same source address, ASN and router ID"
             remedy = "set a different sourceAddress or routerID on one of them"
             problems[neighbor.name] = Finding("spec.peerAddress", "duplicate", message, remedy, str(neighbor.peer))
         else:
-            taken[neighbor.key] = neighbor.name
+            names_by_key[neighbor.key] = neighbor.name
     return problems
 
 
 def render(neighbors: Iterable[Neighbor], *, run: str, generation: int) -> str:
-    """Return the file. `run` is the helper's command line; `generation` is a number that identifies this version of the file."""
-    parts = [f"process {PROCESS} {{\n  run {run};\n  encoder json;\n  respawn false;\n}}\n"]
-    parts += [_neighbor(neighbor, generation) for neighbor in sorted(neighbors, key=_order)]
-    return "\n".join(parts)
+    """Return the text of the file.
+
+    `run` is the command line of the API helper (exabgp_relay.py).
+    `generation` numbers this version of the file, so that the supervisor can see when it is loaded.
+    """
+    sections = [f"process {PROCESS} {{\n  run {run};\n  encoder json;\n  respawn false;\n}}\n"]
+    ordered = sorted(neighbors, key=_order)
+    sections += [_neighbor_section(neighbor, generation) for neighbor in ordered]
+    return "\n".join(sections)
 
 
 def redact(output: str) -> str:
@@ -53,9 +58,24 @@ def generation_tag(generation: int) -> str:
     return f"g={generation}/"
 
 
-def _neighbor(neighbor: Neighbor, generation: int) -> str:
+def _neighbor_section(neighbor: Neighbor, generation: int) -> str:
+    families = " ".join(f"{family};" for family in neighbor.families)
+    events = "neighbor-changes; negotiated; receive { parsed; open; notification; refresh; }"
+    lines = [f"neighbor {neighbor.peer} {{"]
+    lines += [f"  {setting};" for setting in _settings(neighbor, generation)]
+    lines.append(f"  family {{ {families} }}")
+    lines.append(f"  capability {{ {_capabilities(neighbor)} }}")
+    if _uses_extended_next_hop(neighbor):
+        lines.append("  nexthop { ipv4 unicast ipv6; }")
+    lines.append(f"  api {{ processes [ {PROCESS} ]; {events} }}")
+    lines.append("}\n")
+    return "\n".join(lines)
+
+
+def _settings(neighbor: Neighbor, generation: int) -> list[str]:
     lines = [
-        f'description "{generation_tag(generation)}retry={neighbor.connect_time_s:g}"',  # For dialing.py.
+        # ExaBGP has no settings for these two values. supervisor.py and dialing.py read them back.
+        f'description "{generation_tag(generation)}retry={neighbor.connect_time_s:g}"',
         f"router-id {neighbor.router_id}",
         f"local-address {neighbor.local or 'auto'}",
         f"local-as {neighbor.local_as}",
@@ -75,26 +95,17 @@ def _neighbor(neighbor: Neighbor, generation: int) -> str:
     if neighbor.password:
         secret = base64.b64encode(neighbor.password.encode()).decode()
         lines += ["md5-base64 true", f"md5-password {secret}"]
-    return "\n".join(
-        [
-            f"neighbor {neighbor.peer} {{",
-            *(f"  {line};" for line in lines),
-            f"  family {{ {' '.join(f'{family};' for family in neighbor.families)} }}",
-            f"  capability {{ {_capabilities(neighbor)} }}",
-            *(["  nexthop { ipv4 unicast ipv6; }"] if _extended(neighbor) else []),
-            f"  api {{ processes [ {PROCESS} ]; neighbor-changes; negotiated; receive {{ parsed; open; notification; refresh; }} }}",
-            "}\n",
-        ]
-    )
+    return lines
 
 
-def _extended(neighbor: Neighbor) -> bool:
-    return neighbor.extended_next_hop and set(neighbor.families) == set(Family)
+def _uses_extended_next_hop(neighbor: Neighbor) -> bool:
+    dual_stack = set(neighbor.families) == set(Family)
+    return neighbor.extended_next_hop and dual_stack
 
 
 def _capabilities(neighbor: Neighbor) -> str:
     words = ["asn4 enable;", "route-refresh enable;"]
-    if _extended(neighbor):
+    if _uses_extended_next_hop(neighbor):
         words.append("nexthop enable;")
     if neighbor.graceful_restart_s is not None:
         words.append(f"graceful-restart {min(neighbor.graceful_restart_s, _GRACEFUL_RESTART_MAX_S)};")

@@ -1,7 +1,15 @@
-"""Decides when ExaBGP connects to a router, and when it gives a connection up. Runs inside ExaBGP, in place of its class Peer.
+"""Decides when ExaBGP connects to a router, and when it gives a connection up.
 
-By itself, ExaBGP waits two minutes for the answer to a SYN, backs off to a minute between attempts, and relies on the hold timer
-alone. Its loop calls each of the generators below about 14 times a second.
+By itself, ExaBGP waits two minutes for the answer to a SYN, backs off to a minute between attempts,
+and detects a dead connection only by the hold timer. patches.py therefore replaces its class Peer
+with DialingPeer, which runs inside the ExaBGP process.
+
+ExaBGP uses generators as coroutines: `yield` returns control to its loop, which resumes each peer
+about 14 times a second. A session passes through these methods of Peer:
+
+    _establish()    opens it, by _connect() for TCP and _read_open() for the router's OPEN
+    _main()         runs while it is established
+    _reset()        ends it by _close(), and prepares the next attempt
 """
 
 from __future__ import annotations
@@ -33,56 +41,70 @@ SILENCE_MAX_S: Final = 90.0
 """How long a router may not even acknowledge TCP keepalives, if the session has no hold timer."""
 OTHER_PROGRAM_POLL_S: Final = 0.5
 POLLS_BEFORE_REPORT: Final = 5
-"""A short connection may be the speaker's own probe, or that of a speaker that is being replaced."""
+"""Another program's connection is reported only if it lasts: it may be just a speaker's probe."""
+_NO_SOCKET: Final = -1
 CEASE: Final = 6
 ADMINISTRATIVE_SHUTDOWN: Final = 2
 
 
 class DialingPeer(Peer):  # type: ignore[misc]  # ExaBGP has no type annotations.
-    """One neighbor. The methods without a docstring extend those of ExaBGP."""
+    """One neighbor. It uses these attributes of ExaBGP's Peer.
+
+    `proto` is the connection, or None. `neighbor` has the settings, and `_neighbor` new ones from a reload.
+    `_teardown` is the Cease subcode once the session has been asked to end. `_delay` is the backoff.
+    """
 
     _neighbor: Any
     _liveness: Liveness | None = None
     _open_wait_s = OPEN_WAIT_S
 
     def _connect(self) -> Iterator[Any]:
+        """Repeat short attempts until TCP is connected, then start watching the connection."""
         while self.proto is None:
             yield from self._wait_for_other_program()
             yield from self._attempt()
         self._liveness = Liveness(self.proto.connection.io, self._test_connection)
 
     def _read_open(self) -> Iterator[Any]:
+        """Wait for the router's OPEN, with a timeout."""
         deadline = time.monotonic() + self._open_wait_s
         for action in super()._read_open():
-            if action is ACTION.LATER and time.monotonic() > deadline:
+            still_waiting = action is ACTION.LATER
+            if still_waiting and time.monotonic() > deadline:
                 self._open_wait_s *= 2
                 self._give_up(reasons.NO_OPEN)
             yield action
 
     def _establish(self) -> Iterator[Any]:
+        """Open the session, and check the connection at every step."""
         for action in super()._establish():
             self._check_connection()
             yield action
         self._open_wait_s = OPEN_WAIT_S
 
     def _main(self) -> Iterator[Any]:
-        if self._neighbor is self.neighbor:  # A reload came just now. ExaBGP would apply it twice, and fail.
+        """Run the established session, and check the connection at every step."""
+        if self._neighbor is self.neighbor:
+            # A reload came while the session opened. ExaBGP would apply it twice, and fail.
             self._neighbor = None
         for action in super()._main():
             self._check_connection()
             yield action
-            if self._teardown == ADMINISTRATIVE_SHUTDOWN:  # With graceful restart, ExaBGP would send no NOTIFICATION.
+            if self._teardown == ADMINISTRATIVE_SHUTDOWN:
+                # With graceful restart, ExaBGP would send no NOTIFICATION. Raising Notify sends one.
                 self._restart = False
                 raise Notify(CEASE, ADMINISTRATIVE_SHUTDOWN)
 
     def _reset(self, message: str = "", error: object = "") -> None:
-        # ExaBGP has no setting for the longest pause, so config_file.py puts it into the description.
-        pause_max_s = float(self.neighbor["description"].partition("retry=")[2])
-        self._delay._next = min(self._delay._next, pause_max_s)  # noqa: SLF001 - Its version is pinned.
+        """Limit the backoff to the BGPPeer's connectTime."""
+        # ExaBGP has no setting for it, so config_file.py puts it into the description.
+        _, _, connect_time = self.neighbor["description"].partition("retry=")
+        self._delay._next = min(self._delay._next, float(connect_time))  # noqa: SLF001 - Its version is pinned.
         super()._reset(message, error)
 
     def _close(self, message: str = "", error: object = "") -> None:
-        self._liveness = None  # This closes its test connection too. BIRD accepts no other while that one is open.
+        # Dropping the Liveness closes its test connection. BIRD accepts no other while that is open.
+        self._liveness = None
         super()._close(message, error)
 
     def _attempt(self) -> Iterator[Any]:
@@ -98,7 +120,7 @@ class DialingPeer(Peer):  # type: ignore[misc]  # ExaBGP has no type annotations
 
     def _check_connection(self) -> None:
         """End the session if its connection is dead."""
-        if self._liveness is None or self.socket() == -1:
+        if self._liveness is None or self.socket() == _NO_SOCKET:
             return
         silence_max_s = math.inf if self.proto.negotiated.holdtime else SILENCE_MAX_S
         if self._liveness.is_dead(silence_max_s):
@@ -125,40 +147,55 @@ class DialingPeer(Peer):  # type: ignore[misc]  # ExaBGP has no type annotations
                 yield False
 
     def _wait_for_other_program(self) -> Iterator[Any]:
-        """Wait while another program has the session: a router may take our connection for its restart (RFC 4724 section 4.2)."""
+        """Wait while another program on this node has a session with the router.
+
+        The router might take our connection for a restart of that program, and end its session
+        (RFC 4724 section 4.2).
+        """
         polls = 0
         while not self._teardown and self._other_program_has_session():
             polls += 1
             if polls == POLLS_BEFORE_REPORT:
-                self.reactor.processes.down(self.neighbor, reasons.HELD_BY_OTHER)
+                self._report_down_reason(reasons.HELD_BY_OTHER)
             poll_at = time.monotonic() + OTHER_PROGRAM_POLL_S
             while time.monotonic() < poll_at:
                 yield ACTION.LATER
         if polls >= POLLS_BEFORE_REPORT:
-            self.reactor.processes.down(self.neighbor, "")
+            self._report_down_reason("")  # The reported reason no longer holds.
         if self._teardown:
             raise Interrupted("the neighbor has changed")
+
+    def _report_down_reason(self, reason: str) -> None:
+        """Send the speaker a `down` event with this reason."""
+        self.reactor.processes.down(self.neighbor, reason)
 
     def _other_program_has_session(self) -> bool:
         """Return whether another program on this node is connected to the router from the session's source address."""
         neighbor = self.neighbor
         router = ip_address(str(neighbor["peer-address"]))
         source = None if neighbor.auto_discovery else ip_address(str(neighbor["local-address"]))
-        connections = tcp.connections_with(router, neighbor["connect"], source, neighbor["source-interface"] or "")
-        return not all(map(_is_ours, connections))
+        port = neighbor["connect"]
+        device = neighbor["source-interface"] or ""
+        connections = tcp.connections_with(router, port, source, device)
+        return any(not _is_ours(connection) for connection in connections)
 
 
 def _is_connected(connection: socket.socket | None) -> bool:
     """Ask the kernel, because ExaBGP takes a refused connection for an established one."""
-    with contextlib.suppress(OSError):
-        return connection is not None and bool(connection.getpeername())
-    return False
+    if connection is None:
+        return False
+    try:
+        connection.getpeername()
+    except OSError:
+        return False
+    return True
 
 
 def _is_ours(connection: tcp.Connection) -> bool:
-    """Return whether a connection belongs to this ExaBGP or a predecessor, which runs as the same user. Root can be anybody."""
+    """Return whether a connection belongs to this ExaBGP, or to an earlier one of the same user."""
     if os.geteuid() != 0:
         return connection.uid == os.geteuid()
+    # Many programs run as root, so look for the socket among this process's own.
     for descriptor in Path("/proc/self/fd").iterdir():
         with contextlib.suppress(OSError):
             if descriptor.stat().st_ino == connection.inode:

@@ -1,8 +1,11 @@
-"""Finds out when a router has forgotten a TCP connection, without ending one that it still has. Runs inside ExaBGP.
+"""Detects that a router has forgotten a TCP connection, as after a power cut. Runs inside ExaBGP.
 
-A router that lost power resets the old connection as soon as a segment of it arrives. So one must leave every few seconds,
-whatever the hold time. No reset arrives through a stateful firewall, with GTSM, or after this node's address has changed. Then
-the evidence is that the router accepts a new connection, and still ignores the old one.
+Silence alone is no proof: the path may recover, and the session with it. Two things are proof:
+
+1. The router resets the connection when a segment of it arrives. So TCP is made to send a
+   keepalive or a retransmission every few seconds, whatever the hold time.
+2. The router accepts a new test connection, but still ignores the old one. This covers the cases
+   in which no reset arrives: a stateful firewall, GTSM, or a changed address of this node.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ from typing import Final
 
 SEGMENT_INTERVAL_S: Final = 3
 SUSPECT_AFTER_S: Final = SEGMENT_INTERVAL_S + 1.5
+"""The silence after which a test connection is opened."""
 VERDICT_AFTER_S: Final = SEGMENT_INTERVAL_S + 1.0
 """How long the old connection may stay silent once the router has accepted a new one."""
 _KEEPALIVE_PROBES_MAX: Final = 127
@@ -23,7 +27,11 @@ _TCP_INFO: Final = struct.Struct("=2xB49xII")
 
 
 class Liveness:
-    """Watches one connection. `test_connection` makes an iterator that yields False until the router has accepted one."""
+    """Watches one connection.
+
+    `test_connection` starts a test connection. It returns an iterator that yields False while it
+    waits, and ends when the router has accepted the connection.
+    """
 
     def __init__(self, connection: socket.socket, test_connection: Callable[[], Iterator[bool]]) -> None:
         self._connection = connection
@@ -49,22 +57,27 @@ class Liveness:
             return False
         if self._accepted_at is not None:
             return now - self._accepted_at > VERDICT_AFTER_S
-        self._test = self._test or self._test_connection()
-        if next(self._test, True):
+        if self._test is None:
+            self._test = self._test_connection()
+        accepted = next(self._test, True)
+        if accepted:
             self._accepted_at = now
         return silent_s > silence_max_s
 
     def _limit_backoff(self, now: float, *, retransmitting: bool) -> None:
-        """Keep retransmissions SEGMENT_INTERVAL_S apart. TCP sends no keepalives meanwhile, and would back off to two minutes.
+        """Keep retransmissions at most SEGMENT_INTERVAL_S apart.
 
-        Linux never sets its retransmission timer beyond TCP_USER_TIMEOUT. We keep that deadline just ahead, so it never comes.
+        While TCP retransmits, it sends no keepalives, and backs off to two minutes. But Linux never
+        schedules a retransmission beyond TCP_USER_TIMEOUT. So each call moves that deadline to just
+        ahead of now: it caps the backoff, and never expires.
         """
         if not retransmitting:
             if self._retransmitting_since is not None:
-                self._set_user_timeout(0)
+                self._set_user_timeout(0)  # Back to the kernel's default.
             self._retransmitting_since = None
             return
-        self._retransmitting_since = self._retransmitting_since or now
+        if self._retransmitting_since is None:
+            self._retransmitting_since = now
         elapsed_s = now - self._retransmitting_since
         if elapsed_s > SEGMENT_INTERVAL_S:
             self._set_user_timeout(elapsed_s + SEGMENT_INTERVAL_S)

@@ -1,26 +1,7 @@
-"""Runs ExaBGP preloaded, and patched: fewer copies, a NOTIFICATION for removed neighbors, counters, and tolerant capabilities.
+"""Patches ExaBGP and runs it. run() lists the patches, and each function says why it is needed.
 
-spawner.py runs `python -m speaker.bgp.exabgp_main server FILE`. It takes the arguments of `exabgp`, imports everything, and
-waits for GO on its standard input.
-
-ExaBGP deep-copies each route for every neighbor, in case its next hop is `self`, and again to withdraw it. That is two thirds
-of its CPU time. Our commands (api.py) name the next hop and one neighbor, so no copy is needed, and a withdrawal changes
-only the NLRI.
-
-When a neighbor is removed from its configuration, ExaBGP closes the connection without a NOTIFICATION, which a router takes for
-a graceful restart (RFC 4724). So this module sends one.
-
-ExaBGP resets its message counters whenever a connection closes, which hides flapping sessions. This module saves them first,
-and adds the API command `counters`, which reports the messages counted since its previous call.
-
-ExaBGP ends a session for a capability that it cannot decode, even one that we do not use, and negotiates no address family with a
-router that lacks the multiprotocol capability. This module ignores the former (RFC 5492 section 3), and takes the latter for IPv4
-unicast (RFC 4271).
-
-At a reload, ExaBGP overlooks a neighbor's new interface or VRF, and stays on the old one. This module makes it reconnect.
-
-ExaBGP's timers follow the wall clock, so a step of it ends sessions. This module gives them the monotonic clock. It also installs
-dialing.py.
+speaker/processes/spawner.py starts this process ahead of time, with the arguments of `exabgp`.
+It imports everything and then waits for GO on its standard input, so that ExaBGP starts quickly.
 """
 
 from __future__ import annotations
@@ -53,65 +34,101 @@ from speaker.processes.spawner import GO
 
 DECONFIGURED = 6, 3
 """Cease, Peer De-configured (RFC 4486 section 4)."""
-TRIES = 100
+SEND_TRIES = 100
 """How often to try to send the NOTIFICATION to a router that accepts no more data."""
-MULTIPROTOCOL, IPV4_UNICAST = 1, bytes([0, 1, 0, 1])
-USED_CAPABILITIES = frozenset({MULTIPROTOCOL, 2, 5, 6, 64, 65, 70})
-"""Also route refresh, extended next hop, extended message, graceful restart, 4-octet ASN and enhanced route refresh."""
-_decode_capability = Capability.unpack
-_decode_capabilities = Capabilities.unpack
-_with_own_next_hop = Neighbor.remove_self
-_same_settings = Neighbor.__eq__
-_remove = Peer.remove
-_close = Peer._close  # noqa: SLF001 - ExaBGP has no hook for this; its version is pinned.
+MULTIPROTOCOL = 1
+IPV4_UNICAST = bytes([0, 1, 0, 1])
+"""The value of the multiprotocol capability for AFI 1, SAFI 1."""
+USED_CAPABILITIES = frozenset(
+    {
+        MULTIPROTOCOL,
+        2,  # Route refresh
+        5,  # Extended next hop
+        6,  # Extended message
+        64,  # Graceful restart
+        65,  # 4-octet ASN
+        70,  # Enhanced route refresh
+    }
+)
+
+_original_unpack_capability = Capability.unpack
+_original_unpack_capabilities = Capabilities.unpack
+_original_remove_self = Neighbor.remove_self
+_original_eq = Neighbor.__eq__
+_original_remove = Peer.remove
+_original_close = Peer._close  # noqa: SLF001 - ExaBGP has no hook for this; its version is pinned.
+
+_KEY_FIELDS = ("peer-address", "local-address", "local-as", "router-id")
 _unreported: defaultdict[tuple[str, ...], Counter[str]] = defaultdict(Counter)
+"""The message counts since the last `counters` command, by the neighbor's _KEY_FIELDS."""
 
 
 def for_neighbor(neighbor: Neighbor, route: Any) -> Any:
-    """Return a route for a neighbor: the same object, unless its next hop is `self`."""
-    return _with_own_next_hop(neighbor, route) if route.nlri.nexthop.SELF else route
+    """Return the route to send to a neighbor, copied only if its next hop is `self`.
+
+    ExaBGP deep-copies every route here, and again to withdraw it, which takes two thirds of its
+    CPU time. Our commands (api.py) name the next hop and one neighbor, so they need no copy.
+    """
+    return _original_remove_self(neighbor, route) if route.nlri.nexthop.SELF else route
 
 
 def is_unchanged(before: Neighbor, after: Neighbor) -> bool:
-    """Return whether a neighbor can keep its connection after a reload."""
+    """Return whether a neighbor can keep its connection after a reload.
+
+    ExaBGP's own comparison overlooks a new interface or VRF.
+    """
     same_device = before["source-interface"] == after["source-interface"]
-    return bool(same_device and _same_settings(before, after))
+    return bool(same_device and _original_eq(before, after))
 
 
 def to_withdraw(route: Any) -> Any:
-    """Return a route whose prefix can be marked as withdrawn; it shares the attributes of the announced one."""
+    """Copy just enough of a route to withdraw it: a withdrawal changes only the NLRI."""
     copied = copy(route)
     copied.nlri = copy(route.nlri)
     return copied
 
 
 def remove(peer: Peer) -> None:
-    """Send a NOTIFICATION to a removed neighbor, so that its router keeps no route."""
+    """Send a NOTIFICATION to a removed neighbor, so that its router keeps no route.
+
+    ExaBGP only closes the connection, which a router takes for a graceful restart (RFC 4724).
+    """
     if peer.proto is not None:
         with contextlib.suppress(NetworkError):
-            for _ in islice(peer.proto.new_notification(Notify(*DECONFIGURED)), TRIES):
+            sending = peer.proto.new_notification(Notify(*DECONFIGURED))
+            for _ in islice(sending, SEND_TRIES):  # Each step of the generator tries to write.
                 pass
-    _remove(peer)
+    _original_remove(peer)
 
 
 def decode_capability(code: int, earlier: dict[int, Any], value: bytes) -> Any:
-    """Return a capability of the router, merged with earlier ones of its code; None if it is ignored."""
-    if code in USED_CAPABILITIES:
-        with contextlib.suppress(Notify):
-            return _decode_capability(code, {code: earlier[code]} if earlier.get(code) is not None else {}, value)
-    return earlier.get(code)
+    """Decode a capability, merged with an earlier one of the same code; None if there is no usable one.
+
+    ExaBGP ends the session for any capability that it cannot decode. We ignore those, and all
+    that we do not use (RFC 5492 section 3).
+    """
+    previous = earlier.get(code)
+    if code not in USED_CAPABILITIES:
+        return previous
+    merge_with = {} if previous is None else {code: previous}
+    try:
+        return _original_unpack_capability(code, merge_with, value)
+    except Notify:
+        return previous
 
 
 def decode_capabilities(parameters: bytes) -> Any:
     """Return the capabilities in the optional parameters of an OPEN, without the ignored ones."""
-    found = Capabilities({code: one for code, one in _decode_capabilities(parameters).items() if one is not None})
-    found.setdefault(MULTIPROTOCOL, _decode_capability(MULTIPROTOCOL, {}, IPV4_UNICAST))
-    return found
+    decoded = _original_unpack_capabilities(parameters)
+    usable = {code: capability for code, capability in decoded.items() if capability is not None}
+    # A router without this capability speaks IPv4 unicast (RFC 4271). ExaBGP would negotiate no family.
+    usable.setdefault(MULTIPROTOCOL, _original_unpack_capability(MULTIPROTOCOL, {}, IPV4_UNICAST))
+    return Capabilities(usable)
 
 
 def _save_counters(peer: Peer) -> None:
     """Move a peer's message counters to _unreported."""
-    key = tuple(str(peer.neighbor[field]) for field in ("peer-address", "local-address", "local-as", "router-id"))
+    key = tuple(str(peer.neighbor[field]) for field in _KEY_FIELDS)
     for name, count in peer.stats.items():
         if name.startswith(("send-", "receive-")) and count:
             _unreported[key][name] += count
@@ -119,9 +136,9 @@ def _save_counters(peer: Peer) -> None:
 
 
 def close(peer: Peer, message: str = "", error: object = "") -> None:
-    """Close a connection without losing its message counters."""
+    """Save the message counters before ExaBGP resets them, which would hide a flapping session."""
     _save_counters(peer)
-    _close(peer, message, error)
+    _original_close(peer, message, error)
 
 
 def report_counters(_api: API, reactor: Any, service: str, *_: object) -> bool:
@@ -129,34 +146,44 @@ def report_counters(_api: API, reactor: Any, service: str, *_: object) -> bool:
     for peer in reactor._peers.values():  # noqa: SLF001 - As above.
         _save_counters(peer)
     for (address, local, local_as, router_id), counts in _unreported.items():
-        neighbor = {"address": {"peer": address, "local": local}, "asn": {"local": local_as}, "router-id": router_id}
-        reactor.processes.write(service, json.dumps({"exabgp": "", "type": "counters", "neighbor": neighbor, "counts": counts}))
+        neighbor = {
+            "address": {"peer": address, "local": local},
+            "asn": {"local": local_as},
+            "router-id": router_id,
+        }
+        event = {"exabgp": "", "type": "counters", "neighbor": neighbor, "counts": counts}
+        reactor.processes.write(service, json.dumps(event))
     _unreported.clear()
     reactor.processes.answer_done(service)
     return True
 
 
-def wait() -> None:
+def wait_for_go() -> None:
     """Wait for spawner.py's GO, which brings a new standard error; exit when the spawner has closed the connection."""
     with socket.socket(fileno=os.dup(0)) as spawner:
-        _, errors, _, _ = socket.recv_fds(spawner, len(GO), 1)
-    if not errors:
+        _, descriptors, _, _ = socket.recv_fds(spawner, len(GO), 1)
+    if not descriptors:
         sys.exit()
+    stderr = descriptors[0]
     null = os.open(os.devnull, os.O_RDWR)
-    for number, one in enumerate((null, null, *errors)):
-        os.dup2(one, number)
-    for one in (null, *errors):
-        os.close(one)
+    os.dup2(null, 0)
+    os.dup2(null, 1)
+    os.dup2(stderr, 2)
+    os.close(null)
+    os.close(stderr)
 
 
 def run() -> None:
     """Wait for the spawner, then patch and run ExaBGP."""
-    wait()
+    wait_for_go()
     Neighbor.remove_self = for_neighbor
     Neighbor.__eq__ = is_unchanged
     outgoing.deepcopy = to_withdraw
     loop.Peer = DialingPeer
-    timer.time = delay.time = SimpleNamespace(time=time.monotonic)
+    # ExaBGP's timers follow the wall clock, so a step of that clock would end sessions.
+    monotonic_clock = SimpleNamespace(time=time.monotonic)
+    timer.time = monotonic_clock
+    delay.time = monotonic_clock
     Peer.remove = remove
     Peer._close = close  # noqa: SLF001 - As above.
     Capability.unpack = decode_capability

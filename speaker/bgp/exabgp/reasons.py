@@ -12,17 +12,20 @@ from speaker.bgp.notifications import meaning
 NO_EXABGP: Final = "ExaBGP failed"
 """The prefix of a down reason caused by ExaBGP rather than the router."""
 CLOSED: Final = "closing connection"
+"""The router closed the connection."""
 OPEN_TIMEOUTS: Final = frozenset({"notification sent (5,1)", "notification sent (5,2)"})
-"""ExaBGP's reasons when the router closed the connection, and when it was silent for too long."""
+"""The router was silent for too long while the session opened."""
 OWN_ASN_REJECTED: Final = "notification received (2,2)"
 PREFIX_LIMIT: Final = "notification received (6,1)"
+
+# The reasons that dialing.py adds.
 UNANSWERED: Final = "the router no longer answers on this connection"
 NO_OPEN: Final = "the router accepts the connection, but has not answered this node's OPEN"
 HELD_BY_OTHER: Final = (
     "another program on this node, such as the CNI or frr-k8s, has a session with this router from the same address; "
     "end that session, or set another sourceAddress"
 )
-"""The last three come from dialing.py."""
+
 _NOTIFICATION_REASON: Final = re.compile(r"notification (sent|received) \((\d+),(\d+)\)")
 _OTHER_REASONS: Final[Mapping[str, str]] = MappingProxyType({
     CLOSED: "the connection was closed without a NOTIFICATION",
@@ -37,8 +40,9 @@ def describe_down_reason(reason: str) -> str:
     matched = _NOTIFICATION_REASON.fullmatch(reason)
     if matched is None:
         return _OTHER_REASONS.get(reason, reason) or "unknown reason"
-    who = "the router" if matched[1] == "received" else "this node"
-    return f"{who} sent NOTIFICATION {meaning(int(matched[2]), int(matched[3]))}"
+    direction, code, subcode = matched.groups()
+    sender = "the router" if direction == "received" else "this node"
+    return f"{sender} sent NOTIFICATION {meaning(int(code), int(subcode))}"
 
 
 def is_rejection(reason: str) -> bool:

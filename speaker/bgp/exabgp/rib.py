@@ -1,9 +1,15 @@
-"""Turns desired routes into ExaBGP commands, and tracks each neighbor's Adj-RIB-Out. No I/O; supervisor.py drives it.
+"""Turns desired routes into ExaBGP commands, and tracks what each neighbor was sent (its Adj-RIB-Out).
 
-ExaBGP guarantees little: it sends nothing to a neighbor that is down, may replay old routes when the session returns, and
-acknowledges a command as soon as it has parsed it. So no commands are issued for a neighbor that is down. After a session loss
-every route sent before is uncertain, and is withdrawn unless it is still desired. Routes outside the negotiated address
-families are never sent.
+No I/O: methods return effects, which supervisor.py carries out. Each neighbor has a State (state.py),
+in which a prefix passes through these stages:
+
+    dirty       its desired route may differ from the one sent
+    in flight   a command for it is issued, but not yet acknowledged
+    deferred    it changed again while in flight, and becomes dirty after the acknowledgement
+    uncertain   the router may or may not have it, so it is announced or withdrawn once more
+
+A prefix becomes uncertain when its command is rejected, or when the session is re-established,
+because ExaBGP may then replay old routes. A neighbor that is down gets no commands.
 """
 
 from __future__ import annotations
@@ -68,20 +74,32 @@ class _PendingCommand(msgspec.Struct, frozen=True):
     prefixes: tuple[Prefix, ...]
 
 
+class _Batch(msgspec.Struct, frozen=True):
+    """The next changes to send to one neighbor."""
+
+    withdraw: list[Prefix]
+    announce: dict[Prefix, Route]
+
+
 class Sessions:
-    """State machine: want(), handle(), tick(), wake_at(). started() and stopped() report ExaBGP's start and exit."""
+    """The sessions of one ExaBGP.
+
+    Pass in the desired routes with want(), and ExaBGP's output with handle(). Call tick() at the
+    time that wake_at() returns, and started() and stopped() when ExaBGP starts and exits.
+    """
 
     def __init__(self) -> None:
         self._states: dict[NeighborKey, State] = {}
         self._removed: dict[NeighborKey, State] = {}
         """Removed neighbors. If one returns, ExaBGP may have missed the removal, or may replay its old routes."""
         self._pending: deque[_PendingCommand] = deque()
-        self._steps = 0
+        self._queued_steps = 0
         self._running = False
         self._paused = False
         self.complete = True
         """Whether the desired routes are complete. End-of-RIB is not sent until they are."""
-        self._work: dict[NeighborKey, None] = {}
+        self._neighbor_queue: dict[NeighborKey, None] = {}
+        """The neighbors that may need commands, as an ordered set."""
         self.ending: list[State] = []
         """The sessions whose routes leave() withdraws."""
 
@@ -97,9 +115,11 @@ class Sessions:
 
     def unconfirmed(self, key: NeighborKey) -> frozenset[Prefix]:
         """Return the prefixes in a neighbor's unacknowledged commands."""
-        return frozenset(
-            prefix for command in self._pending if command.state.neighbor.key == key for prefix in command.prefixes
-        )
+        prefixes: set[Prefix] = set()
+        for command in self._pending:
+            if command.state.neighbor.key == key:
+                prefixes.update(command.prefixes)
+        return frozenset(prefixes)
 
     def want(
         self,
@@ -110,56 +130,80 @@ class Sessions:
         graceful_until: float | None = None,
         complete: bool = True,
     ) -> list[Effect]:
-        """Replace the neighbors and their routes; `complete` says that these are all the routes.
+        """Replace the neighbors and their routes; `complete` says that no more routes are to come.
 
-        `touched` guarantees that a table which is the same object as before changed only in these prefixes; None guarantees
-        nothing. Until `graceful_until`, removed routes are tagged GRACEFUL_SHUTDOWN instead of withdrawn.
+        A caller that edits its route tables in place can list the changed prefixes in `touched`, so
+        that only those are compared. Until `graceful_until`, removed routes are tagged
+        GRACEFUL_SHUTDOWN instead of withdrawn.
         """
         self.complete = complete
         by_key = {neighbor.key: neighbor for neighbor in neighbors}
         for key in self._states.keys() - by_key.keys():
-            self._removed[key] = self._states.pop(key)
-            self._removed[key].desired = {}
-            self._work.pop(key, None)
-        for key, neighbor in by_key.items():
-            wanted = routes.get(key, {})
-            state = self._states.get(key) or self._removed.pop(key, None) or State(neighbor, wanted)
-            self._states[key] = state
-            same = state.desired is wanted and touched is not None
-            state.neighbor, state.desired = neighbor, wanted
-            state.graceful_until = graceful_until or state.graceful_until
-            self._mark_dirty(state, touched if same else None)
-        return self._pump()
+            state = self._states.pop(key)
+            state.desired = {}
+            self._removed[key] = state
+            self._neighbor_queue.pop(key, None)
 
-    def _mark_dirty(self, state: State, at: Iterable[Prefix] | None = None) -> None:
-        """Mark prefixes of a neighbor, or all of them, for the next commands."""
-        state.dirty |= dict.fromkeys([*state.sent, *sorted(state.uncertain, key=str), *state.desired] if at is None else at)
+        for key, neighbor in by_key.items():
+            desired = routes.get(key, {})
+            if key in self._removed:
+                self._states[key] = self._removed.pop(key)
+            elif key not in self._states:
+                self._states[key] = State(neighbor, desired)
+            state = self._states[key]
+            edited_in_place = state.desired is desired
+            state.neighbor = neighbor
+            state.desired = desired
+            if graceful_until:
+                state.graceful_until = graceful_until
+            if edited_in_place and touched is not None:
+                self._mark_dirty(state, touched)
+            else:
+                self._mark_all_dirty(state)
+        return self._issue_commands()
+
+    def _mark_dirty(self, state: State, prefixes: Iterable[Prefix]) -> None:
+        state.dirty |= dict.fromkeys(prefixes)
         self._enqueue(state)
+
+    def _mark_all_dirty(self, state: State) -> None:
+        uncertain = sorted(state.uncertain, key=str)
+        self._mark_dirty(state, [*state.sent, *uncertain, *state.desired])
+
+    def _is_removed(self, state: State) -> bool:
+        return state.neighbor.key not in self._states
 
     def _enqueue(self, state: State) -> None:
         """Queue a neighbor for processing, unless it was removed."""
-        if state.neighbor.key in self._states:
-            self._work[state.neighbor.key] = None
+        if not self._is_removed(state):
+            self._neighbor_queue[state.neighbor.key] = None
 
     def leave(self, now: float, *, restarting: bool = True) -> list[Effect]:
         """Start withdrawing all routes gracefully; `left` says when that is done. A restart spares graceful restart peers."""
-        self.ending = [state for state in self._states.values() if not (restarting and state.keeps_routes)]
-        for state in self.ending:
+        self.ending = []
+        for state in self._states.values():
+            if restarting and state.keeps_routes:
+                continue
+            self.ending.append(state)
             state.desired = {}
             state.graceful_until = now + GRACEFUL_SHUTDOWN_S
-            self._mark_dirty(state)
-        return self._pump()
+            self._mark_all_dirty(state)
+        return self._issue_commands()
 
     @property
     def left(self) -> bool:
         """Whether ExaBGP has acknowledged all withdrawals that leave() requires."""
-        return not any(state.up and (state.sent or state.uncertain or state.unacknowledged) for state in self.ending)
+        for state in self.ending:
+            may_have_routes = state.sent or state.uncertain or state.unacknowledged
+            if state.up and may_have_routes:
+                return False
+        return True
 
     def started(self) -> None:
         """Reset for a new ExaBGP process: no session is up and nothing has been advertised."""
         self._pending.clear()
         self._removed.clear()
-        self._steps = 0
+        self._queued_steps = 0
         self._running = True
         for state in self._states.values():
             state.up = False
@@ -174,8 +218,11 @@ class Sessions:
         """Record that ExaBGP has exited, which ends all sessions."""
         self._running = False
         self._pending.clear()
-        self._steps = 0
-        return [effect for state in self._states.values() for effect in self._down(state, reason)]
+        self._queued_steps = 0
+        effects: list[Effect] = []
+        for state in self._states.values():
+            effects += self._went_down(state, reason)
+        return effects
 
     def pause(self) -> None:
         """Pause commands until resume(): a command that is acknowledged immediately must not overtake queued ones."""
@@ -184,8 +231,8 @@ class Sessions:
     def resume(self) -> list[Effect]:
         """Resume commands after pause()."""
         self._paused = False
-        self._work |= dict.fromkeys(self._states)
-        return self._pump()
+        self._neighbor_queue |= dict.fromkeys(self._states)
+        return self._issue_commands()
 
     def reloaded(self) -> list[Effect]:
         """Resend End-of-RIB after a reload, which drops any that ExaBGP had not sent yet.
@@ -196,49 +243,50 @@ class Sessions:
             if state.keeps_routes:
                 state.end_of_rib_due = True
                 self._enqueue(state)
-        return self._pump()
+        return self._issue_commands()
 
     def handle(self, message: api.Message, now: float) -> list[Effect]:
         """Handle an acknowledgement or event from ExaBGP."""
+        if isinstance(message, api.Ack):
+            effects = self._acknowledged(done=message.done, now=now)
+            return effects + self._issue_commands()
+        if isinstance(message, api.Refresh | api.Text | api.Other | api.Unreadable):
+            return []
+        state = self._state_for(message.key)
+        if state is None:
+            return []
+
         match message:
-            case api.Ack(done=done):
-                return [*self._acknowledged(done=done, now=now), *self._pump()]
             case api.StateChange(up=True):
-                return self._came_up(message.key)
+                state.local = message.key.local
+                return self._came_up(state)
             case api.StateChange(reason=reason):
-                state = self._state_for(message.key)
-                if state is None:
-                    return []
-                effects = self._down(state, reason)
-                return effects if state.neighbor.key in self._states else []
+                return self._went_down(state, reason)
             case api.Negotiated():
-                state = self._state_for(message.key)
-                if state is not None:
-                    state.families, state.hold_time_s = message.families, message.hold_time_s
-                    if state.up:
-                        self._mark_dirty(state)
-                        return self._pump()
-            case PeerOpen() if state := self._state_for(message.key):
+                state.families = message.families
+                state.hold_time_s = message.hold_time_s
+                if state.up:
+                    self._mark_all_dirty(state)
+                    return self._issue_commands()
+            case PeerOpen():
                 state.peer = message
-            case PeerNotification() if state := self._state_for(message.key):
+            case PeerNotification():
                 state.notification = message
-            case api.Counters() if state := self._state_for(message.key):
+            case api.Counters():
                 state.messages.update(message.counts)
-            case _:
-                pass
         return []
 
     def _state_for(self, key: NeighborKey) -> State | None:
         """Return the neighbor of an event; ExaBGP names the real source address even where the neighbor allows any."""
         any_source = replace(key, local=None)
-        here, removed = self._states, self._removed
-        return here.get(key) or here.get(any_source) or removed.get(key) or removed.get(any_source)
+        for states in (self._states, self._removed):
+            state = states.get(key) or states.get(any_source)
+            if state is not None:
+                return state
+        return None
 
-    def _came_up(self, key: NeighborKey) -> list[Effect]:
-        state = self._state_for(key)
-        if state is None:
-            return []
-        state.up, state.local = True, key.local
+    def _came_up(self, state: State) -> list[Effect]:
+        state.up = True
         state.down_reason = ""
         state.established += 1
         state.uncertain |= state.sent.keys()
@@ -246,128 +294,165 @@ class Sessions:
         state.tries.clear()
         state.retry_at.clear()
         state.end_of_rib_due = True
-        self._mark_dirty(state)
-        return [SessionUp(state.neighbor), *self._pump()] if state.neighbor.key in self._states else []
+        self._mark_all_dirty(state)
+        if self._is_removed(state):
+            return []
+        return [SessionUp(state.neighbor), *self._issue_commands()]
 
-    @staticmethod
-    def _down(state: State, reason: str) -> list[Effect]:
+    def _went_down(self, state: State, reason: str) -> list[Effect]:
         state.down_reason = reason
         if not state.up:
             return []
         state.up = False
         state.lost_reason = reason
         state.end_of_rib_due = False
+        if self._is_removed(state):
+            return []
         return [SessionDown(state.neighbor, reason)]
 
     def _acknowledged(self, *, done: bool, now: float) -> list[Effect]:
+        """Complete the oldest pending command; `done` is false if ExaBGP rejected it."""
         if not self._pending:
             return []
         command = self._pending.popleft()
-        self._steps -= 1 + len(command.prefixes)
+        self._queued_steps -= 1 + len(command.prefixes)
         state = command.state
         state.unacknowledged -= 1
         state.in_flight.difference_update(command.prefixes)
-        more = state.deferred.intersection(command.prefixes)
-        state.deferred -= more
-        state.dirty |= dict.fromkeys(more)
-        if more or not state.unacknowledged:
-            self._enqueue(state)
-        if done:
-            for prefix in command.prefixes:
-                state.tries.pop(prefix, None)
-            return []
+
+        changed_meanwhile = state.deferred.intersection(command.prefixes)
+        if changed_meanwhile:
+            state.deferred -= changed_meanwhile
+            self._mark_dirty(state, changed_meanwhile)
+        if not state.unacknowledged:
+            self._enqueue(state)  # End-of-RIB may be waiting for this.
+
+        if not done:
+            return self._retry_later(state, command.prefixes, now)
         for prefix in command.prefixes:
+            state.tries.pop(prefix, None)
+        return []
+
+    def _retry_later(self, state: State, prefixes: tuple[Prefix, ...], now: float) -> list[Effect]:
+        for prefix in prefixes:
             state.sent.pop(prefix, None)
             state.uncertain.add(prefix)
-            tried = state.tries.get(prefix, 0)
-            state.tries[prefix] = tried + 1
-            state.retry_at[prefix] = now + RETRY_S[min(tried, len(RETRY_S) - 1)]
-        return [Rejected(state.neighbor, command.prefixes)] if command.prefixes and state.neighbor.key in self._states else []
+            earlier_tries = state.tries.get(prefix, 0)
+            backoff_s = RETRY_S[min(earlier_tries, len(RETRY_S) - 1)]
+            state.tries[prefix] = earlier_tries + 1
+            state.retry_at[prefix] = now + backoff_s
+        if not prefixes or self._is_removed(state):
+            return []
+        return [Rejected(state.neighbor, prefixes)]
 
     def wake_at(self) -> float | None:
         """Return when tick() must be called next; None if no timer is set."""
-        retries = (at for state in self._states.values() if state.up for at in state.retry_at.values())
-        notices = (state.graceful_until for state in self._states.values() if state.graceful_until is not None)
-        return min((*retries, *notices), default=None)
+        deadlines: list[float] = []
+        for state in self._states.values():
+            if state.up:
+                deadlines.extend(state.retry_at.values())
+            if state.graceful_until is not None:
+                deadlines.append(state.graceful_until)
+        return min(deadlines, default=None)
 
     def tick(self, now: float) -> list[Effect]:
         """Retry rejected prefixes, and withdraw routes whose graceful shutdown period is over."""
         for state in self._states.values():
             if state.graceful_until is not None and state.graceful_until <= now:
                 state.graceful_until = None
-                self._mark_dirty(state)
+                self._mark_all_dirty(state)
             due = [prefix for prefix, at in state.retry_at.items() if at <= now]
             for prefix in due:
                 del state.retry_at[prefix]
             if due:
                 self._mark_dirty(state, due)
-        return self._pump()
+        return self._issue_commands()
 
-    def _pump(self) -> list[Effect]:
+    def _issue_commands(self) -> list[Effect]:
         """Issue commands until ExaBGP's queue is full or nothing is left to send."""
+        if not self._running or self._paused:
+            return []
         effects: list[Effect] = []
-        while self._work and self._running and not self._paused and self._steps < MAX_QUEUED_STEPS:
-            key = next(iter(self._work))
-            del self._work[key]
+        while self._neighbor_queue and self._has_room():
+            key = next(iter(self._neighbor_queue))
+            del self._neighbor_queue[key]
             state = self._states[key]
-            if state.up and not self._send_updates(state, effects):
-                self._work[key] = None
+            if not state.up:
+                continue
+            finished = self._send_updates(state, effects)
+            if finished:
+                self._send_end_of_rib_if_due(state, effects)
+            else:
+                self._enqueue(state)  # At the back, so that the neighbors take turns.
         return effects
 
+    def _has_room(self) -> bool:
+        return self._queued_steps < MAX_QUEUED_STEPS
+
     def _send_updates(self, state: State, effects: list[Effect]) -> bool:
-        """Issue the commands for one neighbor; return whether all of them fit into the queue."""
-        if not self._clear(state, effects):
-            return False
+        """Append the commands for one neighbor to `effects`; return whether ExaBGP had room for all."""
+        self._clear_if_nothing_desired(state, effects)
+        key = state.neighbor.key
         while state.dirty:
-            withdrawn: list[Prefix] = []
-            new: dict[Prefix, Route] = {}
-            for prefix in list(islice(state.dirty, api.PREFIXES_PER_LINE)):
-                if prefix in state.in_flight:
-                    state.deferred.add(prefix)
-                    del state.dirty[prefix]
-                    continue
-                route = state.due(prefix)
-                if prefix not in state.retry_at and route is None and (prefix in state.sent or prefix in state.uncertain):
-                    withdrawn.append(prefix)
-                elif prefix not in state.retry_at and route is not None and state.sent.get(prefix) != route:
-                    new[prefix] = route
-                else:
-                    del state.dirty[prefix]
-            key = state.neighbor.key
-            for line, prefixes in chain(api.withdraw(key, withdrawn), api.announce(key, new.values())):
-                if not self._submit(state, line, prefixes, effects):
+            batch = self._next_batch(state)
+            withdrawals = api.withdraw(key, batch.withdraw)
+            announcements = api.announce(key, batch.announce.values())
+            for line, prefixes in chain(withdrawals, announcements):
+                if not self._has_room():
                     return False
+                effects.append(self._issue(state, line, prefixes))
                 for prefix in prefixes:
-                    state.sent.pop(prefix, None)
-                    state.uncertain.discard(prefix)
-                    del state.dirty[prefix]
-                state.sent |= {prefix: new[prefix] for prefix in prefixes if prefix in new}
-        if state.end_of_rib_due and self.complete and not state.unacknowledged and not state.retry_at:
+                    state.record_sent(prefix, batch.announce.get(prefix))
+        return True
+
+    @staticmethod
+    def _next_batch(state: State) -> _Batch:
+        """Return the changes among the oldest dirty prefixes; unmark those that need no command now."""
+        batch = _Batch(withdraw=[], announce={})
+        oldest = list(islice(state.dirty, api.PREFIXES_PER_LINE))
+        for prefix in oldest:
+            if prefix in state.in_flight:
+                state.deferred.add(prefix)
+                del state.dirty[prefix]
+                continue
+            if prefix in state.retry_at:
+                del state.dirty[prefix]  # tick() marks it again after the backoff.
+                continue
+            route = state.due(prefix)
+            if route is None and state.router_may_have(prefix):
+                batch.withdraw.append(prefix)
+            elif route is not None and route != state.sent.get(prefix):
+                batch.announce[prefix] = route
+            else:
+                del state.dirty[prefix]
+        return batch
+
+    def _send_end_of_rib_if_due(self, state: State, effects: list[Effect]) -> None:
+        """End-of-RIB makes a router drop stale routes, so it must follow all of ours (RFC 4724)."""
+        all_routes_sent = self.complete and not state.unacknowledged and not state.retry_at
+        if state.end_of_rib_due and all_routes_sent:
             state.end_of_rib_due = False
             for family in sorted(state.families):
-                self._submit(state, api.end_of_rib(state.neighbor.key, family), (), effects)
-        return True
+                line = api.end_of_rib(state.neighbor.key, family)
+                effects.append(self._issue(state, line, ()))
 
-    def _clear(self, state: State, effects: list[Effect]) -> bool:
-        """Clear the Adj-RIB-Out with one command if no route is desired; return False if the queue is full."""
-        if state.graceful_until is not None or state.desired or state.in_flight:
-            return True
-        advertised = tuple(prefix for prefix in state.sent.keys() | state.uncertain if prefix not in state.retry_at)
-        if len(advertised) < 2:
-            return True
-        if not self._submit(state, api.clear(state.neighbor.key), advertised, effects):
-            return False
-        state.sent.clear()
-        state.uncertain.clear()
-        return True
+    def _clear_if_nothing_desired(self, state: State, effects: list[Effect]) -> None:
+        """Withdraw all routes with a single command, which is faster than one for each."""
+        must_wait = state.graceful_until is not None or state.in_flight
+        if state.desired or must_wait:
+            return
+        advertised = state.sent.keys() | state.uncertain
+        prefixes = tuple(prefix for prefix in advertised if prefix not in state.retry_at)
+        if len(prefixes) > 1:
+            effects.append(self._issue(state, api.clear(state.neighbor.key), prefixes))
+            state.sent.clear()
+            state.uncertain.clear()
 
-    def _submit(self, state: State, line: str, prefixes: tuple[Prefix, ...], effects: list[Effect]) -> bool:
-        if self._steps >= MAX_QUEUED_STEPS and prefixes:
-            return False
+    def _issue(self, state: State, line: str, prefixes: tuple[Prefix, ...]) -> Command:
+        """Record a command as pending, and return the effect that sends it."""
         self._pending.append(_PendingCommand(state, prefixes))
+        self._queued_steps += 1 + len(prefixes)
         state.in_flight.update(prefixes)
-        self._steps += 1 + len(prefixes)
         state.unacknowledged += 1
         state.updates += len(prefixes)
-        effects.append(Command(line))
-        return True
+        return Command(line)

@@ -1,8 +1,14 @@
-"""Supervises ExaBGP: starts it, writes its configuration, reads its output, and drives the state machine in rib.py.
+"""Runs ExaBGP, and restarts it with backoff when it exits or stops responding.
 
-A reload counts as done only when ExaBGP shows the new generation. Output is read promptly, because a full pipe would stall the
-sessions. ExaBGP is restarted with backoff when it exits or stops responding. Passwords are only in the configuration file (mode
-0600): ExaBGP's output about its configuration is never logged.
+The supervisor talks to ExaBGP in three ways:
+
+* Neighbors go into the configuration file, followed by a reload.
+* Routes go out as a stream of commands. rib.py produces them, and gets ExaBGP's output back.
+* Requests, such as `reload` and `counters`, run one at a time while that stream is paused.
+
+Commands and output use the pipes of ExaBGP's API helper (exabgp_relay.py). Output is read promptly,
+because a full pipe would stall the sessions. Passwords are only in the configuration file (mode 0600),
+so ExaBGP's output about its configuration is never logged.
 """
 
 from __future__ import annotations
@@ -53,22 +59,35 @@ class Supervisor:
         self._on_change = on_change
         self.sessions = Sessions()
         self.active = ActiveNeighbors()
+        self._timer = Timer(self._tick)
+
+        # The process.
         self.restarts = 0
-        self._applied: tuple[Neighbor, ...] | None = None
         self._leaving = False
-        self._stopped = asyncio.Event()
+        self._stop_requested = asyncio.Event()
         self._exited = asyncio.Event()
         self._exited.set()
-        self._line_received = asyncio.Event()
+
+        # The configuration file.
+        self._applied: tuple[Neighbor, ...] | None = None
+        """The neighbors that ExaBGP has loaded; None if that is unknown."""
         self._generation = 0
-        self._wake = asyncio.Event()
+        """The number of the last file written."""
+        self._neighbors_changed = asyncio.Event()
+
+        # The pipes.
         self._writer: asyncio.StreamWriter | None = None
-        self._idle = asyncio.Event()
+        """None while ExaBGP is not running."""
         self._lines_read = 0
-        self._response: list[str] | None = None
-        self._responded = asyncio.Event()
+        self._line_received = asyncio.Event()
+        self._idle = asyncio.Event()
+        """Set while every route command is acknowledged."""
+
+        # The current request.
         self._exclusive_lock = asyncio.Lock()
-        self._timer = Timer(self._tick)
+        self._response: list[str] | None = None
+        """The lines of the response so far; None while there is no request."""
+        self._responded = asyncio.Event()
 
     def want(
         self,
@@ -90,13 +109,14 @@ class Supervisor:
         neighbors = tuple(neighbors)
         self.active.want(neighbors)
         graceful_until = now + GRACEFUL_SHUTDOWN_S if graceful else None
-        self._apply_effects(self.sessions.want(neighbors, routes, touched, graceful_until=graceful_until, complete=complete))
-        self._wake.set()
+        effects = self.sessions.want(neighbors, routes, touched, graceful_until=graceful_until, complete=complete)
+        self._apply_effects(effects)
+        self._neighbors_changed.set()
 
     def block(self, keys: Collection[NeighborKey]) -> None:
         """Block exactly these BGP sessions, because the path to their routers is down."""
         self.active.block(keys)
-        self._wake.set()
+        self._neighbors_changed.set()
 
     async def settled(self) -> None:
         """Return when every command has been acknowledged."""
@@ -106,7 +126,7 @@ class Supervisor:
         """Keep ExaBGP running until leave() is done; when cancelled, end ExaBGP too."""
         async with asyncio.TaskGroup() as group:
             task = group.create_task(restart_with_backoff(self._run_once, self._on_lost), name="exabgp")
-            await self._stopped.wait()
+            await self._stop_requested.wait()
             task.cancel()
 
     def _on_lost(self, reason: str, delay_s: float, is_new: bool) -> None:  # noqa: FBT001 - as restart_with_backoff() calls it
@@ -126,17 +146,28 @@ class Supervisor:
         self._leaving = True
         with contextlib.suppress(TimeoutError, LostError):
             async with asyncio.timeout(LEAVE_TIMEOUT_S):
-                self._apply_effects(self.sessions.leave(asyncio.get_running_loop().time(), restarting=restarting))
-                await self._until(lambda: self.sessions.left)
-                up = [state for state in self.sessions.ending if state.up]
-                if up:
-                    await asyncio.sleep(FLUSH_S)
-                    await self._run_exclusive(*(api.teardown(state.neighbor.key) for state in up))
-                    await self._until(lambda: not any(state.up for state in up))
-        self._stopped.set()
+                now = asyncio.get_running_loop().time()
+                self._apply_effects(self.sessions.leave(now, restarting=restarting))
+                await self._wait_for_output(lambda: self.sessions.left)
+                await self._send_cease()
+        self._stop_requested.set()
         await self._exited.wait()
 
-    async def _until(self, condition: Callable[[], bool]) -> None:
+    async def _send_cease(self) -> None:
+        """Tear down the sessions whose routes were withdrawn, and wait until they are down."""
+        established = [state for state in self.sessions.ending if state.up]
+        if not established:
+            return
+
+        def all_down() -> bool:
+            return not any(state.up for state in established)
+
+        await asyncio.sleep(FLUSH_S)
+        commands = [api.teardown(state.neighbor.key) for state in established]
+        await self._run_exclusive(*commands)
+        await self._wait_for_output(all_down)
+
+    async def _wait_for_output(self, condition: Callable[[], bool]) -> None:
         """Wait until a condition holds that only ExaBGP's output can change."""
         while self._writer is not None and not condition():
             self._line_received.clear()
@@ -184,18 +215,18 @@ class Supervisor:
         """Receive from the API helper ExaBGP's pipes, and a socket that closes when the helper exits."""
         try:
             async with asyncio.timeout(READY_TIMEOUT_S):
-                reads, writes, helper_fd = await child.received_fds()
+                read_fd, write_fd, helper_fd = await child.received_fds()
         except TimeoutError:
             raise LostError(f"API helper did not start within {READY_TIMEOUT_S:g} s") from None
         helper = opened.enter_context(socket.socket(fileno=helper_fd))
         with contextlib.suppress(OSError):  # Above the user's limit: the default size works too, with less headroom.
-            fcntl.fcntl(reads, fcntl.F_SETPIPE_SZ, _PIPE_BYTES)
-        return helper, *await streams(reads, writes, api.LINE_MAX, opened)
+            fcntl.fcntl(read_fd, fcntl.F_SETPIPE_SZ, _PIPE_BYTES)
+        reader, writer = await streams(read_fd, write_fd, api.LINE_MAX, opened)
+        return helper, reader, writer
 
     # Reading.
 
     async def _read(self, reader: asyncio.StreamReader) -> None:
-        now = asyncio.get_running_loop().time
         while True:
             try:
                 line = await reader.readline()
@@ -205,23 +236,38 @@ class Supervisor:
                 await asyncio.sleep(STDERR_WAIT_S)  # If ExaBGP has ended, its last lines give the reason.
                 raise LostError("API pipes closed")
             self._lines_read += 1
-            message = api.decode(line.decode(errors="replace").rstrip("\n"))
-            if self._response is not None and isinstance(message, api.Text):
-                self._response.append(message.line)
-            elif self._response is not None and isinstance(message, api.Ack):
-                self._responded.set()
-            elif isinstance(message, api.Unreadable):
-                raise LostError(f"invalid output: {message.problem}")
-            else:
-                if isinstance(message, api.StateChange) and message.up and message.key.local is None:
-                    # ExaBGP loses the local address if it reloads while the session is being opened.
-                    state = self.sessions.states.get(message.key)
-                    source = source_towards(message.key.peer, state.neighbor.interface if state else "")
-                    message = replace(message, key=replace(message.key, local=source))
-                self._apply_effects(self.sessions.handle(message, now()))
-                if not isinstance(message, api.Ack | api.Text | api.Counters):
-                    self._on_change()
+            text = line.decode(errors="replace").rstrip("\n")
+            self._dispatch(api.decode(text))
             self._line_received.set()
+
+    def _dispatch(self, message: api.Message) -> None:
+        """Pass a message to the current request, or else to the sessions."""
+        if isinstance(message, api.Unreadable):
+            raise LostError(f"invalid output: {message.problem}")
+        if self._response is not None:
+            if isinstance(message, api.Text):
+                self._response.append(message.line)
+                return
+            if isinstance(message, api.Ack):
+                self._responded.set()
+                return
+
+        if isinstance(message, api.StateChange) and message.up:
+            message = self._with_local_address(message)
+        now = asyncio.get_running_loop().time()
+        self._apply_effects(self.sessions.handle(message, now))
+        is_routine = isinstance(message, api.Ack | api.Text | api.Counters)
+        if not is_routine:
+            self._on_change()
+
+    def _with_local_address(self, change: api.StateChange) -> api.StateChange:
+        """Fill in the local address, which ExaBGP loses if it reloads while the session opens."""
+        if change.key.local is not None:
+            return change
+        state = self.sessions.states.get(change.key)
+        interface = state.neighbor.interface if state else ""
+        key = replace(change.key, local=source_towards(change.key.peer, interface))
+        return replace(change, key=key)
 
     # Writing.
 
@@ -236,7 +282,8 @@ class Supervisor:
                 case SessionDown(neighbor=neighbor, reason=reason):
                     self._log.warning("BGP session lost", peer=neighbor.name, address=str(neighbor.peer), reason=reason)
                 case Rejected(neighbor=neighbor, prefixes=prefixes):
-                    self._log.warning("ExaBGP refuses routes", peer=neighbor.name, prefixes=[str(one) for one in prefixes])
+                    rejected = [str(prefix) for prefix in prefixes]
+                    self._log.warning("ExaBGP refuses routes", peer=neighbor.name, prefixes=rejected)
         if self.sessions.idle:
             self._idle.set()
         else:
@@ -257,7 +304,10 @@ class Supervisor:
             self._response = None
 
     async def _run_exclusive(self, *lines: str) -> list[str]:
-        """Run commands while no others are pending, because their acknowledgements would get mixed up."""
+        """Run requests, and return the response to the last one.
+
+        Route commands are paused meanwhile, because their acknowledgements look the same.
+        """
         async with self._exclusive_lock:
             self.sessions.pause()
             try:
@@ -271,16 +321,18 @@ class Supervisor:
         """Wait until every command is acknowledged; time out only if ExaBGP stops making progress."""
         while not self._idle.is_set():
             lines_before = self._lines_read
-            if not await responds(self._idle, PING_TIMEOUT_S) and self._lines_read == lines_before:
+            became_idle = await responds(self._idle, PING_TIMEOUT_S)
+            made_progress = self._lines_read > lines_before
+            if not became_idle and not made_progress:
                 raise LostError(f"commands not acknowledged for {PING_TIMEOUT_S:g} s")
 
     async def _sync_config(self, child: Child) -> None:
         """Load every change of the neighbors into ExaBGP."""
         while True:
-            self._wake.clear()
+            self._neighbors_changed.clear()
             neighbors = self.active.neighbors
             if neighbors == self._applied:
-                await self._wake.wait()
+                await self._neighbors_changed.wait()
             elif await self._reload(child, neighbors):
                 self._mark_applied(neighbors)
             else:
@@ -298,18 +350,24 @@ class Supervisor:
         await self._write_config(child, neighbors)
         loop = asyncio.get_running_loop()
         deadline = loop.time() + RELOAD_TIMEOUT_S
-        tag = config_file.generation_tag(self._generation)
         while neighbors == self.active.neighbors:
-            shown = await self._run_exclusive(
-                "reload", f"show neighbor configuration {neighbors[0].peer if neighbors else ''}".rstrip()
-            )
-            if any(tag in line for line in shown) if neighbors else not shown:
+            if await self._try_reload(neighbors):
                 self._apply_effects(self.sessions.reloaded())
                 return True
             if loop.time() > deadline:
                 raise LostError(f"configuration not loaded within {RELOAD_TIMEOUT_S:g} s")
             await asyncio.sleep(RELOAD_RETRY_S)
         return False
+
+    async def _try_reload(self, neighbors: tuple[Neighbor, ...]) -> bool:
+        """Request one reload; return whether ExaBGP then shows the new file."""
+        if not neighbors:
+            shown = await self._run_exclusive("reload", "show neighbor configuration")
+            return not shown
+        # Every neighbor carries the generation, so looking at one is enough.
+        tag = config_file.generation_tag(self._generation)
+        shown = await self._run_exclusive("reload", f"show neighbor configuration {neighbors[0].peer}")
+        return any(tag in line for line in shown)
 
     async def _ping(self) -> None:
         """Poll the message counters. This is also the liveness check: an ExaBGP that does not answer sends no keepalives."""
