@@ -6,6 +6,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import pytest
 
 from config.model import EXCLUDE_LABEL
+from config.rules import MAINTENANCE
 from kube.client import PatchKind
 from kube.resources import ENDPOINT_SLICES, NODES, SERVICE_BGP_STATUSES, resource_of
 from lab.waiting import until
@@ -54,6 +55,15 @@ class Site:
             return sorted(status.document.get("status", {}).get("node", "") for status in statuses) == list(nodes)
 
         await until(reported, f"routes from {nodes}")
+
+    async def nothing_kept(self):
+        """Wait until no status has the maintenance label. The speaker removes it some time after its decision."""
+
+        async def unlabelled():
+            kept, _ = await self.cluster.client.list(SERVICE_BGP_STATUSES, namespace=NAMESPACE, label_selector=MAINTENANCE)
+            return not kept
+
+        await until(unlabelled, "no kept Service")
 
     async def waits(self, node, reason):
         decisions = self.speakers[node].bgp.announcer.table.decisions
@@ -133,6 +143,7 @@ async def test_maintenance_names_a_kept_service_and_hands_it_over_after_the_drai
         assert "keeps what no other node can serve: default/web" in capsys.readouterr().out
         await site.pods(a="terminating", b="ready")
         await site.handover_pending()
+        await site.nothing_kept()
         site.proxy_ready = True
         assert await lbctl(*command) == 0
         assert "announces no IPs" in capsys.readouterr().out
