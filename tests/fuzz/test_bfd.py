@@ -6,7 +6,7 @@ from speaker.bfd import hub
 from tests.fuzz.bfd import Target, main
 
 
-def test_thirty_thousand_changed_packets_raise_nothing_and_move_no_session() -> None:
+def test_mutated_packets_cause_no_error_or_state_change() -> None:
     target = Target(seed=1)
     for _ in range(30_000):
         target.feed(target.next())
@@ -14,7 +14,7 @@ def test_thirty_thousand_changed_packets_raise_nothing_and_move_no_session() -> 
     assert target.outcome.read > 5_000
 
 
-def test_a_hub_that_does_not_look_at_the_ttl_is_found_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fuzzer_detects_a_missing_ttl_check(monkeypatch: pytest.MonkeyPatch) -> None:
     target = Target(seed=1)
     monkeypatch.setattr(hub, "TTL", 0)
     with pytest.raises(AssertionError):  # noqa: PT012  (which one it will be depends on the seed)
@@ -22,6 +22,6 @@ def test_a_hub_that_does_not_look_at_the_ttl_is_found_out(monkeypatch: pytest.Mo
             target.feed(target.next())
 
 
-def test_the_command_runs_as_many_as_asked(capsys: pytest.CaptureFixture[str]) -> None:
+def test_command_runs_the_requested_number_of_inputs(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--count", "200", "--seed", "3"]) == 0
     assert capsys.readouterr().out.startswith("200 inputs")

@@ -196,7 +196,7 @@ def all_up(sessions: dict[tuple[str, bool], str], count: int) -> bool:
 
 
 @pytest.mark.interop(*(f"{hops} > {router}" for hops in ("single-hop BFD", "multihop BFD") for router in ("FRR", "BIRD")))
-async def test_sessions_with_frr_and_bird_come_up_in_all_forms_go_down_for_each_reason_and_come_back(daemons: Pair) -> None:
+async def test_session_lifecycle_with_frr_and_bird(daemons: Pair) -> None:
     everything = [*WITH_FRR, *WITH_BIRD]
     frr, bird = keys(WITH_FRR), keys(WITH_BIRD)
     async with ours() as us:

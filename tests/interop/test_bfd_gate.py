@@ -67,7 +67,7 @@ def waits_s(frr: Daemon) -> list[float]:
     return [peer["remote-detect-multiplier"] * peer["remote-transmit-interval"] / 1000 for peer in peers]
 
 
-async def test_sessions_end_when_bfd_hears_nothing_but_not_when_it_dies(
+async def test_bfd_timeout_ends_bgp_but_a_bfd_crash_does_not(
     routers: tuple[Daemon, Daemon], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(

@@ -82,7 +82,7 @@ def router(tmp_path: Path) -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("router")
-async def test_each_mistake_is_told_from_the_others(tmp_path: Path) -> None:
+async def test_each_misconfiguration_gets_its_own_diagnosis(tmp_path: Path) -> None:
     neighbors = {name: neighbor for name, (neighbor, _) in MISTAKES.items()}
     async with running(tmp_path / "run") as us:
         us.want(list(neighbors.values()), {})

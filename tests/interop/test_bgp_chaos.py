@@ -12,7 +12,7 @@ SECONDS, SEED = 60.0, 7
 
 
 @pytest.mark.needs("root", "vtysh", "bird", "gobgpd")
-async def test_after_any_trouble_every_router_has_what_is_planned(tmp_path: Path) -> None:
+async def test_routes_converge_after_random_faults(tmp_path: Path) -> None:
     outcome = await chaos(SECONDS, SEED, tmp_path)
     print(outcome)  # noqa: T201 - with -s, for whoever measures
     assert outcome.differences == []

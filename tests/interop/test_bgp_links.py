@@ -109,7 +109,7 @@ async def test_an_unnumbered_router_is_found_and_gets_routes_of_both_families(fr
 
 
 @pytest.mark.usefixtures("frr")
-async def test_a_router_sends_each_node_its_share_of_a_service(tmp_path: Path) -> None:
+async def test_link_bandwidth_weights_ecmp(tmp_path: Path) -> None:
     endpoints = {NodeName("one"): 1, NodeName("three"): 3}
     service = msgspec.structs.replace(a_service(address="198.18.0.1", policy=TrafficPolicy.LOCAL), ready_nodes=endpoints)
     config = Config(

@@ -120,27 +120,27 @@ async def test_an_ipv6_session_carries_both_families(matrix: Matrix, kind: Kind)
 
 
 @shows("IPv4 routes with an IPv6 next hop (RFC 8950)")
-async def test_ipv4_routes_lead_over_a_network_without_ipv4(matrix: Matrix, kind: Kind) -> None:
+async def test_ipv4_routes_over_an_ipv6_only_link(matrix: Matrix, kind: Kind) -> None:
     ours, _ = ends("six-next-hop", kind)
     await matrix.has("six-next-hop", kind, {FOUR: ours, SIX: ours})
 
 
 @shows("iBGP", "local preference")
-async def test_a_router_in_our_own_as_hears_the_local_preference(matrix: Matrix, kind: Kind) -> None:
+async def test_ibgp_peer_receives_local_pref(matrix: Matrix, kind: Kind) -> None:
     ours, _ = ends("one-as", kind)
     route = (await matrix.has("one-as", kind, {FOUR: ours}))[FOUR]
     assert (route.as_path, route.local_pref) == ((), 300)
 
 
 @shows("AS path prepending")
-async def test_a_router_sees_a_longer_path(matrix: Matrix, kind: Kind) -> None:
+async def test_as_path_prepending(matrix: Matrix, kind: Kind) -> None:
     ours, _ = ends("prepended", kind)
     heard = await matrix.has("prepended", kind, {FOUR: ours, SIX: near(matrix, kind, 6)})
     assert {heard[prefix].as_path for prefix in (FOUR, SIX)} == {(OUR_AS,) * 3}
 
 
 @shows("4-byte ASN")
-async def test_an_as_number_of_four_octets_is_in_the_path(matrix: Matrix, kind: Kind) -> None:
+async def test_four_octet_asn(matrix: Matrix, kind: Kind) -> None:
     ours, _ = ends("four-bytes", kind)
     assert (await matrix.has("four-bytes", kind, {FOUR: ours}))[FOUR].as_path == (4200000001,)
 
@@ -149,7 +149,7 @@ async def test_an_as_number_of_four_octets_is_in_the_path(matrix: Matrix, kind: 
     "BGP > FRR configure peers with localASN and validate session uses the local-as override", "FRR-MODE IPV4", "FRR-MODE IPV6"
 )
 @shows("per-peer local ASN (localASN)")
-async def test_a_router_sees_the_as_number_that_is_for_it(matrix: Matrix, kind: Kind) -> None:
+async def test_local_asn_override(matrix: Matrix, kind: Kind) -> None:
     await brings(matrix, kind, "local-as-four", "local-as-six")
     for way, prefix in (("local-as-four", FOUR), ("local-as-six", SIX)):
         assert matrix.heard(way, kind)[prefix].as_path == (64999,)
@@ -158,7 +158,7 @@ async def test_a_router_sees_the_as_number_that_is_for_it(matrix: Matrix, kind: 
 @titles("BGP > FRR establishes connections with dynamic ASN")
 @pytest.mark.parity("Native > OPENs of other routers")
 @shows("dynamic peer ASN")
-async def test_a_router_may_have_any_as_or_only_ours(matrix: Matrix, kind: Kind) -> None:
+async def test_dynamic_asn(matrix: Matrix, kind: Kind) -> None:
     await brings(matrix, kind, "external-four", "external-six", "same-as")
     assert matrix.speaker.announcer.report()["peers"][name_of("external-four", kind)]["peer_asn"] == ROUTER_AS
 
@@ -169,17 +169,17 @@ async def test_a_router_may_have_any_as_or_only_ours(matrix: Matrix, kind: Kind)
     "IPV6 with Secret Ref set for BGPPeer CR",
 )
 @shows("password (TCP MD5)")
-async def test_sessions_have_passwords(matrix: Matrix, kind: Kind) -> None:
+async def test_tcp_md5_password(matrix: Matrix, kind: Kind) -> None:
     await brings(matrix, kind, "with-password-four", "with-password-six")
 
 
 @shows("multihop")
-async def test_a_router_may_be_several_hops_away(matrix: Matrix, kind: Kind) -> None:
+async def test_multihop_session(matrix: Matrix, kind: Kind) -> None:
     await brings(matrix, kind, "several-hops")
 
 
 @shows("GTSM")
-async def test_a_router_may_demand_that_nothing_has_crossed_another_one(matrix: Matrix, kind: Kind) -> None:
+async def test_gtsm_session(matrix: Matrix, kind: Kind) -> None:
     await brings(matrix, kind, "gtsm-four", "gtsm-six")
 
 
@@ -198,7 +198,7 @@ SHARES = {
 
 
 @shows("extended communities")
-async def test_a_router_hears_the_share_of_a_node(matrix: Matrix, kind: Kind) -> None:
+async def test_router_receives_link_bandwidth(matrix: Matrix, kind: Kind) -> None:
     await brings(matrix, kind, "weighted")
     command, words = SHARES[kind]
     assert words in matrix.routers[kind].query(command)
@@ -221,7 +221,7 @@ async def test_frr_sees_the_parameters_of_a_peer(matrix: Matrix) -> None:
 
 
 @titles("BGP > MetalLB FRR rejects > any routes advertised by any neighbor")
-async def test_what_routers_announce_changes_nothing_on_a_node(matrix: Matrix) -> None:
+async def test_received_routes_are_not_installed(matrix: Matrix) -> None:
     def announces(query: str, prefix: str) -> bool:
         return prefix in json.loads(matrix.routers[Kind.FRR].query(query)).get("advertisedRoutes", {})
 
@@ -348,19 +348,19 @@ async def are_refused(matrix: Matrix, way: str) -> None:
 
 
 @shows_all("wrong password")
-async def test_a_session_with_a_wrong_password_is_none_and_we_know_why(matrix: Matrix) -> None:
+async def test_wrong_password_is_diagnosed(matrix: Matrix) -> None:
     await are_refused(matrix, "wrong-password")
 
 
 @titles("BGP > FRR does not establish connections with wrong dynamic ASN mode")
 @shows_all("wrong AS")
-async def test_a_session_with_a_wrong_as_is_none_and_we_know_why(matrix: Matrix) -> None:
+async def test_wrong_asn_is_diagnosed(matrix: Matrix) -> None:
     for way in ("wrong-as", "not-internal-four", "not-internal-six"):
         await are_refused(matrix, way)
 
 
 @shows_all("connection refused")
-async def test_a_session_with_a_port_where_nobody_listens_is_none_and_we_know_why(matrix: Matrix) -> None:
+async def test_closed_port_is_diagnosed(matrix: Matrix) -> None:
     await are_refused(matrix, "no-port")
 
 
@@ -387,9 +387,7 @@ MODES = ("FRR-MODE IPV4", "FRR-MODE IPV6", "FRR-MODE DUALSTACK")
         for end in (killed, stopped)
     ],
 )  # fmt: skip
-async def test_routers_keep_the_routes_of_a_speaker_that_restarts_until_it_has_said_what_is_left(
-    matrix: Matrix, end: Callable[[Matrix], object]
-) -> None:
+async def test_graceful_restart_keeps_routes_until_end_of_rib(matrix: Matrix, end: Callable[[Matrix], object]) -> None:
     ways = ("restarting-four", "restarting-six", "restarting-external")
     matrix.speaker.serve(WEB, API)
 

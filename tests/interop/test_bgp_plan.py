@@ -172,7 +172,7 @@ STEPS: Mapping[str, tuple[str, Node, tuple[Service, ...], set[str]]] = {
 @pytest.mark.parity(
     *(f"BGP > validate configuration changes > should work after subsequent configuration updates > IPV{one}" for one in (4, 6))
 )
-async def test_bird_has_what_the_yaml_means_step_by_step(bird: Daemon, tmp_path: Path) -> None:
+async def test_bird_routes_follow_configuration_changes(bird: Daemon, tmp_path: Path) -> None:
     table = RouteTable()
     async with running(tmp_path / "run") as us:
         for what, (yaml, node, services, expected) in STEPS.items():
@@ -218,7 +218,7 @@ metadata: {name: each, namespace: metallb-system}
 
 
 @pytest.mark.usefixtures("cables")
-async def test_an_external_router_of_unknown_as_is_told_once_it_has_one_that_is_not_ours(tmp_path: Path) -> None:
+async def test_dynamic_external_peer_gets_routes_only_with_another_asn(tmp_path: Path) -> None:
     cluster, asns, table = a_cluster(DYNAMIC, node=Node(ME)), dict[PeerName, int](), RouteTable()
     table.adopt(decide(a_service("web", "198.18.0.1"), cluster, ME))
 

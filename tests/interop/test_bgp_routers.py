@@ -55,9 +55,7 @@ def announced(router: Daemon) -> dict[str, ReceivedRoute]:
 
 
 @pytest.mark.parity("BGP > validate FRR running configuration > IPV4 BGP Timer Update")
-async def test_routes_of_both_families_reach_routers_over_sessions_of_either_and_outlive_every_death(
-    routers: tuple[Daemon, Daemon], tmp_path: Path
-) -> None:
+async def test_dual_stack_routes_return_after_exabgp_restarts(routers: tuple[Daemon, Daemon], tmp_path: Path) -> None:
     frr, bird = routers
     async with running(tmp_path / "run") as us:
         us.want([TO_FRR, TO_BIRD], ROUTES)

@@ -36,7 +36,7 @@ def a_cable(near: str, far: str) -> dict[InterfaceName, IPv6Address]:
     return {NEAR: IPv6Address(near), FAR: IPv6Address(far)}
 
 
-async def test_routers_are_found_on_an_interface_and_on_the_one_that_takes_its_place(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_discovery_survives_a_recreated_interface(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(discovery, "ADVERTISEMENT_INTERVAL_S", 0.1)
     monkeypatch.setattr(discovery, "RESPONSE_TIMEOUT_S", 0.3)
     log = Lines()
@@ -61,7 +61,7 @@ async def test_routers_are_found_on_an_interface_and_on_the_one_that_takes_its_p
             netns.popns()
 
 
-def test_an_advertisement_from_another_link_that_arrives_before_the_socket_is_bound_is_discarded(
+def test_advertisement_received_before_bind_is_discarded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     class InterruptedSocket(socket.socket):

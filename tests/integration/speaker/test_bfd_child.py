@@ -19,7 +19,7 @@ from tests.wires import Lines, at_work
 pytestmark = pytest.mark.needs("root")
 
 
-async def test_another_process_follows_every_one_that_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_hung_process_is_restarted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "RESPONSE_TIMEOUT_S", 0.5)
     monkeypatch.setattr(children, "EXIT_TIMEOUT_S", 0.0)  # As on a host so busy that a killed process has not exited by then.
     child = BfdProcess(Lines(), lambda _: None, Spawner(tmp_path, user=None))

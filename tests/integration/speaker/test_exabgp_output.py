@@ -61,19 +61,19 @@ class FakeExaBGP:
         for line in lines:
             self.commands.append(line.decode())
             if line.startswith(b"show neighbor configuration"):
-                self.say(self.shows or self.shown())
-            self.say(self.answer(line.decode()))
+                self.write(self.shows or self.shown())
+            self.write(self.answer(line.decode()))
 
     def shown(self) -> str:
         """The configuration in the file."""
         return (self._folder / "exabgp.conf").read_text()
 
-    def say(self, text: str | bytes) -> None:
+    def write(self, text: str | bytes) -> None:
         """Write output, which may be many lines or part of one."""
         with contextlib.suppress(BrokenPipeError):
             os.write(self._speaks, text.encode() if isinstance(text, str) else text)
 
-    def say_all(self, text: str) -> None:
+    def write_all(self, text: str) -> None:
         """Write more than the pipe buffer holds."""
         rest = memoryview(text.encode())
         while rest:
@@ -100,15 +100,15 @@ class Stage:
         self.lives: list[FakeExaBGP] = []
         self._listening = listening
 
-    async def life(self) -> FakeExaBGP:
+    async def next_process(self) -> FakeExaBGP:
         """The next ExaBGP that is started."""
         async with asyncio.timeout(PATIENCE_S):
             process, _ = await asyncio.get_running_loop().sock_accept(self._listening)
         process.setblocking(True)
         _, descriptors, _, _ = socket.recv_fds(process, 1, 2)
-        play = FakeExaBGP(self.folder, process, *descriptors)
-        self.lives.append(play)
-        return play
+        exabgp = FakeExaBGP(self.folder, process, *descriptors)
+        self.lives.append(exabgp)
+        return exabgp
 
     def state(self, neighbor: Neighbor = ROUTER) -> State:
         return self.supervisor.sessions.states[neighbor.key]
@@ -120,7 +120,7 @@ class Stage:
 
 
 @asynccontextmanager
-async def playing(folder: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Stage]:
+async def scripted_exabgp(folder: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Stage]:
     monkeypatch.setenv("PYTHONPATH", str(FAKE))
     monkeypatch.setenv("EXABGP_STAGE", str(folder / "stage.sock"))
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as listening:
@@ -132,8 +132,8 @@ async def playing(folder: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
             async with at_work(stage.supervisor.run()):
                 yield stage
         finally:
-            for play in stage.lives:
-                play.close()
+            for exabgp in stage.lives:
+                exabgp.close()
 
 
 UP = event_line("negotiated", AGREED) + "\n" + event_line("state", '"state": "up"') + "\n"
@@ -154,19 +154,19 @@ DOWN = event_line("state", '"state": "down", "reason": "peer reset"') + "\n"
     ],
     ids=["half an event", "no text", "an event about nobody", "a line without end"],
 )
-async def test_what_cannot_be_read_ends_exabgp_and_all_is_told_to_the_next(
+async def test_unreadable_output_restarts_exabgp_and_resends_routes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, output: str | bytes, reason: str
 ) -> None:
-    async with playing(tmp_path, monkeypatch) as stage:
-        loop, first = asyncio.get_running_loop(), await stage.life()
-        first.say(UP)
+    async with scripted_exabgp(tmp_path, monkeypatch) as stage:
+        loop, first = asyncio.get_running_loop(), await stage.next_process()
+        first.write(UP)
         await until(lambda: any("announce" in one for one in first.commands), "the route is commanded")
         first.answer = lambda _: ""  # The pipe may be full.
-        loop.run_in_executor(None, first.say, output)
-        second = await stage.life()
+        loop.run_in_executor(None, first.write, output)
+        second = await stage.next_process()
         assert stage.reasons[0].startswith(reason)
         assert not stage.state().up
-        second.say(UP)
+        second.write(UP)
         await until(lambda: any("announce" in one for one in second.commands), "and commanded again")
         assert stage.state().up
 
@@ -189,20 +189,20 @@ async def test_what_cannot_be_read_ends_exabgp_and_all_is_told_to_the_next(
         "another router ID", "idle words", "connected, and closed at once",
     ],
 )  # fmt: skip
-async def test_events_out_of_order_or_about_others_leave_the_session_as_it_is(
+async def test_unexpected_events_do_not_change_the_session(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     output: str,
     up: bool,  # noqa: FBT001  (a row)
 ) -> None:
-    async with playing(tmp_path, monkeypatch) as stage:
-        play = await stage.life()
-        play.say(output + UP_OTHER)  # What comes last shows that all before was read.
+    async with scripted_exabgp(tmp_path, monkeypatch) as stage:
+        exabgp = await stage.next_process()
+        exabgp.write(output + UP_OTHER)  # What comes last shows that all before was read.
         await until(lambda: stage.state(OTHER).up, "all is read")
         assert stage.state().up is up
         if up:
             await until(
-                lambda: any(ROUTER.peer.compressed in one and "announce attr" in one for one in play.commands), "its route"
+                lambda: any(ROUTER.peer.compressed in one and "announce attr" in one for one in exabgp.commands), "its route"
             )
         assert stage.reasons == []
 
@@ -211,24 +211,24 @@ async def test_events_out_of_order_or_about_others_leave_the_session_as_it_is(
 async def test_a_missing_acknowledgement_ends_exabgp(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, silent: str) -> None:
     monkeypatch.setattr(module, "PING_INTERVAL_S", 0.1)
     monkeypatch.setattr(module, "PING_TIMEOUT_S", 0.5)
-    async with playing(tmp_path, monkeypatch) as stage:
-        play = await stage.life()
-        play.answer = lambda command: "" if silent in command else "done\n"
-        play.say(UP)
-        await stage.life()
+    async with scripted_exabgp(tmp_path, monkeypatch) as stage:
+        exabgp = await stage.next_process()
+        exabgp.answer = lambda command: "" if silent in command else "done\n"
+        exabgp.write(UP)
+        await stage.next_process()
         assert stage.reasons[0].startswith("no response" if silent == "counters" else "commands not acknowledged")
 
 
-async def test_a_route_that_is_refused_is_said_and_tried_again_and_others_go_on(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async with playing(tmp_path, monkeypatch) as stage:
-        play = await stage.life()
-        play.answer = lambda command: "error\n" if "neighbor 192.0.2.1 " in command and "announce attr" in command else "done\n"
-        play.say(UP + UP_OTHER)
+async def test_rejected_route_is_logged_and_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with scripted_exabgp(tmp_path, monkeypatch) as stage:
+        exabgp = await stage.next_process()
+        exabgp.answer = lambda command: (
+            "error\n" if "neighbor 192.0.2.1 " in command and "announce attr" in command else "done\n"
+        )
+        exabgp.write(UP + UP_OTHER)
 
         def tries() -> int:
-            return sum("neighbor 192.0.2.1 " in one and "announce attr" in one for one in play.commands)
+            return sum("neighbor 192.0.2.1 " in one and "announce attr" in one for one in exabgp.commands)
 
         await until(lambda: tries() >= 2, "it is tried again")
         assert ("ExaBGP refuses routes", {"peer": "router", "prefixes": [str(PREFIX)]}) in stage.log.lines
@@ -236,76 +236,76 @@ async def test_a_route_that_is_refused_is_said_and_tried_again_and_others_go_on(
         assert stage.reasons == []
 
 
-async def test_the_last_words_of_exabgp_are_the_reason(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with playing(tmp_path, monkeypatch) as stage:
-        (await stage.life()).end("warning\nthe disk is full\n")
-        await stage.life()
+async def test_exit_reason_includes_stderr(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with scripted_exabgp(tmp_path, monkeypatch) as stage:
+        (await stage.next_process()).end("warning\nthe disk is full\n")
+        await stage.next_process()
         assert stage.reasons[0] == "exited with status 3: the disk is full"
 
 
 async def test_a_password_that_exabgp_quotes_reaches_neither_log_nor_status(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with playing(tmp_path, monkeypatch) as stage:
-        (await stage.life()).end("syntax error\nline 17: md5-password czNjcmV0 ;\n")
-        await stage.life()
+    async with scripted_exabgp(tmp_path, monkeypatch) as stage:
+        (await stage.next_process()).end("syntax error\nline 17: md5-password czNjcmV0 ;\n")
+        await stage.next_process()
         assert stage.reasons[0].endswith("line 17: md5-password (redacted)")
         assert "czNjcmV0" not in f"{stage.log.lines} {stage.state()}"
 
 
-async def test_a_reload_that_was_dropped_is_asked_for_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with playing(tmp_path, monkeypatch) as stage:
-        play = await stage.life()
-        play.shows = play.shown()
+async def test_dropped_reload_is_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with scripted_exabgp(tmp_path, monkeypatch) as stage:
+        exabgp = await stage.next_process()
+        exabgp.shows = exabgp.shown()
         stage.supervisor.want([ROUTER], {ROUTER.key: TABLE})
-        await until(lambda: play.commands.count("reload") >= 3, "what was in force still shows, so it is asked again")
-        play.shows = ""
+        await until(lambda: exabgp.commands.count("reload") >= 3, "what was in force still shows, so it is asked again")
+        exabgp.shows = ""
         await until(lambda: stage.supervisor._applied == (ROUTER,), "the new configuration shows")
         assert stage.reasons == []
 
 
-async def test_the_file_is_whole_whenever_exabgp_reads_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with playing(tmp_path, monkeypatch) as stage:
-        play, broken = await stage.life(), list[str]()
+async def test_config_file_is_replaced_atomically(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with scripted_exabgp(tmp_path, monkeypatch) as stage:
+        exabgp, broken = await stage.next_process(), list[str]()
 
         def reads(command: str) -> str:
-            if command == "reload" and not ((text := play.shown()).startswith("process") and text.endswith("}\n")):
+            if command == "reload" and not ((text := exabgp.shown()).startswith("process") and text.endswith("}\n")):
                 broken.append(text)
             return "done\n"
 
-        play.answer = reads
+        exabgp.answer = reads
         for number in range(20):
             neighbors = [replace(ROUTER, hold_time_s=9 + number), OTHER][: 1 + number % 2]
             stage.supervisor.want(neighbors, {})
             await until(lambda: stage.supervisor._applied == tuple(neighbors), "it is in force")  # noqa: B023
-        assert play.commands.count("reload") >= 20
+        assert exabgp.commands.count("reload") >= 20
         assert broken == []
 
 
-async def test_much_is_read_as_it_is_said(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_large_output_is_drained(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A full pipe blocks ExaBGP and all its sessions."""
-    async with playing(tmp_path, monkeypatch) as stage:
-        play = await stage.life()
+    async with scripted_exabgp(tmp_path, monkeypatch) as stage:
+        exabgp = await stage.next_process()
         idle = event_line("keepalive", '"direction": "receive"') + "\n"
-        await asyncio.get_running_loop().run_in_executor(None, play.say_all, idle * 20_000 + UP)
+        await asyncio.get_running_loop().run_in_executor(None, exabgp.write_all, idle * 20_000 + UP)
         await until(lambda: stage.state().up, "the last of it is known")
         assert stage.reasons == []
 
 
-async def test_a_neighbor_whose_path_is_broken_is_taken_away_even_if_its_session_comes_up_again(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_blocked_neighbor_is_removed_even_if_it_reconnects(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """ExaBGP reconnects before it learns that the path is down."""
-    async with playing(tmp_path, monkeypatch) as stage:
-        play = await stage.life()
-        play.say(UP)
+    async with scripted_exabgp(tmp_path, monkeypatch) as stage:
+        exabgp = await stage.next_process()
+        exabgp.write(UP)
         await until(lambda: stage.state().up, "it is up")
         stage.supervisor.block({ROUTER.key})
-        play.say(DOWN + UP)
+        exabgp.write(DOWN + UP)
         await until(lambda: stage.state().established == 2, "it is up again")
         about = f"neighbor {ROUTER.peer} "
-        await until(lambda: play.commands.count("reload") == 1 and stage.supervisor.active.neighbors == (OTHER,), "it is told")
-        assert about not in play.shown()
+        await until(
+            lambda: exabgp.commands.count("reload") == 1 and stage.supervisor.active.neighbors == (OTHER,), "it is told"
+        )
+        assert about not in exabgp.shown()
         stage.supervisor.block(())
-        await until(lambda: play.commands.count("reload") == 2, "it is told to dial again")
-        assert about in play.shown()
+        await until(lambda: exabgp.commands.count("reload") == 2, "it is told to dial again")
+        assert about in exabgp.shown()

@@ -23,7 +23,7 @@ def compiled(*documents: dict[str, Any]) -> Compiled:
 
 class TestGtsm:
     @pytest.mark.parametrize(("text", "on"), [("true", True), ("false", False)])
-    def test_it_is_turned_on_for_a_peer(self, text: str, on: bool) -> None:  # noqa: FBT001  (a row)
+    def test_annotation_enables_gtsm(self, text: str, on: bool) -> None:  # noqa: FBT001  (a row)
         result = compiled(annotated(a_peer(), "gtsm", text))
         assert not result.problems
         assert [peer.gtsm for peer in result.config.peers] == [on]
@@ -32,14 +32,14 @@ class TestGtsm:
         ("text", "more", "said"),
         [("yes", {}, "neither true nor false"), ("true", {"ebgpMultiHop": True}, "directly connected peer")],
     )
-    def test_what_cannot_be_is_named_with_the_annotation(self, text: str, more: dict[str, Any], said: str) -> None:
+    def test_invalid_setting_names_the_annotation(self, text: str, more: dict[str, Any], said: str) -> None:
         ((name, path, message),) = errors(compiled(annotated(a_peer(**more), "gtsm", text)))
         assert (name, path) == ("peer", 'metadata.annotations["lb.metallb-py.io/gtsm"]')
         assert said in message
 
 
 class TestAdvertisements:
-    def test_an_entry_allows_a_community_many_all_or_one_with_a_name(self) -> None:
+    def test_allowed_communities_accept_values_patterns_and_aliases(self) -> None:
         ad = annotated(an_ad(), "allowed-communities", " 65000:1, large:65000:*:2,* ,names")
         result = compiled(ad, a_community("c", names="65535:666"))
         assert not result.problems
@@ -56,14 +56,14 @@ class TestAdvertisements:
             ("nothing", Severity.WARNING, "no Community object defines 'nothing', so no Service can add it"),
         ],
     )
-    def test_an_entry_that_means_nothing_is_named(self, text: str, severity: Severity, said: str) -> None:
+    def test_invalid_allowed_community_is_reported(self, text: str, severity: Severity, said: str) -> None:
         result = compiled(annotated(an_ad(), "allowed-communities", text))
         problem = next(one for one in result.problems if one.code != "not-in-force")
         assert (problem.path, problem.severity) == ('metadata.annotations["lb.metallb-py.io/allowed-communities"]', severity)
         assert said in problem.message
         assert bool(result.config.bgp_advertisements) == (severity is Severity.WARNING)
 
-    def test_routes_are_weighted_by_endpoints_or_not_at_all(self) -> None:
+    def test_only_weighting_by_endpoints_is_accepted(self) -> None:
         assert [one.weighted for one in compiled(an_ad()).config.bgp_advertisements] == [False]
         assert [one.weighted for one in compiled(annotated(an_ad(), "weight", "endpoints")).config.bgp_advertisements] == [True]
         ((_, path, message),) = errors(compiled(annotated(an_ad(), "weight", "5")))

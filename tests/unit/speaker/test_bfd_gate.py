@@ -34,7 +34,7 @@ def test_a_profile_becomes_a_session_and_a_peer_without_one_has_none() -> None:
     )
 
 
-def test_a_path_that_was_lost_makes_its_sessions_wait_until_it_is_there_again() -> None:
+def test_path_failure_blocks_bgp_until_recovery() -> None:
     made = up()
     assert made.blocked == frozenset()
     made.handle(goes("down", "up"), 1.0)
@@ -46,19 +46,19 @@ def test_a_path_that_was_lost_makes_its_sessions_wait_until_it_is_there_again() 
 
 
 @pytest.mark.rfc(5882, "3.2")
-def test_an_end_that_the_routers_administrator_wants_is_no_failure() -> None:
+def test_admin_down_does_not_block() -> None:
     made = up()
     made.handle(goes("down", "up", peer_state="admin_down"), 1.0)
     assert made.blocked == frozenset()
 
 
-def test_a_bfd_process_that_did_not_run_makes_nobody_wait() -> None:
+def test_local_stall_does_not_block() -> None:
     made = up()
     made.handle(msgspec.structs.replace(goes("down", "up"), silent=True), 1.0)
     assert made.blocked == frozenset()
 
 
-def test_a_path_that_never_was_up_keeps_nobody_waiting() -> None:
+def test_path_that_was_never_up_does_not_block() -> None:
     made = BfdGate()
     made.want([PEERING])
     made.handle(goes("init", "down"), 0.0)
@@ -66,7 +66,7 @@ def test_a_path_that_never_was_up_keeps_nobody_waiting() -> None:
     assert made.blocked == frozenset()
 
 
-def test_a_router_that_has_lost_its_bfd_for_good_is_tried_without_it() -> None:
+def test_block_expires_without_bfd() -> None:
     made = up()
     made.handle(goes("down", "up"), 1.0)
     made.tick(0.5 + BLOCK_MAX_S)
@@ -86,7 +86,7 @@ def test_a_failed_path_is_probed_until_the_router_accepts() -> None:
     assert (made.blocked, made.wake_at()) == (frozenset(), None)
 
 
-def test_flap_damping_doubles_the_hold_down_and_a_stable_path_is_forgiven() -> None:
+def test_flap_damping_doubles_and_resets_the_hold_down() -> None:
     made, now, held_s = up(), 0.0, []
     for stable_s in (*[1.0] * 7, FLAP_WINDOW_S):
         lost_at = now + stable_s
@@ -100,7 +100,7 @@ def test_flap_damping_doubles_the_hold_down_and_a_stable_path_is_forgiven() -> N
     assert held_s == [2, 4, 8, 16, 32, 60, 60, 2]
 
 
-def test_two_peers_at_one_address_share_a_session_and_its_fate() -> None:
+def test_peers_at_one_address_share_a_bfd_session() -> None:
     other = replace(ROUTER, local_as=65009)
     made = BfdGate()
     assert len(made.want([PEERING, replace(PEERING, neighbor=other)])) == 1
@@ -108,7 +108,7 @@ def test_two_peers_at_one_address_share_a_session_and_its_fate() -> None:
     assert made.blocked == {KEY, other.key}
 
 
-def test_who_no_longer_wants_bfd_no_longer_waits() -> None:
+def test_removing_bfd_lifts_the_block() -> None:
     made = up()
     made.handle(goes("down", "up"), 1.0)
     made.want([PEERING])
@@ -131,7 +131,7 @@ def test_another_address_is_another_path() -> None:
     assert made.blocked == frozenset()
 
 
-def test_a_session_is_overdue_once_it_has_been_down_long_enough_even_across_configuration_changes() -> None:
+def test_overdue_timer_survives_configuration_changes() -> None:
     made, nothing = up(), Status(sessions=(), refused={})
     assert made.overdue(nothing, 0.0) == made.overdue(nothing, REPORT_AFTER_S - 1) == []
     made.want([PEERING])

@@ -84,7 +84,7 @@ def decision(*prefixes: str, problems: tuple[Problem, ...] = ()) -> BgpDecision:
     return BgpDecision(WEB, offers, Reason.BGP_OFFERED if offers else Reason.NO_READY_ENDPOINT, "because", problems)
 
 
-async def test_an_announcement_is_counted_logged_and_told_once() -> None:
+async def test_announcement_is_reported_once() -> None:
     harness, service = Harness(), a_service(address=str(VIP))
     first = decision("192.0.2.10/32")
     harness.report.decided(WEB, service, None, first)
@@ -111,7 +111,7 @@ async def test_a_withdrawal_ends_the_series_and_a_deleted_service_is_forgotten()
     assert withdrawn == ["NO_READY_ENDPOINT", "SERVICE_DELETED"]
 
 
-async def test_a_refused_wish_is_an_event_on_the_service_until_it_changes() -> None:
+async def test_rejected_community_emits_one_event() -> None:
     harness, service = Harness(), a_service(address=str(VIP))
     refused = Problem(ObjectRef("Service", "default", "web"), "field", "community", "not allowed", "remove it")
     first = decision("192.0.2.10/32", problems=(refused,))
@@ -121,7 +121,7 @@ async def test_a_refused_wish_is_an_event_on_the_service_until_it_changes() -> N
     assert harness.events() == []
 
 
-async def test_the_status_of_a_service_lists_its_peers_in_order_or_is_not_there() -> None:
+async def test_service_status_lists_sorted_peers_or_is_removed() -> None:
     harness = Harness()
     harness.report.peers(WEB, (PeerName("b"), PeerName("a")))
     status = {"node": "a", "serviceName": "web", "serviceNamespace": "default", "peers": ["a", "b"]}
@@ -130,7 +130,7 @@ async def test_the_status_of_a_service_lists_its_peers_in_order_or_is_not_there(
     assert harness.reporter._desired == {}
 
 
-async def test_a_problem_with_a_peer_is_told_once_at_the_peer() -> None:
+async def test_peer_problem_emits_one_event() -> None:
     harness = Harness()
     refused = Problem(ROUTER, "spec.vrf", "no-device", "this node has no VRF device red", "make it")
     differs = Problem(ROUTER, "spec.holdTime", "x", "it differs", "change it", severity=Severity.WARNING)
@@ -149,7 +149,7 @@ async def test_a_problem_with_a_peer_is_told_once_at_the_peer() -> None:
     assert len(harness.events()) == 1
 
 
-async def test_what_becomes_of_a_session_is_told_at_its_peer() -> None:
+async def test_session_changes_emit_events_on_the_peer() -> None:
     harness = Harness()
     harness.report.session_up(PeerName("router"))
     for lasted_s in (5.0, 200.0, 7500.0):
@@ -175,7 +175,7 @@ async def test_convergence_is_measured() -> None:
 
 
 @pytest.mark.parametrize(("extras", "told"), [(None, 0), ("", 0), ("router bgp 65000\n", 1)], ids=["none", "empty", "some"])
-async def test_raw_configuration_for_frr_is_said_to_have_no_effect(tmp_path: Path, extras: str | None, told: int) -> None:
+async def test_bgpextras_causes_a_warning(tmp_path: Path, extras: str | None, told: int) -> None:
     log = Lines()
     async with a_cluster(tmp_path / "api") as cluster:
         if extras is not None:
@@ -186,7 +186,7 @@ async def test_raw_configuration_for_frr_is_said_to_have_no_effect(tmp_path: Pat
 
 
 @pytest.mark.parametrize(("refused", "told"), [(1, 1), (3, 0)], ids=["once", "for good"])
-async def test_whether_there_is_such_configuration_is_not_concluded_from_one_refusal(refused: int, told: int) -> None:
+async def test_bgpextras_check_retries_after_a_denial(refused: int, told: int) -> None:
     log, asked = Lines(), 0
 
     async def answer(request: Request, line: Line) -> None:

@@ -53,7 +53,7 @@ class Stage:
         self.told.append(keys)
 
 
-async def test_the_metrics_have_the_names_and_meanings_of_frrs() -> None:
+async def test_metrics_match_frr() -> None:
     stage = Stage()
     stage.watch._on_notification(STATUS)
     registry = CollectorRegistry()
@@ -68,7 +68,7 @@ async def test_the_metrics_have_the_names_and_meanings_of_frrs() -> None:
         assert f"frrk8s_bfd_{name}{labels} {float(value)}" in lines
 
 
-async def test_the_bgp_side_is_told_once_for_each_change() -> None:
+async def test_each_block_change_reaches_bgp_once() -> None:
     stage = Stage()
     for news in (goes("up", "init"), goes("down", "up"), STATUS, goes("init", "down"), goes("up", "init")):
         stage.watch._on_notification(news)
@@ -76,7 +76,7 @@ async def test_the_bgp_side_is_told_once_for_each_change() -> None:
     assert [event for event, _ in stage.log.lines] == ["bfd_session"] * 3
 
 
-async def test_the_report_says_who_waits_and_what_was_ignored() -> None:
+async def test_report_lists_blocked_peers_and_discarded_packets() -> None:
     stage = Stage()
     stage.watch._on_notification(goes("down", "up"))
     stage.watch._on_notification(STATUS)
@@ -84,13 +84,13 @@ async def test_the_report_says_who_waits_and_what_was_ignored() -> None:
     assert (report["waiting"], report["refused"], report["sessions"][0]["peer_state"]) == (["192.0.2.1"], {"ttl": 3}, "up")
 
 
-async def test_a_path_that_nothing_can_be_sent_on_is_logged() -> None:
+async def test_send_failure_is_logged() -> None:
     stage = Stage()
     stage.watch._on_notification(Fault(PATH, "Network is unreachable"))
     assert stage.log.lines == [("bfd_cannot_send", {"peer": "192.0.2.1", "problem": "Network is unreachable"})]
 
 
-async def test_who_has_waited_long_enough_is_let_go(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_expired_block_is_lifted(monkeypatch: pytest.MonkeyPatch) -> None:
     stage = Stage()
     stage.watch._on_notification(goes("down", "up"))
     assert stage.watch._timer.at is not None

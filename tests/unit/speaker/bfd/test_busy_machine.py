@@ -93,7 +93,7 @@ def test_no_session_goes_down_while_the_machine_is_busy() -> None:
     assert (one.downs(), other.downs()) == (0, 0)
 
 
-def test_a_process_that_does_not_run_for_the_detection_time_loses_them() -> None:
+def test_stall_beyond_the_detection_time_drops_sessions() -> None:
     one, other = play(minutes=0.5, stalled_s=0.5)
     assert other.downs() == 10
     assert (one.up(), other.up()) == (10, 10)

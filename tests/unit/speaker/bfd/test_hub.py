@@ -60,20 +60,20 @@ def states(effects: Iterable[HubEffect]) -> list[tuple[Path, State]]:
     return [(effect.path, effect.change.state) for effect in effects if isinstance(effect, Report)]
 
 
-def raised(made: Hub, path: Path = PATH, **fields: object) -> None:
+def bring_up(made: Hub, path: Path = PATH, **fields: object) -> None:
     """Bring the session with discriminator 1 up."""
     made.receive(datagram(packet(), **fields), 0.0)
     effects = made.receive(datagram(packet(State.INIT, your=1), **fields), 0.0)
     assert states(effects) == [(path, State.UP)]
 
 
-def test_a_peer_that_does_not_know_us_is_found_by_its_address() -> None:
+def test_zero_discriminator_is_matched_by_address() -> None:
     made = hub(PATH, Path(OTHER))
     assert states(made.receive(datagram(packet()), 0.0)) == [(PATH, State.INIT)]
     assert states(made.receive(datagram(packet(), source=OTHER), 0.0)) == [(Path(OTHER), State.INIT)]
 
 
-def test_a_peer_that_knows_us_is_found_by_the_discriminator() -> None:
+def test_packet_is_matched_by_discriminator() -> None:
     made = hub(PATH, Path(OTHER))
     assert states(made.receive(datagram(packet(your=2), source=OTHER), 0.0)) == [(Path(OTHER), State.INIT)]
 
@@ -91,7 +91,7 @@ def test_a_peer_that_knows_us_is_found_by_the_discriminator() -> None:
         (datagram(packet()[:20]), DiscardReason.SHORT),
     ],
 )
-def test_what_is_not_for_us_is_counted_and_changes_nothing(wrong: Datagram, reason: DiscardReason) -> None:
+def test_unmatched_packet_is_counted_and_discarded(wrong: Datagram, reason: DiscardReason) -> None:
     made = hub(PATH)
     assert made.receive(wrong, 0.0) == []
     assert made.discarded == {reason: 1}
@@ -100,12 +100,12 @@ def test_what_is_not_for_us_is_counted_and_changes_nothing(wrong: Datagram, reas
 
 
 @pytest.mark.rfc(5883, "5")
-def test_a_session_over_several_hops_has_its_port_and_its_least_ttl() -> None:
+def test_multihop_checks_port_and_minimum_ttl() -> None:
     made = hub(FAR)
     assert made.receive(datagram(packet(), port=MULTIHOP_PORT, ttl=249), 0.0) == []
     assert made.receive(datagram(packet(), port=MULTIHOP_PORT, ttl=255, destination=OTHER), 0.0) == []
     assert made.discarded == {DiscardReason.TTL: 1, DiscardReason.UNKNOWN_SESSION: 1}
-    raised(made, FAR, port=MULTIHOP_PORT, ttl=250)
+    bring_up(made, FAR, port=MULTIHOP_PORT, ttl=250)
 
 
 def test_the_same_link_local_peer_on_two_links_is_two_sessions() -> None:
@@ -116,7 +116,7 @@ def test_the_same_link_local_peer_on_two_links_is_two_sessions() -> None:
     assert made.receive(datagram(packet(), source=LINK_LOCAL, interface="eth2"), 0.0) == []
 
 
-def test_discriminators_are_never_nought_and_never_shared() -> None:
+def test_discriminators_are_nonzero_and_unique() -> None:
     numbers = iter([5, 0, 5, 5, 6])
     made = Hub(lambda: 0.0, numbers.__next__)
     made.apply([SessionConfig(PATH, Timers()), SessionConfig(Path(OTHER), Timers())], 0.0)
@@ -127,7 +127,7 @@ def test_sessions_are_woken_when_they_are_due() -> None:
     made = hub(PATH, Path(OTHER))
     first = made.tick(0.0)
     assert [effect.path for effect in first if isinstance(effect, Transmit)] == [PATH, Path(OTHER)]
-    raised(made)
+    bring_up(made)
     found: list[tuple[float, HubEffect]] = []
     while (at := made.wake_at()) is not None and at < 2.5:
         found += [(round(at, 3), effect) for effect in made.tick(at)]
@@ -137,7 +137,7 @@ def test_sessions_are_woken_when_they_are_due() -> None:
 
 
 @pytest.mark.rfc(5880, "6.8.7")
-def test_sessions_soon_send_together_and_each_keeps_to_its_jitter() -> None:
+def test_transmissions_are_batched_within_the_jitter_range() -> None:
     """Five that come up at different times; the last one has a multiplier of one."""
     paths = [Path(ROUTER + number) for number in range(5)]
     chance = random.Random(1)  # noqa: S311  (repeatable)
@@ -163,17 +163,17 @@ def test_sessions_soon_send_together_and_each_keeps_to_its_jitter() -> None:
     assert all(times == late[0] for times in late)
 
 
-def test_the_longest_silence_of_a_session_that_is_up_is_kept() -> None:
+def test_longest_receive_gap_is_recorded() -> None:
     made = hub(PATH)
-    raised(made)
+    bring_up(made)
     for at in (0.2, 0.7, 0.9):
         made.receive(datagram(packet(State.UP, your=1)), at)
     assert made.stats[PATH].longest_gap_s == pytest.approx(0.5)
 
 
-def test_a_session_that_is_no_longer_wanted_says_goodbye_and_is_forgotten() -> None:
+def test_removed_session_sends_admin_down_and_ends() -> None:
     made = hub(PATH)
-    raised(made)
+    bring_up(made)
     effects = made.apply([], 1.0)
     (told,) = [decode(effect.data) for effect in effects if isinstance(effect, Transmit)]
     assert told.state is State.ADMIN_DOWN
@@ -186,9 +186,9 @@ def test_a_session_that_is_no_longer_wanted_says_goodbye_and_is_forgotten() -> N
     assert made.wake_at() is None
 
 
-def test_a_session_that_is_wanted_again_while_it_says_goodbye_begins_anew() -> None:
+def test_session_added_back_during_shutdown_restarts() -> None:
     made = hub(PATH)
-    raised(made)
+    bring_up(made)
     made.apply([], 1.0)
     made.apply([], 1.0)
     assert made.apply([SessionConfig(PATH, Timers(detect_multiplier=5))], 1.05) == []
@@ -198,16 +198,16 @@ def test_a_session_that_is_wanted_again_while_it_says_goodbye_begins_anew() -> N
     assert states(made.receive(datagram(packet()), 1.2)) == [(PATH, State.INIT)]
 
 
-def test_other_timers_are_agreed_without_losing_the_session() -> None:
+def test_timer_change_keeps_the_session_up() -> None:
     made = hub(PATH)
-    raised(made)
+    bring_up(made)
     effects = made.apply([SessionConfig(PATH, Timers(desired_min_tx_us=100_000))], 0.1)
     (told,) = [decode(effect.data) for effect in effects if isinstance(effect, Transmit)]
     assert (told.state, told.poll, told.desired_min_tx_us) == (State.UP, True, 100_000)
     assert made.apply([SessionConfig(PATH, Timers(desired_min_tx_us=100_000))], 0.2) == []
 
 
-def test_a_session_that_was_up_in_another_process_is_found_by_its_old_number() -> None:
+def test_resumed_session_keeps_its_discriminator() -> None:
     made = Hub(lambda: 0.0, count(1).__next__)
     effects = made.apply(
         [SessionConfig(PATH, Timers(), Discriminators(own=77, peer=99)), SessionConfig(Path(OTHER), Timers())], 0.0

@@ -7,7 +7,7 @@ from speaker.bfd.packet import State
 from tests.unit.speaker.bfd.packets import OURS, packet, sorted_by
 
 
-def test_only_that_a_session_is_still_up_may_wait() -> None:
+def test_only_plain_up_packets_are_routine() -> None:
     for up in ([OURS], [7, OURS, 8]):
         assert sorted_by(up, packet()) == ROUTINE
         assert sorted_by(up, packet(demand=True)) == ROUTINE
@@ -16,26 +16,26 @@ def test_only_that_a_session_is_still_up_may_wait() -> None:
         assert sorted_by(up, packet(poll=True)) == sorted_by(up, packet(final=True)) == URGENT
 
 
-def test_what_belongs_to_no_session_that_is_up_may_not() -> None:
+def test_packet_without_an_established_session_is_urgent() -> None:
     assert sorted_by([], packet()) == URGENT
     assert sorted_by([7, 8], packet()) == URGENT
     assert sorted_by([OURS], packet()[:10]) == sorted_by([OURS], b"") == URGENT
 
 
-def test_of_very_many_sessions_the_last_ones_are_urgent() -> None:
+def test_sessions_beyond_the_limit_are_urgent() -> None:
     many = list(range(1, MAX_SESSIONS + 2))
     assert sorted_by(many, packet(your=many[-2])) == ROUTINE
     assert sorted_by(many, packet(your=many[-1])) == URGENT
 
 
-def test_a_packet_counts_from_when_it_came_and_not_from_when_it_was_read() -> None:
+def test_arrival_time_comes_from_the_kernel_timestamp() -> None:
     arrivals = ArrivalClock(now=10.0, wall=1000.0)
     arrivals.read(now=10.3, wall=1000.3)
     assert arrivals.at(1000.1) == pytest.approx(10.1)
 
 
 @pytest.mark.parametrize("step", [3600.0, -3600.0])
-def test_a_clock_that_is_set_makes_no_packet_older(step: float) -> None:
+def test_clock_step_does_not_age_packets(step: float) -> None:
     arrivals = ArrivalClock(now=10.0, wall=1000.0)
     arrivals.read(now=10.3, wall=1000.3 + step)
     before, after = arrivals.at(1000.1), arrivals.at(1000.2 + step)

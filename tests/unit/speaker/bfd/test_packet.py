@@ -39,7 +39,7 @@ def test_a_packet_is_laid_out_as_the_rfc_says() -> None:
         ({"required_min_echo_rx_us": 255}, 23, 255),
     ],
 )
-def test_each_field_is_where_it_belongs(change: dict[str, int], byte: int, value: int) -> None:
+def test_field_offsets(change: dict[str, int], byte: int, value: int) -> None:
     changed = replace(UP, **change)  # type: ignore[arg-type]  # The fields are of several types.
     assert encode(changed)[byte] == value
     assert decode(encode(changed)) == changed
@@ -64,7 +64,7 @@ U32 = st.integers(0, 2**32 - 1)
         control_plane_independent=st.booleans(),
     )
 )
-def test_every_packet_comes_back(packet: ControlPacket) -> None:
+def test_encode_decode_round_trip(packet: ControlPacket) -> None:
     assert decode(encode(packet)) == packet
 
 
@@ -92,7 +92,7 @@ def changed(at: int, value: int, data: bytes = WIRE) -> bytes:
         (changed(1, 0xF0), DiscardReason.POLL_AND_FINAL),
     ],
 )
-def test_what_must_be_discarded_is_refused_by_its_reason(data: bytes, reason: DiscardReason) -> None:
+def test_invalid_packet_has_a_discard_reason(data: bytes, reason: DiscardReason) -> None:
     with pytest.raises(PacketError) as refused:
         decode(data)
     assert refused.value.reason is reason
@@ -100,7 +100,7 @@ def test_what_must_be_discarded_is_refused_by_its_reason(data: bytes, reason: Di
 
 @pytest.mark.rfc(5880, "6.8.6")
 @pytest.mark.parametrize("state", [0x00, 0x40])
-def test_who_is_down_may_not_know_us_yet(state: int) -> None:
+def test_down_packet_may_have_zero_your_discriminator(state: int) -> None:
     data = changed(1, state, WIRE[:8] + bytes(4) + WIRE[12:])
     assert decode(data).your_discriminator == 0
 
@@ -110,7 +110,7 @@ def test_bytes_behind_the_packet_are_ignored() -> None:
 
 
 @given(st.binary(max_size=60))
-def test_no_bytes_raise_anything_but_a_refusal(data: bytes) -> None:
+def test_arbitrary_bytes_raise_only_packet_error(data: bytes) -> None:
     try:
         packet = decode(data)
     except PacketError:

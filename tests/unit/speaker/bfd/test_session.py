@@ -33,7 +33,7 @@ def fresh(timers: Timers = Timers(), chance: float = 0.0) -> Session:  # noqa: B
     return session
 
 
-def drawn(seed: int) -> Callable[[float], float]:
+def seeded_jitter(seed: int) -> Callable[[float], float]:
     chance = random.Random(seed)  # noqa: S311  (repeatable)
     return lambda _: chance.random()
 
@@ -104,7 +104,7 @@ NOTHING, TIME, NEIGHBOR, ADMIN = (
         (ADMIN_DOWN, UP, ADMIN_DOWN, ADMIN),
     ],
 )
-def test_every_pair_of_states_moves_as_the_rfc_says(own: State, received: State, after: State, diagnostic: Diagnostic) -> None:
+def test_state_transitions_follow_the_rfc(own: State, received: State, after: State, diagnostic: Diagnostic) -> None:
     session = brought_to(own)
     effects = session.handle(Received(theirs(received)), 0.1)
     assert (session.state, session.diagnostic) == (after, diagnostic)
@@ -138,7 +138,7 @@ def test_the_detection_time_is_the_peers_multiplier_times_the_greater_interval()
 
 
 @pytest.mark.rfc(5880, "6.8.1")
-def test_a_peer_that_is_silent_is_forgotten_and_the_packets_say_so() -> None:
+def test_timeout_clears_the_peer_discriminator() -> None:
     session = brought_to(UP)
     down = [packet for _, effect in play(session, 0.95) for packet in sent([effect]) if packet.state is DOWN]
     assert [packet.your_discriminator for packet in down] == [0]
@@ -174,7 +174,7 @@ def test_a_shorter_interval_counts_from_the_last_packet_and_not_after_the_next()
 
 
 @pytest.mark.rfc(5880, "6.8.7")
-def test_a_longer_interval_that_the_peer_asks_for_is_kept_at_once() -> None:
+def test_longer_peer_interval_applies_at_once() -> None:
     session = brought_to(UP)
     assert session.wake_at() == pytest.approx(0.3)
     session.handle(Received(theirs(UP, required_min_rx_us=800_000)), 0.1)
@@ -182,9 +182,9 @@ def test_a_longer_interval_that_the_peer_asks_for_is_kept_at_once() -> None:
 
 
 @pytest.mark.rfc(5880, "6.8.7")
-def test_packets_come_up_to_a_quarter_sooner_and_at_least_a_tenth_with_a_multiplier_of_one() -> None:
+def test_jitter_range() -> None:
     for multiplier, low, high in ((3, 0.75, 1.0), (1, 0.75, 0.90)):
-        session = Session(Timers(detect_multiplier=multiplier), MINE, drawn(multiplier))
+        session = Session(Timers(detect_multiplier=multiplier), MINE, seeded_jitter(multiplier))
         at = [time for time, effect in play(session, 2000.0) if isinstance(effect, Send)]
         gaps = [after - before for before, after in pairwise(at)]
         assert low <= min(gaps) < low + 0.02
@@ -200,7 +200,7 @@ def test_a_peer_that_wants_no_packets_gets_none() -> None:
 
 
 @pytest.mark.rfc(5880, "6.1")
-def test_a_passive_session_says_nothing_before_the_peer_does_and_nothing_after_it_is_gone() -> None:
+def test_passive_session_sends_only_while_the_peer_is_known() -> None:
     session = fresh(Timers(passive=True))
     assert session.wake_at() is None
     effects = session.handle(Received(theirs(DOWN, your=0)), 7.0)
@@ -210,7 +210,7 @@ def test_a_passive_session_says_nothing_before_the_peer_does_and_nothing_after_i
     assert session.wake_at() is None
 
 
-def test_a_passive_session_answers_a_peer_that_takes_it_for_up() -> None:
+def test_passive_session_answers_up_with_down() -> None:
     session = fresh(Timers(passive=True))
     assert session.handle(Received(theirs(UP)), 7.0) == []
     assert session.wake_at() == 7.0
@@ -242,7 +242,7 @@ def test_a_session_that_comes_up_polls_until_the_peer_answers() -> None:
 
 
 @pytest.mark.rfc(5880, "6.8.3")
-def test_packets_become_rarer_and_the_detection_stricter_only_when_the_peer_knows() -> None:
+def test_slower_tx_and_faster_rx_wait_for_final() -> None:
     session = brought_to(UP)
     (told,) = sent(session.handle(SetTimers(Timers(desired_min_tx_us=600_000, required_min_rx_us=100_000)), 0.1))
     assert (told.poll, told.desired_min_tx_us, told.required_min_rx_us) == (True, 600_000, 100_000)
@@ -255,7 +255,7 @@ def test_packets_become_rarer_and_the_detection_stricter_only_when_the_peer_know
 
 
 @pytest.mark.rfc(5880, "6.8.3")
-def test_packets_become_more_frequent_and_the_detection_laxer_at_once() -> None:
+def test_faster_tx_and_slower_rx_apply_at_once() -> None:
     session = brought_to(UP)
     session.handle(Received(theirs(UP, required_min_rx_us=50_000)), 0.0)
     session.handle(SetTimers(Timers(desired_min_tx_us=100_000, required_min_rx_us=600_000)), 0.1)
@@ -279,7 +279,7 @@ def test_demand_mode_is_refused() -> None:
 
 
 @pytest.mark.rfc(5880, "6.8.16")
-def test_an_end_on_purpose_is_told_until_the_peer_shows_that_it_heard() -> None:
+def test_admin_down_repeats_until_acknowledged() -> None:
     session = brought_to(UP)
     (told,) = sent(session.handle(Disable(), 1.0))
     assert (told.state, told.diagnostic) == (ADMIN_DOWN, ADMIN)
@@ -292,7 +292,7 @@ def test_an_end_on_purpose_is_told_until_the_peer_shows_that_it_heard() -> None:
     assert session.handle(Disable(), 1.4) == []
 
 
-def test_a_peer_that_does_not_hear_is_told_three_times() -> None:
+def test_admin_down_is_sent_at_most_three_times() -> None:
     session = brought_to(UP)
     session.handle(Disable(), 0.0)
     happened = play(session, 60.0)
@@ -300,14 +300,14 @@ def test_a_peer_that_does_not_hear_is_told_three_times() -> None:
     assert happened[-1][1] == Ended()
 
 
-def test_a_session_without_a_peer_ends_without_a_word() -> None:
+def test_session_without_a_peer_sends_no_admin_down() -> None:
     for timers in (Timers(), Timers(passive=True)):
         effects = fresh(timers).handle(Disable(), 0.0)
         assert sent(effects) == []
         assert effects[-1] == Ended()
 
 
-def test_two_sessions_find_each_other_whoever_begins() -> None:
+def test_handshake_succeeds_from_either_side() -> None:
     for passive in (False, True):
         one, two = Session(Timers(), 1, lambda _: 0.5), Session(Timers(passive=passive), 2, lambda _: 0.5)
         mail = [(one, effect) for effect in one.tick(0.0)] + [(two, effect) for effect in two.tick(0.0)]
@@ -325,14 +325,14 @@ def silent(effects: Sequence[Effect]) -> list[bool]:
     return [effect.silent for effect in effects if isinstance(effect, Changed)]
 
 
-def test_a_peer_that_gives_up_because_we_did_not_run_says_nothing_about_the_path() -> None:
+def test_down_during_a_local_stall_is_no_path_failure() -> None:
     """A process that was stopped for a while reads first what arrived meanwhile, and only then sends."""
     session = brought_to(UP)
     play(session, 0.3)
     assert silent(session.handle(Received(theirs(DOWN)), 5.0)) == [True]
 
 
-def test_nor_does_one_that_says_so_a_little_after_we_run_again() -> None:
+def test_down_shortly_after_a_local_stall_is_no_path_failure() -> None:
     session = brought_to(UP)
     play(session, 0.3)
     session.handle(Received(theirs(UP)), 5.0)
@@ -340,7 +340,7 @@ def test_nor_does_one_that_says_so_a_little_after_we_run_again() -> None:
     assert silent(session.handle(Received(theirs(DOWN)), 5.0 + STALL_GRACE_S / 2)) == [True]
 
 
-def test_a_peer_that_gives_up_although_we_sent_has_a_reason() -> None:
+def test_down_without_a_local_stall_is_a_path_failure() -> None:
     session = brought_to(UP)
     play(session, 0.8)
     assert silent(session.handle(Received(theirs(DOWN)), 0.85)) == [False]
@@ -357,7 +357,7 @@ def test_a_peer_that_gives_up_although_we_sent_has_a_reason() -> None:
     assert silent(session.handle(Received(theirs(DOWN)), at + 0.1)) == [False]
 
 
-def test_a_session_of_a_process_that_died_goes_on_under_the_same_numbers() -> None:
+def test_resumed_session_keeps_its_discriminators() -> None:
     session = Session(Timers(), MINE, lambda _: 0.0)
     (packet,) = sent(session.handle(Resume(THEIRS), 7.0))
     assert (packet.state, packet.my_discriminator, packet.your_discriminator) == (UP, MINE, THEIRS)
@@ -366,7 +366,7 @@ def test_a_session_of_a_process_that_died_goes_on_under_the_same_numbers() -> No
     assert session.detection_time_us == 900_000
 
 
-def test_a_peer_that_noticed_the_death_takes_it_for_no_broken_path() -> None:
+def test_down_after_resume_is_no_path_failure() -> None:
     for answer in (theirs(DOWN), None):
         session = Session(Timers(), MINE, lambda _: 0.0)
         session.handle(Resume(THEIRS), 7.0)

@@ -47,6 +47,6 @@ def test_routine_packets_wait_in_a_socket_of_their_own(listener: Listener) -> No
         assert expected is listener.urgent or before <= stamp <= time.time()
 
 
-def test_a_port_that_is_taken_is_noticed_even_if_we_have_it(listener: Listener) -> None:
+def test_second_listener_on_a_port_fails(listener: Listener) -> None:
     with pytest.raises(OSError, match="in use"):
         Listener(listener.urgent.family, listener.urgent.getsockname()[1])

@@ -18,7 +18,7 @@ from speaker.bgp.peers.neighbors import NodeFacts, resolve_peerings
 from speaker.decide.world import Cluster, Node, Service
 
 Object = Mapping[str, Any]
-Told = dict[str, dict[str, Route]]
+RoutesByRouter = dict[str, dict[str, Route]]
 """Router → prefix → route."""
 
 NODES = ("a", "b", "c")
@@ -61,7 +61,9 @@ POOLS = (
 BASE = (*POOLS, *a_router("one"), *a_router("two"))
 
 
-def told(objects: Iterable[Object], *services: Service, node: str = "a", nodes: Mapping[str, Node] = {}) -> Told:
+def advertised_routes(
+    objects: Iterable[Object], *services: Service, node: str = "a", nodes: Mapping[str, Node] = {}
+) -> RoutesByRouter:
     """The routes that a node advertises to each router."""
     me = NodeName(node)
     labels = {name: {"kubernetes.io/hostname": name} for name in NODES}
@@ -76,17 +78,17 @@ def told(objects: Iterable[Object], *services: Service, node: str = "a", nodes: 
     table.set_peerings(around)
     for service in services:
         table.adopt(decide(service, Cluster(compiled.config, known, None), me))
-    found: Told = {router: {} for router in ROUTERS}
+    found: RoutesByRouter = {router: {} for router in ROUTERS}
     for peering in around.peerings:
         router = peering.peer.partition("-")[0]
         found[router] |= {str(prefix): route for prefix, route in table.routes[peering.neighbor.key].items()}
     return found
 
 
-def hearing(objects: Sequence[Object], service: Service, router: str = "one", **more: Any) -> str:
+def advertising_nodes(objects: Sequence[Object], service: Service, router: str = "one", **more: Any) -> str:
     """The nodes that advertise all IPs of a Service to a router; the others must advertise none."""
     everything = {f"{one}/{one.max_prefixlen}" for one in service.addresses}
-    heard = {node: told(objects, service, node=node, **more)[router].keys() for node in NODES}
+    heard = {node: advertised_routes(objects, service, node=node, **more)[router].keys() for node in NODES}
     assert all(not prefixes or prefixes == everything for prefixes in heard.values())
     return "".join(node for node, prefixes in heard.items() if prefixes)
 

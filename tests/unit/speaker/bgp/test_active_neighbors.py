@@ -19,7 +19,7 @@ def active_neighbors() -> ActiveNeighbors:
     return made
 
 
-def test_a_session_whose_path_is_broken_is_left_out_until_the_path_is_whole() -> None:
+def test_blocked_neighbor_is_excluded_until_unblocked() -> None:
     made = active_neighbors()
     made.block({KEY})
     assert list(made.neighbors) == [OTHER]
@@ -29,7 +29,7 @@ def test_a_session_whose_path_is_broken_is_left_out_until_the_path_is_whole() ->
     assert list(made.neighbors) == [ROUTER, OTHER]
 
 
-def test_a_path_that_is_whole_again_at_once_brings_nobody_back_before_the_session_has_ended() -> None:
+def test_brief_block_still_ends_the_session() -> None:
     made = active_neighbors()
     made.block({KEY})
     made.block(())
@@ -38,7 +38,7 @@ def test_a_path_that_is_whole_again_at_once_brings_nobody_back_before_the_sessio
     assert list(made.neighbors) == [ROUTER, OTHER]
 
 
-def test_a_neighbor_that_comes_while_its_path_is_broken_waits() -> None:
+def test_neighbor_added_while_blocked_is_excluded() -> None:
     made = ActiveNeighbors()
     made.block({KEY})
     made.want([ROUTER, OTHER])

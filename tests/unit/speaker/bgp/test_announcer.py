@@ -26,7 +26,7 @@ from tests.unit.speaker.bgp.stage import OTHER, WEB, Stage
 from tests.wires import Lines
 
 
-async def test_routes_are_handed_over_while_others_are_decided_and_the_end_of_rib_after_all(tmp_path: Path) -> None:
+async def test_only_end_of_rib_waits_for_all_decisions(tmp_path: Path) -> None:
     stage = Stage(tmp_path)
     stage.look(ONE, TWO)
     stage.decide(WEB, web())
@@ -40,7 +40,7 @@ async def test_routes_are_handed_over_while_others_are_decided_and_the_end_of_ri
     assert (stage.completed, stage.supervisor.sessions.complete) == (1, True)
 
 
-async def test_routers_have_notice_when_the_node_is_taken_out_but_not_when_a_service_is(tmp_path: Path) -> None:
+async def test_node_exclusion_is_graceful_but_service_removal_is_not(tmp_path: Path) -> None:
     stage = Stage(tmp_path)
     stage.look(ONE)
     stage.decide(WEB, web())
@@ -65,7 +65,7 @@ async def test_peerings_are_passed_to_bfd(tmp_path: Path) -> None:
     assert [[one.peer for one in peerings] for peerings in told] == [["one", "two"]]
 
 
-def test_services_of_one_aggregate_hear_of_each_others_peers(tmp_path: Path) -> None:
+def test_services_in_one_aggregate_report_the_same_peers(tmp_path: Path) -> None:
     stage = Stage(tmp_path)
     stage.look(ONE, TWO)
     stage.cluster = a_cluster(an_ad(aggregation_length=24, peers="one"))
@@ -78,7 +78,7 @@ def test_services_of_one_aggregate_hear_of_each_others_peers(tmp_path: Path) -> 
     assert dict(stage.heard) == {WEB: (), OTHER: ("two",)}
 
 
-async def test_a_peer_that_goes_is_told_of_and_its_session_forgotten(tmp_path: Path) -> None:
+async def test_removed_peer_updates_status_and_sessions(tmp_path: Path) -> None:
     stage = Stage(tmp_path)
     stage.look(ONE, TWO)
     stage.decide(WEB, web())
@@ -89,7 +89,7 @@ async def test_a_peer_that_goes_is_told_of_and_its_session_forgotten(tmp_path: P
     assert list(stage.wanted()) == ["192.0.2.2"]
 
 
-async def test_a_router_with_a_dynamic_as_is_remembered_by_what_it_said(tmp_path: Path) -> None:
+async def test_dynamic_asn_is_remembered(tmp_path: Path) -> None:
     stage = Stage(tmp_path)
     config = Config(peers=(replace(router("any", 9), peer_asn=None, dynamic_asn="external"),))
     stage.announcer.sync(config)
@@ -101,7 +101,7 @@ async def test_a_router_with_a_dynamic_as_is_remembered_by_what_it_said(tmp_path
     assert stage.announcer.report()["peers"]["any"]["peer_asn"] == 4200000000
 
 
-def test_a_change_of_the_node_is_noticed_and_problems_are_told(tmp_path: Path) -> None:
+def test_node_change_updates_peer_problems(tmp_path: Path) -> None:
     stage = Stage(tmp_path)
     dual = router("dual", 3, dual_stack=True)
     stage.look(dual)
@@ -166,7 +166,7 @@ async def test_message_counters_add_up_across_exabgp_restarts(tmp_path: Path, bg
     assert [line for line in generate_latest(registry).decode().splitlines() if "opens_sent{" in line] == series
 
 
-async def test_two_sessions_with_one_router_are_series_of_their_own(tmp_path: Path) -> None:
+async def test_two_sessions_with_one_router_have_distinct_series(tmp_path: Path) -> None:
     stage = Stage(tmp_path)
     stage.look(ONE, router("twin", 1, source_address=ip_address("192.0.2.10")))
     registry = CollectorRegistry()
@@ -196,7 +196,7 @@ async def test_the_end_of_a_session_shows_in_metrics_and_report_with_its_meaning
     assert (shown["reason"], shown["cause"]) == (f"the router sent NOTIFICATION {told}", "it refuses connections")
 
 
-async def test_too_many_routes_for_the_memory_are_told_of_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_route_count_warning_is_emitted_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(announcer, "ROUTE_WARNING_THRESHOLD", 2)
     stage = Stage(tmp_path)
     stage.cluster = a_cluster(an_ad())

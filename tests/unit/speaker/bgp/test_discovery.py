@@ -26,25 +26,25 @@ ASK, TELL = Send(PORT, ALL_ROUTERS, SOLICITATION), Send(PORT, ALL_NODES, ADVERTI
 WITH_MAC = ADVERTISEMENT + bytes([1, 1]) + bytes(6)
 
 
-def looking() -> Discovery:
+def started_discovery() -> Discovery:
     machine = Discovery()
     assert machine.want({PORT: OURS}, 0.0) == [ASK, TELL]
     return machine
 
 
 def found(message: bytes = WITH_MAC, source: IPv6Address = ROUTER, hop_limit: int = 255) -> dict[InterfaceName, IPv6Address]:
-    machine = looking()
+    machine = started_discovery()
     machine.handle(PORT, source, hop_limit, message, 1.0)
     return dict(machine.routers)
 
 
-def test_what_we_say_makes_nobody_send_through_us() -> None:
+def test_advertisement_has_zero_router_lifetime() -> None:
     assert ADVERTISEMENT[6:8] == b"\0\0"  # Router lifetime (RFC 4861 section 4.2).
     assert (ADVERTISEMENT[0], len(ADVERTISEMENT), SOLICITATION[0], len(SOLICITATION)) == (134, 16, 133, 8)
 
 
-def test_a_router_is_found_by_its_advertisement_and_hears_of_us_at_once() -> None:
-    machine = looking()
+def test_discovered_router_gets_an_immediate_advertisement() -> None:
+    machine = started_discovery()
     assert machine.handle(PORT, ROUTER, 255, WITH_MAC, 1.0) == [TELL]
     assert machine.routers == {PORT: ROUTER}
     assert machine.handle(PORT, ROUTER, 255, WITH_MAC, 2.0) == []
@@ -77,7 +77,7 @@ def test_a_router_is_found_by_its_advertisement_and_hears_of_us_at_once() -> Non
         "empty",
     ],
 )
-def test_what_is_no_advertisement_of_a_neighbour_is_ignored(message: bytes, source: IPv6Address, hop_limit: int) -> None:
+def test_invalid_advertisement_is_ignored(message: bytes, source: IPv6Address, hop_limit: int) -> None:
     assert found(message, source, hop_limit) == {}
 
 
@@ -90,8 +90,8 @@ def test_a_bare_advertisement_is_enough() -> None:
     assert found(ADVERTISEMENT) == {PORT: ROUTER}
 
 
-def test_we_make_ourselves_known_again_and_again_also_to_nobody() -> None:
-    machine = looking()
+def test_advertisements_are_periodic() -> None:
+    machine = started_discovery()
     assert machine.wake_at() == ADVERTISEMENT_INTERVAL_S
     assert machine.tick(ADVERTISEMENT_INTERVAL_S - 0.1) == []
     assert machine.tick(ADVERTISEMENT_INTERVAL_S) == [TELL]
@@ -100,14 +100,14 @@ def test_we_make_ourselves_known_again_and_again_also_to_nobody() -> None:
 
 
 def test_a_silent_router_stays_known() -> None:
-    machine = looking()
+    machine = started_discovery()
     machine.handle(PORT, ROUTER, 255, WITH_MAC, 1.0)
     machine.tick(86400.0)
     assert machine.routers == {PORT: ROUTER}
 
 
-def test_a_router_with_a_new_address_takes_the_place_of_one_that_does_not_answer() -> None:
-    machine = looking()
+def test_new_router_replaces_an_unresponsive_one() -> None:
+    machine = started_discovery()
     machine.handle(PORT, ROUTER, 255, WITH_MAC, 1.0)
     assert machine.handle(PORT, OTHER, 255, WITH_MAC, 2.0) == [ASK]
     assert machine.wake_at() == min(2.0 + RESPONSE_TIMEOUT_S, 1.0 + ADVERTISEMENT_INTERVAL_S)
@@ -116,8 +116,8 @@ def test_a_router_with_a_new_address_takes_the_place_of_one_that_does_not_answer
     assert machine.routers == {PORT: OTHER}
 
 
-def test_of_two_living_routers_the_first_stays() -> None:
-    machine = looking()
+def test_responsive_router_is_not_replaced() -> None:
+    machine = started_discovery()
     machine.handle(PORT, ROUTER, 255, WITH_MAC, 1.0)
     machine.handle(PORT, OTHER, 255, WITH_MAC, 2.0)
     machine.handle(PORT, ROUTER, 255, WITH_MAC, 2.5)
@@ -125,8 +125,8 @@ def test_of_two_living_routers_the_first_stays() -> None:
     assert machine.routers == {PORT: ROUTER}
 
 
-def test_an_interface_without_unnumbered_peers_is_forgotten_and_a_new_address_of_ours_told_at_once() -> None:
-    machine = looking()
+def test_discovery_follows_interface_and_address_changes() -> None:
+    machine = started_discovery()
     machine.handle(PORT, ROUTER, 255, WITH_MAC, 1.0)
     assert machine.want({PORT: OTHER}, 1.5) == [TELL]
     assert machine.routers == {PORT: ROUTER}

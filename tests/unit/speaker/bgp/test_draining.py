@@ -32,7 +32,7 @@ def without_b(*ads: BgpAdvertisement) -> Cluster:
     return replace(cluster, nodes=cluster.nodes | {B: Node(B, excluded=True)})
 
 
-def test_a_service_leaves_a_node_before_its_last_endpoint_there_has_ended() -> None:
+def test_route_is_withdrawn_when_the_last_endpoint_terminates() -> None:
     decision = decide(LEAVING, a_cluster(an_ad()), ME)
     assert (decision.offers, decision.reason) == ((), Reason.NO_LOCAL_ENDPOINT)
     assert decision.detail == "all endpoints of default/web on a are terminating, and b has a ready endpoint"
@@ -52,7 +52,7 @@ def test_a_service_leaves_a_node_before_its_last_endpoint_there_has_ended() -> N
     ],
     ids=["Cluster", "all end", "nobody else", "excluded", "no speaker", "not selected", "selected for another Service"],
 )
-def test_it_stays_while_no_other_node_would_take_its_connections(service: Service, cluster: Cluster) -> None:
+def test_route_stays_without_a_replacement_node(service: Service, cluster: Cluster) -> None:
     assert decide(service, cluster, ME).offers
 
 
@@ -121,9 +121,7 @@ def test_the_name_of_an_interface_does_not_identify_an_unnumbered_router(peers: 
     ("after", "noticed"),
     [(LEAVING, True), (replace(LEAVING, ready_nodes=dict.fromkeys(nodes("b"), 1), terminating_nodes=nodes("")), False)],
 )
-async def test_routers_have_notice_while_the_last_endpoint_still_serves(
-    tmp_path: Path, after: Service, *, noticed: bool
-) -> None:
+async def test_terminating_endpoint_triggers_graceful_shutdown(tmp_path: Path, after: Service, *, noticed: bool) -> None:
     stage = Stage(tmp_path)
     stage.cluster = a_cluster(an_ad())
     stage.look(ONE)

@@ -39,12 +39,12 @@ OPEN = (
         (event_line("keepalive", '"direction": "receive"'), api.Other()),
     ],
 )
-def test_a_line_is_read(line: str, heard: api.Message) -> None:
+def test_decode_line(line: str, heard: api.Message) -> None:
     assert api.decode(line) == heard
 
 
 @pytest.mark.parity("Native > a peer without 4-octet AS numbers")
-def test_a_router_without_as_numbers_of_four_octets_has_the_one_of_its_open_message() -> None:
+def test_two_octet_asn_is_read_from_open() -> None:
     old = '"direction": "receive", "open": { "asn": 65001, "hold_time": 180, "router_id": "198.51.100.1", "capabilities": {} }'
     assert api.decode(event_line("open", old)) == api.PeerOpen(KEY, 65001, "198.51.100.1", 180, None)
 
@@ -61,7 +61,7 @@ def test_a_notification_is_read_with_its_side_and_codes() -> None:
     assert api.decode(event_line("notification", sent)) == api.PeerNotification(KEY, False, 6, 2, "")
 
 
-def test_a_source_address_that_is_not_known_yet_and_an_as_that_is_not_known_yet_are_read() -> None:
+def test_unknown_source_address_and_asn_are_decoded() -> None:
     about = ABOUT.replace('"192.0.2.10", "peer"', '"None", "peer"').replace("65001", "None")
     heard = api.decode(event_line("state", '"state": "up"', about))
     assert heard == api.StateChange(replace(KEY, local=None), up=True)
@@ -77,7 +77,7 @@ def test_a_source_address_that_is_not_known_yet_and_an_as_that_is_not_known_yet_
         '{ "exabgp": "5.0.0", "neighbor": {} }',
     ],
 )
-def test_a_broken_line_is_told_and_raises_nothing(line: str) -> None:
+def test_malformed_line_is_unreadable(line: str) -> None:
     assert isinstance(api.decode(line), api.Unreadable)
 
 
@@ -90,12 +90,12 @@ def test_no_line_raises(line: str) -> None:
     api.decode(line)
 
 
-def test_a_session_is_named_so_that_no_other_answers() -> None:
+def test_neighbor_selector_is_unique() -> None:
     assert api.select(KEY) == "neighbor 192.0.2.1 local-ip 192.0.2.10 local-as 65000 router-id 192.0.2.10"
     assert api.select(ANY_SOURCE.key) == "neighbor 192.0.2.2 local-as 65000 router-id 192.0.2.10"
 
 
-def test_routes_with_the_same_attributes_share_lines_that_exabgp_reads_in_a_turn() -> None:
+def test_routes_with_equal_attributes_are_batched() -> None:
     routes = [route(f"198.18.0.{n}/32", "192.0.2.10") for n in range(150)] + [route("198.18.1.0/24", "192.0.2.10", 5)]
     found = list(api.announce(KEY, routes))
     assert [len(prefixes) for _, prefixes in found] == [49, 49, 49, 3, 1]
@@ -103,7 +103,7 @@ def test_routes_with_the_same_attributes_share_lines_that_exabgp_reads_in_a_turn
     assert found[-1][0].endswith("announce attributes next-hop 192.0.2.10 local-preference 5 nlri 198.18.1.0/24")
 
 
-def test_our_as_number_is_in_the_path_once_and_as_often_again_as_is_wished() -> None:
+def test_as_path_prepending() -> None:
     ((line, _),) = api.announce(KEY, [replace(route("198.18.0.1/32", "192.0.2.10"), prepended=2)])
     assert " as-path [65000 65000 65000] " in line
 
@@ -113,7 +113,7 @@ def test_prefixes_of_two_families_never_share_a_line() -> None:
     assert [prefixes for _, prefixes in api.announce(KEY, routes)] == [(routes[0].prefix,), (routes[1].prefix,)]
 
 
-def test_the_other_commands() -> None:
+def test_other_command_formats() -> None:
     key = NeighborKey(ip_address("2001:db8::1"), None, 65000, KEY.router_id)
     who = "neighbor 2001:db8::1 local-as 65000 router-id 192.0.2.10"
     assert list(api.withdraw(key, [prefix("2001:db8::/64")])) == [

@@ -63,7 +63,7 @@ def test_the_helper_comes_first_and_never_changes() -> None:
     assert first.startswith("process speaker {")
 
 
-def test_exabgp_is_the_version_that_all_of_this_was_seen_with() -> None:
+def test_exabgp_version_is_pinned() -> None:
     assert version("exabgp") == "5.0.15"
 
 

@@ -36,20 +36,20 @@ def a_neighbor() -> Neighbor:
     return made
 
 
-def test_a_route_with_a_next_hop_goes_to_a_neighbor_as_it_is() -> None:
+def test_route_with_explicit_next_hop_is_not_copied() -> None:
     route = a_route(IP.create("192.0.2.1"))
     made = patches.for_neighbor(a_neighbor(), route)
     assert made is route
     assert made == a_neighbor().remove_self(route)
 
 
-def test_the_next_hop_self_becomes_the_neighbor_s_own_and_the_route_stays_for_others() -> None:
+def test_next_hop_self_is_resolved_on_a_copy() -> None:
     route = a_route(IPSelf(AFI.ipv4))
     assert str(patches.for_neighbor(a_neighbor(), route).nlri.nexthop) == "192.0.2.10"
     assert route.nlri.nexthop.SELF
 
 
-def test_a_route_that_is_withdrawn_leaves_the_one_that_was_announced_alone() -> None:
+def test_withdrawal_does_not_modify_the_announced_route() -> None:
     assert outgoing.deepcopy is deepcopy  # What main() replaces, and where ExaBGP looks it up.
     route = a_route(IP.create("192.0.2.1"))
     made = patches.to_withdraw(route)
@@ -58,7 +58,7 @@ def test_a_route_that_is_withdrawn_leaves_the_one_that_was_announced_alone() -> 
     assert route.nlri.action == Action.ANNOUNCE
 
 
-def test_a_neighbor_that_is_taken_away_hears_a_cease_and_then_the_end() -> None:
+def test_removed_neighbor_gets_a_cease() -> None:
     log.init(getenv())
     neighbor = a_neighbor()
     neighbor["peer-address"], neighbor.api = IP.create("192.0.2.1"), defaultdict(bool)

@@ -36,7 +36,7 @@ PEER = PeerName("router")
 DOWN, UP = SessionSnapshot(up=False), SessionSnapshot(up=True, established=1)
 
 
-def test_a_session_that_comes_up_goes_and_returns_is_told_each_time() -> None:
+def test_each_session_transition_is_reported() -> None:
     health = SessionHealth()
     assert health.update({PEER: DOWN}, 0.0) == []
     assert health.update({PEER: UP}, 1.0) == [Established(PEER)]
@@ -46,13 +46,13 @@ def test_a_session_that_comes_up_goes_and_returns_is_told_each_time() -> None:
     assert health.update({PEER: SessionSnapshot(up=True, established=2)}, 62.0) == [Established(PEER)]
 
 
-def test_a_flap_between_two_looks_is_told_too() -> None:
+def test_flap_between_snapshots_is_reported() -> None:
     health = SessionHealth()
     health.update({PEER: UP}, 0.0)
     assert health.update({PEER: SessionSnapshot(up=True, established=2)}, 5.0) == [Lost(PEER, 5.0, ""), Established(PEER)]
 
 
-def test_a_session_that_stays_down_is_examined_again_and_again_and_seldom_told() -> None:
+def test_down_session_is_diagnosed_more_often_than_reported() -> None:
     health = SessionHealth()
     health.update({PEER: DOWN}, 0.0)
     due: list[float] = []
@@ -68,7 +68,7 @@ def test_a_session_that_stays_down_is_examined_again_and_again_and_seldom_told()
     assert [REPORT_AFTER_S <= due[0] < REPORT_AFTER_S + DIAGNOSIS_INTERVAL_S, len(due)] == [True, 2]
 
 
-def test_patience_begins_anew_with_the_loss_of_a_session() -> None:
+def test_session_loss_resets_the_report_delay() -> None:
     health = SessionHealth()
     health.update({PEER: UP}, 0.0)
     health.update({PEER: SessionSnapshot(up=False, established=1)}, 1000.0)
@@ -160,7 +160,7 @@ def test_every_subcode_belongs_to_a_code() -> None:
         ("something new", "something new"),
     ],
 )
-def test_the_end_of_a_session_is_told_in_words(reason: str, words: str) -> None:
+def test_down_reason_is_described(reason: str, words: str) -> None:
     assert words in describe_down_reason(reason)
 
 

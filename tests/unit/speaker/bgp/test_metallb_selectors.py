@@ -17,12 +17,12 @@ from tests.unit.speaker.bgp.objects import (
     NODES,
     POOLS,
     a_router,
+    advertised_routes,
+    advertising_nodes,
     an_ad,
     families,
-    hearing,
     labelled,
     on,
-    told,
 )
 
 NODE, SERVICE = "BGP Node Selector", "BGP Service Selector"
@@ -50,32 +50,32 @@ def test_each_of_two_pools_is_announced_by_its_nodes(family: str, first: str, se
         an_ad("first", ipAddressPools=["pool"], nodeSelectors=on(*first)),
         an_ad("second", ipAddressPools=["rest"], nodeSelectors=on(*second)),
     ]
-    assert hearing(objects, a_service(address=ADDRESSES[family])) == first
-    assert hearing(objects, a_service(address=REST[family])) == second
+    assert advertising_nodes(objects, a_service(address=ADDRESSES[family])) == first
+    assert advertising_nodes(objects, a_service(address=REST[family])) == second
 
 
 @spread("Single service, two advertisement with different node selectors FRR")
 def test_a_service_of_two_advertisements_is_announced_by_the_nodes_of_both(family: str, first: str, second: str) -> None:
     objects = [*BASE, an_ad("first", nodeSelectors=on(*first)), an_ad("second", nodeSelectors=on(*second))]
-    assert hearing(objects, a_service(address=ADDRESSES[family])) == "".join(sorted({*first, *second}))
+    assert advertising_nodes(objects, a_service(address=ADDRESSES[family])) == "".join(sorted({*first, *second}))
 
 
 @families(f"{NODE} > One service, one advertisement with node selector, labeling node")
 def test_a_node_announces_once_it_has_the_label(address: str) -> None:
     objects, service = [*BASE, an_ad(nodeSelectors=labelled(rack="1"))], a_service(address=address)
-    assert hearing(objects, service) == ""
-    assert hearing(objects, service, nodes={"b": Node(NodeName("b"), {"rack": "1"})}) == "b"
+    assert advertising_nodes(objects, service) == ""
+    assert advertising_nodes(objects, service, nodes={"b": Node(NodeName("b"), {"rack": "1"})}) == "b"
 
 
 @families(
     f"{NODE} > Two advertisements - updating one nodeSelector to non-matching withdraws its service without affecting the other",
 )
-def test_an_advertisement_that_selects_no_node_any_more_withdraws_its_service_only(address: str) -> None:
+def test_deselecting_all_nodes_withdraws_only_that_advertisement(address: str) -> None:
     one, other = a_service(address=address), a_service("other", REST["IPV6" if ":" in address else "IPV4"])
     second = an_ad("second", ipAddressPools=["rest"], nodeSelectors=on("a"))
     for nodes in (("a",), ()):
         objects = [*BASE, an_ad("first", ipAddressPools=["pool"], nodeSelectors=on(*nodes)), second]
-        assert (hearing(objects, one), hearing(objects, other)) == ("".join(nodes), "a")
+        assert (advertising_nodes(objects, one), advertising_nodes(objects, other)) == ("".join(nodes), "a")
 
 
 @pytest.mark.parametrize(
@@ -92,7 +92,7 @@ def test_an_advertisement_that_selects_no_node_any_more_withdraws_its_service_on
 def test_a_peer_has_sessions_with_its_nodes_only(first: str, second: str) -> None:
     peers = [*a_router("one", nodeSelectors=on(*first)), *a_router("two", nodeSelectors=on(*second))]
     service = a_service(address=ADDRESSES["IPV4"])
-    assert [hearing([*POOLS, *peers, an_ad()], service, router) for router in ("one", "two")] == [first, second]
+    assert [advertising_nodes([*POOLS, *peers, an_ad()], service, router) for router in ("one", "two")] == [first, second]
 
 
 @pytest.mark.parity(
@@ -115,14 +115,14 @@ def test_a_service_must_match_the_pool_and_the_service_selector(address: str) ->
     objects = [*BASE, an_ad(ipAddressPools=["pool"], serviceSelectors=labelled(app="web"))]
     service = a_service(address=address, labels={"app": "web"})
     elsewhere = replace(service, addresses=a_service(address=REST["IPV6" if ":" in address else "IPV4"]).addresses)
-    assert hearing(objects, service) == "abc"
-    assert [hearing(objects, one) for one in (replace(service, labels={"app": "api"}), elsewhere)] == ["", ""]
+    assert advertising_nodes(objects, service) == "abc"
+    assert [advertising_nodes(objects, one) for one in (replace(service, labels={"app": "api"}), elsewhere)] == ["", ""]
 
 
 @families(f"{SERVICE} > Multiple service selectors")
 def test_one_matching_service_selector_is_enough(address: str) -> None:
     objects = [*BASE, an_ad(serviceSelectors=[*labelled(app="web"), *labelled(app="api")])]
-    heard = [hearing(objects, a_service(address=address, labels={"app": app})) for app in ("web", "api", "other")]
+    heard = [advertising_nodes(objects, a_service(address=address, labels={"app": app})) for app in ("web", "api", "other")]
     assert heard == ["abc", "abc", ""]
 
 
@@ -130,24 +130,29 @@ def test_one_matching_service_selector_is_enough(address: str) -> None:
     f"{SERVICE} > Service selector updates propagate to BGP routes by updating BGPAdvertisement ServiceSelectors",
     f"{SERVICE} > Service selector updates propagate to BGP routes by updating Service labels",
 )
-def test_labels_and_selectors_are_read_anew(address: str) -> None:
+def test_label_and_selector_changes_take_effect(address: str) -> None:
     heard = [
-        hearing([*BASE, an_ad(serviceSelectors=labelled(app=wanted))], a_service(address=address, labels={"app": has}))
+        advertising_nodes(
+            [*BASE, an_ad(serviceSelectors=labelled(app=wanted))], a_service(address=address, labels={"app": has})
+        )
         for wanted, has in (("web", "web"), ("api", "web"), ("api", "api"))
     ]
     assert heard == ["abc", "", "abc"]
 
 
 @families(f"{SERVICE} > Service selectors with split aggregation length advertisements")
-def test_an_aggregate_for_all_goes_with_single_routes_for_some(address: str) -> None:
+def test_aggregate_coexists_with_selected_host_routes(address: str) -> None:
     wide, length = ("2001:db8:9::/122", 128) if ":" in address else ("198.51.100.0/26", 32)
     objects = [
         *BASE,
         an_ad("wide", aggregationLength=26, aggregationLengthV6=122),
         an_ad("single", serviceSelectors=labelled(app="web")),
     ]
-    assert told(objects, a_service(address=address, labels={"app": "web"}))["one"].keys() == {wide, f"{address}/{length}"}
-    assert told(objects, a_service(address=address))["one"].keys() == {wide}
+    assert advertised_routes(objects, a_service(address=address, labels={"app": "web"}))["one"].keys() == {
+        wide,
+        f"{address}/{length}",
+    }
+    assert advertised_routes(objects, a_service(address=address))["one"].keys() == {wide}
 
 
 @families(f"{SERVICE} > Non-overlapping BGP advertisements apply distinct communities by service selector")
@@ -160,7 +165,7 @@ def test_services_have_the_communities_of_their_own_advertisement(address: str) 
         ),
     ]
     for number, app in enumerate(("web", "api")):
-        (route,) = told(objects, a_service(address=address, labels={"app": app}))["one"].values()
+        (route,) = advertised_routes(objects, a_service(address=address, labels={"app": app}))["one"].values()
         assert (route.prefix.prefixlen, str(*route.communities)) == (
             LENGTHS["IPV6" if ":" in address else "IPV4"],
             f"64512:{number}",

@@ -22,20 +22,20 @@ from tests.unit.speaker.bgp.objects import (
     POOLS,
     ROUTERS,
     a_router,
+    advertised_routes,
+    advertising_nodes,
     an_ad,
     an_object,
     families,
-    hearing,
     labelled,
-    told,
 )
 
 
 @families("BGP > A service of protocol load balancer should work with ETP=local", of=ADDRESSES)
 def test_with_policy_local_only_nodes_with_endpoints_announce(address: str) -> None:
     service = a_service(address=address, policy=TrafficPolicy.LOCAL, ready_on="b c")
-    assert hearing([*BASE, an_ad()], service) == "bc"
-    assert hearing([*BASE, an_ad()], replace(service, policy=TrafficPolicy.CLUSTER)) == "abc"
+    assert advertising_nodes([*BASE, an_ad()], service) == "bc"
+    assert advertising_nodes([*BASE, an_ad()], replace(service, policy=TrafficPolicy.CLUSTER)) == "abc"
 
 
 @pytest.mark.parity(
@@ -43,15 +43,15 @@ def test_with_policy_local_only_nodes_with_endpoints_announce(address: str) -> N
 )
 def test_a_node_without_network_does_not_announce() -> None:
     away = {"b": Node(NodeName("b"), network_unavailable=True)}
-    assert hearing([*BASE, an_ad()], a_service(address=ADDRESSES["IPV4"]), nodes=away) == "ac"
+    assert advertising_nodes([*BASE, an_ad()], a_service(address=ADDRESSES["IPV4"]), nodes=away) == "ac"
 
 
 @families("BGP > A load balancer service should work with overlapping IPs")
 def test_services_on_one_address_are_one_route_until_the_last_is_gone(address: str) -> None:
     first, second = (a_service(name, address) for name in ("first", "second"))
-    (route,) = told([*BASE, an_ad()], first, second)["one"].values()
-    assert [*told([*BASE, an_ad()], second)["one"].values()] == [route]
-    assert told([*BASE, an_ad()])["one"] == {}
+    (route,) = advertised_routes([*BASE, an_ad()], first, second)["one"].values()
+    assert [*advertised_routes([*BASE, an_ad()], second)["one"].values()] == [route]
+    assert advertised_routes([*BASE, an_ad()])["one"] == {}
 
 
 PROPAGATED = "BGP > validate configuration changes > configure bgp advertisement and verify it gets propagated"
@@ -75,12 +75,12 @@ ATTRIBUTES: Mapping[str, tuple[str, Mapping[str, Any], int, list[str]]] = {
     ("family", "spec", "preference", "communities"),
     [pytest.param(*row, id=name, marks=pytest.mark.parity(f"{PROPAGATED} > {name}")) for name, row in ATTRIBUTES.items()],
 )
-def test_routes_carry_what_their_advertisement_says(
+def test_routes_have_the_attributes_of_their_advertisement(
     family: str, spec: Mapping[str, Any], preference: int, communities: list[str]
 ) -> None:
     chosen = a_service(address=ADDRESSES[family])
     elsewhere = a_service("other", {"IPV4": "198.51.100.200", "IPV6": "2001:db8:9::c8"}[family])
-    heard = told([*BASE, NAMES, an_ad(**spec)], chosen, elsewhere)
+    heard = advertised_routes([*BASE, NAMES, an_ad(**spec)], chosen, elsewhere)
     assert heard["one"].keys() == heard["two"].keys()
     route = heard["one"].pop(f"{ADDRESSES[family]}/{LENGTHS[family]}")
     assert (route.local_pref, [str(one) for one in route.communities]) == (preference, communities)
@@ -102,7 +102,10 @@ def test_a_route_has_the_communities_of_all_advertisements_for_it(address: str) 
     ]
     selected = a_service("selected", address, labels={"stage": "production"})
     staged = a_service("staged", OTHERS[version], labels={"stage": "staging"})
-    heard = {prefix: " ".join(map(str, route.communities)) for prefix, route in told(objects, selected, staged)["one"].items()}
+    heard = {
+        prefix: " ".join(map(str, route.communities))
+        for prefix, route in advertised_routes(objects, selected, staged)["one"].items()
+    }
     assert heard == {
         f"{address}/{LENGTHS[version]}": "64512:1 64512:2",
         f"{OTHERS[version]}/{LENGTHS[version]}": "64512:1",
@@ -114,7 +117,7 @@ def test_a_changed_advertisement_changes_its_routes(address: str) -> None:
     service, wide = a_service(address=address), {"aggregationLength": 26, "aggregationLengthV6": 122}
 
     def now(**spec: Any) -> list[tuple[int, int, list[str]]]:
-        routes = told([*BASE, an_ad(**spec)], service)["one"].values()
+        routes = advertised_routes([*BASE, an_ad(**spec)], service)["one"].values()
         return [(one.prefix.prefixlen, one.local_pref, [str(community) for community in one.communities]) for one in routes]
 
     full, shorter = (128, 122) if ":" in address else (32, 26)
@@ -132,11 +135,14 @@ MULTIPROTOCOL = "BGP Multiprotocol > Multiprotocol"
 @pytest.mark.parity(
     f"{MULTIPROTOCOL} > should advertise both ipv4 and ipv6 addresses with > DUALSTACK - via both, advertising ipv4 only"
 )
-def test_of_two_sessions_with_a_router_each_has_the_routes_of_its_family() -> None:
+def test_each_session_carries_its_own_family() -> None:
     service = a_service(address=ADDRESSES["DUALSTACK"])
     for family, prefix in ((6, "2001:db8:9::7/128"), (4, "198.51.100.7/32")):
         only = an_object("BGPAdvertisement", "ad", peers=[f"one-{family}"])
-        assert {router: [*routes] for router, routes in told([*BASE, only], service).items()} == {"one": [prefix], "two": []}
+        assert {router: [*routes] for router, routes in advertised_routes([*BASE, only], service).items()} == {
+            "one": [prefix],
+            "two": [],
+        }
 
 
 @pytest.mark.parity(*(
@@ -147,7 +153,7 @@ def test_one_session_has_the_same_attributes_for_both_families() -> None:
     for family in (4, 6):
         (peer,) = [one for one in a_router("one", dualStackAddressFamily=True) if one["metadata"]["name"] == f"one-{family}"]
         objects = [*POOLS, peer, an_ad(localPref=300, communities=["64512:1"])]
-        heard = told(objects, a_service(address=ADDRESSES["DUALSTACK"]))["one"]
+        heard = advertised_routes(objects, a_service(address=ADDRESSES["DUALSTACK"]))["one"]
         assert heard.keys() == {"198.51.100.7/32", "2001:db8:9::7/128"}
         assert {(one.local_pref, *map(str, one.communities)) for one in heard.values()} == {(300, "64512:1")}
 
@@ -159,13 +165,16 @@ FORCED = "DUALSTACK - force V6 only"
 
 @pytest.mark.parity(f"{SELECTED} > {FORCED}", f"{SPLIT} > {FORCED}")
 @families(SELECTED, of=ADDRESSES)
-def test_only_the_peers_of_an_advertisement_are_told(address: str) -> None:
+def test_only_listed_peers_get_routes(address: str) -> None:
     service = a_service(address=address)
-    assert (hearing([*BASE, an_ad(to=["two"])], service), hearing([*BASE, an_ad(to=["two"])], service, "two")) == ("", "abc")
+    assert (
+        advertising_nodes([*BASE, an_ad(to=["two"])], service),
+        advertising_nodes([*BASE, an_ad(to=["two"])], service, "two"),
+    ) == ("", "abc")
 
 
 @families(SPLIT, of=ADDRESSES)
 def test_two_advertisements_are_for_two_peers(address: str) -> None:
     objects = [*BASE, an_ad("first", to=["one"], communities=["64512:1"]), an_ad("second", to=["two"], communities=["64512:2"])]
-    heard = told(objects, a_service(address=address))
+    heard = advertised_routes(objects, a_service(address=address))
     assert [{str(*one.communities) for one in heard[router].values()} for router in ROUTERS] == [{"64512:1"}, {"64512:2"}]

@@ -120,7 +120,7 @@ NEIGHBORS: dict[str, tuple[Peer, dict[str, object]]] = {
 
 
 @pytest.mark.parametrize(("peer", "facts"), NEIGHBORS.values(), ids=NEIGHBORS.keys())
-def test_a_peer_is_a_session(peer: Peer, facts: dict[str, object]) -> None:
+def test_peer_settings_map_to_the_neighbor(peer: Peer, facts: dict[str, object]) -> None:
     neighbor = the_peering(peer).neighbor
     assert {name: getattr(neighbor, name) for name in facts} == facts
     assert neighbor.name == peer.name
@@ -175,7 +175,7 @@ def test_next_hops_are_ones_that_the_router_can_reach(peer: Peer, site: NodeFact
 
 
 @pytest.mark.parametrize("address", [SIX, FAR_SIX])
-def test_without_any_ipv4_address_the_router_id_is_made_of_the_nodes_name(address: IPv6Address) -> None:
+def test_router_id_falls_back_to_a_hash_of_the_node_name(address: IPv6Address) -> None:
     bare = replace(SITE, links={ETH0: (ip_interface("2001:db8:1::10/64"),)}, node_addresses=())
     assert the_peering(a_peer(address=address), bare).neighbor.router_id == IPv4Address("67.190.183.232")
 
@@ -199,7 +199,7 @@ PROFILES = {
 
 
 @pytest.mark.parametrize(("peer", "path", "text"), WARNED.values(), ids=WARNED.keys())
-def test_what_is_done_otherwise_is_a_warning_and_the_session_is_there(peer: Peer, path: str, text: str) -> None:
+def test_adjusted_setting_warns_and_keeps_the_session(peer: Peer, path: str, text: str) -> None:
     found = decided(peer, bfd_profiles=PROFILES)
     problem = only_problem(found)
     assert (problem.severity, problem.path, problem.object.name) == (Severity.WARNING, path, peer.name)
@@ -229,7 +229,7 @@ REFUSED: dict[str, tuple[Peer, str, str]] = {
 
 
 @pytest.mark.parametrize(("peer", "path", "text"), REFUSED.values(), ids=REFUSED.keys())
-def test_what_cannot_be_is_refused_for_that_peer_alone(peer: Peer, path: str, text: str) -> None:
+def test_invalid_peer_does_not_affect_others(peer: Peer, path: str, text: str) -> None:
     other = a_peer("zz-other", SIX)
     found = decided(other, peer)
     problem = only_problem(found)
@@ -240,7 +240,7 @@ def test_what_cannot_be_is_refused_for_that_peer_alone(peer: Peer, path: str, te
 
 
 @pytest.mark.parametrize(("peer", "path"), [(unnumbered(), "spec.interface"), (a_peer(vrf="red"), "spec.vrf")])
-def test_what_needs_an_interface_is_refused_where_the_kernel_keeps_that_from_exabgp(peer: Peer, path: str) -> None:
+def test_device_binding_is_rejected_on_old_kernels(peer: Peer, path: str) -> None:
     found = decided(peer, a_peer("zz-other", SIX), site=replace(SITE, binds=False))
     problem = only_problem(found)
     assert (problem.severity, problem.path, problem.object.name) == (Severity.ERROR, path, peer.name)
@@ -248,7 +248,7 @@ def test_what_needs_an_interface_is_refused_where_the_kernel_keeps_that_from_exa
     assert [one.peer for one in found.peerings] == ["zz-other"]
 
 
-def test_a_peer_that_our_code_fails_over_costs_itself_alone() -> None:
+def test_internal_error_affects_only_its_peer() -> None:
     found = decided(a_peer("odd", hold_time_s=float("nan")), a_peer("zz-other", SIX))
     problem = only_problem(found)
     assert (problem.severity, problem.object.name) == (Severity.ERROR, "odd")
@@ -256,7 +256,7 @@ def test_a_peer_that_our_code_fails_over_costs_itself_alone() -> None:
     assert [one.peer for one in found.peerings] == ["zz-other"]
 
 
-def test_of_two_that_are_the_same_session_the_first_by_name_has_it() -> None:
+def test_first_duplicate_peer_by_name_wins() -> None:
     found = decided(a_peer("b", password_secret="newline"), a_peer("a"))
     assert [one.peer for one in found.peerings] == ["a"]
     assert only_problem(found).path == "spec.peerAddress"
@@ -278,9 +278,7 @@ BEHIND_TWO = replace(
     ],
     ids=["two ports", "two VRFs", "two interfaces with equal link-local addresses"],
 )
-def test_sessions_that_only_port_or_device_tell_apart_get_router_ids_of_their_own(
-    one: Peer, other: Peer, site: NodeFacts
-) -> None:
+def test_sessions_differing_in_port_or_device_get_distinct_router_ids(one: Peer, other: Peer, site: NodeFacts) -> None:
     found = decided(one, other, site=site)
     assert not found.problems
     assert len({peering.neighbor.key for peering in found.peerings}) == 2
@@ -310,7 +308,7 @@ def test_next_hop_comes_from_the_vrf_of_the_peer(in_red: InterfaceName, vrf: str
     assert peering.next_hops[Family.IPV6] == ip_address("2001:db8:2::10")
 
 
-def test_routers_are_looked_for_where_a_peer_is_unnumbered() -> None:
+def test_unnumbered_peers_enable_router_discovery() -> None:
     elsewhere = unnumbered("c", ETH0, node_selectors=(labelled(rack="2"),))
     found = decided(unnumbered("a", ETH1), unnumbered("b", ETH2), elsewhere, unnumbered("d", RED), a_peer("e"))
     assert found.unnumbered == {ETH1: ip_address("fe80::11"), ETH2: ip_address("fe80::12")}
@@ -394,11 +392,11 @@ def test_the_order_of_peers_and_links_does_not_matter(peers: list[Peer], random:
     [(a_peer(password="plain"), "plain"), (a_peer(password_secret="good"), "s3cret"), (a_peer(), "")],
     ids=["plain", "from a Secret", "none"],
 )
-def test_a_session_has_its_password_wherever_it_is_kept(peer: Peer, password: str) -> None:
+def test_password_comes_from_the_spec_or_a_secret(peer: Peer, password: str) -> None:
     assert the_peering(peer).neighbor.password == password
 
 
-def test_no_text_has_a_password() -> None:
+def test_messages_contain_no_password() -> None:
     peers = [peer for peer in ALL if peer.password or peer.password_secret]
     found = decided(*peers, bfd_profiles=PROFILES)
     assert len(peers) > 5
@@ -428,7 +426,7 @@ def test_exabgp_accepts_every_session(tmp_path: Path) -> None:
         ("2001:db8:1::9/128", [], None),
     ],
 )
-def test_a_deprecated_address_is_the_last_resort_as_next_hop_and_a_floating_one_none(deprecated, preferred, next_hop) -> None:
+def test_next_hop_avoids_deprecated_and_floating_addresses(deprecated, preferred, next_hop) -> None:
     addresses = tuple(map(ip_interface, (deprecated, *preferred, "192.0.2.10/24")))
     site = replace(SITE, links={ETH0: addresses}, deprecated=frozenset(addresses[:1]))
     assert the_peering(a_peer(dual_stack=True), site).next_hops.get(Family.IPV6) == next_hop

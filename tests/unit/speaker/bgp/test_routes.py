@@ -224,9 +224,7 @@ REFUSED: dict[str, tuple[Service, Cluster, Reason, str]] = {
 
 
 @pytest.mark.parametrize(("service", "cluster", "reason", "text"), rows(REFUSED))
-def test_a_service_is_not_announced_and_every_peer_says_why(
-    service: Service, cluster: Cluster, reason: Reason, text: str
-) -> None:
+def test_unadvertised_service_has_a_reason_for_each_peer(service: Service, cluster: Cluster, reason: Reason, text: str) -> None:
     table = a_table([service], cluster, peering_set(ONE, DUAL))
     assert not any(table.routes.values())
     assert [verdict.reason for verdict in table.verdicts(service.key)] == [reason, reason]
@@ -272,7 +270,7 @@ PEERS: dict[str, tuple[Peer, NodeFacts, BgpAdvertisement, dict[str, object], Rea
 
 
 @pytest.mark.parametrize(("peer", "site", "ad", "routes", "reason", "text"), rows(PEERS))
-def test_a_peer_is_told_what_its_session_carries_and_the_rest_has_a_reason(
+def test_unsendable_prefixes_are_filtered_with_a_reason(
     peer: Peer, site: NodeFacts, ad: BgpAdvertisement, routes: dict[str, object], reason: Reason, text: str
 ) -> None:
     service = web("203.0.113.7 2001:db8:a::7")
@@ -288,7 +286,7 @@ def test_a_peer_is_told_what_its_session_carries_and_the_rest_has_a_reason(
 @pytest.mark.parametrize(
     ("peer", "reason"), [(ONE, Reason.FAMILY_NOT_CARRIED), (DUAL, Reason.NO_NEXT_HOP)], ids=["one family", "no next hop"]
 )
-def test_a_session_that_carries_nothing_of_a_service_says_why(peer: Peer, reason: Reason) -> None:
+def test_fully_filtered_service_has_a_reason(peer: Peer, reason: Reason) -> None:
     service = web("2001:db8:9::7")
     table = a_table([service], a_cluster(an_ad()), peering_set(peer, site=NO_SIX))
     assert [verdict.reason for verdict in table.verdicts(service.key)] == [reason]
@@ -309,7 +307,7 @@ def test_communities_of_an_advertisement_go_to_its_peers_only() -> None:
     assert routes["192.0.2.2"]["198.51.100.7/32"].communities == (RED, BLUE)
 
 
-def test_services_with_other_communities_and_preferences_on_one_aggregate_make_one_route() -> None:
+def test_attributes_are_merged_on_a_shared_aggregate() -> None:
     """Advertisements with serviceSelectors and an aggregate are rejected, but two Services may share an IP."""
     ads = (
         an_ad(service_selectors=(labelled(app="web"),), communities=(RED,), local_pref=5),
@@ -341,7 +339,7 @@ def test_a_shared_prefix_is_withdrawn_with_its_last_service(second: str) -> None
     assert (table.verdicts(other.key), table.peers_of(other.key)) == ((), ())
 
 
-def test_external_routers_alone_see_our_as_number_several_times() -> None:
+def test_prepending_applies_only_to_ebgp() -> None:
     inside = replace(TWO, peer_asn=TWO.my_asn)
     routes = advertised(a_table([web()], a_cluster(an_ad(as_path_prepend=3)), peering_set(ONE, inside)))
     assert [route.prepended for table in routes.values() for route in table.values()] == [3, 0]
@@ -406,7 +404,7 @@ SOME_PEERS = st.lists(st.sampled_from([ONE, TWO, DUAL, SIX]), unique_by=lambda o
     SOME_PEERS,
     st.randoms(use_true_random=False),
 )
-def test_the_routes_depend_on_the_facts_and_not_on_the_way_to_them(
+def test_routes_are_independent_of_update_order(
     history: list[Service], services: list[Service], ads: list[BgpAdvertisement], peers: list[Peer], random: Random
 ) -> None:
     cluster = a_cluster(*ads)

@@ -38,7 +38,7 @@ def named(cluster: Cluster) -> Cluster:
     return replace(cluster, config=config)
 
 
-def asking(*texts: str, address: str = "198.51.100.7", **more: Any) -> Service:
+def with_communities(*texts: str, address: str = "198.51.100.7", **more: Any) -> Service:
     return replace(web(address, **more), communities=texts)
 
 
@@ -59,7 +59,7 @@ def decided(service: Service, *allowed: CommunityPattern) -> BgpDecision:
 def test_a_service_adds_the_communities_that_its_advertisement_allows(
     asked: tuple[str, ...], allowed: tuple[CommunityPattern, ...], added: set[Community]
 ) -> None:
-    decision = decided(asking(*asked), *allowed)
+    decision = decided(with_communities(*asked), *allowed)
     assert decision.offers[0].communities == added | {RED}
     assert not decision.problems
 
@@ -74,10 +74,10 @@ def test_a_service_adds_the_communities_that_its_advertisement_allows(
         ("unheard-of", (ANY,), "no Community object defines 'unheard-of'", "define it, or use"),
     ],
 )
-def test_what_it_does_not_get_is_said_with_object_field_and_remedy(
+def test_rejected_community_names_object_field_and_remedy(
     asked: str, allowed: tuple[CommunityPattern, ...], said: str, remedy: str
 ) -> None:
-    decision = decided(asking(asked), *allowed)
+    decision = decided(with_communities(asked), *allowed)
     assert decision.offers[0].communities == {RED}
     (problem,) = decision.problems
     assert (str(problem.object), problem.path) == (
@@ -88,12 +88,12 @@ def test_what_it_does_not_get_is_said_with_object_field_and_remedy(
     assert remedy in problem.remedy
 
 
-def test_each_advertisement_allows_for_itself() -> None:
+def test_communities_are_allowed_per_advertisement() -> None:
     cluster = a_cluster(an_ad("open", allowed=(ANY,), peers="one"), an_ad("shut", peers="two"))
-    table = a_table([asking("65000:2")], cluster, peering_set(ONE, TWO))
+    table = a_table([with_communities("65000:2")], cluster, peering_set(ONE, TWO))
     found = {peer: routes["198.51.100.7/32"].communities for peer, routes in advertised(table).items()}
     assert found == {"192.0.2.1": (BLUE,), "192.0.2.2": ()}
-    assert not table.decisions[asking().key].problems
+    assert not table.decisions[with_communities().key].problems
 
 
 def local(name: str, endpoints: int, address: str = "198.51.100.7") -> Service:
@@ -109,7 +109,7 @@ def share(*services: Service, **more: Any) -> list[float]:
     return [struct.unpack("!HHf", number.to_bytes(8, "big"))[2] / 125_000 for number in route.extended]
 
 
-def test_routers_are_told_how_many_endpoints_a_node_has_where_it_keeps_to_its_own() -> None:
+def test_local_service_is_weighted_by_its_endpoints() -> None:
     assert share(local("web", 3)) == [3]
     assert share(local("web", 3), local("dns", 2)) == [5]
     assert share(local("web", 2), local("dns", 2)) == [4]
@@ -129,12 +129,12 @@ def test_two_advertisements_of_a_prefix_do_not_count_an_endpoint_twice() -> None
     [(65000, 65001, 0x0004FDE848742400), (65000, 65000, 0x4004FDE848742400), (4200000001, 65001, 0x00045BA048742400)],
     ids=["external", "internal", "AS of four octets"],
 )
-def test_the_community_is_one_that_gets_to_the_router(local_as: int, peer_as: int, number: int) -> None:
+def test_link_bandwidth_encoding(local_as: int, peer_as: int, number: int) -> None:
     neighbor = replace(ROUTER, local_as=local_as, peer_as=peer_as)
     assert link_bandwidth(2, neighbor) == number
 
 
-def test_it_is_written_as_a_number() -> None:
+def test_link_bandwidth_is_sent_as_hex() -> None:
     (routes,) = a_table([local("web", 2)], a_cluster(an_ad(weighted=True)), peering_set(ONE)).routes.values()
     ((line, _),) = announce(ROUTER.key, routes.values())
     assert "extended-community [0x0004fde848742400]" in line

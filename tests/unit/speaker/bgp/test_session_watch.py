@@ -70,7 +70,7 @@ def closed_port(*, listens: bool = False) -> tuple[socket.socket, int]:
     return taken, taken.getsockname()[1]
 
 
-async def test_a_session_is_told_of_when_it_comes_and_goes(tmp_path: Path) -> None:
+async def test_session_up_and_down_are_reported(tmp_path: Path) -> None:
     stage = Stage(tmp_path)
     stage.look(ONE_PEER)
     stage.announcer.flush(all_decided=True)
@@ -106,7 +106,7 @@ async def test_a_change_has_converged_when_its_last_command_is_acknowledged(tmp_
     assert len(recorder.took) == 1
 
 
-async def test_of_a_session_that_does_not_come_up_the_cause_is_found_and_shown(tmp_path: Path) -> None:
+async def test_down_session_is_diagnosed(tmp_path: Path) -> None:
     stage = Stage(tmp_path)
     stage.site = replace(SITE, links={InterfaceName("lo"): (ip_interface("127.0.0.1/8"),)})
     (shut, shut_port), (open_, open_port) = closed_port(), closed_port(listens=True)
@@ -126,9 +126,7 @@ async def test_of_a_session_that_does_not_come_up_the_cause_is_found_and_shown(t
     assert stage.announcer.report()["peers"]["one"]["cause"] in found[ONE]
 
 
-async def test_a_cause_that_gives_way_to_another_one_is_replaced_and_told(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_changed_cause_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(health, "DIAGNOSIS_INTERVAL_S", 0.01)
     stage = Stage(tmp_path)
     stage.site = replace(SITE, links={InterfaceName("lo"): (ip_interface("127.0.0.1/8"),)})
@@ -144,7 +142,7 @@ async def test_a_cause_that_gives_way_to_another_one_is_replaced_and_told(
     assert stage.announcer.report()["peers"]["one"]["cause"] in recorder.heard[1][1]
 
 
-async def test_of_very_many_sessions_that_are_down_a_few_are_looked_into_at_one_time(tmp_path: Path) -> None:
+async def test_concurrent_probes_are_limited(tmp_path: Path) -> None:
     stage = Stage(tmp_path)
     stage.site = replace(SITE, links={InterfaceName("lo"): (ip_interface("127.0.0.1/8"),)})
     with contextlib.ExitStack() as opened:
@@ -168,7 +166,7 @@ def open_descriptors() -> int:
     return len(list(Path("/proc/self/fd").iterdir()))
 
 
-async def test_a_session_that_waits_for_bfd_says_so(tmp_path: Path) -> None:
+async def test_bfd_block_is_reported_as_the_cause(tmp_path: Path) -> None:
     stage = Stage(tmp_path)
     stage.look(ONE_PEER)
     stage.announcer.flush(all_decided=True)
@@ -186,7 +184,7 @@ async def test_a_session_that_waits_for_bfd_says_so(tmp_path: Path) -> None:
     ]
 
 
-async def test_an_unnumbered_peer_whose_router_is_silent_is_told_of_after_a_while(tmp_path: Path) -> None:
+async def test_undiscovered_router_is_reported(tmp_path: Path) -> None:
     stage = Stage(tmp_path)
     port = InterfaceName("port")
     stage.site = replace(SITE, links={port: (ip_interface("fe80::10/64"),)})

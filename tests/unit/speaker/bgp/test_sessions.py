@@ -62,13 +62,13 @@ def answer_all(machine: Sessions, effects: list[Effect], now: float = 0.0) -> li
 ONE, TWO = route("198.51.100.1/32"), route("198.51.100.2/32")
 
 
-def test_nothing_is_commanded_for_a_neighbor_that_is_down() -> None:
+def test_down_neighbor_gets_no_commands() -> None:
     machine = running(ROUTER, router=table(ONE))
     assert machine.want([ROUTER], {KEY: table(ONE, TWO)}) == []
     assert machine.idle
 
 
-def test_a_session_that_comes_up_is_told_everything_and_then_that_this_is_all() -> None:
+def test_new_session_gets_all_routes_then_end_of_rib() -> None:
     machine = running(ROUTER, router=table(ONE, TWO))
     effects = up(machine)
     assert effects[0] == SessionUp(ROUTER)
@@ -77,11 +77,11 @@ def test_a_session_that_comes_up_is_told_everything_and_then_that_this_is_all() 
     assert machine.idle
 
 
-def test_a_session_without_routes_is_told_at_once_that_this_is_all() -> None:
+def test_session_without_routes_gets_end_of_rib_at_once() -> None:
     assert lines(up(running(ROUTER), families=frozenset({Family.IPV4}))) == ["announce eor ipv4 unicast"]
 
 
-def test_only_what_changed_is_told() -> None:
+def test_only_changes_are_sent() -> None:
     machine = running(ROUTER, router=table(ONE, TWO))
     answer_all(machine, up(machine))
     changed = route("198.51.100.2/32", "", 200, (65001, 7))
@@ -94,7 +94,7 @@ def test_only_what_changed_is_told() -> None:
     assert machine.want([ROUTER], {KEY: table(changed, route("198.51.100.3/32"))}) == []
 
 
-def test_what_was_sent_before_a_session_was_lost_is_withdrawn_when_it_is_no_longer_wanted() -> None:
+def test_stale_routes_are_withdrawn_after_reconnect() -> None:
     """ExaBGP replays earlier routes, which nothing else remembers."""
     machine = running(ROUTER, router=table(ONE, TWO))
     answer_all(machine, up(machine))
@@ -106,7 +106,7 @@ def test_what_was_sent_before_a_session_was_lost_is_withdrawn_when_it_is_no_long
     ]
 
 
-def test_a_new_process_has_nothing_that_could_be_in_doubt() -> None:
+def test_exabgp_restart_clears_uncertain_routes() -> None:
     machine = running(ROUTER, router=table(ONE, TWO))
     answer_all(machine, up(machine))
     assert machine.stopped("killed") == [SessionDown(ROUTER, "killed")]
@@ -115,7 +115,7 @@ def test_a_new_process_has_nothing_that_could_be_in_doubt() -> None:
     assert lines(up(machine)) == ["announce attributes next-hop 192.0.2.10 nlri 198.51.100.2/32"]
 
 
-def test_a_family_that_was_not_agreed_on_is_not_sent_and_said() -> None:
+def test_unnegotiated_family_is_unsendable() -> None:
     """ExaBGP would answer `done` and send nothing."""
     six = route("2001:db8::1/128", "2001:db8::10")
     machine = running(ROUTER, router=table(ONE, six))
@@ -136,7 +136,7 @@ def test_the_source_address_is_learned_where_the_kernel_chose_it() -> None:
     assert lines(up(machine, event)) == ["announce attributes next-hop 192.0.2.77 nlri 198.51.100.1/32"]
 
 
-def test_a_refused_command_is_tried_again_later_and_later() -> None:
+def test_rejected_command_is_retried_with_backoff() -> None:
     machine = running(ROUTER, router=table(ONE))
     up(machine)
     now = 0.0
@@ -152,7 +152,7 @@ def test_a_refused_command_is_tried_again_later_and_later() -> None:
     assert machine.wake_at() is None
 
 
-def test_exabgp_has_little_before_it_and_each_answer_brings_the_next_command() -> None:
+def test_command_queue_is_bounded_and_refilled_on_ack() -> None:
     many = table(*(Route(ip_network(f"198.18.{n // 256}.{n % 256}/32")) for n in range(300)))
     machine = running(ROUTER, router=many)
     answer_all(machine, up(machine))
@@ -165,7 +165,7 @@ def test_exabgp_has_little_before_it_and_each_answer_brings_the_next_command() -
     assert machine.idle
 
 
-def test_a_router_that_is_to_have_nothing_any_more_is_told_so_in_one_command() -> None:
+def test_withdrawing_all_routes_takes_one_command() -> None:
     machine = running(ROUTER, router=table(ONE, TWO))
     answer_all(machine, up(machine))
     assert lines(machine.want([ROUTER], {KEY: {}})) == ["clear adj-rib out"]
@@ -178,7 +178,7 @@ def test_a_router_that_is_to_have_nothing_any_more_is_told_so_in_one_command() -
 AS_LEAVING = "local-preference 1 community [65535:0]"
 
 
-def test_routes_that_go_with_notice_are_announced_as_leaving_first() -> None:
+def test_graceful_shutdown_precedes_withdrawal() -> None:
     machine = running(ROUTER, router=table(ONE, TWO))
     answer_all(machine, up(machine))
     effects = machine.want([ROUTER], {KEY: {}}, graceful_until=5.0)
@@ -191,7 +191,7 @@ def test_routes_that_go_with_notice_are_announced_as_leaving_first() -> None:
     assert machine.wake_at() is None
 
 
-def test_a_route_that_is_wanted_again_before_it_went_is_announced_as_before() -> None:
+def test_restored_route_cancels_graceful_shutdown() -> None:
     machine = running(ROUTER, router=table(ONE))
     answer_all(machine, up(machine))
     answer_all(machine, machine.want([ROUTER], {KEY: {}}, graceful_until=5.0))
@@ -211,7 +211,7 @@ def both_up(machine: Sessions) -> None:
 
 
 @pytest.mark.rfc(8326, "4")
-def test_at_a_planned_stop_routes_go_with_notice_but_from_routers_that_keep_them() -> None:
+def test_leave_withdraws_except_from_graceful_restart_peers() -> None:
     machine = running(ROUTER, KEEPS, router=table(ONE, TWO), keeps=table(ONE, TWO))
     both_up(machine)
     effects = machine.leave(1.0)
@@ -228,7 +228,7 @@ def test_at_a_planned_stop_routes_go_with_notice_but_from_routers_that_keep_them
     assert machine.left
 
 
-def test_announcements_too_wait_until_exabgp_has_less_before_it() -> None:
+def test_announcements_respect_the_queue_limit() -> None:
     differing = table(*(Route(ip_network(f"198.18.{n // 256}.{n % 256}/32"), local_pref=n + 1) for n in range(300)))
     machine = running(ROUTER, router=differing)
     effects = up(machine)
@@ -249,7 +249,7 @@ def test_neighbors_take_turns() -> None:
     assert first < len(effects) / 2
 
 
-def test_of_a_table_that_is_the_same_only_what_was_touched_is_looked_at() -> None:
+def test_only_touched_prefixes_are_compared() -> None:
     three = route("198.51.100.3/32")
     live = table(ONE, TWO, three)
     machine = running(ROUTER, router=live)
@@ -259,14 +259,14 @@ def test_of_a_table_that_is_the_same_only_what_was_touched_is_looked_at() -> Non
     assert lines(machine.want([ROUTER], {KEY: table(three)}, set())) == ["withdraw route 198.51.100.2/32"]
 
 
-def test_families_that_are_agreed_on_late_are_sent_then() -> None:
+def test_late_negotiation_sends_routes() -> None:
     machine = running(ROUTER, router=table(ONE))
     assert not lines(answer_all(machine, up(machine, families=frozenset({Family.IPV6}))))
     effects = machine.handle(api.Negotiated(KEY, BOTH, 90), 0.0)
     assert lines(effects) == ["announce attributes next-hop 192.0.2.10 nlri 198.51.100.1/32"]
 
 
-def test_nothing_is_commanded_while_the_configuration_is_changed() -> None:
+def test_no_commands_are_issued_while_paused() -> None:
     machine = running(ROUTER, router=table(ONE))
     answer_all(machine, up(machine))
     machine.pause()
@@ -278,7 +278,7 @@ def test_nothing_is_commanded_while_the_configuration_is_changed() -> None:
     ]
 
 
-def test_the_end_of_rib_that_a_reload_may_have_swallowed_is_said_again_to_routers_that_keep_routes() -> None:
+def test_reload_resends_end_of_rib_to_graceful_restart_peers() -> None:
     keeping = replace(ROUTER, graceful_restart_s=120)
     other = replace(ROUTER, name="other", peer=ip_address("192.0.2.3"))
     machine = running(keeping, other, router=table(ONE))
@@ -296,7 +296,7 @@ def test_the_end_of_rib_waits_until_the_routes_are_complete() -> None:
     assert lines(machine.want([ROUTER], {KEY: table(ONE)})) == ["announce eor ipv4 unicast", "announce eor ipv6 unicast"]
 
 
-def test_what_is_said_of_neighbors_that_nobody_has_is_ignored() -> None:
+def test_events_of_unknown_neighbors_are_ignored() -> None:
     machine = running(ROUTER)
     stranger = replace(KEY, peer=ip_address("192.0.2.66"))
     for heard in (
@@ -314,7 +314,7 @@ def test_what_is_said_of_neighbors_that_nobody_has_is_ignored() -> None:
     assert machine.states.keys() == {KEY}
 
 
-def test_what_the_peer_said_is_kept() -> None:
+def test_open_and_notification_are_recorded() -> None:
     machine = running(ROUTER)
     opened = api.PeerOpen(KEY, 65001, "192.0.2.1", 240, 120)
     told = api.PeerNotification(KEY, received=True, code=2, subcode=2, text="")
@@ -323,7 +323,7 @@ def test_what_the_peer_said_is_kept() -> None:
     assert (machine.states[KEY].peer, machine.states[KEY].notification) == (opened, told)
 
 
-def test_answers_about_a_neighbor_that_is_gone_are_taken() -> None:
+def test_acks_for_a_removed_neighbor_are_consumed() -> None:
     machine = running(ROUTER, router=table(ONE))
     up(machine)
     machine.want([], {})
@@ -391,7 +391,7 @@ class FakeExaBGP:
 
 @settings(max_examples=150, deadline=None)
 @given(st.integers(0, 2**32))
-def test_whatever_happens_the_router_has_in_the_end_what_is_wanted(seed: int) -> None:
+def test_router_converges_to_the_desired_routes(seed: int) -> None:
     chance = random.Random(seed)  # noqa: S311  (repeatable)
     machine, child, now = running(ROUTER), FakeExaBGP(), 0.0
     wanted: dict[Prefix, Route] = {}
@@ -452,7 +452,7 @@ def test_whatever_happens_the_router_has_in_the_end_what_is_wanted(seed: int) ->
     assert machine.idle
 
 
-def test_a_prefix_is_spoken_of_again_only_when_the_last_word_about_it_is_answered() -> None:
+def test_next_change_of_a_prefix_waits_for_the_ack() -> None:
     """ExaBGP sends what is pending by attributes, not in order: an older announcement could come last, and would stay."""
     machine = running(ROUTER, router=table(ONE))
     assert lines(up(machine)) == ["announce attributes next-hop 192.0.2.10 nlri 198.51.100.1/32"]
@@ -461,7 +461,7 @@ def test_a_prefix_is_spoken_of_again_only_when_the_last_word_about_it_is_answere
     assert lines(machine.handle(api.Ack(done=True), 0.0)) == ["withdraw route 198.51.100.1/32"]
 
 
-def test_a_neighbor_that_was_left_out_for_a_moment_has_its_session_and_what_it_was_told() -> None:
+def test_briefly_removed_neighbor_keeps_its_state() -> None:
     """ExaBGP may have missed the removal, or may replay the old routes in the new session."""
     machine = running(ROUTER, router=table(ONE, TWO))
     answer_all(machine, up(machine))
