@@ -1,22 +1,28 @@
 """Decides which Services keep, get, lose or wait for an IP. Pure: no clock, I/O or logging.
 
-plan(world) decides everything from scratch. Planner.handle is incremental: it decides the changed Services and, when an IP
-was freed, the waiting ones. A decision is assumed to be in effect until the API server confirms or contradicts it
-(controller/decide/writes.py).
+controller/reconcile.py passes every change to Planner.handle, which decides the affected Services
+in a pass of three steps:
 
-The order guarantees that no Service takes another's IP: Services that have an IP are settled first, oldest first, and only
-then are IPs allocated to the others, in the order of Planner._in_order.
+1. Settle: a Service that has IPs keeps them if they are still valid (current_ips.py). This step
+   comes first, so that no Service takes another's IP.
+2. Allocate: the other Services get IPs or wait (allocation_order.py, ipam/allocate.py).
+3. Record: each decision gets its condition and Events, and becomes a pending write (writes.py).
 
-Called by controller/reconcile.py.
+Terms:
+    ledger     The record of which Service holds which IP (ipam/ledger.py).
+    assumed    A Service's status as it will be once our pending write has succeeded.
+    retention  Remembers IPs, to give them back: the "retained" IPs of a deleted Service, and the
+               "previous" IPs that an existing Service has lost (retention.py).
+    transfer   A move of an IP from one Service to another, on the user's request (transfer.py).
+    doubt      Which missing pools may yet appear, as during a restore (pool_changes.py).
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
-from enum import IntEnum, auto
+from itertools import chain
 from types import MappingProxyType
 from typing import Concatenate, Final, ParamSpec, TypeVar
 
@@ -24,7 +30,8 @@ import msgspec
 
 from config.lb_class import serves
 from config.model import Config, IPAddress, ServiceKey
-from controller.decide import host_parts, retention, warning_events
+from controller.decide import retention, warning_events
+from controller.decide.allocation_order import AllocationOrder
 from controller.decide.current_ips import (
     NeedsAllocation,
     address_warning,
@@ -52,7 +59,6 @@ from controller.decide.ipam.allocate import (
     allocate,
     awaits_renumbering,
     exhausted_message,
-    homeless_host_part,
     next_free,
     own_ips,
     requested_ips,
@@ -80,35 +86,24 @@ from controller.decide.writes import Writes, is_later
 
 __all__ = ["Change", "Decision", "Outcome", "Planner", "World", "plan"]
 
-D = TypeVar("D")
-P = ParamSpec("P")
+Result = TypeVar("Result")
+Params = ParamSpec("Params")
+Warnings = tuple[tuple[Reason, str], ...]
 
 
 CONTENTION: Final = frozenset({Reason.POOL_EXHAUSTED, Reason.ADDRESS_IN_USE, Reason.ADDRESS_KEPT})
 """Reasons that depend on other Services."""
 
 
-class Turn(IntEnum):
-    """The order in which Services that need an IP are served."""
-
-    HOLDER = auto()
-    """It holds an IP of one family that it can keep."""
-    REQUEST = auto()
-    HAD_ALL = auto()
-    """It can get back all the IPs that it needs, or its host part in its own pool."""
-    HAD_ONE = auto()
-    """It can get back one IP of a pair, or its host part in another pool."""
-    HOST_PART_REQUEST = auto()
-    """It requests a host part that it did not have. A new prefix must not let it take another Service's."""
-    REST = auto()
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class World:
     """All inputs of a plan.
 
-    `lb_class` selects the managed Services (config.lb_class). `quotas` limit the distinct IPs per namespace. `retention` has
-    the entries of an earlier process. `now` is in Unix seconds.
+    Attributes:
+        lb_class: selects the managed Services (config/lb_class.py).
+        quotas: the maximum number of distinct IPs, by namespace.
+        retention: the entries that an earlier controller process stored.
+        now: the time in Unix seconds.
     """
 
     config: Config
@@ -136,11 +131,17 @@ def plan(world: World) -> Mapping[ServiceKey, Decision]:
     return {decision.service: decision for decision in decisions}
 
 
-class Planner:
-    """The incremental allocator. Owns the known Services, the ledger, the waiting Services and the unconfirmed writes.
+@dataclass(slots=True)
+class _Pass:
+    """The results of a pass so far."""
 
-    Invariants: the ledger has exactly the IPs of the decisions; a Service waits only if it lacks an IP.
-    """
+    decisions: dict[ServiceKey, Decision] = field(default_factory=dict)
+    needs_ip: dict[ServiceKey, tuple[ServiceEvent, ...]] = field(default_factory=dict)
+    """The Services that step 1 passes on to step 2, with any Events about IPs that they lost."""
+
+
+class Planner:
+    """The incremental allocator: it remembers its decisions, and revisits those that a change affects."""
 
     def __init__(self, lb_class: str = "") -> None:
         self.lb_class = lb_class
@@ -154,82 +155,516 @@ class Planner:
         self.transfers = Transfers(self.services)
         self.external_ips = ExternalIPs()
         self._pool_seen = False
+        """Whether any configuration so far had a pool."""
         self._waiting: set[ServiceKey] = set()
-        self._unsettled: dict[ServiceKey, tuple[IPAddress, ...]] = {}
-        """During a pass, the IPs of the Services that cannot keep them as they are."""
+        """The Services that lack an IP, or the second one of a dual-stack pair."""
+        self._displaced: dict[ServiceKey, tuple[IPAddress, ...]] = {}
+        """During a pass, the IPs that step 1 took from each Service although it still wants them."""
         self._given_up: dict[ServiceKey, tuple[IPAddress, ...]] = {}
-        """During a pass, the IPs of the Services that now request others."""
+        """During a pass, the former IPs of each Service that now requests others."""
         self._now = 0.0
-        self._writes = writes = Writes(self.services)
-        self.pending, self.is_blocked, self.is_unresolved = writes.pending, writes.is_blocked, writes.is_unresolved
-        self.sent, self.written, self.refused = writes.sent, writes.written, writes.refused
+        self._writes = Writes(self.services)
+        # Through these methods, the caller fetches the pending writes and reports their results.
+        self.pending = self._writes.pending
+        self.is_blocked = self._writes.is_blocked
+        self.is_unresolved = self._writes.is_unresolved
+        self.sent = self._writes.sent
+        self.written = self._writes.written
+        self.refused = self._writes.refused
+
+    # Changes in the cluster.
 
     def handle(self, change: Change) -> list[Decision]:
         """Decide everything that a change affects. Before the first configuration nothing is decided."""
         self._now = change.now
         affected = change.retention.keys() | change.services.keys()
         for key, service in change.services.items():
-            known = self.services.get(key)
-            affected.update(*map(self.ledger.holders_of, self.external_ips.update(known, service)))
-            if known is not None and (service is None or service.uid != known.uid):
-                self.ledger.retain(key, self.retention.mark_deleted(key, change.now))
-                self.decisions.pop(key, None)
-            if service is None:
-                self._forget(key)
-            else:
-                self.services[key] = service
+            # An entry in spec.externalIPs can conflict with the Service that holds that IP.
+            for address in self.external_ips.update(self.services.get(key), service):
+                affected.update(self.ledger.holders_of(address))
+            self._update_service(key, service)
         retention.restore(change.retention, self.services, self.retention, self.ledger, change.now)
         retention.extend(change.gateway_ips, self.retention, self.ledger, change.now)
         retention.expire(self.retention, self.ledger, change.now)
-        changed_quotas = self._update_quotas(change.quotas)
-        moved = self.transfers.observe(change.services, change.now)
-        if self._update_config(change):
+        affected |= self._update_quotas(change.quotas)
+        in_transfer = self.transfers.observe(change.services, change.now)
+        ledger_was_reset = self._update_config(change)
+        if self.config is None:
+            return []
+
+        if ledger_was_reset:
             retention.reapply(self.retention, self.ledger, change.now)
             self._waiting.clear()
-            touched = set(self.services)
-        elif self.config is None:
-            return []
+            decisions = self._decide(self.services)
         else:
-            touched = {key for key in affected if key in self.services} | moved
-            touched |= (
-                {key for key in self._waiting if self.services[key].namespace in changed_quotas} if changed_quotas else set()
-            )
-        decided = self._decide(touched)
-        transferring = self.transfers.advance(self.transfer_blocker, change.now)
-        return decided + self._decide(transferring) if transferring else decided
+            existing = {key for key in affected if key in self.services}
+            decisions = self._decide(existing | in_transfer)
+        at_next_transfer_step = self.transfers.advance(self.transfer_blocker, change.now)
+        if at_next_transfer_step:
+            decisions += self._decide(at_next_transfer_step)
+        return decisions
 
-    def transfer_blocker(self, source: Service, target: Service) -> str:
-        """Return why the source cannot transfer its IPs to the target; empty if it can."""
-        return transfer_blocker(source, target, self.ledger, self.lb_class, self.quotas.get(target.namespace))
+    def _update_service(self, key: ServiceKey, service: Service | None) -> None:
+        """Store a new or changed Service, or forget a deleted one (None)."""
+        known = self.services.get(key)
+        if known is not None:
+            # Another UID means that the Service was deleted and recreated.
+            was_deleted = service is None or service.uid != known.uid
+            if was_deleted:
+                retained = self.retention.mark_deleted(key, self._now)
+                self.ledger.retain(key, retained)
+                self.decisions.pop(key, None)
+        if service is None:
+            self._forget(key)
+        else:
+            self.services[key] = service
 
-    def wake_at(self) -> float | None:
-        """Return when handle() is next due without a change: a retention expires, or a transfer step ends."""
-        times = (one for one in (self.retention.wake_at(), self.transfers.wake_at()) if one is not None)
-        return min(times, default=None)
+    def _forget(self, key: ServiceKey) -> None:
+        self.services.pop(key, None)
+        self.decisions.pop(key, None)
+        self._waiting.discard(key)
+        self.ledger.release(key)
+        self._writes.forget(key)
+
+    def _update_quotas(self, quotas: Mapping[str, int] | None) -> set[ServiceKey]:
+        """Store the quotas; return the waiting Services whose quota changed.
+
+        The other Services keep their IPs, even above a new quota.
+        """
+        if quotas is None or quotas == self.quotas:
+            return set()
+        namespaces = self.quotas.keys() | quotas.keys()
+        changed = {name for name in namespaces if self.quotas.get(name) != quotas.get(name)}
+        self.quotas = quotas
+        return {key for key in self._waiting if self.services[key].namespace in changed}
 
     def _update_config(self, change: Change) -> bool:
-        """Apply configuration and node changes; return whether the ledger had to be rebuilt."""
-        before = self.config
+        """Apply configuration and node changes; return whether they required a new, empty ledger."""
+        old_config = self.config
+        old_doubt = self.ledger.doubt
         self.nodes = change.nodes or self.nodes
-        self.config = change.config or before
-        doubted, self.ledger.doubt = self.ledger.doubt, change.doubt or self.ledger.doubt
-        if self.config is None or (change.config is None and change.nodes is None and doubted == self.ledger.doubt):
+        self.config = change.config or old_config
+        self.ledger.doubt = change.doubt or old_doubt
+        if self.config is None:
             return False
-        found = find_unusable(self.config, self.nodes)
-        pools = (self.config.pools, self.config.broken_pools)
-        self._pool_seen |= any(pools)
-        same_pools = before is not None and pools == (before.pools, before.broken_pools)
-        if same_pools and found == self.ledger.unusable and doubted == self.ledger.doubt:
+        same_doubt = self.ledger.doubt == old_doubt
+        if change.config is None and change.nodes is None and same_doubt:
             return False
-        self.ledger = Ledger(self.config, found, self.ledger.doubt)
+        if self.config.pools or self.config.broken_pools:
+            self._pool_seen = True
+        unusable = find_unusable(self.config, self.nodes)
+        if _same_pools(old_config, self.config) and unusable == self.ledger.unusable and same_doubt:
+            return False
+        self.ledger = Ledger(self.config, unusable, self.ledger.doubt)
         return True
 
-    def _update_quotas(self, quotas: Mapping[str, int] | None) -> frozenset[str]:
-        """Return the namespaces whose quota changed. Services above a new quota keep their addresses."""
-        if quotas is None:
-            return frozenset()
-        before, self.quotas = self.quotas, quotas
-        return frozenset(name for name in {*before, *quotas} if before.get(name) != quotas.get(name))
+    # A pass.
+
+    def _decide(self, keys: Iterable[ServiceKey]) -> list[Decision]:
+        """Settle, allocate and record these Services, and the waiting ones that this affects."""
+        progress = _Pass()
+        self._displaced.clear()
+        self._given_up.clear()
+        self._settle_all(keys, progress)
+        self._allocate_all(progress)
+        recorded = []
+        for key, decision in progress.decisions.items():
+            recorded.append(self._isolated(self._record, self.services[key], decision))
+        return recorded
+
+    def _isolated(
+        self,
+        step: Callable[Concatenate[Service, Params], Result],
+        service: Service,
+        /,
+        *args: Params.args,
+        **kwargs: Params.kwargs,
+    ) -> Result | Decision:
+        """Call `step(service, ...)`, and turn an exception into a decision that reports it.
+
+        The Service then keeps its IPs, and the other Services are unaffected.
+        """
+        try:
+            return step(service, *args, **kwargs)
+        except Exception as error:  # noqa: BLE001 - the loop logs it, with the name of the Service
+            self._waiting.discard(service.key)
+            detail = f"internal error ({type(error).__name__}); "
+            detail += "the Service is left unchanged, see the controller's log"
+            problem_event = ServiceEvent("Warning", "DecisionFailed", f'"{service.key}": {detail}')
+            status = self._writes.assumed(service)
+            decision = unchanged(service, status, self.ledger, Reason.FAILED, detail, problem_event)
+            decision = replace(decision, failure=error)
+            self.decisions[service.key] = decision
+            return decision
+
+    # Step 1: settle.
+
+    def _settle_all(self, keys: Iterable[ServiceKey], progress: _Pass) -> None:
+        services = [self.services[key] for key in keys]
+        for service in sorted(services, key=self._holders_first):
+            self._waiting.discard(service.key)
+            result = self._isolated(self._settle, service)
+            if isinstance(result, Decision):
+                progress.decisions[service.key] = result
+                if wants_second_family(service, result):
+                    self._waiting.add(service.key)
+                    progress.needs_ip[service.key] = ()
+            else:
+                progress.needs_ip[service.key] = result
+
+    def _holders_first(self, service: Service) -> tuple[bool, tuple[str, ServiceKey]]:
+        """Return a sort key: Services with IPs first, then by age.
+
+        A Service whose status was overwritten comes last, so that it takes no IP from a holder.
+        """
+        has_ips = bool(self._writes.assumed(service).addresses)
+        is_holder = has_ips and not self._overwritten_ips(service)
+        return (not is_holder, service.age)
+
+    def _settle(self, service: Service) -> Decision | NeedsAllocation:
+        """Decide whether a Service keeps the IPs in its status."""
+        status = self._writes.assumed(service)
+        retention.follow_request(service, status, self.retention, self.ledger)
+        is_managed = service.load_balancer and serves(self.lb_class, service.load_balancer_class)
+        if not is_managed:
+            return self.transfers.settle(service, status, self.ledger, self.lb_class)
+        if status.addresses and self._all_pools_missing_by_accident(status):
+            return freeze(service, status, self.ledger)
+
+        overwritten = self._overwritten_ips(service)
+        if overwritten:
+            # Decide as if the status still had our IPs, so that they are written back.
+            status = msgspec.structs.replace(status, addresses=overwritten, plain=True)
+        # Unless the Service is in a transfer, this calls current_ips.settle.
+        result = self.transfers.settle(service, status, self.ledger, self.lb_class)
+        if status.addresses != self.ledger.addresses_of(service.key):
+            self._note_lost_ips(service, status)
+        if overwritten and isinstance(result, Decision):
+            gets_them_back = result.recorded.addresses == overwritten
+            return replace(result, reverts=gets_them_back)
+        return result
+
+    def _all_pools_missing_by_accident(self, status: Recorded) -> bool:
+        """Return whether there is no pool, although the last one was not removed on purpose."""
+        if self.ledger.pools or self.ledger.broken_pools:
+            return False
+        return not self._pool_seen or self.ledger.doubt.awaits(status.pool)
+
+    def _overwritten_ips(self, service: Service) -> tuple[IPAddress, ...]:
+        """Return the IPs that we assigned, if another controller has overwritten the status."""
+        last_decision = self.decisions.get(service.key)
+        return overwritten_ips(self._writes.assumed(service), last_decision, self.ledger)
+
+    def _note_lost_ips(self, service: Service, status: Recorded) -> None:
+        """Note the IPs that the Service could not keep, so that step 2 can try to give them back."""
+        is_single_ip_or_pair = family_of(status.addresses) is not None
+        if not is_single_ip_or_pair or self.transfers.involves(service.key):
+            return
+        still_wanted = retention.still_requested(service, status, self.ledger)
+        self._displaced[service.key] = still_wanted
+        if still_wanted != status.addresses:
+            self._given_up[service.key] = status.addresses
+
+    # Step 2: allocate.
+
+    def _allocate_all(self, progress: _Pass) -> None:
+        """Allocate until no waiting Service can get an IP."""
+        retried = self._waiting if self.ledger.has_freed else self._affected_waiters()
+        self._allocate_waiting(progress.needs_ip.keys() | retried, progress)
+        any_served = True
+        while any_served:
+            # Once a recreated Service has IPs, its retention ends, which may free IPs for others.
+            while retention.release_for_recreated(progress.decisions, self.retention, self.ledger):
+                self._allocate_waiting(self._waiting, progress)
+            # Update the refusals to match the final state. This can serve a Service too: one at
+            # its quota may only now find an IP of its namespace to share.
+            any_served = self._allocate_waiting(self._affected_waiters(), progress)
+        self.ledger.reset_changes()
+
+    def _allocate_waiting(self, keys: AbstractSet[ServiceKey], progress: _Pass) -> bool:
+        """Try to allocate IPs to these Services; return whether any got one."""
+        if not keys:
+            return False
+        free = self._free_ips(keys)
+        any_served = False
+        for service in self._in_order(keys):
+            key = service.key
+            # Check this for each Service, because those before it may have taken all freed IPs.
+            may_change = key in progress.needs_ip or self.ledger.has_freed or self._is_affected(service)
+            if not may_change:
+                continue
+            held_before = self.ledger.addresses_of(key)
+            if held_before:
+                # The Events of a decision from an earlier pass have been emitted already.
+                kept = progress.decisions.get(key) or replace(self.decisions[key], events=())
+                decision = self._isolated(self._add_second_family, service, kept, free)
+            else:
+                events = progress.needs_ip.get(key, ())
+                decision = self._isolated(self._allocate, service, events, free)
+            progress.decisions[key] = decision
+            if self.ledger.addresses_of(key) != held_before:
+                any_served = True
+        return any_served
+
+    def _in_order(self, keys: AbstractSet[ServiceKey]) -> Iterable[Service]:
+        services = [self.services[key] for key in keys]
+        if len(services) == 1:
+            return services
+        order = AllocationOrder(self.ledger, self.retention, self._displaced, self._request)
+        return order.in_turn(services)
+
+    def _free_ips(self, keys: AbstractSet[ServiceKey]) -> FreeIPs:
+        """Return a view of the free IPs that spares those which Services are waiting for."""
+
+        def requested() -> Iterator[IPAddress]:
+            for key in chain(keys, self._waiting):
+                yield from self.services[key].wanted_addresses
+
+        def previous() -> Iterator[IPAddress]:
+            for key in chain(keys, self._waiting):
+                yield from self._displaced.get(key) or self.retention.previous(key)
+
+        return FreeIPs(self.ledger, requested(), previous())
+
+    def _affected_waiters(self) -> frozenset[ServiceKey]:
+        """Return the waiting Services whose refusal may be out of date although no IP was freed."""
+        quota_usage_changed = any(name in self.quotas for name in self.ledger.namespaces.changed)
+        if self.ledger.holders_changed or self.ledger.pool_ran_out or quota_usage_changed:
+            return frozenset(key for key in self._waiting if self._is_affected(self.services[key]))
+        return frozenset()
+
+    def _is_affected(self, service: Service) -> bool:
+        # The refusal of a requested IP names its holders.
+        if service.wanted_addresses and self.ledger.holders_changed:
+            return True
+        if service.namespace in self.quotas and service.namespace in self.ledger.namespaces.changed:
+            return True
+        needs_pair = len(service.cluster_ips) > 1 and service.policy is not FamilyPolicy.PREFER_DUAL
+        if not needs_pair:
+            return False
+        # The refusal of a pair names the exhausted family, so it changes when the other runs out too.
+        shareable_ips_changed = bool(service.sharing.key) and self.ledger.holders_changed
+        return self.ledger.pool_ran_out or shareable_ips_changed
+
+    def _allocate(self, service: Service, events: tuple[ServiceEvent, ...], free: FreeIPs) -> Decision:
+        """Allocate IPs to the Service, or record why that failed and add it to the waiting set."""
+        request = self._request(service)
+        result = self._choose_ips(service, request, free)
+        if isinstance(result, Refusal):
+            self._waiting.add(service.key)
+            return self._refuse(service, result, events)
+        self.ledger.claim(service.key, result.addresses, service.sharing)
+        decision = _assigned(service, request, result, events)
+        has_all_families = len(result.addresses) == len(service.cluster_ips)
+        if has_all_families or service.wanted_addresses:
+            self._waiting.discard(service.key)
+            return decision
+
+        # The Service prefers dual-stack, but has one IP so far.
+        self._waiting.add(service.key)
+        got_own_ip_back = result.addresses[0] in request.own
+        if not got_own_ip_back:
+            return decision  # allocate() has already looked for a pair.
+        extended = self._add_second_family(service, decision, free)
+        all_events = decision.events_after_write + extended.events_after_write
+        distinct_events = tuple(dict.fromkeys(all_events))
+        return replace(extended, events_after_write=distinct_events)
+
+    def _refuse(self, service: Service, refusal: Refusal, events: tuple[ServiceEvent, ...]) -> Decision:
+        detail = refusal.detail
+        if service.requested_by:
+            detail += f' (requested by Gateway "{service.requested_by}")'
+        warning = warning_events.allocation_failed(service, refusal.reason, detail)
+        decision = no_address(service, self.ledger, Outcome.REFUSED, refusal.reason, detail, warning)
+        return replace(decision, events=events)
+
+    def _add_second_family(self, service: Service, kept: Decision, free: FreeIPs) -> Decision:
+        """Try to give a PreferDualStack Service with one IP the other family, from the same pool."""
+        (first,) = kept.recorded.addresses
+        pool = kept.recorded.pool
+        assert pool is not None
+        version = other_version(first.version)
+        request = self._request(service)
+        second = own_ips(request, self.ledger).get(pool)
+        if not second or not request.fits_quota(second, self.ledger):
+            second = next_free(pool, request.family, request, self.ledger, free)
+        if not second:
+            if quota_refusal := self._over_quota(service, 1):
+                cause = quota_refusal.detail
+            else:
+                cause = exhausted_message(pool, version, self.ledger, service.sharing)
+            note = f'no additional IP for "{service.key}": {cause}'
+            return replace(kept, problem_event=ServiceEvent("Normal", "AdditionalAssignFailed", note))
+        if awaits_renumbering(second, request, self.ledger):
+            return kept
+        self._waiting.discard(service.key)
+        dual_stack = keep(service, Allocation((first, *second), pool), self.ledger)
+        event = ServiceEvent("Normal", "IPAllocated", f'Assigned additional IP "{format_ips(second)}"')
+        return replace(
+            dual_stack,
+            events=kept.events,
+            outcome=Outcome.ASSIGNED,
+            reason=Reason.ASSIGNED,
+            events_after_write=(event, *deprecation_events(service)),
+        )
+
+    def _request(self, service: Service) -> Request:
+        """Return what a Service needs: all its IPs, or the second one from the pool of the first."""
+        family = family_of(service.cluster_ips)
+        assert family is not None, service.key
+        pool = service.wanted_pool
+        assigned = self.ledger.addresses_of(service.key)
+        pool_of_first = self.ledger.pool_of(assigned[0]) if assigned else None
+        if pool_of_first is not None:
+            family = FAMILY_OF[other_version(assigned[0].version)]
+            pool = pool_of_first.name
+        fallback_versions: tuple[int, ...] = ()
+        if family is Family.DUAL and service.policy is FamilyPolicy.PREFER_DUAL:
+            fallback_versions = (service.primary, other_version(service.primary))
+        return Request(
+            service=service.key,
+            family=family,
+            labels=service.labels,
+            addresses=service.wanted_addresses,
+            pool=pool,
+            fallback_versions=fallback_versions,
+            sharing=service.sharing,
+            retained=self.retention.retained_for(service.key),
+            quota_left=self._quota_left(service),
+            held=self._displaced.get(service.key, ()),
+            previous=self.retention.previous(service.key),
+            awaited=self.retention.awaited(service.key),
+            given_up=self.retention.has_given_up(service.key),
+            last_pool=self._writes.assumed(service).pool,
+            host_part=service.wanted_host_part,
+        )
+
+    def _choose_ips(self, service: Service, request: Request, free: FreeIPs) -> Allocation | Refusal:
+        """Return the IPs for a request, or the most useful reason to refuse it."""
+        if service.request_problem:
+            return Refusal(Reason.BAD_REQUEST, service.request_problem)
+        result = allocate(request, self.ledger, free)
+        if isinstance(result, Refusal):
+            if result.reason in CONTENTION:
+                # If the quota is exceeded too, report that: it does not change with other Services.
+                return self._request_over_quota(service, request) or result
+            return result
+        if awaits_renumbering(result.addresses, request, self.ledger):
+            detail = "waiting for other Services to move to a new IPv6 prefix"
+            return Refusal(Reason.AWAITS_POOL, detail)
+        if service.wanted_addresses:
+            # allocate() checks the quota only for IPs that it chooses itself.
+            return self._request_over_quota(service, request) or result
+        return result
+
+    def _request_over_quota(self, service: Service, request: Request) -> Refusal | None:
+        """Return a Refusal if even the fewest IPs that satisfy the request exceed the quota."""
+        if service.wanted_addresses:
+            wanted = requested_ips(request, self.ledger)
+            assert not isinstance(wanted, Refusal), "allocate() would have returned it"
+            needed = self.ledger.namespaces.count_more(service.namespace, wanted, request.retained)
+        elif request.fallback_versions:
+            needed = 1
+        else:
+            needed = len(service.cluster_ips)
+        return self._over_quota(service, needed)
+
+    def _over_quota(self, service: Service, more: int) -> Refusal | None:
+        """Return a Refusal if `more` IPs would exceed the quota of the Service's namespace."""
+        quota_left = self._quota_left(service)
+        if quota_left is None or more <= quota_left:
+            return None
+        quota = self.quotas[service.namespace]
+        # Omit the current usage: each change of it would cause a write to every waiting Service.
+        detail = (
+            f'namespace "{service.namespace}" would exceed its IP quota of {quota}, '
+            "which includes IPs retained for deleted Services "
+            "(annotation lb.metallb-py.io/max-addresses)"
+        )
+        return Refusal(Reason.NAMESPACE_QUOTA, detail)
+
+    def _quota_left(self, service: Service) -> int | None:
+        """Return how many more addresses the namespace of the Service may hold; None for no limit."""
+        quota = self.quotas.get(service.namespace)
+        if quota is None:
+            return None
+        own_retained = self.retention.retained_for(service.key)
+        return quota - self.ledger.namespaces.count(service.namespace, own_retained)
+
+    # Step 3: record.
+
+    def _record(self, service: Service, decision: Decision) -> Decision:
+        """Complete the decision with its condition and Events, store it, and register the write."""
+        key = service.key
+        keep_for_s, retention_note = retention.period(service, decision.recorded.pool, self.ledger)
+        if key in self.transfers.released_sources():
+            keep_for_s = 0.0  # Its IPs now belong to the target of the transfer.
+        if decision.outcome is Outcome.IGNORED:
+            self._writes.forget(key)
+        else:
+            warnings, warning_event = self._warnings(service, decision)
+            if warnings != decision.warnings:
+                decision = replace(decision, warnings=warnings)
+            decision = self._with_condition(service, decision, retention_note)
+            # This comes last, because the condition depends on whether step 1 or 2 set an Event.
+            if warning_event and not decision.problem_event:
+                decision = replace(decision, problem_event=warning_event)
+            self._writes.set_desired(service, decision, self.ledger.addresses_of(key))
+            self._writes.observed(service)
+        self._remember_ips(service, keep_for_s)
+        self.decisions[key] = decision
+        return decision
+
+    def _warnings(self, service: Service, decision: Decision) -> tuple[Warnings, ServiceEvent | None]:
+        """Return the warnings about the Service's IPs, and an Event for its most important problem."""
+        warnings, address_event = address_warning(decision, self.ledger)
+        conflict_event = self.external_ips.conflict(service, decision.recorded.addresses)
+        if conflict_event:
+            warnings.insert(0, (Reason.EXTERNAL_IP_CONFLICT, conflict_event.note))
+        event = (
+            conflict_event
+            or warning_events.unknown_annotation_event(service)
+            or invalid_retention_event(service)
+            or warning_events.transfer_rejected(self.transfers.problems.get(service.key, ""))
+            or address_event
+        )
+        return tuple(warnings), event
+
+    def _with_condition(self, service: Service, decision: Decision, retention_note: str) -> Decision:
+        """Add the AddressAssigned condition, and the record of a completed transfer."""
+        status = self._writes.assumed(service)
+        notes = (
+            self.transfers.receipt(service, decision),
+            service.retention_problem,
+            retention_note,
+            self.transfers.problems.get(service.key, ""),
+            decision.warning,
+        )
+        message_suffix = "; ".join(note for note in notes if note)
+        recorded = self.transfers.with_transfer_state(decision.recorded, service)
+        if recorded != decision.recorded:
+            decision = replace(decision, recorded=recorded)
+        condition = condition_for(decision, status, message_suffix)
+        condition = self.transfers.with_reason(service, decision, condition)
+        return replace(decision, condition=condition)
+
+    def _remember_ips(self, service: Service, keep_for_s: float) -> None:
+        """Record the Service's IPs in the retention table, and those that it has just lost."""
+        key = service.key
+        held = self.ledger.addresses_of(key)
+        lost = tuple(address for address in self._displaced.get(key, ()) if address not in held)
+        until = self._now + max(PREVIOUS_S, keep_for_s)
+        if key in self._given_up and not held:
+            # The new request failed. If it was a typo, correcting it brings the old IPs back.
+            self.retention.give_up(key, self._given_up[key], until)
+        elif lost:
+            # IPs that disappeared with their pool are "awaited": they return when the pool does.
+            pool_is_gone = any(self.ledger.pool_of(address) is None for address in lost)
+            awaited = lost if pool_is_gone else ()
+            self.retention.remember(key, PreviousIPs(lost, until, service.request, awaited))
+        retention.track(key, held, self.retention, self.ledger, keep_for_s)
+
+    # The progress of writes.
 
     def refresh(self, key: ServiceKey, version: str) -> list[Decision]:
         """Record a newer resourceVersion of an otherwise unchanged Service; ignore an older one.
@@ -239,34 +674,44 @@ class Planner:
         service = self.services.get(key)
         if service is None or not is_later(version, service.version):
             return []
-        before = self._writes.assumed(service)
-        self.services[key] = service = replace(service, version=version)
+        assumed_before = self._writes.assumed(service)
+        service = replace(service, version=version)
+        self.services[key] = service
         if key not in self.decisions or self.decisions[key].outcome is Outcome.IGNORED:
             return []
-        if self._writes.assumed(service) != before:
+        if self._writes.assumed(service) != assumed_before:
             return self._decide([key])
         self._writes.observed(service)
         return []
 
-    def reread(self, now: Service) -> bool:
-        """Accept a Service re-read after a conflict or a lost response; return False if it must be replanned first."""
-        known = self.services.get(now.key)
-        if known is None or replace(known, version="") != replace(now, version=""):
+    def reread(self, fresh: Service) -> bool:
+        """Accept a Service that was read again after a write conflict or a lost response.
+
+        Return False if more than its resourceVersion has changed, so that it needs a new decision.
+        """
+        known = self.services.get(fresh.key)
+        if known is None or replace(known, version=fresh.version) != fresh:
             return False
-        self.refresh(now.key, now.version)
-        if self.services[now.key].version == now.version:
-            self._writes.not_arrived(self.services[now.key])
+        self.refresh(fresh.key, fresh.version)
+        latest = self.services[fresh.key]
+        if latest.version == fresh.version:
+            self._writes.not_arrived(latest)
         return True
 
     def take_unblocked(self) -> frozenset[ServiceKey]:
-        """Return the Services whose write is no longer blocked by another Service's; each is returned once."""
-        cleared = self._writes.take_cleared()
-        return frozenset(holder for address, key in cleared for holder in self.ledger.holders_of(address) if holder != key)
+        """Return, once, the Services whose write had to wait until their IP left another's status."""
+        unblocked: set[ServiceKey] = set()
+        for address, former_holder in self._writes.take_cleared():
+            holders = self.ledger.holders_of(address)
+            unblocked.update(holder for holder in holders if holder != former_holder)
+        return frozenset(unblocked)
 
     @property
     def unconfirmed(self) -> tuple[ServiceKey, ...]:
         """The Services with a write that is pending, in flight, or not yet seen by the watch."""
         return self._writes.unconfirmed
+
+    # Queries.
 
     @property
     def waiting(self) -> list[ServiceKey]:
@@ -276,377 +721,73 @@ class Planner:
     @property
     def misses_pool(self) -> bool:
         """Whether a Service has been pending since it lost an IP that is in no pool now."""
-        pending = (one.last_addresses for one in self.retention.entries.values() if not one.addresses)
-        return any(self.ledger.pool_of(addresses[0]) is None for addresses in pending)
+        for entry in self.retention.entries.values():
+            is_pending = not entry.addresses
+            if is_pending and self.ledger.pool_of(entry.last_addresses[0]) is None:
+                return True
+        return False
+
+    def transfer_blocker(self, source: Service, target: Service) -> str:
+        """Return why the source cannot transfer its IPs to the target; empty if it can."""
+        quota = self.quotas.get(target.namespace)
+        return transfer_blocker(source, target, self.ledger, self.lb_class, quota)
+
+    def wake_at(self) -> float | None:
+        """Return when handle() is next due without a change: a retention expires, or a transfer step ends."""
+        times = (self.retention.wake_at(), self.transfers.wake_at())
+        return min((time for time in times if time is not None), default=None)
 
     def check_invariants(self) -> None:
         """Assert that the ledger matches the decisions, and that waiting Services lack an IP."""
         self.ledger.check_invariants()
         held = dict(self.ledger.holdings())
-        decided = {
-            key: one.recorded.addresses
-            for key, one in self.decisions.items()
-            if one.recorded.addresses and one.outcome is not Outcome.IGNORED and key not in self.transfers.released_sources()
-        }
-        assert {key: set(addresses) for key, addresses in held.items()} == {
-            key: set(addresses) for key, addresses in decided.items()
-        }
+        managed: list[Service] = []
+        decided: dict[ServiceKey, set[IPAddress]] = {}
+        for key, decision in self.decisions.items():
+            if decision.outcome is Outcome.IGNORED:
+                continue
+            managed.append(self.services[key])
+            if decision.recorded.addresses and key not in self.transfers.released_sources():
+                decided[key] = set(decision.recorded.addresses)
+        assert decided == {key: set(addresses) for key, addresses in held.items()}
         assert all(len(held.get(key, ())) < 2 for key in self._waiting)
-        self.ledger.check_retained(address for _, one in self.retention.deleted() for address in one.addresses)
-        assert all(held.get(key, ()) == one.addresses for key, one in self.retention.entries.items() if one.until is None)
-        assert not any(key in held for key, _ in self.retention.deleted())
-        ours = (key for key, one in self.decisions.items() if one.outcome is not Outcome.IGNORED)
-        self._writes.check_invariants(self.services[key] for key in ours)
+        self._writes.check_invariants(managed)
 
-    def _forget(self, key: ServiceKey) -> None:
-        self.services.pop(key, None)
-        self.decisions.pop(key, None)
-        self._waiting.discard(key)
-        self.ledger.release(key)
-        self._writes.forget(key)
-
-    def _decide(self, keys: Iterable[ServiceKey]) -> list[Decision]:
-        """Settle the Services that have IPs, then allocate to the others until no free IP is wanted."""
-        decisions: dict[ServiceKey, Decision] = {}
-        needs_ip: dict[ServiceKey, tuple[ServiceEvent, ...]] = {}
-        self._unsettled.clear()
-        self._given_up.clear()
-        for service in sorted((self.services[key] for key in keys), key=self._holders_first):
-            self._waiting.discard(service.key)
-            settled = self._isolated(self._settle, service)
-            if isinstance(settled, Decision):
-                decisions[service.key] = settled
-                if wants_second_family(service, settled):
-                    self._waiting.add(service.key)
-                    needs_ip[service.key] = ()
+        retained: list[IPAddress] = []
+        for key, entry in self.retention.entries.items():
+            was_deleted = entry.until is not None
+            if was_deleted:
+                assert key not in held
+                retained += entry.addresses
             else:
-                needs_ip[service.key] = settled
-        self._allocate_waiting(
-            needs_ip.keys() | (self._waiting if self.ledger.has_freed else self._affected_waiters()), needs_ip, decisions
-        )
-        served = True
-        while served:
-            while retention.release_for_recreated(decisions, self.retention, self.ledger):
-                self._allocate_waiting(self._waiting, needs_ip, decisions)
-            # Refresh the reasons to match the final state. A Service at its quota may only now find an IP of its namespace
-            # to share.
-            served = self._allocate_waiting(self._affected_waiters(), needs_ip, decisions)
-        self.ledger.reset_changes()
-        return [self._isolated(self._record, self.services[key], decision) for key, decision in decisions.items()]
-
-    def _settle(self, service: Service) -> Decision | NeedsAllocation:
-        """Decide whether a Service keeps its IPs. Without any pool, none is released unless the last was removed on purpose."""
-        assumed = self._writes.assumed(service)
-        retention.follow_request(service, assumed, self.retention, self.ledger)
-        ours = service.load_balancer and serves(self.lb_class, service.load_balancer_class)
-        no_pools = not self.ledger.pools and not self.ledger.broken_pools
-        if ours and assumed.addresses and no_pools and (not self._pool_seen or self.ledger.doubt.awaits(assumed.pool)):
-            return freeze(service, assumed, self.ledger)
-        own = self._overwritten_ips(service) if ours else ()
-        before = msgspec.structs.replace(assumed, addresses=own, plain=True) if own else assumed
-        settled = self.transfers.settle(service, before, self.ledger, self.lb_class)
-        changes = before.addresses != self.ledger.addresses_of(service.key)
-        if changes and ours and family_of(before.addresses) and not self.transfers.involves(service.key):
-            self._unsettled[service.key] = retention.still_requested(service, before, self.ledger)
-            if self._unsettled[service.key] != before.addresses:
-                self._given_up[service.key] = before.addresses
-        return replace(settled, reverts=settled.recorded.addresses == own) if own and isinstance(settled, Decision) else settled
-
-    def _overwritten_ips(self, service: Service) -> tuple[IPAddress, ...]:
-        return overwritten_ips(self._writes.assumed(service), self.decisions.get(service.key), self.ledger)
-
-    def _isolated(
-        self, decide: Callable[Concatenate[Service, P], D], service: Service, /, *more: P.args, **named: P.kwargs
-    ) -> D | Decision:
-        """Run a step for a Service. On an internal error the Service keeps its IPs, and the others are unaffected."""
-        try:
-            return decide(service, *more, **named)
-        except Exception as error:  # noqa: BLE001 - the loop logs it, with the name of the Service
-            self._waiting.discard(service.key)
-            detail = f"internal error ({type(error).__name__}); the Service is left unchanged, see the controller's log"
-            problem_event = ServiceEvent("Warning", "DecisionFailed", f'"{service.key}": {detail}')
-            left = unchanged(service, self._writes.assumed(service), self.ledger, Reason.FAILED, detail, problem_event)
-            self.decisions[service.key] = left = replace(left, failure=error)
-            return left
-
-    def _allocate_waiting(
-        self,
-        keys: AbstractSet[ServiceKey],
-        needs_ip: Mapping[ServiceKey, tuple[ServiceEvent, ...]],
-        decisions: dict[ServiceKey, Decision],
-    ) -> bool:
-        """Allocate IPs to waiting Services; return whether any got one."""
-        if not keys:
-            return False
-        served, free = False, self._free_ips(keys)
-        for service in self._in_order(keys) if len(keys) > 1 else [self.services[key] for key in keys]:
-            # Everything that was freed may be taken by now.
-            if service.key in needs_ip or self.ledger.has_freed or self._is_affected(service):
-                had = self.ledger.addresses_of(service.key)
-                if had:
-                    kept = decisions.get(service.key) or replace(self.decisions[service.key], events=())
-                    decisions[service.key] = self._isolated(self._second_address, service, kept, free)
-                else:
-                    decisions[service.key] = self._isolated(self._allocate, service, needs_ip.get(service.key, ()), free)
-                served |= self.ledger.addresses_of(service.key) != had
-        return served
-
-    def _in_order(self, keys: Iterable[ServiceKey]) -> Iterator[Service]:
-        """Yield Services in the order in which they are served, oldest first within each turn.
-
-        It is lazy, so that a Service whose previous IP has just gone to another waits for the last turn.
-        """
-        queues: defaultdict[Turn, list[Service]] = defaultdict(list)
-        for service in map(self.services.__getitem__, keys):
-            queues[self._turn(service)].append(service)
-        while queues:
-            turn = min(queues)
-            for service in sorted(queues.pop(turn), key=_age):
-                if turn is not Turn.REST and (later := self._turn(service)) > turn:
-                    queues[later].append(service)
-                else:
-                    yield service
-
-    def _turn(self, service: Service) -> Turn:
-        held = self._unsettled.get(service.key, ())
-        if service.wanted_addresses:
-            return self._turn_of_request(service, held)
-        if not held and service.key not in self.retention.entries:
-            return Turn.REST
-        request = self._request(service)
-        try:
-            own = next(iter(own_ips(request, self.ledger).values()), ())
-        except Exception:  # noqa: BLE001 - the allocation meets the same error, and reports it for this Service alone
-            own = ()
-        if not own:
-            return self._turn_of_host_part(request)
-        if own[0] in held:
-            return Turn.HOLDER
-        return Turn.HAD_ALL if family_of(own) is request.family else Turn.HAD_ONE
-
-    def _turn_of_request(self, service: Service, held: tuple[IPAddress, ...]) -> Turn:
-        if any(map(service.requests, held)):
-            return Turn.HOLDER
-        had = (*self.retention.retained_for(service.key), *self.retention.previous(service.key))
-        if service.wanted_host_part and not any(map(service.requests, had)):
-            return Turn.HOST_PART_REQUEST
-        return Turn.REQUEST
-
-    def _turn_of_host_part(self, request: Request) -> Turn:
-        host_part = homeless_host_part(request, self.ledger)
-        if host_part is None:
-            return Turn.REST
-        pools = {name for name, pool in self.ledger.pools.items() if any(host_parts.in_pools(host_part, [pool]))}
-        if (request.pool or request.last_pool) in pools:
-            return Turn.HAD_ALL
-        return Turn.HAD_ONE if pools else Turn.REST
-
-    def _free_ips(self, keys: AbstractSet[ServiceKey]) -> FreeIPs:
-        """Return the free IPs, knowing which of them these and the other waiting Services hope for."""
-        groups = (keys, self._waiting)
-        requested = (one for group in groups for key in group for one in self.services[key].wanted_addresses)
-        previous = (
-            one for group in groups for key in group for one in self._unsettled.get(key) or self.retention.previous(key)
-        )
-        return FreeIPs(self.ledger, requested, previous)
-
-    def _affected_waiters(self) -> frozenset[ServiceKey]:
-        """Return the waiting Services whose reason may have changed although no IP was freed."""
-        if not self.ledger.has_moved and not self.ledger.has_filled and self.ledger.namespaces.changed.isdisjoint(self.quotas):
-            return frozenset()
-        return frozenset(key for key in self._waiting if self._is_affected(self.services[key]))
-
-    def _is_affected(self, service: Service) -> bool:
-        if service.wanted_addresses and self.ledger.has_moved:
-            return True
-        if service.namespace in self.quotas and service.namespace in self.ledger.namespaces.changed:
-            return True
-        # RequireDualStack needs both families from one pool. The message names the exhausted family, so it changes when the
-        # other runs out too.
-        pair = len(service.cluster_ips) > 1 and service.policy is not FamilyPolicy.PREFER_DUAL
-        return pair and (self.ledger.has_filled or (self.ledger.has_moved and bool(service.sharing.key)))
-
-    def _quota_left(self, service: Service) -> int | None:
-        """Return how many more addresses the namespace of the Service may hold; None for no limit."""
-        quota = self.quotas.get(service.namespace)
-        return (
-            None
-            if quota is None
-            else quota - self.ledger.namespaces.count(service.namespace, self.retention.retained_for(service.key))
-        )
-
-    def _over_quota(self, service: Service, more: int) -> Refusal | None:
-        """Return a Refusal if `more` IPs would exceed the quota of the Service's namespace."""
-        quota_left = self._quota_left(service)
-        if quota_left is None or more <= quota_left:
-            return None
-        quota = self.quotas[service.namespace]
-        # Omit the current usage: each change of it would cause a write to every waiting Service.
-        detail = f'namespace "{service.namespace}" would exceed its IP quota of {quota}, which includes IPs retained for deleted Services'
-        return Refusal(Reason.NAMESPACE_QUOTA, f"{detail} (annotation lb.metallb-py.io/max-addresses)")
-
-    def _holders_first(self, service: Service) -> tuple[bool, tuple[str, ServiceKey]]:
-        """Return the sort key. A Service whose status was overwritten comes last, so that it takes no IP from a holder."""
-        return (not self._writes.assumed(service).addresses or bool(self._overwritten_ips(service)), service.age)
-
-    def _record(self, service: Service, decision: Decision) -> Decision:
-        """Complete the decision with its condition and Events, store it, and register the write."""
-        key = service.key
-        keep_for_s, limited = retention.period(service, decision.recorded.pool, self.ledger)
-        keep_for_s = 0.0 if key in self.transfers.released_sources() else keep_for_s
-        if decision.outcome is Outcome.IGNORED:
-            self._writes.forget(key)
-        else:
-            warnings, address_event = address_warning(decision, self.ledger)
-            if conflict := self.external_ips.conflict(service, decision.recorded.addresses):
-                warnings.insert(0, (Reason.EXTERNAL_IP_CONFLICT, conflict.note))
-            decision = replace(decision, warnings=tuple(warnings)) if warnings or decision.warnings else decision
-            transfer_problem, assumed = self.transfers.problems.get(key, ""), self._writes.assumed(service)
-            receipt = self.transfers.receipt(service, decision)
-            problem = "; ".join(filter(None, (receipt, service.retention_problem, limited, transfer_problem, decision.warning)))
-            if (recorded := self.transfers.with_transfer_state(decision.recorded, service)) != decision.recorded:
-                decision = replace(decision, recorded=recorded)
-            problem_event = (
-                decision.problem_event
-                or conflict
-                or warning_events.unknown_annotation_event(service)
-                or invalid_retention_event(service)
-                or warning_events.transfer_rejected(transfer_problem)
-                or address_event
-            )
-            condition = self.transfers.with_reason(service, decision, condition_for(decision, assumed, problem))
-            decision = replace(decision, condition=condition, problem_event=problem_event)
-            self._writes.set_desired(service, decision, self.ledger.addresses_of(key))
-            self._writes.observed(service)
-        self._remember_ips(service, keep_for_s)
-        self.decisions[key] = decision
-        return decision
-
-    def _remember_ips(self, service: Service, keep_for_s: float) -> None:
-        """Record the Service's IPs in the retention table, and those that it has just lost."""
-        key = service.key
-        held = self.ledger.addresses_of(key)
-        lost = tuple(address for address in self._unsettled.get(key, ()) if address not in held)
-        until = self._now + max(PREVIOUS_S, keep_for_s)
-        if key in self._given_up and not held:
-            self.retention.give_up(key, self._given_up[key], until)
-        elif lost:
-            awaited = () if all(map(self.ledger.pool_of, lost)) else lost
-            self.retention.remember(key, PreviousIPs(lost, until, service.request, awaited))
-        retention.track(key, held, self.retention, self.ledger, keep_for_s)
-
-    def _second_address(self, service: Service, kept: Decision, free: FreeIPs) -> Decision:
-        """Try to give a PreferDualStack Service with one IP the other family, from the same pool."""
-        (first,), pool = kept.recorded.addresses, kept.recorded.pool
-        assert pool is not None
-        version = other_version(first.version)
-        request = self._request(service)
-        second = own_ips(request, self.ledger).get(pool)
-        if not second or not request.fits_quota(second, self.ledger):
-            second = next_free(pool, request.family, request, self.ledger, free)
-        if not second:
-            over = self._over_quota(service, 1)
-            lack = exhausted_message(pool, version, self.ledger, service.sharing) if over is None else over.detail
-            note = f'no additional IP for "{service.key}": {lack}'
-            return replace(kept, problem_event=ServiceEvent("Normal", "AdditionalAssignFailed", note))
-        if awaits_renumbering(second, request, self.ledger):
-            return kept
-        self._waiting.discard(service.key)
-        both = keep(service, Allocation((first, *second), pool), self.ledger)
-        allocated = ServiceEvent("Normal", "IPAllocated", f'Assigned additional IP "{format_ips(second)}"')
-        return replace(
-            both,
-            events=kept.events,
-            outcome=Outcome.ASSIGNED,
-            reason=Reason.ASSIGNED,
-            events_after_write=(allocated, *deprecation_events(service)),
-        )
-
-    def _allocate(self, service: Service, events: tuple[ServiceEvent, ...], free: FreeIPs) -> Decision:
-        """Allocate IPs to the Service, or record why that failed and add it to the waiting set."""
-        request = self._request(service)
-        found = self._allocation(service, request, free)
-        if isinstance(found, Refusal):
-            self._waiting.add(service.key)
-            detail = f'{found.detail} (requested by Gateway "{service.requested_by}")' if service.requested_by else found.detail
-            problem_event = warning_events.allocation_failed(service, found.reason, detail)
-            return replace(
-                no_address(service, self.ledger, Outcome.REFUSED, found.reason, detail, problem_event), events=events
-            )
-        self._waiting.discard(service.key)
-        self.ledger.claim(service.key, found.addresses, service.sharing)
-        which = (
-            "retained IP "
-            if found.addresses == request.retained
-            else "previous IP "
-            if found.addresses == request.previous
-            else ""
-        )
-        quoted = " ".join(f'"{address}"' for address in found.addresses)
-        decision = Decision(
-            service=service.key,
-            outcome=Outcome.ASSIGNED,
-            reason=Reason.ASSIGNED,
-            detail=f'assigned {which}{format_ips(found.addresses)} from pool "{found.pool}"',
-            recorded=Recorded(found.addresses, found.pool),
-            events=events,
-            events_after_write=(ServiceEvent("Normal", "IPAllocated", f"Assigned IP [{quoted}]"), *deprecation_events(service)),
-        )
-        if len(found.addresses) == len(service.cluster_ips) or service.wanted_addresses:
-            return decision
-        self._waiting.add(service.key)
-        if found.addresses[0] not in (*request.held, *request.retained, *request.previous):
-            return decision
-        # It got one IP back, and prefers dual-stack.
-        both = self._second_address(service, decision, free)
-        return replace(
-            both,
-            events_after_write=tuple(dict.fromkeys((*decision.events_after_write, *both.events_after_write))),
-        )
-
-    def _request(self, service: Service) -> Request:
-        """Return what a Service needs: all its IPs, or the second one from the pool of the first."""
-        family, pool = family_of(service.cluster_ips), service.wanted_pool
-        assert family is not None, service.key
-        if (first := self.ledger.addresses_of(service.key)) and (its_pool := self.ledger.pool_of(first[0])):
-            family, pool = FAMILY_OF[other_version(first[0].version)], its_pool.name
-        fallback_versions: tuple[int, ...] = ()
-        if family is Family.DUAL and service.policy is FamilyPolicy.PREFER_DUAL:
-            fallback_versions = (service.primary, other_version(service.primary))
-        return Request(
-            service.key,
-            family,
-            service.labels,
-            service.wanted_addresses,
-            pool,
-            fallback_versions,
-            service.sharing,
-            self.retention.retained_for(service.key),
-            self._quota_left(service),
-            self._unsettled.get(service.key, ()),
-            self.retention.previous(service.key),
-            self.retention.awaited(service.key),
-            given_up=self.retention.has_given_up(service.key),
-            last_pool=self._writes.assumed(service).pool,
-            host_part=service.wanted_host_part,
-        )
-
-    def _allocation(self, service: Service, request: Request, free: FreeIPs) -> Allocation | Refusal:
-        if service.request_problem:
-            return Refusal(Reason.BAD_REQUEST, service.request_problem)
-        found = allocate(request, self.ledger, free)
-        if isinstance(found, Allocation) and awaits_renumbering(found.addresses, request, self.ledger):
-            return Refusal(Reason.AWAITS_POOL, "waiting for other Services to move to a new IPv6 prefix")
-        if service.wanted_addresses and (isinstance(found, Allocation) or found.reason in CONTENTION):
-            wanted = requested_ips(request, self.ledger)
-            assert not isinstance(wanted, Refusal), "allocate() would have returned it"
-            more = self.ledger.namespaces.count_more(service.namespace, wanted, request.retained)
-            return self._over_quota(service, more) or found
-        if isinstance(found, Refusal) and found.reason in CONTENTION:
-            # Of two reasons, prefer the one that does not change with other Services.
-            return self._over_quota(service, 1 if request.fallback_versions else len(service.cluster_ips)) or found
-        return found
+                assert held.get(key, ()) == entry.addresses
+        self.ledger.check_retained(retained)
 
 
-def _age(service: Service) -> tuple[str, ServiceKey]:
-    return service.age
+def _assigned(
+    service: Service,
+    request: Request,
+    allocation: Allocation,
+    events: tuple[ServiceEvent, ...],
+) -> Decision:
+    """Return the decision that gives a Service newly allocated IPs."""
+    description = format_ips(allocation.addresses)
+    if allocation.addresses == request.retained:
+        description = f"retained IP {description}"
+    elif allocation.addresses == request.previous:
+        description = f"previous IP {description}"
+    quoted = " ".join(f'"{address}"' for address in allocation.addresses)
+    allocated_event = ServiceEvent("Normal", "IPAllocated", f"Assigned IP [{quoted}]")
+    return Decision(
+        service=service.key,
+        outcome=Outcome.ASSIGNED,
+        reason=Reason.ASSIGNED,
+        detail=f'assigned {description} from pool "{allocation.pool}"',
+        recorded=Recorded(allocation.addresses, allocation.pool),
+        events=events,
+        events_after_write=(allocated_event, *deprecation_events(service)),
+    )
+
+
+def _same_pools(old: Config | None, new: Config) -> bool:
+    return old is not None and old.pools == new.pools and old.broken_pools == new.broken_pools

@@ -1,7 +1,15 @@
-"""Chooses the IPs for a Service, or explains why none is available.
+"""Chooses the IPs for a Service, or explains why none is available. Start at allocate().
 
-Called by controller/decide/plan.py. Pure: it reads the ledger and claims nothing. A refusal names the pools that were
-considered, and why each was unsuitable.
+Pure: it reads the ledger (the record of which Service holds which IP) and claims nothing. The
+caller, controller/decide/plan.py, does that.
+
+Two rules keep a Service's IPs stable:
+
+* A Service gets its "own" IPs back if it can: those in its status, those retained since its
+  deletion, and those that it lost earlier.
+* When a pool's IPv6 prefix changes, the old IPs are "orphaned": they are in no pool. Each Service
+  then gets the same host part (the low 64 bits) under the new prefix, because routers keep their
+  firewall rules by host part.
 """
 
 from __future__ import annotations
@@ -23,9 +31,20 @@ from controller.decide.reason import Reason
 from controller.decide.sharing import NOT_SHARED, Sharing
 from controller.decide.world import Family, family_of, first_of_each_family, other_version
 
-VERSIONS_OF: Final[Mapping[Family, tuple[int, ...]]] = {Family.IPV4: (4,), Family.IPV6: (6,), Family.DUAL: (4, 6)}
+VERSIONS_OF: Final[Mapping[Family, tuple[int, ...]]] = {
+    Family.IPV4: (4,),
+    Family.IPV6: (6,),
+    Family.DUAL: (4, 6),
+}
 FAMILY_OF: Final[Mapping[int, Family]] = {4: Family.IPV4, 6: Family.IPV6}
-FAMILY_NAMES: Final[Mapping[Family, str]] = {Family.IPV4: "IPv4", Family.IPV6: "IPv6", Family.DUAL: "dual-stack"}
+FAMILY_NAMES: Final[Mapping[Family, str]] = {
+    Family.IPV4: "IPv4",
+    Family.IPV6: "IPv6",
+    Family.DUAL: "dual-stack",
+}
+
+_REVOKING_REASONS: Final = frozenset({Reason.ADDRESS_TAKEN, Reason.ADDRESS_OF_API_SERVER})
+"""An IP that a foreign host or the API server uses is even taken from a Service that has it."""
 
 POOLS_NAMED_MAX: Final = 6
 """How many pools a message names; the rest are only counted."""
@@ -34,12 +53,19 @@ POOLS_NAMED_MAX: Final = 6
 class Request(msgspec.Struct, frozen=True):
     """An allocation request.
 
-    `family` is the IP family to allocate. `fallback_versions` are the IP versions (4, 6) to try, in order, if no pool has a
-    dual-stack pair; empty unless the policy is PreferDualStack. `retained` are the IPs retained for the Service since its
-    deletion. `quota_left` is how many more IPs its namespace may hold; None for no limit. `held` are the IPs in its status,
-    if it cannot keep them as they are. `previous` are IPs that it lost earlier, and `awaited` those of them that it
-    would still have if their pool had not gone. `given_up` says that it had them under another request. `last_pool` assigned
-    the `held` IPs. `host_part` is the one of the requested `addresses` that has no prefix.
+    Attributes:
+        addresses: the IPs that the Service requests, if any.
+        pool: the pool that the IPs must come from, if any.
+        fallback_versions: with PreferDualStack, the IP versions (4, 6) to try in turn if no pool
+            has a dual-stack pair.
+        retained: the IPs that were kept for the Service while it was deleted.
+        quota_left: how many more IPs its namespace may hold; None for no limit.
+        held: the IPs in its status, if it cannot keep them as they are.
+        previous: the IPs that it lost earlier.
+        awaited: those previous IPs that it lost only because their pool disappeared.
+        given_up: whether the user has changed the request since it had the previous IPs.
+        last_pool: the pool that assigned the `held` IPs.
+        host_part: the requested IPv6 address, if it has no prefix, such as ::1080.
     """
 
     service: ServiceKey
@@ -66,13 +92,20 @@ class Request(msgspec.Struct, frozen=True):
     @property
     def families(self) -> tuple[Family, ...]:
         """The acceptable families, in order of preference."""
-        return (self.family, *(FAMILY_OF[version] for version in self.fallback_versions))
+        fallbacks = [FAMILY_OF[version] for version in self.fallback_versions]
+        return (self.family, *fallbacks)
+
+    @property
+    def own(self) -> tuple[IPAddress, ...]:
+        """All IPs that the Service has or had, latest first."""
+        return self.held + self.retained + self.previous
 
     def fits_quota(self, addresses: tuple[IPAddress, ...], ledger: Ledger) -> bool:
         """Return whether these IPs fit into the namespace's quota."""
-        return (
-            self.quota_left is None or ledger.namespaces.count_more(self.namespace, addresses, self.retained) <= self.quota_left
-        )
+        if self.quota_left is None:
+            return True
+        additional = ledger.namespaces.count_more(self.namespace, addresses, self.retained)
+        return additional <= self.quota_left
 
 
 class Allocation(msgspec.Struct, frozen=True):
@@ -90,84 +123,49 @@ class Refusal(msgspec.Struct, frozen=True):
 
 
 def allocate(request: Request, ledger: Ledger, free: FreeIPs | None = None) -> Allocation | Refusal:
-    """Choose, in this order: the requested IPs, the IPs that the Service had, the requested pool, any auto-assign pool."""
+    """Try in turn: the requested IPs, its own IPs, the requested pool, the auto-assign pools."""
     if request.addresses:
-        return _requested(request, ledger)
+        return _allocate_requested(request, ledger)
     free = free or FreeIPs(ledger)
-    had = request.held or request.retained or request.previous
-    if had and (found := _with_own_ips(request, ledger, free) or _awaits_pool(request, ledger)):
-        return found
+    if request.own:
+        if allocation := _allocate_own_ips(request, ledger, free):
+            return allocation
+        if refusal := _awaits_pool(request, ledger):
+            return refusal
     if request.pool is not None:
-        return _from_pool(request, request.pool, ledger, free)
-    return _automatic(request, ledger, free)
+        return _allocate_from_pool(request, request.pool, ledger, free)
+    return _auto_assign(request, ledger, free)
 
 
-def own_ips(request: Request, ledger: Ledger) -> dict[PoolName, tuple[IPAddress, ...]]:
-    """Return, by pool, the IPs that the Service has or had and that are available to it: the latest of each family."""
-    previous = (address for address in request.previous if _may_return(address, request, ledger))
-    own: dict[PoolName, tuple[IPAddress, ...]] = {}
-    for address in (*request.held, *request.retained, *previous):
-        held = address in request.held
-        if address.version not in VERSIONS_OF[request.family] or (not held and ledger.unusable_reason(address)):
-            continue
-        found = assign(request.service, request.labels, (address,), ledger, request.sharing, already_assigned=held)
-        if isinstance(found, Allocation) and request.pool in {None, found.pool}:
-            own[found.pool] = first_of_each_family((*own.get(found.pool, ()), address))
-    return own
+# Requested IPs.
 
 
-def _may_return(address: IPAddress, request: Request, ledger: Ledger) -> bool:
-    """Return whether a previous IP is awaited, or is one that a new Service with the same request could get."""
-    pool = ledger.pool_of(address)
-    # An IP that is retained for another Service was that one's more recently, unless the two shared it.
-    if pool is None or (ledger.is_retained(address) and not request.sharing.key):
-        return False
-    if address in request.awaited:
-        return True
-    return (pool.auto_assign or pool.name == request.pool) and not any(address in reserved for reserved in pool.reserved)
-
-
-def homeless_host_part(request: Request, ledger: Ledger) -> IPAddress | None:
-    """Return the host part of the Service's latest IPv6 address, if that address is in no pool."""
-    for address in (*request.held, *request.retained, *request.previous):
-        if address.version == 6:
-            return None if ledger.pool_of(address) else host_parts.host_part_of(address)
-    return None
-
-
-def _with_same_host_part(name: PoolName, request: Request, ledger: Ledger, free: FreeIPs) -> IPAddress | None:
-    """Return the pool's IP with the host part that the Service had under another prefix, if it may be auto-assigned."""
-    host_part = homeless_host_part(request, ledger)
-    if host_part is None:
-        return None
-    for address in host_parts.in_pools(host_part, [ledger.pools[name]]):
-        only_on_request = not ledger.auto_assign_pool(address) or ledger.is_retained(address)
-        in_use = ledger.conflict(request.service, (address,), request.sharing)
-        # A request comes first, but it may be that of a Service with which this one shares the IP.
-        requested = address in free.requested and not request.sharing.key
-        if not (only_on_request or in_use or requested):
-            return address
-    return None
-
-
-def _next_ip(name: PoolName, version: int, request: Request, ledger: Ledger, free: FreeIPs) -> IPAddress | None:
-    """Return the pool's best IP of this version (4 or 6) for the Service."""
-    if version == 6 and (address := _with_same_host_part(name, request, ledger, free)):
-        return address
-    return free.next(name, version, request.sharing)
-
-
-def awaits_renumbering(addresses: tuple[IPAddress, ...], request: Request, ledger: Ledger) -> bool:
-    """Return whether one of these IPs may be due to a Service that keeps its old prefix until the pools' change is confirmed."""
-    if not ledger.doubt.unconfirmed:
-        return False
-    own = (*request.addresses, *request.held, *request.retained, *request.previous)
-    chosen = (address for address in addresses if address.version == 6 and address not in own)
-    return any(host_parts.host_part_of(address) in ledger.homeless_host_parts for address in chosen)
+def _allocate_requested(request: Request, ledger: Ledger) -> Allocation | Refusal:
+    requested = ", ".join(map(str, request.addresses))
+    if family_of(request.addresses) is not request.family:
+        if request.family is Family.DUAL:
+            needs = "one address of each family"
+        else:
+            needs = f"exactly one {FAMILY_NAMES[request.family]} address"
+        return Refusal(Reason.WRONG_FAMILY, f"requested {requested}, but the Service needs {needs}")
+    addresses = requested_ips(request, ledger)
+    if isinstance(addresses, Refusal):
+        return addresses
+    if request.pool is not None:
+        pools = [ledger.pool_of(address) for address in addresses]
+        names = {pool.name for pool in pools if pool is not None}
+        if any(name != request.pool for name in names):
+            actual = " and ".join(f'"{name}"' for name in sorted(names))
+            detail = f'requested {requested} is in pool {actual}, not in requested pool "{request.pool}"'
+            return Refusal(Reason.POOL_MISMATCH, detail)
+    return assign(request.service, request.labels, addresses, ledger, request.sharing)
 
 
 def requested_ips(request: Request, ledger: Ledger) -> tuple[IPAddress, ...] | Refusal:
-    """Return the requested IPs. A host part gets the prefix of the IPv4 address's pool, or else of the requested pool."""
+    """Return the requested IPs, completing a bare host part such as ::1080 with a pool's prefix.
+
+    That pool is the one of the requested IPv4 address, or else the requested pool.
+    """
     if request.host_part is None:
         return request.addresses
     ipv4 = tuple(address for address in request.addresses if address.version == 4)
@@ -182,7 +180,8 @@ def requested_ips(request: Request, ledger: Ledger) -> tuple[IPAddress, ...] | R
         pool = ledger.pools[request.pool]
     if problem := host_parts.request_problem(request.host_part, pool):
         return Refusal(Reason.NOT_IN_A_POOL, problem)
-    return (*ipv4, next(host_parts.in_pools(request.host_part, [pool])))
+    ipv6 = next(host_parts.in_pools(request.host_part, [pool]))
+    return (*ipv4, ipv6)
 
 
 def assign(
@@ -194,42 +193,47 @@ def assign(
     *,
     already_assigned: bool = False,
 ) -> Allocation | Refusal:
-    """Allocate exactly these IPs, if one pool contains them all, allows the Service, and their holders can share.
+    """Allocate exactly these IPs, if their pool allows the Service and their holders can share.
 
-    An unusable IP that is `already_assigned` stays, because renumbering could break what does work. The exception is an IP
-    that a host outside the cluster uses: no speaker has announced it. A default gateway is assigned on request, with a warning.
+    Reservations and retention do not apply to IPs that are `already_assigned` to the Service.
     """
-    shown = ", ".join(f'"{address}"' for address in addresses)
-    pools = {pool.name: pool for address in addresses if (pool := ledger.pool_of(address)) is not None}
-    missing = [address for address in addresses if ledger.pool_of(address) is None]
-    if missing:
-        return Refusal(Reason.NOT_IN_A_POOL, f"{shown} is not allowed in config: {_not_in_pool_message(missing[0], ledger)}")
-    if len(pools) > 1:
-        return Refusal(Reason.NOT_IN_A_POOL, f"{shown} is not allowed in config: the addresses are in different pools")
-    (pool,) = pools.values()
-    objection = incompatible(pool, service.partition("/")[0], labels)
-    if objection:
-        return Refusal(Reason.POOL_NOT_FOR_SERVICE, f'{shown} is not allowed in config: pool "{pool.name}" {objection}')
-    if refused := [] if already_assigned else [one for one in addresses if not admits(pool, one, service, labels)]:
-        return Refusal(
-            Reason.POOL_NOT_FOR_SERVICE, f"{shown} is not allowed in config: {refused[0]} is reserved for other Services"
-        )
-    bars = {address: why for address in addresses if (why := ledger.unusable_reason(address)) is not None}
-    for address, why in bars.items():
-        if why is Reason.ADDRESS_OF_GATEWAY or (
-            already_assigned and why not in {Reason.ADDRESS_TAKEN, Reason.ADDRESS_OF_API_SERVER}
-        ):
-            continue
-        return Refusal(why, f"{address} cannot be assigned: {EXPLANATIONS[why]}")
-    clash = ledger.conflict(service, addresses, sharing)
-    if clash is not None:
-        return Refusal(Reason.ADDRESS_IN_USE, str(clash))
-    kept = (
-        [] if already_assigned else [one for one in addresses if ledger.is_retained_for_others(service.partition("/")[0], one)]
-    )
-    if kept:
-        return Refusal(Reason.ADDRESS_KEPT, f"{kept[0]} is retained for a deleted Service in another namespace")
+    namespace = service.partition("/")[0]
+    new_addresses = () if already_assigned else addresses
+    pool = _common_pool(addresses, ledger)
+    if isinstance(pool, Refusal):
+        return pool
+    if objection := incompatible(pool, namespace, labels):
+        detail = f'pool "{pool.name}" {objection}'
+        return _not_allowed(Reason.POOL_NOT_FOR_SERVICE, addresses, detail)
+    for address in new_addresses:
+        if not admits(pool, address, service, labels):
+            detail = f"{address} is reserved for other Services"
+            return _not_allowed(Reason.POOL_NOT_FOR_SERVICE, addresses, detail)
+    for address in addresses:
+        if refusal := _refuse_unusable(address, ledger, already_assigned=already_assigned):
+            return refusal
+    if conflict := ledger.conflict(service, addresses, sharing):
+        return Refusal(Reason.ADDRESS_IN_USE, str(conflict))
+    for address in new_addresses:
+        if ledger.is_retained_for_others(namespace, address):
+            detail = f"{address} is retained for a deleted Service in another namespace"
+            return Refusal(Reason.ADDRESS_KEPT, detail)
     return Allocation(addresses, pool.name)
+
+
+def _common_pool(addresses: tuple[IPAddress, ...], ledger: Ledger) -> Pool | Refusal:
+    """Return the pool that contains all of these IPs."""
+    pools: dict[PoolName, Pool] = {}
+    for address in addresses:
+        pool = ledger.pool_of(address)
+        if pool is None:
+            detail = _not_in_pool_message(address, ledger)
+            return _not_allowed(Reason.NOT_IN_A_POOL, addresses, detail)
+        pools[pool.name] = pool
+    if len(pools) > 1:
+        return _not_allowed(Reason.NOT_IN_A_POOL, addresses, "the addresses are in different pools")
+    (only_pool,) = pools.values()
+    return only_pool
 
 
 def incompatible(pool: Pool, namespace: str, labels: Mapping[str, str]) -> str:
@@ -241,38 +245,29 @@ def incompatible(pool: Pool, namespace: str, labels: Mapping[str, str]) -> str:
     return ""
 
 
-def _not_in_pool_message(address: IPAddress, ledger: Ledger) -> str:
-    for pool in ledger.pools.values():
-        if is_buggy(address) and pool.avoid_buggy_ips and address in pool:
-            return f'pool "{pool.name}" excludes IPs that end in .0 or .255 (avoidBuggyIPs)'
-    broken = ", ".join(f'"{name}"' for name in sorted(ledger.broken_pools))
-    return f"no pool contains {address}" + (f" (invalid pools: {broken})" if broken else "")
+def _refuse_unusable(address: IPAddress, ledger: Ledger, *, already_assigned: bool) -> Refusal | None:
+    """Return a Refusal if the IP cannot work, for example because it is a node's own."""
+    reason = ledger.unusable_reason(address)
+    if reason is None:
+        return None
+    # A default gateway's IP is assigned on request, with a warning.
+    if reason is Reason.ADDRESS_OF_GATEWAY:
+        return None
+    # Changing the IP of a running Service could break what does work.
+    if already_assigned and reason not in _REVOKING_REASONS:
+        return None
+    return Refusal(reason, f"{address} cannot be assigned: {EXPLANATIONS[reason]}")
 
 
-def _requested(request: Request, ledger: Ledger) -> Allocation | Refusal:
-    shown = ", ".join(map(str, request.addresses))
-    if family_of(request.addresses) is not request.family:
-        needs = (
-            "one address of each family"
-            if request.family is Family.DUAL
-            else f"exactly one {FAMILY_NAMES[request.family]} address"
-        )
-        return Refusal(Reason.WRONG_FAMILY, f"requested {shown}, but the Service needs {needs}")
-    addresses = requested_ips(request, ledger)
-    if isinstance(addresses, Refusal):
-        return addresses
-    pools = {pool.name for address in addresses if (pool := ledger.pool_of(address)) is not None}
-    if request.pool is not None and pools and pools != {request.pool}:
-        where = " and ".join(f'"{name}"' for name in sorted(pools))
-        return Refusal(Reason.POOL_MISMATCH, f'requested {shown} is in pool {where}, not in requested pool "{request.pool}"')
-    return assign(request.service, request.labels, addresses, ledger, request.sharing)
+# The Service's own IPs.
 
 
-def _with_own_ips(request: Request, ledger: Ledger, free: FreeIPs) -> Allocation | None:
-    """Return IPs that the Service has or had. If it needs a pair and only one is available, that one's pool adds the other."""
+def _allocate_own_ips(request: Request, ledger: Ledger, free: FreeIPs) -> Allocation | None:
+    """Give the Service its own IPs back, if any are available."""
     for pool, own in own_ips(request, ledger).items():
         addresses = own
         if family_of(own) not in request.families:
+            # It needs a dual-stack pair, but only one IP is available. The pool adds the other.
             other = _next_ip(pool, other_version(own[0].version), request, ledger, free)
             if other is None:
                 continue
@@ -282,30 +277,81 @@ def _with_own_ips(request: Request, ledger: Ledger, free: FreeIPs) -> Allocation
     return None
 
 
+def own_ips(request: Request, ledger: Ledger) -> dict[PoolName, tuple[IPAddress, ...]]:
+    """Return, by pool, the Service's own IPs that are available to it: the latest of each family."""
+    previous = [address for address in request.previous if _may_get_back(address, request, ledger)]
+    by_pool: dict[PoolName, tuple[IPAddress, ...]] = {}
+    for address in (*request.held, *request.retained, *previous):
+        if address.version not in VERSIONS_OF[request.family]:
+            continue
+        is_held = address in request.held
+        if not is_held and ledger.unusable_reason(address):
+            continue
+        result = assign(
+            request.service,
+            request.labels,
+            (address,),
+            ledger,
+            request.sharing,
+            already_assigned=is_held,
+        )
+        if isinstance(result, Refusal):
+            continue
+        if request.pool is None or request.pool == result.pool:
+            more_recent = by_pool.get(result.pool, ())
+            by_pool[result.pool] = first_of_each_family((*more_recent, address))
+    return by_pool
+
+
+def _may_get_back(address: IPAddress, request: Request, ledger: Ledger) -> bool:
+    """Return whether the Service may get one of its previous IPs back."""
+    pool = ledger.pool_of(address)
+    if pool is None:
+        return False
+    # A deleted Service held the IP more recently, unless the two shared it.
+    if ledger.is_retained(address) and not request.sharing.key:
+        return False
+    # It would still have the IP if the pool had not disappeared for a while.
+    if address in request.awaited:
+        return True
+    # Otherwise it may get only what a new Service with the same request could get.
+    if not pool.auto_assign and pool.name != request.pool:
+        return False
+    return not any(address in reserved for reserved in pool.reserved)
+
+
 def _awaits_pool(request: Request, ledger: Ledger) -> Refusal | None:
-    """Return a Refusal if the pool of the IPs that the Service had may be on its way.
-
-    Retained IPs also wait for a restore to end, unless a pool that had arrived was removed again.
-    """
-    had = request.retained or request.held or request.previous
-    if request.given_up or request.pool in ledger.pools or ledger.pool_of(had[0]) is not None:
+    """Return a Refusal if the Service should wait, because the pool of its own IPs may return."""
+    own_ip = (request.retained or request.held or request.previous)[0]
+    wants_other_ips = request.given_up or request.pool in ledger.pools
+    if wants_other_ips or ledger.pool_of(own_ip) is not None:
         return None
-    arriving = ledger.doubt.arrived is not None and ledger.doubt.arrived <= ledger.pools.keys() | ledger.broken_pools
-    if ledger.doubt.unconfirmed or (arriving and request.retained):
-        which = "retained" if request.retained else "previous"
-        return Refusal(Reason.AWAITS_POOL, f"no pool contains its {which} IP {had[0]} yet")
+    pools_just_changed = ledger.doubt.unconfirmed
+    awaits_restore = bool(request.retained) and _is_restoring(ledger)
+    if pools_just_changed or awaits_restore:
+        kind = "retained" if request.retained else "previous"
+        return Refusal(Reason.AWAITS_POOL, f"no pool contains its {kind} IP {own_ip} yet")
     return None
 
 
-def _missing_pool(name: PoolName, ledger: Ledger) -> Refusal | None:
-    if name in ledger.broken_pools:
-        return Refusal(Reason.POOL_BROKEN, f'pool "{name}" is invalid; it assigns no new IPs until it is fixed')
-    if name not in ledger.pools:
-        return Refusal(Reason.UNKNOWN_POOL, f'unknown pool "{name}"')
-    return None
+def _is_restoring(ledger: Ledger) -> bool:
+    """Return whether a restore or a GitOps sync may still be creating pools, and has removed none."""
+    created_so_far = ledger.doubt.arrived
+    if created_so_far is None:
+        return False
+    existing = ledger.pools.keys() | ledger.broken_pools
+    return created_so_far.issubset(existing)
 
 
-def _from_pool(request: Request, name: PoolName, ledger: Ledger, free: FreeIPs) -> Allocation | Refusal:
+# Free IPs from a pool.
+
+
+def _allocate_from_pool(
+    request: Request,
+    name: PoolName,
+    ledger: Ledger,
+    free: FreeIPs,
+) -> Allocation | Refusal:
     if refusal := _missing_pool(name, ledger):
         return refusal
     objection = incompatible(ledger.pools[name], request.namespace, request.labels)
@@ -318,20 +364,137 @@ def _from_pool(request: Request, name: PoolName, ledger: Ledger, free: FreeIPs) 
     return Refusal(Reason.POOL_EXHAUSTED, f"no available IPs: {_missing_families(name, request, ledger)}")
 
 
+def _missing_pool(name: PoolName, ledger: Ledger) -> Refusal | None:
+    if name in ledger.broken_pools:
+        return Refusal(Reason.POOL_BROKEN, f'pool "{name}" is invalid; it assigns no new IPs until it is fixed')
+    if name not in ledger.pools:
+        return Refusal(Reason.UNKNOWN_POOL, f'unknown pool "{name}"')
+    return None
+
+
+def _auto_assign(request: Request, ledger: Ledger, free: FreeIPs) -> Allocation | Refusal:
+    """Allocate from the best auto-assign pool."""
+    if renumbered := _offer_with_same_host_part(request, ledger, free):
+        return renumbered
+    offers = _offers(request, ledger, free)
+    best = next(offers, None)
+    if best is None:
+        detail = f"no available IPs: {_describe_pools(request, ledger)}"
+        return Refusal(_reason_for_no_offer(request, ledger), detail)
+    if free.penalty(best.addresses) == 0:
+        return best
+    # A pending Service is waiting for one of these IPs. Another pool may have as many to spare.
+    alternatives = [offer for offer in offers if len(offer.addresses) >= len(best.addresses)]
+    return min((best, *alternatives), key=lambda offer: free.penalty(offer.addresses))
+
+
 def _offers(request: Request, ledger: Ledger, free: FreeIPs) -> Iterator[Allocation]:
-    """Yield what each auto-assign pool can give, best first. A single IP from a pinned pool beats a pair from another."""
+    """Yield one offer from each auto-assign pool that can serve the request, best first.
+
+    Pinned pools (those with serviceAllocation) come first, even if they offer a single IP and
+    another pool has a dual-stack pair.
+    """
     for group in (ledger.pinned, ledger.unpinned):
-        pools = [pool.name for pool in group if not incompatible(pool, request.namespace, request.labels)]
+        remaining = _compatible_pools(group, request)
         for family in request.families:
-            for name in tuple(pools):
+            for name in remaining.copy():
                 if addresses := next_free(name, family, request, ledger, free):
                     yield Allocation(addresses, name)
-                    pools.remove(name)
+                    remaining.remove(name)
 
 
-def _renumbered(request: Request, ledger: Ledger, free: FreeIPs) -> Allocation | None:
-    """Return the offer of the Service's last pool, or else the best offer, if it keeps the Service's host part."""
-    if homeless_host_part(request, ledger) is None:
+def _compatible_pools(pools: tuple[Pool, ...], request: Request) -> list[PoolName]:
+    namespace = request.namespace
+    return [pool.name for pool in pools if not incompatible(pool, namespace, request.labels)]
+
+
+def _reason_for_no_offer(request: Request, ledger: Ledger) -> Reason:
+    """Return POOL_EXHAUSTED if a pool could serve the request once its IPs are free."""
+    for name in _compatible_pools(ledger.pinned + ledger.unpinned, request):
+        for family in request.families:
+            if all(ledger.size(name, version) > 0 for version in VERSIONS_OF[family]):
+                return Reason.POOL_EXHAUSTED
+    return Reason.NO_SUITABLE_POOL
+
+
+def next_free(
+    name: PoolName,
+    family: Family,
+    request: Request,
+    ledger: Ledger,
+    free: FreeIPs,
+) -> tuple[IPAddress, ...]:
+    """Return the pool's next IP or dual-stack pair, IPv4 first; empty if none is available."""
+    addresses: list[IPAddress] = []
+    for version in VERSIONS_OF[family]:
+        address = _next_ip(name, version, request, ledger, free)
+        if address is None:
+            return ()
+        addresses.append(address)
+    if request.fits_quota(tuple(addresses), ledger):
+        return tuple(addresses)
+    # The namespace is at its quota, but sharing an IP that it already holds costs nothing.
+    for index, version in enumerate(VERSIONS_OF[family]):
+        shareable = ledger.lowest_held(request.namespace, name, version, request.sharing)
+        if shareable is not None:
+            addresses[index] = shareable
+        if request.fits_quota(tuple(addresses), ledger):
+            return tuple(addresses)
+    return ()
+
+
+def _next_ip(
+    name: PoolName,
+    version: int,
+    request: Request,
+    ledger: Ledger,
+    free: FreeIPs,
+) -> IPAddress | None:
+    """Return the pool's best IP of this version (4 or 6) for the Service."""
+    if version == 6:
+        address = _with_same_host_part(name, request, ledger, free)
+        if address is not None:
+            return address
+    return free.next(name, version, request.sharing)
+
+
+# Changes of the IPv6 prefix.
+
+
+def orphaned_host_part(request: Request, ledger: Ledger) -> IPAddress | None:
+    """Return the host part of the Service's latest IPv6 address, if that address is in no pool."""
+    for address in request.own:
+        if address.version == 6:
+            return None if ledger.pool_of(address) else host_parts.host_part_of(address)
+    return None
+
+
+def _with_same_host_part(
+    name: PoolName,
+    request: Request,
+    ledger: Ledger,
+    free: FreeIPs,
+) -> IPAddress | None:
+    """Return the pool's IP with the Service's orphaned host part, if it may be auto-assigned."""
+    host_part = orphaned_host_part(request, ledger)
+    if host_part is None:
+        return None
+    for address in host_parts.in_pools(host_part, [ledger.pools[name]]):
+        only_on_request = not ledger.auto_assign_pool(address) or ledger.is_retained(address)
+        in_use = ledger.conflict(request.service, (address,), request.sharing)
+        # Leave the IP to a pending Service that requests it, unless the two might share it.
+        requested = address in free.requested and not request.sharing.key
+        if not (only_on_request or in_use or requested):
+            return address
+    return None
+
+
+def _offer_with_same_host_part(request: Request, ledger: Ledger, free: FreeIPs) -> Allocation | None:
+    """Return an offer that keeps the Service's orphaned host part.
+
+    Only two offers qualify: that of the Service's last pool, and then the best one.
+    """
+    if orphaned_host_part(request, ledger) is None:
         return None
     offers = list(_offers(request, ledger, free))
     of_last_pool = [offer for offer in offers if offer.pool == request.last_pool]
@@ -341,73 +504,92 @@ def _renumbered(request: Request, ledger: Ledger, free: FreeIPs) -> Allocation |
     return None
 
 
-def _automatic(request: Request, ledger: Ledger, free: FreeIPs) -> Allocation | Refusal:
-    """Take the best offer, unless a pending Service waits for its IP and another pool has as many to spare."""
-    if renumbered := _renumbered(request, ledger, free):
-        return renumbered
-    offers = _offers(request, ledger, free)
-    if best := next(offers, None):
-        if not free.harm(best.addresses):
-            return best
-        others = (one for one in offers if len(one.addresses) >= len(best.addresses))
-        return min((best, *others), key=lambda one: free.harm(one.addresses))
-    automatic = (*ledger.pinned, *ledger.unpinned)
-    candidates = [pool.name for pool in automatic if not incompatible(pool, request.namespace, request.labels)]
-    sized = any(
-        all(ledger.size(name, version) for version in VERSIONS_OF[family]) for name in candidates for family in request.families
-    )
-    return Refusal(
-        Reason.POOL_EXHAUSTED if sized else Reason.NO_SUITABLE_POOL, f"no available IPs: {_describe_pools(request, ledger)}"
-    )
+def awaits_renumbering(addresses: tuple[IPAddress, ...], request: Request, ledger: Ledger) -> bool:
+    """Return whether these IPs must wait, because another Service may be about to move to one.
 
-
-def next_free(name: PoolName, family: Family, request: Request, ledger: Ledger, free: FreeIPs) -> tuple[IPAddress, ...]:
-    """Return the pool's next IP for each version of the family, IPv4 first; empty if one is unavailable.
-
-    If the namespace is at its quota, a shareable IP that it already holds is used instead. So success does not depend on
-    which IP happens to be next.
+    For a few seconds after a pool's prefix has changed, the change is unconfirmed, and Services
+    keep their orphaned IPs. Their host parts must stay free under the new prefix meanwhile.
     """
-    found = {version: _next_ip(name, version, request, ledger, free) for version in VERSIONS_OF[family]}
-    addresses = tuple(address for address in found.values() if address is not None)
-    for version in VERSIONS_OF[family] if len(addresses) == len(found) else ():
-        if request.fits_quota(addresses, ledger):
-            break
-        found[version] = ledger.lowest_held(request.namespace, name, version, request.sharing) or found[version]
-        addresses = tuple(address for address in found.values() if address is not None)
-    return addresses if len(addresses) == len(found) and request.fits_quota(addresses, ledger) else ()
+    if not ledger.doubt.unconfirmed:
+        return False
+    for address in addresses:
+        is_entitled = address in request.addresses or address in request.own
+        if address.version == 4 or is_entitled:
+            continue
+        if host_parts.host_part_of(address) in ledger.orphaned_host_parts:
+            return True
+    return False
 
 
-def _missing_families(name: PoolName, request: Request, ledger: Ledger) -> str:
-    """Describe the families that the pool cannot supply. One that it lacks entirely is named alone, for a stable message."""
-    wanted = VERSIONS_OF[request.family]
-    never = [version for version in wanted if not request.fallback_versions and not ledger.size(name, version)]
-    lacking = never or [version for version in wanted if ledger.lowest(name, version, request.sharing) is None]
-    return " and ".join(exhausted_message(name, version, ledger, request.sharing) for version in lacking)
+# Messages.
 
 
-def exhausted_message(name: PoolName, version: int, ledger: Ledger, sharing: Sharing = NOT_SHARED) -> str:
-    """Return the message that a pool has no available IP of this version."""
-    usable = ledger.size(name, version)
-    if not usable:
-        unusable = ledger.unusable.get(name, ALL_USABLE).unusable.items()
-        why_not = next(
-            (f" that can be assigned ({one}: {EXPLANATIONS[why]})" for one, why in unusable if one.version == version), ""
-        )
-        return f'pool "{name}" has no IPv{version} addresses{why_not}'
-    reserved = " or reserved" if any(one.first.version == version for one in ledger.pools[name].reserved) else ""
-    kept = " or retained for deleted Services" if ledger.has_retained(name, version) else ""
-    shared = f', none can be shared with sharing key "{sharing.key}" on these ports' if sharing.key else ""
-    return f'pool "{name}" has no free IPv{version} address (all {usable} in use{reserved}{kept}{shared})'
+def _not_allowed(reason: Reason, addresses: tuple[IPAddress, ...], detail: str) -> Refusal:
+    quoted = ", ".join(f'"{address}"' for address in addresses)
+    return Refusal(reason, f"{quoted} is not allowed in config: {detail}")
+
+
+def _not_in_pool_message(address: IPAddress, ledger: Ledger) -> str:
+    for pool in ledger.pools.values():
+        if is_buggy(address) and pool.avoid_buggy_ips and address in pool:
+            return f'pool "{pool.name}" excludes IPs that end in .0 or .255 (avoidBuggyIPs)'
+    message = f"no pool contains {address}"
+    if ledger.broken_pools:
+        names = ", ".join(f'"{name}"' for name in sorted(ledger.broken_pools))
+        message += f" (invalid pools: {names})"
+    return message
 
 
 def _describe_pools(request: Request, ledger: Ledger) -> str:
     """Describe why each pool cannot auto-assign an IP to the Service."""
     messages = []
     for pool in sorted(ledger.pools.values(), key=lambda pool: pool.name):
-        objection = incompatible(pool, request.namespace, request.labels)
         if not pool.auto_assign:
-            objection = "has autoAssign disabled"
-        messages.append(f'pool "{pool.name}" {objection}' if objection else _missing_families(pool.name, request, ledger))
+            messages.append(f'pool "{pool.name}" has autoAssign disabled')
+        elif objection := incompatible(pool, request.namespace, request.labels):
+            messages.append(f'pool "{pool.name}" {objection}')
+        else:
+            messages.append(_missing_families(pool.name, request, ledger))
     messages += [f'pool "{name}" is invalid' for name in sorted(ledger.broken_pools)]
-    rest = len(messages) - POOLS_NAMED_MAX
-    return "; ".join(messages[:POOLS_NAMED_MAX]) + (f"; and {rest} more pools" if rest > 0 else "")
+    description = "; ".join(messages[:POOLS_NAMED_MAX])
+    omitted = len(messages) - POOLS_NAMED_MAX
+    if omitted > 0:
+        description += f"; and {omitted} more pools"
+    return description
+
+
+def _missing_families(name: PoolName, request: Request, ledger: Ledger) -> str:
+    """Describe the families that the pool cannot supply."""
+    versions = VERSIONS_OF[request.family]
+    sharing = request.sharing
+    absent = [version for version in versions if ledger.size(name, version) == 0]
+    if absent and not request.fallback_versions:
+        # The pool can never serve the request. Naming only that cause keeps the message stable.
+        missing = absent
+    else:
+        missing = [version for version in versions if ledger.lowest(name, version, sharing) is None]
+    return " and ".join(exhausted_message(name, version, ledger, sharing) for version in missing)
+
+
+def exhausted_message(
+    name: PoolName,
+    version: int,
+    ledger: Ledger,
+    sharing: Sharing = NOT_SHARED,
+) -> str:
+    """Return the message that a pool has no available IP of this version."""
+    usable = ledger.size(name, version)
+    if usable == 0:
+        message = f'pool "{name}" has no IPv{version} addresses'
+        for address, reason in ledger.unusable.get(name, ALL_USABLE).unusable.items():
+            if address.version == version:
+                return f"{message} that can be assigned ({address}: {EXPLANATIONS[reason]})"
+        return message
+    cause = f"all {usable} in use"
+    if any(ip_range.first.version == version for ip_range in ledger.pools[name].reserved):
+        cause += " or reserved"
+    if ledger.has_retained(name, version):
+        cause += " or retained for deleted Services"
+    if sharing.key:
+        cause += f', none can be shared with sharing key "{sharing.key}" on these ports'
+    return f'pool "{name}" has no free IPv{version} address ({cause})'

@@ -1,28 +1,63 @@
-"""Hands out a pool's free IPs so that those which pending Services are waiting for come last. Pure."""
+"""Chooses among a pool's free IPs, sparing those that pending Services are waiting for. Pure.
+
+Free IPs are handed out in this order:
+
+1. IPs that no Service is waiting for.
+2. IPs that a pending Service had previously, and may get back.
+3. IPs that a pending Service requests explicitly.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from functools import cached_property
 
 from config.model import IPAddress, PoolName
 from controller.decide import host_parts
-from controller.decide.ipam.ledger import Ledger
+from controller.decide.ipam.ledger import Ledger, PoolFamily, Search
 from controller.decide.sharing import Sharing
 
 
 class FreeIPs:
-    """First the IPs that nobody waits for, then the `previous` IPs of pending Services, then those that they have `requested`.
+    """A view of the ledger's free IPs. It is valid until the ledger releases an IP.
 
-    An IPv6 address that is in no pool makes its host part count as a previous IP in every pool.
-    It is valid until the ledger releases an IP. The two iterables are read only once a free IP has been found.
+    `requested` and `previous` are the IPs of groups 3 and 2. They are read only once a free IP has
+    been found, so that many Services pending on a full pool cost nothing.
     """
 
-    def __init__(self, ledger: Ledger, requested: Iterable[IPAddress] = (), previous: Iterable[IPAddress] = ()) -> None:
+    def __init__(
+        self,
+        ledger: Ledger,
+        requested: Iterable[IPAddress] = (),
+        previous: Iterable[IPAddress] = (),
+    ) -> None:
         self._ledger = ledger
         self._requested = requested
         self._previous = previous
-        self._searches: dict[tuple[PoolName, int], list[Callable[[], IPAddress | None]]] = {}
+        self._searches: dict[PoolFamily, list[Search]] = {}
+
+    def next(self, pool: PoolName, version: int, sharing: Sharing) -> IPAddress | None:
+        """Return the pool's next IP of this version (4 or 6) that is free or shareable."""
+        lowest = self._ledger.lowest(pool, version, sharing)
+        if lowest is None or self.penalty((lowest,)) == 0:
+            return lowest
+        for search in self._searches_in(pool, version):
+            address = search()
+            if address is not None:
+                return address
+        return lowest
+
+    def penalty(self, addresses: tuple[IPAddress, ...]) -> int:
+        """Return 2 if one of these IPs is requested, 1 if one is a previous IP, and otherwise 0."""
+        if not self._awaited:
+            return 0
+        # Sharing an IP that already has a holder uses up no free IP.
+        free = [address for address in addresses if not self._ledger.holders_of(address)]
+        if self.requested.intersection(free):
+            return 2
+        if self._awaited.intersection(free):
+            return 1
+        return 0
 
     @cached_property
     def requested(self) -> frozenset[IPAddress]:
@@ -30,27 +65,34 @@ class FreeIPs:
         return frozenset(self._requested)
 
     @cached_property
-    def _avoided(self) -> list[frozenset[IPAddress]]:
-        """The IPs to avoid on the first attempt, and on the second."""
-        hoped_for = self.requested.union(self._previous)
-        homeless = (address for address in hoped_for if address.version == 6 and not self._ledger.pool_of(address))
-        homeless_parts = {*self._ledger.homeless_host_parts, *map(host_parts.host_part_of, homeless)}
-        pools = self._ledger.pools.values()
-        hoped_for |= {address for host_part in homeless_parts for address in host_parts.in_pools(host_part, pools)}
-        return [some for some in (hoped_for, self.requested) if some]
+    def _awaited(self) -> frozenset[IPAddress]:
+        """All IPs that Services are waiting for: the requested and the previous ones."""
+        awaited = self.requested.union(self._previous)
+        return awaited | self._under_new_prefixes(awaited)
 
-    def harm(self, addresses: tuple[IPAddress, ...]) -> int:
-        """Return a sort key that is 0 if no pending Service waits for any of these IPs, and highest if one requests it."""
-        if not self._avoided:
-            return 0
-        free = [one for one in addresses if not self._ledger.holders_of(one)]
-        return sum(not some.isdisjoint(free) for some in self._avoided)
+    def _under_new_prefixes(self, awaited: frozenset[IPAddress]) -> set[IPAddress]:
+        """Return the IPs to which Services may move after a change of the IPv6 prefix.
 
-    def next(self, pool: PoolName, version: int, sharing: Sharing) -> IPAddress | None:
-        """Return the pool's next IP of this version (4 or 6) that is free or shareable."""
-        lowest = self._ledger.lowest(pool, version, sharing)
-        if lowest is None or not self.harm((lowest,)):
-            return lowest
+        Such a change leaves IPs orphaned, that is, in no pool. Their Services should keep the
+        host part (the low 64 bits), so it counts as a previous IP in every pool.
+        """
+        orphaned_host_parts = set(self._ledger.orphaned_host_parts)
+        for address in awaited:
+            if self._ledger.is_orphaned(address):
+                orphaned_host_parts.add(host_parts.host_part_of(address))
+        addresses: set[IPAddress] = set()
+        for host_part in orphaned_host_parts:
+            addresses.update(host_parts.in_pools(host_part, self._ledger.pools.values()))
+        return addresses
+
+    def _searches_in(self, pool: PoolName, version: int) -> list[Search]:
+        """Return the searches for an IP of group 1, and then of group 2.
+
+        They are cached, so that each continues where it stopped for the last Service.
+        """
         if (pool, version) not in self._searches:
-            self._searches[pool, version] = [self._ledger.search_without(some, pool, version) for some in self._avoided]
-        return next((found for search in self._searches[pool, version] if (found := search()) is not None), lowest)
+            searches = [self._ledger.search_without(self._awaited, pool, version)]
+            if self.requested:
+                searches.append(self._ledger.search_without(self.requested, pool, version))
+            self._searches[pool, version] = searches
+        return self._searches[pool, version]

@@ -1,13 +1,20 @@
-"""Records which Service holds which IP: the only state that the controller stores rather than derives.
+"""The ledger records which Service holds which IP, and which IPs are free.
 
-Only the planner writes it, and rebuilds it from Service statuses at startup and when the configuration changes. An IP
-retained for a deleted Service is assigned only on explicit request. A Service may hold IPs that are in no valid pool. Lookups
-cost the same with 10 holders as with 10,000.
+Only the planner (plan.py) writes it. The planner rebuilds it from the Services' statuses at
+startup and when the pools change. Lookups cost the same with 10 Services as with 10,000.
+
+Terms:
+    holder    A Service that has an IP. A shared IP has several.
+    retained  An IP that is kept for a deleted Service, in case that is recreated (retention.py).
+    reserved  An IP that the pool's configuration excludes from auto-assignment.
+    unusable  An IP that cannot work, such as a node's own (unusable.py).
+    orphaned  An IPv6 address that is in no pool, as after a change of the prefix.
+    number    An IP as an integer, which hashes much faster. Its `version` is 4 or 6.
 """
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from copy import deepcopy
 from ipaddress import IPv4Address, IPv6Address
@@ -17,15 +24,22 @@ import msgspec
 
 from config.model import AddressRange, Config, IPAddress, Pool, PoolName, ServiceKey
 from controller.decide.host_parts import host_part_of
-from controller.decide.ipam.pool_index import RangeIndex, ShareableAddresses
+from controller.decide.ipam.pool_index import Position, RangeIndex, ShareableAddresses
 from controller.decide.ipam.quota_usage import NamespaceUsage
 from controller.decide.ipam.ranges import PoolSpace, Reserved, is_buggy
-from controller.decide.ipam.unusable import ALL_USABLE, NO_UNUSABLE, UnusableByPool
+from controller.decide.ipam.unusable import ALL_USABLE, NO_UNUSABLE, Unusable, UnusableByPool
 from controller.decide.pool_changes import NO_DOUBT, Doubt
 from controller.decide.reason import Reason
 from controller.decide.sharing import NOT_SHARED, Conflict, Sharing, conflict
 
 VERSIONS: Final = (4, 6)
+
+PoolFamily = tuple[PoolName, int]
+"""A pool and an IP version."""
+SharingGroup = tuple[str, PoolName, int]
+"""A sharing key, a pool and an IP version."""
+Search = Callable[[], IPAddress | None]
+"""Returns the next free IP on each call; None if there is none."""
 
 
 class Usage(msgspec.Struct, frozen=True):
@@ -35,90 +49,139 @@ class Usage(msgspec.Struct, frozen=True):
     in_use: int
 
 
-class _Taken:
-    """The IPs of one family that are assigned or retained."""
+class _Union:
+    """A live view of the IPs that are in either of two containers."""
 
-    __slots__ = ("_held", "_retained")
+    __slots__ = ("_first", "_second")
 
-    def __init__(self, held: Container[int], kept: Container[int]) -> None:
-        self._held = held
-        self._retained = kept
+    def __init__(self, first: Container[int], second: Container[int]) -> None:
+        self._first = first
+        self._second = second
 
-    def __contains__(self, address: object) -> bool:
-        return address in self._held or address in self._retained
+    def __contains__(self, number: object) -> bool:
+        return number in self._first or number in self._second
 
 
 class Ledger:
-    """Addresses and their holders, and the free space of every pool.
+    """IPs and their holders, and the free space of every pool.
 
-    Invariants: both directions of the relation agree; holders of one address are allowed to share it; the counters equal
-    a recount; the lowest free address is not held.
+    claim(), release(), retain() and release_retained() change it, and keep its indexes and
+    counters up to date. A Service may hold IPs that are in no valid pool.
     """
 
-    def __init__(self, config: Config, unusable: UnusableByPool = NO_UNUSABLE, doubt: Doubt = NO_DOUBT) -> None:
+    def __init__(
+        self,
+        config: Config,
+        unusable: UnusableByPool = NO_UNUSABLE,
+        doubt: Doubt = NO_DOUBT,
+    ) -> None:
+        # The configuration.
         self.unusable = unusable
         self.pools: Mapping[PoolName, Pool] = config.pools
         self.broken_pools = config.broken_pools
         self.doubt = doubt
-        """Which missing pools may yet appear."""
-        self.homeless_host_parts: Counter[IPAddress] = Counter()
-        """The host parts of the held and retained IPv6 addresses that are in no pool, as after a change of the prefix."""
-        automatic = [pool for pool in sorted(config.pools.values(), key=_preference) if pool.auto_assign]
-        self.pinned = tuple(pool for pool in automatic if pool.pinned)
-        self.unpinned = tuple(pool for pool in automatic if not pool.pinned)
-        self._holders: dict[int, dict[int, tuple[ServiceKey, ...]]] = {version: {} for version in VERSIONS}
+        """Which missing pools may yet appear, for example during a restore (pool_changes.py)."""
+        by_priority = sorted(config.pools.values(), key=_preference)
+        auto_assign_pools = [pool for pool in by_priority if pool.auto_assign]
+        self.pinned = tuple(pool for pool in auto_assign_pools if pool.pinned)
+        """The auto-assign pools with serviceAllocation, which are tried first."""
+        self.unpinned = tuple(pool for pool in auto_assign_pools if not pool.pinned)
+        self._find_range = RangeIndex(config.pools.values()).find
+
+        # Held IPs.
         self._addresses: dict[ServiceKey, tuple[IPAddress, ...]] = {}
         self._sharing: dict[ServiceKey, Sharing] = {}
-        self._shared: dict[tuple[str, PoolName, int], ShareableAddresses] = {}
-        self._retained: dict[int, Counter[int]] = {version: Counter() for version in VERSIONS}
-        self._retained_for: dict[IPAddress, Counter[str]] = {}
-        self._retained_in: Counter[tuple[PoolName, int]] = Counter()
-        self._taken = {version: _Taken(self._holders[version], self._retained[version]) for version in VERSIONS}
-        self._in_use: Counter[tuple[PoolName, int]] = Counter()
-        self._unusable_in_use: Counter[tuple[PoolName, int]] = Counter()
-        self._freed: set[tuple[int, int]] = set()
-        self._refusal_text_changed = False
-        self.namespaces = NamespaceUsage()
-        self._moved = False
-        self._filled = False
-        self._touched: set[PoolName] = set(config.pools)
-        self._spaces: dict[tuple[PoolName, int], PoolSpace] = {}
-        self._find_range = RangeIndex(config.pools.values()).find
-        for pool in config.pools.values():
-            self._add_pool(pool)
+        self._holders: dict[int, dict[int, tuple[ServiceKey, ...]]] = {4: {}, 6: {}}
+        """The holders of each IP, by version and number."""
+        self._shareable: dict[SharingGroup, ShareableAddresses] = {}
 
-    def _add_pool(self, pool: Pool) -> None:
+        # Retained IPs. A shared IP can be retained for several Services.
+        self._retained: dict[int, Counter[int]] = {4: Counter(), 6: Counter()}
+        """For how many Services each IP is retained, by version and number."""
+        self._retained_for: dict[IPAddress, Counter[str]] = {}
+        """The same count, by IP and namespace."""
+
+        # The search for free IPs. An IP is taken if it is held or retained.
+        self._taken: dict[int, _Union] = {}
+        self._spaces: dict[PoolFamily, PoolSpace] = {}
         for version in VERSIONS:
-            ranges = tuple(one for one in pool.ranges if one.first.version == version)
-            unusable = [one for one in self.unusable.get(pool.name, ALL_USABLE).unusable if one.version == version]
-            reserved = (one for one in pool.reserved if one.first.version == version)
-            skipped = Reserved([*reserved, *(AddressRange(one, one) for one in unusable)])
-            space = PoolSpace(ranges, avoid_buggy=pool.avoid_buggy_ips, reserved=skipped)
-            space.usable -= sum(not (pool.avoid_buggy_ips and is_buggy(one)) for one in unusable)
-            self._spaces[pool.name, version] = space
+            self._taken[version] = _Union(self._holders[version], self._retained[version])
+            for pool in config.pools.values():
+                self._spaces[pool.name, version] = self._new_space(pool, version)
+
+        # Counters.
+        self._in_use: Counter[PoolFamily] = Counter()
+        self._unusable_in_use: Counter[PoolFamily] = Counter()
+        self._retained_in: Counter[PoolFamily] = Counter()
+        self.namespaces = NamespaceUsage()
+        self.orphaned_host_parts: Counter[IPAddress] = Counter()
+        """The host parts (low 64 bits) of the orphaned IPs that are held or retained."""
+
+        # Recent changes, which tell the planner which waiting Services to try again.
+        self._freed: set[tuple[int, int]] = set()  # (version, number)
+        self._refusal_text_changed = False
+        self._holders_changed = False
+        self._pool_ran_out = False
+        self._touched_pools: set[PoolName] = set(config.pools)
+
+    def _new_space(self, pool: Pool, version: int) -> PoolSpace:
+        """Return the free space of one family of a pool, without reserved and unusable IPs."""
+        ranges = tuple(ip_range for ip_range in pool.ranges if ip_range.first.version == version)
+        problematic = self.unusable.get(pool.name, ALL_USABLE)
+        unusable = [address for address in problematic.unusable if address.version == version]
+        skipped = [ip_range for ip_range in pool.reserved if ip_range.first.version == version]
+        skipped += [AddressRange(address, address) for address in unusable]
+        space = PoolSpace(ranges, avoid_buggy=pool.avoid_buggy_ips, reserved=Reserved(skipped))
+        for address in unusable:
+            already_subtracted = pool.avoid_buggy_ips and is_buggy(address)
+            if not already_subtracted:
+                space.usable -= 1
+        return space
+
+    # Lookups.
 
     def pool_of(self, address: IPAddress) -> Pool | None:
         """Return the pool that contains this IP; None also if avoidBuggyIPs excludes it."""
-        place = self._find_range(address.version, int(address))
-        return None if place is None or (place.pool.avoid_buggy_ips and is_buggy(address)) else place.pool
+        pool_range = self._find_range(address.version, int(address))
+        if pool_range is None:
+            return None
+        if pool_range.pool.avoid_buggy_ips and is_buggy(address):
+            return None
+        return pool_range.pool
+
+    def is_orphaned(self, address: IPAddress) -> bool:
+        """Return whether this is an IPv6 address that is in no pool."""
+        return address.version == 6 and self.pool_of(address) is None
 
     def unusable_reason(self, address: IPAddress) -> Reason | None:
         """Return why the IP is unusable for every Service; None if it is usable."""
-        place = self._find_range(address.version, int(address)) if self.unusable else None
-        return None if place is None else self.unusable.get(place.pool.name, ALL_USABLE).unusable.get(address)
+        if not self.unusable:
+            return None
+        return self._problems_in_pool_of(address).unusable.get(address)
 
     def warning_reason(self, address: IPAddress) -> Reason | None:
         """Return why a usable IP may be unreachable; None if there is no such concern."""
-        place = self._find_range(address.version, int(address)) if self.unusable else None
-        outside = () if place is None else self.unusable.get(place.pool.name, ALL_USABLE).outside
-        return Reason.OUTSIDE_NETWORKS if any(address in one for one in outside) else None
+        if not self.unusable:
+            return None
+        for ip_range in self._problems_in_pool_of(address).outside:
+            if address in ip_range:
+                return Reason.OUTSIDE_NETWORKS
+        return None
+
+    def _problems_in_pool_of(self, address: IPAddress) -> Unusable:
+        pool_range = self._find_range(address.version, int(address))
+        if pool_range is None:
+            return ALL_USABLE
+        return self.unusable.get(pool_range.pool.name, ALL_USABLE)
 
     def auto_assign_pool(self, address: IPAddress) -> Pool | None:
         """Return the pool that contains this IP, unless the IP is reserved or unusable."""
         pool = self.pool_of(address)
-        if pool is None or self._spaces[pool.name, address.version].reserved.end(int(address)) is not None:
+        if pool is None:
             return None
-        return pool
+        space = self._spaces[pool.name, address.version]
+        is_skipped = space.reserved.end(int(address)) is not None
+        return None if is_skipped else pool
 
     def addresses_of(self, service: ServiceKey) -> tuple[IPAddress, ...]:
         """Return the addresses of the Service."""
@@ -135,71 +198,99 @@ class Ledger:
         sharing: Sharing = NOT_SHARED,
         ignoring: ServiceKey | None = None,
     ) -> Conflict | None:
-        """Return why the Service cannot share these IPs with their holders, other than `ignoring`; None if it can."""
+        """Return why the Service cannot share these IPs with their holders; None if it can."""
         for address in addresses:
-            holders = tuple(one for one in self.holders_of(address) if one != ignoring)
-            found = conflict(service, sharing, address, ((one, self._sharing[one]) for one in holders)) if holders else None
-            if found is not None:
-                return found
+            holders = self.holders_of(address)
+            if not holders:
+                continue
+            others = [(holder, self._sharing[holder]) for holder in holders if holder != ignoring]
+            clash = conflict(service, sharing, address, others)
+            if clash is not None:
+                return clash
         return None
+
+    # The search for an available IP.
 
     def lowest(self, pool: PoolName, version: int, sharing: Sharing = NOT_SHARED) -> IPAddress | None:
         """Return the pool's next IP of this version (4 or 6) that is free or shareable."""
         free = self._spaces[pool, version].lowest(self._taken[version])
-        found = free
-        if sharing.key:
-            shared = self._first_shareable(pool, version, sharing)
-            if shared is not None and (free is None or shared < (self._index(version, free), free)):
-                found = shared[1]
-        if found is None:
+        shareable = self._first_shareable(pool, version, sharing) if sharing.key else None
+        if shareable is not None:
+            shareable_comes_first = free is None or shareable < self._position(version, free)
+            if shareable_comes_first:
+                return _address(version, shareable.number)
+        if free is None:
             return None
-        return _address(version, found)
+        return _address(version, free)
 
-    def search_without(self, avoided: Iterable[IPAddress], pool: PoolName, version: int) -> Callable[[], IPAddress | None]:
-        """Return a function that finds the pool's next free IP other than these. It misses IPs that are released later."""
+    def search_without(self, avoided: Iterable[IPAddress], pool: PoolName, version: int) -> Search:
+        """Return a search for the pool's free IPs other than these. It misses later releases."""
+        # A space does not return to IPs that it has skipped, so this search needs its own.
         space = deepcopy(self._spaces[pool, version])
-        taken = _Taken(self._taken[version], {int(one) for one in avoided if one.version == version})
-        return lambda: None if (found := space.lowest(taken)) is None else _address(version, found)
+        avoided_numbers = {int(address) for address in avoided if address.version == version}
+        skipped = _Union(self._taken[version], avoided_numbers)
 
-    def _first_shareable(self, pool: PoolName, version: int, sharing: Sharing) -> tuple[int, int] | None:
-        """Return (range index, IP) of the pool's first IP that this Service can share."""
-        shared = self._shared.get((sharing.key, pool, version))
-        if shared is None:
+        def search() -> IPAddress | None:
+            number = space.lowest(skipped)
+            return None if number is None else _address(version, number)
+
+        return search
+
+    def _first_shareable(self, pool: PoolName, version: int, sharing: Sharing) -> Position | None:
+        """Return the pool's first IP that this Service can share, resuming the last such search."""
+        shareable = self._shareable.get((sharing.key, pool, version))
+        if shareable is None:
             return None
-        at = shared.tried.get(sharing, 0)
-        holders, kept = self._holders[version], self._retained[version]
-        while at < len(shared.places):
-            if shared.places[at][1] not in kept and all(
-                sharing.allows(self._sharing[one]) for one in holders[shared.places[at][1]]
-            ):
-                break
-            at += 1
-        shared.tried[sharing] = at
-        return shared.places[at] if at < len(shared.places) else None
+        start = shareable.search_from.get(sharing, 0)
+        for index in range(start, len(shareable.positions)):
+            position = shareable.positions[index]
+            if self._can_share(version, position.number, sharing):
+                shareable.search_from[sharing] = index
+                return position
+        shareable.search_from[sharing] = len(shareable.positions)
+        return None
 
-    def lowest_held(self, namespace: str, pool: PoolName, version: int, sharing: Sharing) -> IPAddress | None:
+    def lowest_held(
+        self,
+        namespace: str,
+        pool: PoolName,
+        version: int,
+        sharing: Sharing,
+    ) -> IPAddress | None:
         """Return the pool's first IP that the namespace already holds and that this Service can share."""
-        shared = self._shared.get((sharing.key, pool, version)) if sharing.key else None
-        holders, kept = self._holders[version], self._retained[version]
-        for _, number in shared.places if shared is not None else ():
-            address = _address(version, number)
-            allowed = all(sharing.allows(self._sharing[one]) for one in holders[number])
-            if number not in kept and allowed and self.namespaces.has(namespace, address):
+        shareable = self._shareable.get((sharing.key, pool, version))
+        if shareable is None:
+            return None
+        for position in shareable.positions:
+            address = _address(version, position.number)
+            in_namespace = self.namespaces.has(namespace, address)
+            if in_namespace and self._can_share(version, position.number, sharing):
                 return address
         return None
 
-    def _index(self, version: int, number: int) -> int:
-        place = self._find_range(version, number)
-        assert place is not None, number
-        return place.index
+    def _can_share(self, version: int, number: int, sharing: Sharing) -> bool:
+        if number in self._retained[version]:
+            return False
+        holders = self._holders[version][number]
+        return all(sharing.allows(self._sharing[holder]) for holder in holders)
+
+    def _position(self, version: int, number: int) -> Position:
+        pool_range = self._find_range(version, number)
+        assert pool_range is not None, number
+        return Position(pool_range.index, number)
+
+    # Pool sizes.
 
     def usage(self, pool: PoolName, version: int) -> Usage:
         """Return the counters of one family of a pool. An unusable IP counts only while it is assigned."""
-        return Usage(self.size(pool, version) + self._unusable_in_use[pool, version], self._in_use[pool, version])
+        usable = self.size(pool, version) + self._unusable_in_use[pool, version]
+        return Usage(usable=usable, in_use=self._in_use[pool, version])
 
     def size(self, pool: PoolName, version: int) -> int:
         """Return the number of usable IPs in one family of a pool."""
         return self._spaces[pool, version].usable
+
+    # Retained IPs.
 
     def retain(self, service: ServiceKey, addresses: tuple[IPAddress, ...]) -> None:
         """Retain IPs for a deleted Service, which excludes them from auto-assignment. Reference-counted.
@@ -208,176 +299,234 @@ class Ledger:
         """
         namespace = _namespace(service)
         for address in addresses:
-            self._retained_for.setdefault(address, Counter())[namespace] += 1
-            self.namespaces.add(namespace, address)
-            self._count_homeless(address, 1)
-            self._moved = True
+            if not self.is_retained(address):
+                self._retained_for[address] = Counter()
+                self._count_retained(address, 1)
+            self._retained_for[address][namespace] += 1
             self._retained[address.version][int(address)] += 1
-            if self._retained[address.version][int(address)] == 1 and (
-                place := self._find_range(address.version, int(address))
-            ):
-                self._count_retained(place.pool.name, address.version, 1)
+            self.namespaces.add(namespace, address)
+            self._count_orphaned(address, 1)
+            self._holders_changed = True
             self._check_full(address)
 
     def release_retained(self, service: ServiceKey, addresses: tuple[IPAddress, ...]) -> None:
         """Undo one retain() of these IPs."""
         namespace = _namespace(service)
         for address in addresses:
+            # Subtracting a Counter also removes a namespace whose count reaches 0.
             self._retained_for[address] -= Counter({namespace: 1})
             self.namespaces.remove(namespace, address)
-            self._count_homeless(address, -1)
-            version, number = address.version, int(address)
-            self._retained[version][number] -= 1
-            if self._retained[version][number]:
-                continue
-            del self._retained[version][number], self._retained_for[address]
-            place = self._find_range(version, number)
-            if place is not None:
-                self._count_retained(place.pool.name, version, -1)
-            self._make_available(address)
+            self._count_orphaned(address, -1)
+            references = self._retained[address.version]
+            number = int(address)
+            references[number] -= 1
+            if references[number] == 0:
+                del references[number]
+                del self._retained_for[address]
+                self._count_retained(address, -1)
+                self._make_available(address)
 
-    def _count_retained(self, pool: PoolName, version: int, step: int) -> None:
-        before = self.has_retained(pool, version)
+    def _count_retained(self, address: IPAddress, step: int) -> None:
+        version = address.version
+        pool_range = self._find_range(version, int(address))
+        if pool_range is None:
+            return
+        pool = pool_range.pool.name
+        had_retained = self.has_retained(pool, version)
         self._retained_in[pool, version] += step
-        self._refusal_text_changed |= self.has_retained(pool, version) != before
-
-    def _count_homeless(self, address: IPAddress, step: int) -> None:
-        if address.version == 6 and self.pool_of(address) is None:
-            host_part = host_part_of(address)
-            self.homeless_host_parts[host_part] += step
-            if not self.homeless_host_parts[host_part]:
-                del self.homeless_host_parts[host_part]
+        # The message about an exhausted pool says whether it has retained IPs.
+        if self.has_retained(pool, version) != had_retained:
+            self._refusal_text_changed = True
 
     def _make_available(self, address: IPAddress) -> None:
         """Make a formerly retained IP available for allocation or sharing."""
-        version, number = address.version, int(address)
-        holders, place = self._holders[version].get(number, ()), self._find_range(version, number)
+        version = address.version
+        number = int(address)
+        holders = self.holders_of(address)
         if not holders:
             self._freed.add((version, number))
-            if place is not None:
-                self._spaces[place.pool.name, version].release(place.index, number)
-        elif (sharing := self._sharing[holders[0]]).key:
+            self._return_to_space(version, number)
+            return
+        sharing = self._sharing[holders[0]]
+        if sharing.key:
+            # Other Services may share the IP again, as if one of its holders had left.
             self._freed.add((version, number))
-            if (pool := self.auto_assign_pool(address)) is not None and place is not None:
-                self._shared[sharing.key, pool.name, version].holder_left((place.index, number), empty=False)
+            self._shareable_lost_holder(address, sharing, was_last=False)
 
     def is_retained(self, address: IPAddress) -> bool:
         """Return whether the IP is retained for a deleted Service."""
         return address in self._retained_for
 
     def is_retained_for_others(self, namespace: str, address: IPAddress) -> bool:
-        """Return whether the IP is retained for another namespace, in a pool that restricts it to that namespace."""
-        pool = self.pool_of(address) if address in self._retained_for else None
-        return pool is not None and pool.retention.own_namespace and namespace not in self._retained_for[address]
+        """Return whether the IP is retained for other namespaces, and its pool limits it to those."""
+        if not self.is_retained(address):
+            return False
+        pool = self.pool_of(address)
+        if pool is None or not pool.retention.own_namespace:
+            return False
+        return namespace not in self._retained_for[address]
 
     def has_retained(self, pool: PoolName, version: int) -> bool:
         """Return whether a pool has retained IPs of this version (4 or 6)."""
         return self._retained_in[pool, version] > 0
 
-    def claim(self, service: ServiceKey, addresses: tuple[IPAddress, ...], sharing: Sharing = NOT_SHARED) -> None:
+    # Held IPs.
+
+    def claim(
+        self,
+        service: ServiceKey,
+        addresses: tuple[IPAddress, ...],
+        sharing: Sharing = NOT_SHARED,
+    ) -> None:
         """Replace the Service's IPs with these. There must be no conflict."""
         assert self.conflict(service, addresses, sharing) is None, (service, addresses)
         if self._addresses.get(service) == addresses and self._sharing[service] == sharing:
             return
         self.release(service)
         for address in addresses:
-            number, holders = int(address), self._holders[address.version]
-            if not sharing.key and (address.version, number) in self._freed:
-                self._freed.discard((address.version, number))
-                self._moved = True
-            if number in holders:
-                self._moved = True
-            else:
-                self._count(address.version, number, 1)
-                self._add_shareable(address, sharing)
-            holders[number] = (*holders.get(number, ()), service)
-            self.namespaces.add(_namespace(service), address)
-            self._count_homeless(address, 1)
-            self._check_full(address)
+            self._add_holder(service, address, sharing)
         if addresses:
-            self._addresses[service], self._sharing[service] = addresses, sharing
+            self._addresses[service] = addresses
+            self._sharing[service] = sharing
 
     def release(self, service: ServiceKey) -> tuple[IPAddress, ...]:
         """Release and return all IPs of the Service."""
         released = self._addresses.pop(service, ())
         sharing = self._sharing.pop(service, NOT_SHARED)
         for address in released:
-            version, number = address.version, int(address)
-            holders = self._holders[version]
-            holders[number] = tuple(holder for holder in holders[number] if holder != service)
-            last = not holders[number]
-            self._freed.add((version, number))
-            self.namespaces.remove(_namespace(service), address)
-            self._count_homeless(address, -1)
-            self._remove_shareable(address, sharing, last=last)
-            if last:
-                del holders[number]
-                self._count(version, number, -1)
-                place = self._find_range(version, number)
-                if place is not None:
-                    self._spaces[place.pool.name, version].release(place.index, number)
+            self._remove_holder(service, address, sharing)
         return released
+
+    def _add_holder(self, service: ServiceKey, address: IPAddress, sharing: Sharing) -> None:
+        version = address.version
+        number = int(address)
+        if not sharing.key and (version, number) in self._freed:
+            # The IP was freed a moment ago, but now no waiting Service can get it.
+            self._freed.discard((version, number))
+            self._holders_changed = True
+        holders = self._holders[version]
+        if number in holders:
+            holders[number] += (service,)
+            self._holders_changed = True
+        else:
+            holders[number] = (service,)
+            self._count_in_use(address, 1)
+            self._add_shareable(address, sharing)
+        self.namespaces.add(_namespace(service), address)
+        self._count_orphaned(address, 1)
+        self._check_full(address)
+
+    def _remove_holder(self, service: ServiceKey, address: IPAddress, sharing: Sharing) -> None:
+        version = address.version
+        number = int(address)
+        holders = self._holders[version]
+        remaining = tuple(holder for holder in holders[number] if holder != service)
+        if remaining:
+            holders[number] = remaining
+        else:
+            del holders[number]
+            self._count_in_use(address, -1)
+            self._return_to_space(version, number)
+        # Even if holders remain, this Service's ports are free now.
+        self._freed.add((version, number))
+        self.namespaces.remove(_namespace(service), address)
+        self._count_orphaned(address, -1)
+        self._shareable_lost_holder(address, sharing, was_last=not remaining)
+
+    # Upkeep of the indexes and counters.
+
+    def _return_to_space(self, version: int, number: int) -> None:
+        pool_range = self._find_range(version, number)
+        if pool_range is not None:
+            self._spaces[pool_range.pool.name, version].release(pool_range.index, number)
 
     def _check_full(self, address: IPAddress) -> None:
         """Record whether assigning or retaining this IP exhausted its pool."""
-        pool, version = self.auto_assign_pool(address), address.version
-        self._filled |= pool is not None and self._spaces[pool.name, version].lowest(self._taken[version]) is None
+        pool = self.auto_assign_pool(address)
+        if pool is None:
+            return
+        space = self._spaces[pool.name, address.version]
+        if space.lowest(self._taken[address.version]) is None:
+            self._pool_ran_out = True
+
+    def _sharing_group(self, address: IPAddress, sharing: Sharing) -> SharingGroup | None:
+        """Return the IP's key in `_shareable`; None if auto-assignment may not share the IP."""
+        if not sharing.key:
+            return None
+        pool = self.auto_assign_pool(address)
+        if pool is None:
+            return None
+        return (sharing.key, pool.name, address.version)
 
     def _add_shareable(self, address: IPAddress, sharing: Sharing) -> None:
-        """Index an IP that got its first holder as shareable within its group, if it can be auto-assigned."""
-        pool = self.auto_assign_pool(address) if sharing.key else None
-        if pool is not None:
-            shared = self._shared.setdefault((sharing.key, pool.name, address.version), ShareableAddresses())
-            shared.add((self._index(address.version, int(address)), int(address)))
+        """Offer an IP that got its first holder to other Services with the same sharing key."""
+        group = self._sharing_group(address, sharing)
+        if group is not None:
+            shareable = self._shareable.setdefault(group, ShareableAddresses())
+            shareable.add(self._position(address.version, int(address)))
 
-    def _remove_shareable(self, address: IPAddress, sharing: Sharing, *, last: bool) -> None:
-        pool = self.auto_assign_pool(address) if sharing.key else None
-        if pool is not None:
-            group = (sharing.key, pool.name, address.version)
-            self._shared[group].holder_left((self._index(address.version, int(address)), int(address)), empty=last)
-            if not self._shared[group].places:
-                del self._shared[group]
+    def _shareable_lost_holder(self, address: IPAddress, sharing: Sharing, *, was_last: bool) -> None:
+        group = self._sharing_group(address, sharing)
+        if group is None:
+            return
+        shareable = self._shareable[group]
+        shareable.holder_left(self._position(address.version, int(address)), was_last=was_last)
+        if not shareable.positions:
+            del self._shareable[group]
 
-    def _count(self, version: int, number: int, step: int) -> None:
-        place = self._find_range(version, number)
-        if place is not None:
-            self._in_use[place.pool.name, version] += step
-            if self.unusable and self.unusable_reason(_address(version, number)) is not None:
-                self._unusable_in_use[place.pool.name, version] += step
-            self._touched.add(place.pool.name)
+    def _count_in_use(self, address: IPAddress, step: int) -> None:
+        version = address.version
+        pool_range = self._find_range(version, int(address))
+        if pool_range is None:
+            return
+        pool = pool_range.pool.name
+        self._in_use[pool, version] += step
+        if self.unusable_reason(address) is not None:
+            self._unusable_in_use[pool, version] += step
+        self._touched_pools.add(pool)
+
+    def _count_orphaned(self, address: IPAddress, step: int) -> None:
+        if self.is_orphaned(address):
+            host_part = host_part_of(address)
+            self.orphaned_host_parts[host_part] += step
+            if self.orphaned_host_parts[host_part] == 0:
+                del self.orphaned_host_parts[host_part]
+
+    # Recent changes.
 
     def take_touched(self) -> frozenset[PoolName]:
         """Return the pools whose counters may have changed since the last call; all of them the first time."""
-        taken = frozenset(self._touched)
-        self._touched.clear()
-        return taken
+        pools = frozenset(self._touched_pools)
+        self._touched_pools.clear()
+        return pools
 
     @property
     def has_freed(self) -> bool:
-        """Whether an IP was released, or its sharing changed, since reset_changes(), so that waiting Services should retry.
+        """Whether a change since reset_changes() calls for a retry of all waiting Services.
 
-        A released IP that a non-sharing Service has taken since does not count. A pool that starts or stops retaining IPs
-        does count, because the message on waiting Services changes.
+        That is so if an IP was released and is still free or shareable. It is also so if a pool
+        started or stopped retaining IPs, because the message on waiting Services mentions that.
         """
         return bool(self._freed) or self._refusal_text_changed
 
     @property
-    def has_moved(self) -> bool:
+    def holders_changed(self) -> bool:
         """Whether the holders or the sharing of an IP changed since reset_changes().
 
         That frees nothing, but the message on a Service waiting for this IP must name the new holder.
         """
-        return self._moved
+        return self._holders_changed
 
     @property
-    def has_filled(self) -> bool:
+    def pool_ran_out(self) -> bool:
         """Whether a family of a pool was exhausted since reset_changes()."""
-        return self._filled
+        return self._pool_ran_out
 
     def reset_changes(self) -> None:
         """Reset the change flags, after all waiting Services have been retried."""
         self._freed.clear()
-        self._moved = self._filled = False
+        self._holders_changed = False
+        self._pool_ran_out = False
         self.namespaces.changed.clear()
         self._refusal_text_changed = False
 
@@ -385,63 +534,86 @@ class Ledger:
         """Yield every Service with its addresses."""
         yield from self._addresses.items()
 
+    # Self-checks, for tests and simulations.
+
     def check_invariants(self) -> None:
-        """Recompute everything from the holdings and compare; for tests and simulation."""
-        holders: dict[tuple[int, int], list[ServiceKey]] = {}
+        """Recompute the indexes and counters from the holdings, and compare."""
+        holders: defaultdict[IPAddress, list[ServiceKey]] = defaultdict(list)
         for service, addresses in self._addresses.items():
             assert addresses, service
             for address in addresses:
-                holders.setdefault((address.version, int(address)), []).append(service)
-        kept = {(version, number): sorted(who) for version, some in self._holders.items() for number, who in some.items()}
-        assert kept == {key: sorted(who) for key, who in holders.items()}
-        for (version, number), services in holders.items():
-            address = _address(version, number)
-            assert all(self.conflict(service, (address,), self._sharing[service]) is None for service in services)
-        recount: Counter[tuple[PoolName, int]] = Counter()
-        for version, number in holders:
-            if (place := self._find_range(version, number)) is not None:
-                recount[place.pool.name, version] += 1
-        assert recount == +self._in_use, (recount, self._in_use)
-        for name, version in self._spaces:
-            free = self.lowest(name, version)
-            assert free is None or (not self.holders_of(free) and self.auto_assign_pool(free) == self.pools[name])
-            assert free is None or int(free) not in self._retained[version]
-        retained_in = Counter(
-            (place.pool.name, version)
-            for version, some in self._retained.items()
-            for number in some
-            if (place := self._find_range(version, number)) is not None
-        )
-        assert retained_in == +self._retained_in, (retained_in, self._retained_in)
+                holders[address].append(service)
         assert self._sharing.keys() == self._addresses.keys()
-        assert all(self._sharing[service].key for place in self._freed for service in holders.get(place, ()))
-        self._check_shared(holders)
-        by_namespace: dict[str, Counter[IPAddress]] = {}
-        for service, addresses in self._addresses.items():
-            by_namespace.setdefault(_namespace(service), Counter()).update(addresses)
-        for address, namespaces in self._retained_for.items():
-            for namespace, times in namespaces.items():
-                by_namespace.setdefault(namespace, Counter())[address] += times
-        self.namespaces.check(by_namespace)
-        taken = (address for addresses in by_namespace.values() for address in addresses.elements())
-        homeless = (address for address in taken if address.version == 6 and self.pool_of(address) is None)
-        assert self.homeless_host_parts == Counter(map(host_part_of, homeless))
+        assert self._in_use == self._count_by_pool(holders)
+        assert self._retained_in == self._count_by_pool(self._retained_references().keys())
+        self._check_holders(holders)
+        self._check_shareable(holders)
+        self._check_free_ips()
+        self._check_references()
 
     def check_retained(self, addresses: Iterable[IPAddress]) -> None:
-        """Assert that exactly these IPs are retained; for tests and simulation."""
-        kept: Counter[tuple[int, int]] = Counter((address.version, int(address)) for address in addresses)
-        assert kept == {(version, number): n for version, some in self._retained.items() for number, n in some.items()}
+        """Assert that exactly these IPs are retained, each as often as it is listed."""
+        assert Counter(addresses) == self._retained_references()
 
-    def _check_shared(self, holders: Mapping[tuple[int, int], list[ServiceKey]]) -> None:
-        offered: dict[tuple[str, PoolName, int], list[tuple[int, int]]] = {}
-        for (version, number), services in holders.items():
-            sharing = self._sharing[services[0]]
-            pool = self.auto_assign_pool(_address(version, number))
-            if sharing.key and pool is not None:
-                offered.setdefault((sharing.key, pool.name, version), []).append((self._index(version, number), number))
-        assert {group: sorted(places) for group, places in offered.items()} == {
-            group: shared.places for group, shared in self._shared.items()
-        }
+    def _retained_references(self) -> dict[IPAddress, int]:
+        references: dict[IPAddress, int] = {}
+        for version in VERSIONS:
+            for number, count in self._retained[version].items():
+                references[_address(version, number)] = count
+        return references
+
+    def _count_by_pool(self, addresses: Iterable[IPAddress]) -> Counter[PoolFamily]:
+        counts: Counter[PoolFamily] = Counter()
+        for address in addresses:
+            pool_range = self._find_range(address.version, int(address))
+            if pool_range is not None:
+                counts[pool_range.pool.name, address.version] += 1
+        return counts
+
+    def _check_holders(self, holders: Mapping[IPAddress, list[ServiceKey]]) -> None:
+        assert len(holders) == len(self._holders[4]) + len(self._holders[6])
+        for address, services in holders.items():
+            assert sorted(services) == sorted(self.holders_of(address))
+            for service in services:
+                sharing = self._sharing[service]
+                assert self.conflict(service, (address,), sharing) is None
+                if (address.version, int(address)) in self._freed:
+                    assert sharing.key, "a held IP counts as freed only if it can be shared"
+
+    def _check_shareable(self, holders: Mapping[IPAddress, list[ServiceKey]]) -> None:
+        expected: defaultdict[SharingGroup, list[Position]] = defaultdict(list)
+        for address, services in holders.items():
+            group = self._sharing_group(address, self._sharing[services[0]])
+            if group is not None:
+                expected[group].append(self._position(address.version, int(address)))
+        assert expected.keys() == self._shareable.keys()
+        for group, positions in expected.items():
+            assert sorted(positions) == self._shareable[group].positions
+
+    def _check_free_ips(self) -> None:
+        for pool, version in self._spaces:
+            free = self.lowest(pool, version)
+            if free is not None:
+                assert not self.holders_of(free)
+                assert int(free) not in self._retained[version]
+                assert self.auto_assign_pool(free) == self.pools[pool]
+
+    def _check_references(self) -> None:
+        """Check the counters that include both held and retained IPs."""
+        by_namespace: defaultdict[str, Counter[IPAddress]] = defaultdict(Counter)
+        for service, addresses in self._addresses.items():
+            by_namespace[_namespace(service)].update(addresses)
+        for address, namespaces in self._retained_for.items():
+            for namespace, count in namespaces.items():
+                by_namespace[namespace][address] += count
+        self.namespaces.check(by_namespace)
+
+        orphaned_host_parts: Counter[IPAddress] = Counter()
+        for references in by_namespace.values():
+            for address, count in references.items():
+                if self.is_orphaned(address):
+                    orphaned_host_parts[host_part_of(address)] += count
+        assert self.orphaned_host_parts == orphaned_host_parts
 
 
 def _address(version: int, number: int) -> IPAddress:
@@ -453,5 +625,6 @@ def _namespace(service: ServiceKey) -> str:
 
 
 def _preference(pool: Pool) -> tuple[bool, int, PoolName]:
-    """Return a sort key: pinned pools with positive priorities, ascending, then the others; equal ones by name."""
-    return (pool.priority <= 0, max(pool.priority, 0), pool.name)
+    """Return a sort key: priority 1 first, pools without a priority last, equal ones by name."""
+    has_no_priority = pool.priority <= 0
+    return (has_no_priority, max(pool.priority, 0), pool.name)

@@ -1,12 +1,14 @@
-"""Indexes for the ledger: the pool range that contains an IP, and the IPs that more Services can share.
+"""Two indexes for the ledger: the pool range that contains an IP, and the IPs that can be shared.
 
-The ledger uses them on every claim and release; the cost does not depend on the size of a pool. Pure.
+The ledger uses them on every claim and release, so their cost does not depend on the size of a
+pool. IPs are integers here. Pure.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable
+from typing import NamedTuple
 
 import msgspec
 
@@ -27,45 +29,57 @@ class RangeIndex:
     """The ranges of all pools, which do not overlap."""
 
     def __init__(self, pools: Iterable[Pool]) -> None:
-        self._places: dict[int, list[PoolRange]] = {4: [], 6: []}
+        self._ranges_by_version: dict[int, list[PoolRange]] = {4: [], 6: []}
         for pool in pools:
-            for version, places in self._places.items():
-                ranges = (one for one in pool.ranges if one.first.version == version)
-                places.extend(PoolRange(int(one.first), int(one.last), pool, index) for index, one in enumerate(ranges))
-        for places in self._places.values():
-            places.sort(key=_first)
+            for version, ranges in self._ranges_by_version.items():
+                of_version = [ips for ips in pool.ranges if ips.first.version == version]
+                for index, ips in enumerate(of_version):
+                    ranges.append(PoolRange(int(ips.first), int(ips.last), pool, index))
+        for ranges in self._ranges_by_version.values():
+            ranges.sort(key=_first_ip)
 
     def find(self, version: int, address: int) -> PoolRange | None:
         """Return the range that contains an address of a version (4 or 6)."""
-        places = self._places[version]
-        after = bisect_right(places, address, key=_first)
-        place = places[after - 1] if after else None
-        return place if place is not None and address <= place.last else None
+        ranges = self._ranges_by_version[version]
+        # Only the last range that starts at or before the address can contain it.
+        index = bisect_right(ranges, address, key=_first_ip) - 1
+        if index < 0 or address > ranges[index].last:
+            return None
+        return ranges[index]
 
 
-def _first(place: PoolRange) -> int:
-    return place.first
+def _first_ip(pool_range: PoolRange) -> int:
+    return pool_range.first
+
+
+class Position(NamedTuple):
+    """An IP within its pool. Positions sort in allocation order: by range, then by IP."""
+
+    range_index: int
+    number: int
 
 
 class ShareableAddresses(msgspec.Struct):
-    """The IPs in one family of a pool that are held with one sharing key.
+    """The IPs in one family of a pool that Services hold with the same sharing key."""
 
-    `places` are (range index, IP), sorted in allocation order. The first `tried[sharing]` of them are known to conflict with
-    such a Service.
-    """
+    positions: list[Position] = msgspec.field(default_factory=list)
+    """The IPs, in allocation order."""
+    search_from: dict[Sharing, int] = msgspec.field(default_factory=dict)
+    """The index in `positions` at which to resume the search for a Service with these ports and
+    backends. An earlier search found that such a Service cannot share any IP before it."""
 
-    places: list[tuple[int, int]] = msgspec.field(default_factory=list)
-    tried: dict[Sharing, int] = msgspec.field(default_factory=dict)
+    def add(self, position: Position) -> None:
+        """Add an IP that got its first holder, so that other Services may share it."""
+        if self.positions and position < self.positions[-1]:
+            # A resumed search could skip the new IP.
+            self.search_from.clear()
+        insort(self.positions, position)
 
-    def add(self, place: tuple[int, int]) -> None:
-        """Add an address that got its first holder, so that others may join."""
-        if self.places and place < self.places[-1]:
-            self.tried.clear()
-        insort(self.places, place)
-
-    def holder_left(self, place: tuple[int, int], *, empty: bool) -> None:
-        """Record that a holder released the IP; `empty` if it was the last."""
-        at = bisect_left(self.places, place)
-        if empty:
-            del self.places[at]
-        self.tried = {sharing: min(tried, at) for sharing, tried in self.tried.items()}
+    def holder_left(self, position: Position, *, was_last: bool) -> None:
+        """Record that one of the IP's holders released it."""
+        index = bisect_left(self.positions, position)
+        if was_last:
+            del self.positions[index]
+        # The holder's ports are free now, so searches that have passed this IP must return to it.
+        for sharing, start in self.search_from.items():
+            self.search_from[sharing] = min(start, index)

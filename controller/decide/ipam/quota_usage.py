@@ -1,6 +1,7 @@
-"""Counts each namespace's assigned and retained IPs, for its quota. Pure.
+"""Counts each namespace's IPs, for its quota. Pure.
 
-The ledger reports every change. An IP that several Services of a namespace share counts once.
+The ledger adds a reference for each Service that holds an IP, and for each deleted Service for
+which an IP is retained. An IP with several references in a namespace counts once.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from collections import Counter
 
 from config.model import IPAddress
 
-NONE: Counter[IPAddress] = Counter()
+_NO_REFERENCES: Counter[IPAddress] = Counter()
 
 
 class NamespaceUsage:
@@ -17,42 +18,55 @@ class NamespaceUsage:
 
     def __init__(self) -> None:
         self.changed: set[str] = set()
-        self._held: dict[str, Counter[IPAddress]] = {}
+        self._references: dict[str, Counter[IPAddress]] = {}
 
     def add(self, namespace: str, address: IPAddress) -> None:
         """Add a reference to the IP."""
-        held = self._held.setdefault(namespace, Counter())
-        held[address] += 1
-        if held[address] == 1:
+        references = self._references.setdefault(namespace, Counter())
+        references[address] += 1
+        if references[address] == 1:
             self.changed.add(namespace)
 
     def remove(self, namespace: str, address: IPAddress) -> None:
         """Remove a reference to the IP."""
-        held = self._held[namespace]
-        held[address] -= 1
-        if not held[address]:
-            del held[address]
+        references = self._references[namespace]
+        references[address] -= 1
+        if not references[address]:
+            del references[address]
             self.changed.add(namespace)
-        if not held:
-            del self._held[namespace]
+        if not references:
+            del self._references[namespace]
 
     def has(self, namespace: str, address: IPAddress) -> bool:
         """Whether the namespace has the address."""
-        return address in self._held.get(namespace, NONE)
+        return address in self._references.get(namespace, _NO_REFERENCES)
 
-    def count(self, namespace: str, own: tuple[IPAddress, ...] = ()) -> int:
+    def count(self, namespace: str, own_retained: tuple[IPAddress, ...] = ()) -> int:
         """Return how many distinct IPs a namespace has.
 
-        `own` are retained for the requesting Service and do not count: it either gets them back or releases them.
+        `own_retained` are the IPs retained for the Service that asks. Its references to them do
+        not count, because it either gets these IPs back or releases them.
         """
-        held = self._held.get(namespace, NONE)
-        return len(held) - sum(held[address] == 1 for address in own)
+        references = self._references.get(namespace, _NO_REFERENCES)
+        only_own = [address for address in own_retained if references[address] == 1]
+        return len(references) - len(only_own)
 
-    def count_more(self, namespace: str, addresses: tuple[IPAddress, ...], own: tuple[IPAddress, ...] = ()) -> int:
-        """Return how many of these addresses the namespace does not have yet."""
-        held = self._held.get(namespace, NONE)
-        return sum(held[address] <= (address in own) for address in addresses)
+    def count_more(
+        self,
+        namespace: str,
+        addresses: tuple[IPAddress, ...],
+        own_retained: tuple[IPAddress, ...] = (),
+    ) -> int:
+        """Return by how much count() would grow if a Service got these IPs."""
+        references = self._references.get(namespace, _NO_REFERENCES)
+        additional = 0
+        for address in addresses:
+            own_references = 1 if address in own_retained else 0
+            already_counted = references[address] > own_references
+            if not already_counted:
+                additional += 1
+        return additional
 
     def check(self, expected: dict[str, Counter[IPAddress]]) -> None:
         """Compare with a recount; for tests and simulation."""
-        assert expected == self._held, (expected, self._held)
+        assert expected == self._references, (expected, self._references)

@@ -1,7 +1,7 @@
-"""Finds the lowest free address of a range, and counts usable ones, for ranges of up to 2^64 addresses.
+"""Finds the lowest free IP of a pool, and counts its usable IPs, for the ledger.
 
-The ledger uses it. Addresses are plain integers here, because hashing address objects would take most of the time. Nothing
-iterates over a whole range.
+A range may have 2^64 IPs, so nothing iterates over a whole range. IPs are plain integers here,
+because hashing address objects would take most of the time.
 """
 
 from __future__ import annotations
@@ -17,36 +17,52 @@ BUGGY_OCTETS = (0, 255)
 
 def is_buggy(address: IPAddress) -> bool:
     """Return whether avoidBuggyIPs excludes the address: IPv4, with a last octet of 0 or 255."""
-    return address.version == 4 and int(address) & 0xFF in BUGGY_OCTETS
+    return address.version == 4 and _has_buggy_octet(int(address))
 
 
-def usable_count(one: AddressRange, *, avoid_buggy: bool) -> int:
+def _has_buggy_octet(address: int) -> bool:
+    last_octet = address & 0xFF
+    return last_octet in BUGGY_OCTETS
+
+
+def usable_count(ip_range: AddressRange, *, avoid_buggy: bool) -> int:
     """Return the number of assignable IPs in the range."""
-    if not avoid_buggy or one.first.version == 6:
-        return one.size
-    first, last = int(one.first), int(one.last)
-    return one.size - sum((last - octet) // 256 - (first - 1 - octet) // 256 for octet in BUGGY_OCTETS)
+    if not avoid_buggy or ip_range.first.version == 6:
+        return ip_range.size
+    buggy_before_range = _count_buggy_up_to(int(ip_range.first) - 1)
+    buggy_in_range = _count_buggy_up_to(int(ip_range.last)) - buggy_before_range
+    return ip_range.size - buggy_in_range
+
+
+def _count_buggy_up_to(address: int) -> int:
+    """Return how many IPs from 0.0.0.0 up to and including this one end in .0 or .255."""
+    # Each last octet recurs every 256 IPs.
+    return sum((address - octet) // 256 + 1 for octet in BUGGY_OCTETS)
 
 
 class Reserved:
-    """The reserved IPs of one family, as merged ranges. They are assigned only on explicit request."""
+    """The IPs of one family that auto-assignment skips, as sorted and merged ranges."""
 
     __slots__ = ("_firsts", "_lasts")
 
     def __init__(self, ranges: Iterable[AddressRange]) -> None:
         self._firsts: list[int] = []
         self._lasts: list[int] = []
-        for first, last in sorted((int(one.first), int(one.last)) for one in ranges):
-            if self._lasts and first <= self._lasts[-1] + 1:
+        bounds = [(int(ip_range.first), int(ip_range.last)) for ip_range in ranges]
+        for first, last in sorted(bounds):
+            touches_previous = self._lasts and first <= self._lasts[-1] + 1
+            if touches_previous:
                 self._lasts[-1] = max(self._lasts[-1], last)
             else:
                 self._firsts.append(first)
                 self._lasts.append(last)
 
     def end(self, address: int) -> int | None:
-        """Return the last address of the reserved range that contains this address; None if it is not reserved."""
-        after = bisect_right(self._firsts, address)
-        return self._lasts[after - 1] if after and address <= self._lasts[after - 1] else None
+        """Return the last IP of the reserved range that contains this IP; None if none does."""
+        index = bisect_right(self._firsts, address) - 1
+        if index < 0 or address > self._lasts[index]:
+            return None
+        return self._lasts[index]
 
 
 NOTHING_RESERVED = Reserved(())
@@ -55,68 +71,90 @@ NOTHING_RESERVED = Reserved(())
 class FreeAddresses:
     """Finds the lowest free IP of one range in amortized constant time.
 
-    Every IP below `_next` is in use or in the heap of released ones; those from `_next` on were never allocated here. The
-    caller tracks which IPs are in use, so claiming a specific IP needs no call here.
+    The cursor `_next` only moves up, past the IPs that are in use. An IP that is released behind
+    the cursor goes into a heap, which is searched first. The caller tracks which IPs are in use,
+    so claiming an IP needs no call here.
     """
 
-    __slots__ = ("_avoid_buggy", "_last", "_next", "_reserved", "_returned", "_returned_heap", "first")
+    __slots__ = ("_avoid_buggy", "_last", "_next", "_released", "_released_heap", "_reserved")
 
-    def __init__(self, one: AddressRange, *, avoid_buggy: bool, reserved: Reserved = NOTHING_RESERVED) -> None:
+    def __init__(
+        self,
+        ip_range: AddressRange,
+        *,
+        avoid_buggy: bool,
+        reserved: Reserved = NOTHING_RESERVED,
+    ) -> None:
         self._reserved = reserved
-        self.first = self._next = int(one.first)
-        self._last = int(one.last)
-        self._avoid_buggy = avoid_buggy and one.first.version == 4
-        self._returned: set[int] = set()
-        self._returned_heap: list[int] = []
+        self._next = int(ip_range.first)
+        self._last = int(ip_range.last)
+        self._avoid_buggy = avoid_buggy and ip_range.first.version == 4
+        self._released: set[int] = set()
+        self._released_heap: list[int] = []
 
     def lowest(self, in_use: Container[int]) -> int | None:
         """Return the lowest address that is usable and not in use; None if there is none."""
-        while self._returned_heap:
-            candidate = self._returned_heap[0]
+        while self._released_heap:
+            candidate = self._released_heap[0]
             if candidate not in in_use:
                 return candidate
-            self._returned.discard(heappop(self._returned_heap))
+            heappop(self._released_heap)
+            self._released.discard(candidate)
         while self._next <= self._last:
             reserved_to = self._reserved.end(self._next)
             if reserved_to is not None:
                 self._next = reserved_to + 1
-            elif self._next in in_use or self._skips(self._next):
+            elif self._next in in_use or self._is_avoided(self._next):
                 self._next += 1
             else:
-                break
-        return self._next if self._next <= self._last else None
+                return self._next
+        return None
 
     def release(self, address: int) -> None:
         """Note that an address of the range is free again."""
-        usable = not self._skips(address) and self._reserved.end(address) is None
-        if address < self._next and usable and address not in self._returned:
-            self._returned.add(address)
-            heappush(self._returned_heap, address)
+        if self._is_avoided(address) or self._reserved.end(address) is not None:
+            return
+        behind_cursor = address < self._next
+        if behind_cursor and address not in self._released:
+            self._released.add(address)
+            heappush(self._released_heap, address)
 
-    def _skips(self, address: int) -> bool:
-        return self._avoid_buggy and address & 0xFF in BUGGY_OCTETS
+    def _is_avoided(self, address: int) -> bool:
+        return self._avoid_buggy and _has_buggy_octet(address)
 
 
 class PoolSpace:
-    """The ranges of one family of a pool, in the order the user wrote them; full ones are skipped without a search."""
+    """The ranges of one family of a pool, in the order in which the user wrote them.
 
-    __slots__ = ("_open", "_open_set", "ranges", "reserved", "usable")
+    A range is "open" until a search finds it full, and again once one of its IPs is released.
+    Only open ranges are searched; a heap has their indexes.
+    """
 
-    def __init__(self, ranges: tuple[AddressRange, ...], *, avoid_buggy: bool, reserved: Reserved = NOTHING_RESERVED) -> None:
+    __slots__ = ("_open_heap", "_open_set", "ranges", "reserved", "usable")
+
+    def __init__(
+        self,
+        ranges: tuple[AddressRange, ...],
+        *,
+        avoid_buggy: bool,
+        reserved: Reserved = NOTHING_RESERVED,
+    ) -> None:
         self.reserved = reserved
-        self.ranges = [FreeAddresses(one, avoid_buggy=avoid_buggy, reserved=reserved) for one in ranges]
-        self.usable = sum(usable_count(one, avoid_buggy=avoid_buggy) for one in ranges)
-        self._open = list(range(len(self.ranges)))
-        heapify(self._open)
-        self._open_set = set(self._open)
+        self.ranges = [FreeAddresses(ips, avoid_buggy=avoid_buggy, reserved=reserved) for ips in ranges]
+        self.usable = sum(usable_count(ips, avoid_buggy=avoid_buggy) for ips in ranges)
+        self._open_heap = list(range(len(self.ranges)))
+        heapify(self._open_heap)
+        self._open_set = set(self._open_heap)
 
     def lowest(self, in_use: Container[int]) -> int | None:
         """Return the first free address: ranges in order, lowest address first."""
-        while self._open:
-            found = self.ranges[self._open[0]].lowest(in_use)
-            if found is not None:
-                return found
-            self._open_set.discard(heappop(self._open))
+        while self._open_heap:
+            index = self._open_heap[0]
+            address = self.ranges[index].lowest(in_use)
+            if address is not None:
+                return address
+            heappop(self._open_heap)
+            self._open_set.discard(index)
         return None
 
     def release(self, index: int, address: int) -> None:
@@ -124,4 +162,4 @@ class PoolSpace:
         self.ranges[index].release(address)
         if index not in self._open_set:
             self._open_set.add(index)
-            heappush(self._open, index)
+            heappush(self._open_heap, index)

@@ -1,17 +1,17 @@
-"""Finds pool IPs that cannot work for any Service. Allocation skips them, and rejects requests for them with a reason.
+"""Finds pool IPs that cannot work for any Service, such as a node's IP or a broadcast address.
 
-The planner recomputes the result when the configuration or the nodes change, and the ledger stores it. Most node updates do
-not affect it. Pure.
+Allocation skips them, and rejects requests for them with a reason. The planner recomputes the
+result when the configuration or the nodes change, and the ledger stores it. Pure.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from fnmatch import fnmatchcase
-from ipaddress import IPv4Network
+from operator import attrgetter
 from types import MappingProxyType
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -26,8 +26,11 @@ from controller.decide.world import Nodes
 class Unusable(msgspec.Struct, frozen=True):
     """The problematic IPs of a pool.
 
-    `unusable` are not assigned, except for a requested gateway; sorted. `outside` are announced only over layer 2 and are in none of the nodes' subnets;
-    they are assigned with a warning.
+    Attributes:
+        unusable: the IPs that are not assigned, sorted, each with its reason. As an exception, a
+            default gateway's IP is assigned on request.
+        outside: the IPs that are announced only over layer 2, but are in none of the nodes'
+            subnets. They are assigned with a warning.
     """
 
     unusable: Mapping[IPAddress, Reason] = msgspec.field(default_factory=lambda: MappingProxyType({}))
@@ -40,7 +43,8 @@ UnusableByPool = Mapping[PoolName, Unusable]
 NO_UNUSABLE: Final[UnusableByPool] = MappingProxyType({})
 
 EXPLANATIONS: Final[Mapping[Reason, str]] = {
-    Reason.ADDRESS_OF_NODE: "it is the address of a Node",  # Do not reword: lbctl up to 0.3 matches "of a Node".
+    # Do not reword the first one: lbctl up to 0.3 matches "of a Node".
+    Reason.ADDRESS_OF_NODE: "it is the address of a Node",
     Reason.ADDRESS_OF_GATEWAY: "it is a node's default gateway",
     Reason.ADDRESS_OF_API_SERVER: "it is the API server's IP",
     Reason.NETWORK_ADDRESS: "it is the network address of the nodes' subnet",
@@ -54,138 +58,224 @@ POINT_TO_POINT_PREFIX: Final = 31
 
 
 def relevant(config: Config) -> object:
-    """Return the part of a configuration that allocation depends on: the pools, and how they are advertised."""
-    by_layer2 = frozenset((one.pools, one.interfaces, one.gateways) for one in config.l2_advertisements)
-    return config.pools, config.broken_pools, by_layer2, frozenset(one.pools for one in config.bgp_advertisements)
+    """Return a value that changes only with the pools, or with how they are advertised."""
+    layer2 = frozenset((adv.pools, adv.interfaces, adv.gateways) for adv in config.l2_advertisements)
+    bgp = frozenset(adv.pools for adv in config.bgp_advertisements)
+    return config.pools, config.broken_pools, layer2, bgp
 
 
 def find_unusable(config: Config, nodes: Nodes) -> UnusableByPool:
-    """Return the problematic IPs by pool. A pool entry that is exactly one Node's IP is deliberate, and stays usable."""
-    own, taken = sorted(nodes.addresses, key=_order), sorted(nodes.conflicts, key=_order)
-    gateways = sorted(nodes.gateways - nodes.addresses, key=_order)
-    by_layer2 = _networks(config, nodes)
-    by_bgp = frozenset(name for one in config.bgp_advertisements for name in one.pools)
-    everywhere = frozenset(network for _, network in nodes.networks)
-    coverages = {networks: _NetworkCoverage(networks) for networks in {*by_layer2.values(), everywhere}}
-    vlans = {gateway.network for one in config.l2_advertisements for gateway in one.gateways}
-    found: dict[PoolName, Unusable] = {}
+    """Return the problematic IPs by pool."""
+    hosts = _HostIPs(nodes)
+    subnets = _Layer2Subnets(config, nodes)
+    by_pool: dict[PoolName, Unusable] = {}
     for pool in config.pools.values():
-        here = dict.fromkeys(_within(gateways, pool.ranges), Reason.ADDRESS_OF_GATEWAY)
-        here |= dict.fromkeys(_within(taken, pool.ranges), Reason.ADDRESS_TAKEN)
-        here |= dict.fromkeys(_within(own, (one for one in pool.ranges if one.size > 1)), Reason.ADDRESS_OF_NODE)
-        here |= dict.fromkeys(_within(sorted(nodes.api_ips, key=_order), pool.ranges), Reason.ADDRESS_OF_API_SERVER)
-        outside: tuple[AddressRange, ...] = ()
-        if (networks := by_layer2.get(pool.name)) is not None:
-            coverage = coverages[networks]
-            here |= {address: coverage.edges[address] for address in _within(coverage.in_order, pool.ranges)}
-            if nodes.networks_complete and pool.name not in by_bgp:
-                # Interfaces without a subnet, such as lo or a misspelt name, say nothing about the IPs.
-                uncovered = coverages[networks or everywhere].outside(pool)
-                outside = tuple(one for one in uncovered if not any(one.first in net and one.last in net for net in vlans))
-        if here or outside:
-            found[pool.name] = Unusable(
-                MappingProxyType({address: here[address] for address in sorted(here, key=_order)}), outside
-            )
-    return MappingProxyType(found)
+        reasons = hosts.in_pool(pool) | subnets.edges_in_pool(pool)
+        outside = subnets.ranges_outside(pool)
+        if reasons or outside:
+            in_order = {address: reasons[address] for address in sorted(reasons, key=_sort_key)}
+            by_pool[pool.name] = Unusable(MappingProxyType(in_order), outside)
+    return MappingProxyType(by_pool)
 
 
-def _order(address: IPAddress) -> tuple[int, int]:
+class _HostIPs:
+    """The IPs that nodes, gateways, the API server and hosts outside the cluster use."""
+
+    def __init__(self, nodes: Nodes) -> None:
+        self._gateways = sorted(nodes.gateways - nodes.addresses, key=_sort_key)
+        self._foreign_ips = sorted(nodes.conflicts, key=_sort_key)
+        self._node_ips = sorted(nodes.addresses, key=_sort_key)
+        self._api_ips = sorted(nodes.api_ips, key=_sort_key)
+
+    def in_pool(self, pool: Pool) -> dict[IPAddress, Reason]:
+        """Return those in the pool. Of several reasons for an IP, the last one below wins."""
+        reasons: dict[IPAddress, Reason] = {}
+        for address in _within(self._gateways, pool.ranges):
+            reasons[address] = Reason.ADDRESS_OF_GATEWAY
+        for address in _within(self._foreign_ips, pool.ranges):
+            reasons[address] = Reason.ADDRESS_TAKEN
+        # A pool entry that is exactly one Node's IP is deliberate, and stays usable.
+        wider_ranges = [ip_range for ip_range in pool.ranges if ip_range.size > 1]
+        for address in _within(self._node_ips, wider_ranges):
+            reasons[address] = Reason.ADDRESS_OF_NODE
+        for address in _within(self._api_ips, pool.ranges):
+            reasons[address] = Reason.ADDRESS_OF_API_SERVER
+        return reasons
+
+
+class _Layer2Subnets:
+    """Compares each pool with the nodes' subnets on which it is announced over layer 2."""
+
+    def __init__(self, config: Config, nodes: Nodes) -> None:
+        self._all_speakers_reported = nodes.networks_complete
+        self._all_subnets = frozenset(subnet for _, subnet in nodes.networks)
+        self._subnets_by_pool = _subnets_by_pool(config, nodes) if self._all_subnets else {}
+        # Pools on the same subnets share an index.
+        subnet_sets = {self._all_subnets, *self._subnets_by_pool.values()}
+        self._indexes = {subnets: _SubnetIndex(subnets) for subnets in subnet_sets}
+        self._bgp_pools: set[PoolName] = set()
+        for bgp_advertisement in config.bgp_advertisements:
+            self._bgp_pools.update(bgp_advertisement.pools)
+        # An L2Advertisement can name the gateway of a VLAN in which the nodes have no IP.
+        self._vlans: set[Network] = set()
+        for l2_advertisement in config.l2_advertisements:
+            self._vlans.update(gateway.network for gateway in l2_advertisement.gateways)
+
+    def edges_in_pool(self, pool: Pool) -> dict[IPAddress, Reason]:
+        """Return the subnets' network and broadcast addresses that are in the pool."""
+        subnets = self._subnets_by_pool.get(pool.name)
+        if subnets is None:
+            return {}
+        index = self._indexes[subnets]
+        addresses = _within(index.sorted_edges, pool.ranges)
+        return {address: index.edges[address] for address in addresses}
+
+    def ranges_outside(self, pool: Pool) -> tuple[AddressRange, ...]:
+        """Return the parts of a pool that are in no subnet, unless BGP advertises the pool too."""
+        subnets = self._subnets_by_pool.get(pool.name)
+        if subnets is None or pool.name in self._bgp_pools or not self._all_speakers_reported:
+            return ()
+        # Interfaces without a subnet, such as lo or a misspelt name, say nothing about the IPs.
+        index = self._indexes[subnets or self._all_subnets]
+        return tuple(gap for gap in index.gaps(pool) if not self._is_in_vlan(gap))
+
+    def _is_in_vlan(self, ip_range: AddressRange) -> bool:
+        vlans_of_first = [vlan for vlan in self._vlans if ip_range.first in vlan]
+        return any(ip_range.last in vlan for vlan in vlans_of_first)
+
+
+def _sort_key(address: IPAddress) -> tuple[int, int]:
     return (address.version, int(address))
 
 
 def _within(addresses: list[IPAddress], ranges: Iterable[AddressRange]) -> Iterator[IPAddress]:
     """Yield those of the sorted `addresses` that are in one of the ranges."""
-    for one in ranges:
-        yield from addresses[
-            bisect_left(addresses, _order(one.first), key=_order) : bisect_right(addresses, _order(one.last), key=_order)
-        ]
+    for ip_range in ranges:
+        start = bisect_left(addresses, _sort_key(ip_range.first), key=_sort_key)
+        stop = bisect_right(addresses, _sort_key(ip_range.last), key=_sort_key)
+        yield from addresses[start:stop]
 
 
-def _networks(config: Config, nodes: Nodes) -> Mapping[PoolName, frozenset[Network]]:
-    """Return the networks on which each pool is announced by layer 2. It ignores which nodes an advertisement selects."""
-    found: dict[PoolName, frozenset[Network]] = {}
-    everywhere = frozenset(network for _, network in nodes.networks)
-    for one in config.l2_advertisements if everywhere else ():
-        here = everywhere
-        if one.interfaces:
-            here = frozenset(net for name, net in nodes.networks if any(fnmatchcase(name, named) for named in one.interfaces))
-        for pool in one.pools:
-            found[pool] = found.get(pool, frozenset()) | here
-    return found
+def _subnets_by_pool(config: Config, nodes: Nodes) -> dict[PoolName, frozenset[Network]]:
+    """Return the subnets on which each pool is announced over layer 2, ignoring node selectors."""
+    all_subnets = frozenset(subnet for _, subnet in nodes.networks)
+    by_pool: dict[PoolName, frozenset[Network]] = {}
+    for advertisement in config.l2_advertisements:
+        subnets = all_subnets
+        if advertisement.interfaces:
+            subnets = frozenset(_subnets_on(advertisement.interfaces, nodes))
+        for pool in advertisement.pools:
+            by_pool[pool] = by_pool.get(pool, frozenset()) | subnets
+    return by_pool
 
 
-class _NetworkCoverage:
-    """The network and broadcast addresses (`edges`) of a set of subnets, and the IPs that they cover."""
+def _subnets_on(interface_patterns: Collection[str], nodes: Nodes) -> Iterator[Network]:
+    for interface, subnet in nodes.networks:
+        if any(fnmatchcase(interface, pattern) for pattern in interface_patterns):
+            yield subnet
 
-    def __init__(self, networks: frozenset[Network]) -> None:
-        self._known = frozenset((one.prefixlen, int(one.network_address)) for one in networks if one.version == 4)
-        self._lengths = frozenset(length for length, _ in self._known)
+
+class _Span(NamedTuple):
+    """The first and last IP of a subnet, as integers."""
+
+    first: int
+    last: int
+
+    @classmethod
+    def of(cls, subnet: Network) -> _Span:
+        return cls(int(subnet.network_address), int(subnet.broadcast_address))
+
+
+class _SubnetIndex:
+    """The IPs that a set of subnets covers, and their `edges`: network and broadcast addresses."""
+
+    def __init__(self, subnets: frozenset[Network]) -> None:
+        ipv4_subnets = [subnet for subnet in subnets if subnet.version == 4]
+        ipv6_subnets = [subnet for subnet in subnets if subnet.version == 6]
+        self._covered = {4: _outermost_spans(ipv4_subnets), 6: _outermost_spans(ipv6_subnets)}
+        self._ipv4_spans = {_Span.of(subnet) for subnet in ipv4_subnets}
+        self._ipv4_prefix_lengths = {subnet.prefixlen for subnet in ipv4_subnets}
         self.edges: dict[IPAddress, Reason] = {}
-        for one in networks:
-            if isinstance(one, IPv4Network) and one.prefixlen < POINT_TO_POINT_PREFIX:
-                for address, reason in (
-                    (one.network_address, Reason.NETWORK_ADDRESS),
-                    (one.broadcast_address, Reason.BROADCAST_ADDRESS),
-                ):
-                    if not self._is_host_address(int(address)):
-                        self.edges[address] = reason
-        self.in_order = sorted(self.edges, key=_order)
-        self._covered: dict[int, list[tuple[int, int]]] = {4: [], 6: []}
-        for one in sorted(networks, key=lambda one: (one.version, int(one.network_address), one.prefixlen)):
-            covered, first, last = self._covered[one.version], int(one.network_address), int(one.broadcast_address)
-            if not covered or first > covered[-1][1]:
-                covered.append((first, last))
+        for subnet in ipv4_subnets:
+            if subnet.prefixlen < POINT_TO_POINT_PREFIX:
+                self._add_edge(subnet.network_address, Reason.NETWORK_ADDRESS)
+                self._add_edge(subnet.broadcast_address, Reason.BROADCAST_ADDRESS)
+        self.sorted_edges = sorted(self.edges, key=_sort_key)
+
+    def _add_edge(self, address: IPAddress, reason: Reason) -> None:
+        # The edge of a /24 may be an ordinary IP of a /16 around it.
+        if not self._is_host_address(int(address)):
+            self.edges[address] = reason
 
     def _is_host_address(self, address: int) -> bool:
-        """Return whether the IP is a valid host address in any of the subnets."""
-        for length in self._lengths:
-            size = 1 << 32 - length
+        """Return whether the IP is a valid host address in any of the IPv4 subnets."""
+        # For each prefix length, only one subnet could contain the IP.
+        for length in self._ipv4_prefix_lengths:
+            size = 2 ** (32 - length)
             first = address - address % size
-            if (length, first) in self._known and (length >= POINT_TO_POINT_PREFIX or address not in {first, first + size - 1}):
+            last = first + size - 1
+            if _Span(first, last) not in self._ipv4_spans:
+                continue
+            if first < address < last or length >= POINT_TO_POINT_PREFIX:
                 return True
         return False
 
-    def outside(self, pool: Pool) -> Iterator[AddressRange]:
-        """Yield the parts of a pool that no network covers."""
-        for one in pool.ranges:
-            covered, at, last = self._covered[one.first.version], int(one.first), int(one.last)
-            start = bisect_left(covered, at, key=lambda each: each[1])
-            for first, end in covered[start : bisect_right(covered, last, key=lambda each: each[0])]:
-                if first > at:
-                    yield _range(one, at, first - 1)
-                at = end + 1
-            if at <= last:
-                yield _range(one, at, last)
+    def gaps(self, pool: Pool) -> Iterator[AddressRange]:
+        """Yield the parts of a pool that no subnet covers."""
+        for ip_range in pool.ranges:
+            to_address = type(ip_range.first)
+            gap_start = int(ip_range.first)
+            for span in self._overlapping(ip_range):
+                if gap_start < span.first:
+                    yield AddressRange(to_address(gap_start), to_address(span.first - 1))
+                gap_start = span.last + 1
+            if gap_start <= int(ip_range.last):
+                yield AddressRange(to_address(gap_start), ip_range.last)
+
+    def _overlapping(self, ip_range: AddressRange) -> list[_Span]:
+        spans = self._covered[ip_range.first.version]
+        start = bisect_left(spans, int(ip_range.first), key=attrgetter("last"))
+        stop = bisect_right(spans, int(ip_range.last), key=attrgetter("first"))
+        return spans[start:stop]
 
 
-def _range(like: AddressRange, first: int, last: int) -> AddressRange:
-    kind = type(like.first)
-    return AddressRange(kind(first), kind(last))
+def _outermost_spans(subnets: Iterable[Network]) -> list[_Span]:
+    """Return the sorted spans of one family's subnets, without those that lie inside another."""
+    spans: list[_Span] = []
+    for subnet in sorted(subnets, key=_by_start_then_widest):
+        span = _Span.of(subnet)
+        inside_previous = spans and span.first <= spans[-1].last
+        if not inside_previous:
+            spans.append(span)
+    return spans
 
 
-def problems(found: UnusableByPool, namespace: str) -> Iterator[Problem]:
+def _by_start_then_widest(subnet: Network) -> tuple[int, int]:
+    return (int(subnet.network_address), subnet.prefixlen)
+
+
+def problems(by_pool: UnusableByPool, namespace: str) -> Iterator[Problem]:
     """Yield the warnings for pools with problematic IPs.
 
     Each names only one IP or range, so that it does not change whenever a node is added or removed.
     """
-    for pool, limits in found.items():
-        for reason in dict.fromkeys(limits.unusable.values()):
-            first = next(address for address, why in limits.unusable.items() if why is reason)
-            text = f"{first} cannot be assigned: {EXPLANATIONS[reason]}; all such IPs are skipped"
-            yield _problem(pool, namespace, reason, text, "remove them from the pool, or ignore this warning")
-        if limits.outside:
-            text = (
-                f"{show_range(limits.outside[0])} is announced only over layer 2, but {EXPLANATIONS[Reason.OUTSIDE_NETWORKS]}"
-            )
-            yield _problem(
-                pool,
-                namespace,
-                Reason.OUTSIDE_NETWORKS,
-                text,
-                "use IPs from the nodes' subnet, or advertise the pool over BGP",
-            )
+    for pool, problematic in by_pool.items():
+        first_by_reason: dict[Reason, IPAddress] = {}
+        for address, reason in problematic.unusable.items():
+            first_by_reason.setdefault(reason, address)
+        for reason, address in first_by_reason.items():
+            text = f"{address} cannot be assigned: {EXPLANATIONS[reason]}; all such IPs are skipped"
+            remedy = "remove them from the pool, or ignore this warning"
+            yield _problem(pool, namespace, reason, text, remedy)
+        if problematic.outside:
+            reason = Reason.OUTSIDE_NETWORKS
+            first_range = show_range(problematic.outside[0])
+            text = f"{first_range} is announced only over layer 2, but {EXPLANATIONS[reason]}"
+            remedy = "use IPs from the nodes' subnet, or advertise the pool over BGP"
+            yield _problem(pool, namespace, reason, text, remedy)
 
 
 def _problem(pool: PoolName, namespace: str, reason: Reason, text: str, remedy: str) -> Problem:
-    ref, code = ObjectRef("IPAddressPool", namespace, pool), reason.value.lower().replace("_", "-")
+    ref = ObjectRef("IPAddressPool", namespace, pool)
+    code = reason.value.lower().replace("_", "-")
     return Problem(ref, "spec.addresses", code, text, remedy, severity=Severity.WARNING)
