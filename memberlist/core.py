@@ -1,10 +1,23 @@
 """The memberlist state machine: it takes inputs and the current time, and returns effects.
 
-It dispatches inputs to members, probe, suspicion_resolver, exchange and outbox, schedules gossip and push/pull, and applies
-profile changes. It uses no socket, clock, log or global random state: agent.py and the simulation provide those.
+It uses no socket, clock, log or global random state: agent.py and the simulation provide those.
+Core schedules gossip and push/pull, and dispatches everything else to its parts:
 
-Messages are handled as they arrive. Go queues them because a lock guards its member table; here the socket's receive buffer is
-the only queue.
+    Members            the member table, which applies alive, suspect and dead messages
+    Prober             pings, acks and indirect pings
+    SuspicionResolver  declares a suspect dead when its timer expires
+    Exchanges          everything over TCP ("streams"): joins, push/pull and fallback pings
+    Outbox             builds UDP packets, and piggybacks gossip on them
+    Keying             chooses the encryption key, if members have different ones
+    Safeguards         optional checks against wrongly declared deaths
+    LagGuard           detects stalls of this process, so that we do not blame others for them
+    Isolation          detects that we are on the minority side of a network partition
+
+Core also selects the profile: a named set of timings (profiles.py). It falls back to a slower one
+while fast timings are unsafe, or while the application or a member asks for that ("patience").
+
+Messages are handled as they arrive. hashicorp/memberlist queues them because a lock guards its
+member table; here the socket's receive buffer is the only queue.
 """
 
 from __future__ import annotations
@@ -53,11 +66,11 @@ from memberlist.keying import Keying
 from memberlist.keyring import Keyring
 from memberlist.lag import LagGuard
 from memberlist.limits import SourceLimit
-from memberlist.members import GONE, NO_VETOES, Members, Record, Vetoes
+from memberlist.members import GONE, NO_VETOES, Members, Record, Urgent, Vetoes
 from memberlist.messages import Ack, Alive, Dead, Gossip, IndirectPing, Message, Nack, Ping, State, Suspect, UserMessage
 from memberlist.outbox import Outbox, room_for_gossip
 from memberlist.packet import PART_OVERHEAD, Envelope, open_packet
-from memberlist.probe import PingByStream, ProbeEffect, Prober, Transmit, pick
+from memberlist.probe import PingByStream, ProbeEffect, Prober, Transmit, next_tick, pick
 from memberlist.profile_fallback import in_effect
 from memberlist.profiles import PROFILES
 from memberlist.rng import Rng
@@ -71,9 +84,10 @@ _ADDRESS_LENGTHS: Final = (4, 16)
 
 
 class Core:
-    """One member. `port` is its bound port; `nonces` returns 12 fresh, unpredictable bytes per call.
+    """One member. Call start(), then handle() for each input, and tick() when wake_at() says so.
 
-    A call later than wake_at() counts as a stall of this process. With loop_guard, probes that overlap a stall are discarded.
+    `port` is the bound port. `nonces` returns 12 fresh, unpredictable bytes per call. A call later
+    than wake_at() counts as a stall of this process.
     """
 
     def __init__(
@@ -94,38 +108,51 @@ class Core:
             compress_outgoing=config.compress_outgoing,
             padded=config.protocol_version == 1,
         )
-        self._given = config
-        self._config = config
+        self._envelope = envelope
+        self._rng = rng
+
+        # The profile.
+        self._configured = config
+        self._config = config  # The configuration in effect, with the active profile's timings.
         self.profile = config.profile
         """The active profile; "" for fixed timings."""
+        self._patience_reason = ""  # Why the application wants slow timings; "" if it does not.
+        self._asks_others_for_patience = False
+
+        # The parts.
         self.isolation = Isolation()
         self.lag = LagGuard()
-        self._promised: float | None = None
-        self._last_call = 0.0
+        self._queue = BroadcastQueue(bytes_max=room_for_gossip(config, envelope) - PART_OVERHEAD)
+        self._awareness = Awareness(config.awareness_max)
+        mixed_keys = keyring is not None and keyring.per_member
+        own_port = config.advertise_port or port
+        members = Members(config, own_port, self._queue, self._awareness, vetoes, any_key=mixed_keys)
+        self.members = members
+        self._keying = Keying(keyring, members)
+        self._prober = Prober(config, members, self._awareness, rng, self.lag, several_keys=mixed_keys)
+        self._resolver = SuspicionResolver(config, members, self.lag)
+        self._safeguards = Safeguards(config, members) if config.safeguards else None
+        self._exchanges = Exchanges(config, members, self._prober, envelope, nonces, self._keying)
+        self._outbox = Outbox(config, members, self._queue, envelope, nonces, self._keying)
+
+        # Timers.
+        self._gossip_at: float | None = None
+        self._push_pull_at: float | None = None
+        self._wake_due: float | None = None  # The last result of wake_at().
+        self._last_call_at = 0.0
+
+        # The state to which _with_consequences() has already reacted.
         self._seen_changes = -1
         self._seen_lossy = False
         self._seen_backing_off = False
-        self._patience = ""
-        self._asks_others = False
-        self._limit = SourceLimit()
-        self._room_for_answers: int | None = None  # bytes left for replies to an unknown sender; None if unlimited
-        self._rng = rng
-        self._envelope = envelope
-        self._queue = BroadcastQueue(bytes_max=room_for_gossip(config, envelope) - PART_OVERHEAD)
-        self._awareness = Awareness(config.awareness_max)
-        any_key = keyring is not None and keyring.per_member
-        self.members = Members(config, config.advertise_port or port, self._queue, self._awareness, vetoes, any_key=any_key)
-        self._keying = Keying(keyring, self.members)
-        self._prober = Prober(config, self.members, self._awareness, rng, self.lag, several_keys=any_key)
-        self._resolver = SuspicionResolver(config, self.members, self.lag)
-        self._safeguards = Safeguards(config, self.members) if config.safeguards else None
-        self._exchanges = Exchanges(config, self.members, self._prober, envelope, nonces, self._keying)
-        self._outbox = Outbox(config, self.members, self._queue, envelope, nonces, self._keying)
-        self._gossip_at: float | None = None
-        self._push_pull_at: float | None = None
         self._leave_unreported = False
-        self._reported: dict[str, float] = {}
-        self.rejections: Counter[str] = Counter()  # keyed by the reason's prefix, up to the colon
+
+        # Defences against unknown senders and bad packets.
+        self._source_limit = SourceLimit()
+        self._reply_budget: int | None = None
+        """How many more bytes we may send in reply to the current packet; None for no limit."""
+        self.rejections: Counter[str] = Counter()  # By kind: the reason's text up to the colon.
+        self._reported_at: dict[str, float] = {}  # When each kind was last reported.
 
     @property
     def probes_answered(self) -> int:
@@ -154,7 +181,10 @@ class Core:
 
     def refusals(self) -> dict[str, int]:
         """Return the number of rejected packets, streams and well-formed messages, by kind."""
-        return dict(self.rejections) | {f"Statement ({why})": count for why, count in self.members.refused.items()}
+        counts = dict(self.rejections)
+        for reason, count in self.members.refused.items():
+            counts[f"Statement ({reason})"] = count
+        return counts
 
     def start(self, now: float) -> list[Effect]:
         """Start the periodic timers, each at a random phase. Nothing is sent until there is another member."""
@@ -167,26 +197,28 @@ class Core:
         return []
 
     def _start_gossip(self, now: float) -> None:
-        interval_s = self._config.gossip_interval_s
-        self._gossip_at = now + self._rng.random() * interval_s if interval_s > 0 else None
+        self._gossip_at = None
+        if self._config.gossip_interval_s > 0:
+            self._gossip_at = now + self._rng.random() * self._config.gossip_interval_s
 
     def handle(self, event: Input, now: float) -> list[Effect]:
         """Handle an input and return its effects."""
-        now = self._served(now)
-        return self._with_consequences(self._handle(event, now), now)
+        now = self._measure_lag(now)
+        effects = self._dispatch(event, now)
+        return self._with_consequences(effects, now)
 
-    def _handle(self, event: Input, now: float) -> list[Effect]:
+    def _dispatch(self, event: Input, now: float) -> list[Effect]:
         match event:
             case PacketReceived():
-                return self._packet(event, now)
+                return self._handle_packet(event, now)
             case PacketRefused(to=to):
                 self._prober.refused(to, now)
             case StreamAccepted():
-                return self._limited(self._exchanges.accepted(event, now), now)
+                return self._throttle_rejections(self._exchanges.accepted(event, now), now)
             case StreamConnected():
                 return self._exchanges.connected(event)
             case StreamReceived():
-                return self._limited(self._exchanges.received(event, now), now)
+                return self._throttle_rejections(self._exchanges.received(event, now), now)
             case StreamEnded():
                 return self._exchanges.ended(event)
             case Join(token=token, seed=seed, limit_s=limit_s):
@@ -197,14 +229,16 @@ class Core:
             case UpdateMeta(meta=meta):
                 self.members.set_meta(meta)
             case BePatient():
-                self._patience, self._asks_others = event.reason, event.ask_others
+                self._patience_reason = event.reason
+                self._asks_others_for_patience = event.ask_others
                 return self._choose_profile(now)
             case LivenessChecked(check=check, outcome=outcome):
                 if self._safeguards is not None:
                     self._safeguards.checked(check, outcome, now)
                 return self._resolver.checked(check, outcome, now)
             case SendMessage(to=to, payload=payload):
-                return [*self._outbox.packet(Transmit(to, (UserMessage(payload),), piggyback=False), now)]
+                transmit = Transmit(to, (UserMessage(payload),), piggyback=False)
+                return list(self._outbox.packet(transmit, now))
             case SendReliably(to=to, payload=payload):
                 return self._exchanges.send(to, payload, now)
             case BroadcastMessage(payload=payload):
@@ -218,290 +252,404 @@ class Core:
 
     def tick(self, now: float) -> list[Effect]:
         """Do everything that is due by now."""
-        now = self._served(now)
+        now = self._measure_lag(now)
         effects = self._resolver.tick(now)
-        effects += self._carried_out(self._prober.tick(now), now)
+        effects += self._encode(self._prober.tick(now), now)
         effects += self._exchanges.tick(now)
         if self._safeguards is not None:
             effects += self._safeguards.tick(now)
         if self._gossip_at is not None and now >= self._gossip_at:
-            interval_s = self._config.gossip_interval_s
-            self._gossip_at += interval_s * (1 + (now - self._gossip_at) // interval_s)
+            self._gossip_at = next_tick(self._gossip_at, self._config.gossip_interval_s, now)
             effects += self._gossip(now)
         if self._push_pull_at is not None and now >= self._push_pull_at:
-            self._push_pull_at = now + push_pull.interval_s(self._config.push_pull_interval_s, len(self.members))
+            interval_s = push_pull.interval_s(self._config.push_pull_interval_s, len(self.members))
+            self._push_pull_at = now + interval_s
             effects += self._push_pull(now)
         return self._with_consequences(effects, now)
 
     def wake_at(self) -> float | None:
         """Return when to call tick() next; None if nothing is scheduled."""
-        times = [self._exchanges.wake_at(), None if self._safeguards is None else self._safeguards.wake_at()]
+        times = [self._exchanges.wake_at()]
+        if self._safeguards is not None:
+            times.append(self._safeguards.wake_at())
         if self.members.suspects():
             times.append(self._resolver.wake_at())
+        # A member that knows no other has no periodic work, and can sleep.
         if len(self.members) > 1 or self._prober.relays:
             times += [self._prober.wake_at(), self._push_pull_at]
             if self._outbox.has_gossip():
                 times.append(self._gossip_at)
-        self._promised = min([time for time in times if time is not None], default=None)
-        return self._promised
+        self._wake_due = min([time for time in times if time is not None], default=None)
+        return self._wake_due
 
     def awaits_answers(self) -> bool:
         """Return whether an unread packet in the socket could change the result of tick()."""
         return bool(self._prober.rounds or self.members.suspects())
 
-    def _served(self, now: float) -> float:
+    def _measure_lag(self, now: float) -> float:
         """Record how late this call is, and return a time that never goes backwards."""
         extensions = self._config.extensions
         if not extensions.loop_guard:
             return now
-        interval_s = extensions.watch_interval_s if extensions.watchers else self._config.probe_interval_s
+        # Stalls are measured against the interval of the most frequent probes.
+        interval_s = self._config.probe_interval_s
+        if extensions.watchers:
+            interval_s = extensions.watch_interval_s
         now = self.lag.clamped(now, interval_s)
-        # Work that became due during the last call could not start before that call ended.
-        due = None if self._promised is None else max(self._promised, self._last_call)
-        self.lag.served(due, now, interval_s=interval_s, worth_noting_s=_NOTED_LAG_SHARE * interval_s)
-        self._promised, self._last_call = None, now
+        if self._wake_due is not None:
+            # A timer that was already overdue at the last call is late only since that call.
+            due = max(self._wake_due, self._last_call_at)
+            shortest_stall_s = _NOTED_LAG_SHARE * interval_s
+            self.lag.served(due, now, interval_s=interval_s, worth_noting_s=shortest_stall_s)
+        self._wake_due = None
+        self._last_call_at = now
         return now
 
     # Reactions to membership changes.
 
     def _with_consequences(self, effects: list[Effect], now: float) -> list[Effect]:
-        """Append the effects that follow from changed membership or packet loss."""
-        self.members.ask_patience(asks=self._asks_others or (self._safeguards is not None and self._safeguards.found_slow_link))
-        if self._safeguards is not None and self.members.changes != self._seen_changes:
-            self._safeguards.follow(effects, now)
-        backing_off = self._safeguards is not None and self._safeguards.backing_off_until is not None
-        state = self.members.changes, self._prober.loss.lossy, backing_off
-        if state != (self._seen_changes, self._seen_lossy, self._seen_backing_off):
-            self._seen_changes, self._seen_lossy, self._seen_backing_off = state
-            effects += self._guard_partition(effects, now)
+        """Finish a call: append the effects that follow from changed membership or packet loss."""
+        safeguards = self._safeguards
+        found_slow_link = safeguards is not None and safeguards.found_slow_link
+        self.members.ask_patience(asks=self._asks_others_for_patience or found_slow_link)
+
+        table_changed = self.members.changes != self._seen_changes
+        if safeguards is not None and table_changed:
+            safeguards.follow(effects, now)
+        # The safeguards "back off" to slow timings for a while after a wrongly declared death.
+        backing_off = safeguards is not None and safeguards.backing_off_until is not None
+        lossy = self._prober.loss.lossy
+        if table_changed or lossy != self._seen_lossy or backing_off != self._seen_backing_off:
+            self._seen_changes = self.members.changes
+            self._seen_lossy = lossy
+            self._seen_backing_off = backing_off
+            effects += self._detect_isolation(effects, now)
             effects += self._choose_profile(now)
             self._prober.follow_table(now)
-        effects += self._urgent(now)
-        if self._leave_unreported and (self.members.leave_is_spread() or self.members.alone()):
-            self._leave_unreported = False
-            effects.append(LeaveSpread())
+
+        effects += self._send_urgent(now)
+        if self._leave_unreported:
+            leave_is_complete = self.members.leave_is_spread() or self.members.alone()
+            if leave_is_complete:
+                self._leave_unreported = False
+                effects.append(LeaveSpread())
         return effects
 
-    def _guard_partition(self, effects: Iterable[Effect], now: float) -> list[Effect]:
-        living = self.members.living()
-        failures = sum(
-            isinstance(effect, Notify) and isinstance(effect.event, Left) and effect.event.cause is Cause.FAILED
-            for effect in effects
-        )
+    def _detect_isolation(self, effects: Iterable[Effect], now: float) -> list[Effect]:
+        """Report if the failures among these effects suggest that we are isolated, or if that ended."""
+        failures = [effect for effect in effects if _reports_failure(effect)]
         hears_nobody = self._safeguards is not None and self._safeguards.hears_nobody(now)
-        said: list[Effect] = []
-        for before in range(living + failures, living, -1):
-            window_s = lone_detection_time_max_s(self._config, before)
-            said += [Notify(event) for event in self.isolation.failed(before, window_s, now, hears_nobody=hears_nobody)]
-        return said if hears_nobody else [*said, *(Notify(event) for event in self.isolation.counted(living))]
+        reports: list[Effect] = []
+        # Replay the failures one by one, each with the number of members that lived before it.
+        living = self.members.living() + len(failures)
+        for _ in failures:
+            window_s = lone_detection_time_max_s(self._config, living)
+            isolated = self.isolation.failed(living, window_s, now, hears_nobody=hears_nobody)
+            reports += [Notify(event) for event in isolated]
+            living -= 1
+        if not hears_nobody:
+            isolation_ended = self.isolation.counted(living)
+            reports += [Notify(event) for event in isolation_ended]
+        return reports
 
     def _choose_profile(self, now: float) -> list[Effect]:
-        given = self._given.profile
-        if not given:
+        """Switch to a slower profile, or back to the configured one, if the conditions call for it."""
+        configured = self._configured.profile
+        if not configured:
             return []
-        lossy = self._seen_lossy and self._given.extensions.loss_fall_back
-        asking = self.members.asking_patience()
-        patience = (self._patience or (asking and f"{asking} asks for patience")) if self._given.grants_patience else ""
-        foreign = self.members.foreign()
-        chosen, reason = in_effect(given, foreign=foreign, lossy=lossy, backing_off=self._seen_backing_off, patience=patience)
+        chosen, reason = in_effect(
+            configured,
+            foreign=self.members.foreign(),  # A member that runs another implementation.
+            lossy=self._seen_lossy and self._configured.extensions.loss_fall_back,
+            backing_off=self._seen_backing_off,
+            patience=self._patience_request(),
+        )
         if chosen == self.profile:
             return []
-        self.profile = chosen
-        self._config = self._given if chosen == given else PROFILES[chosen].applied(self._given)
+        self._apply_profile(chosen, now)
+        return [Notify(ProfileChanged(chosen, configured, reason))]
+
+    def _patience_request(self) -> str:
+        """Return why the application or another member wants slow timings; "" if none does."""
+        if not self._configured.grants_patience:
+            return ""
+        if self._patience_reason:
+            return self._patience_reason
+        if member := self.members.asking_patience():
+            return f"{member} asks for patience"
+        return ""
+
+    def _apply_profile(self, profile: str, now: float) -> None:
+        self.profile = profile
+        if profile == self._configured.profile:
+            self._config = self._configured
+        else:
+            self._config = PROFILES[profile].applied(self._configured)
         self.members.retune(self._config)
         self._resolver.retune(self._config)
         if self._safeguards is not None:
             self._safeguards.retune(self._config)
         self._prober.retune(self._config, now)
         self._start_gossip(now)
-        return [Notify(ProfileChanged(chosen, given, reason))]
 
-    def _urgent(self, now: float) -> list[Effect]:
-        """Send the messages that cannot wait for gossip: to one member, or to all living members and the one concerned."""
-        urgent = self.members.take_urgent()
-        if not urgent:
+    def _send_urgent(self, now: float) -> list[Effect]:
+        """Send the messages that cannot wait for gossip, bundled by recipient."""
+        urgent_messages = self.members.take_urgent()
+        if not urgent_messages:
             return []
-        own = self.members.own
         effects: list[Effect] = []
         for record in self.members:
-            if record is own:
+            if record is self.members.own:
                 continue
-            statements: list[Gossip] = []
-            for one in urgent:
-                to_all = one.to is None and (record.state not in GONE or one.statement.node == record.name)
-                if (to_all or one.to == record.endpoint) and one.statement not in statements:
-                    statements.append(one.statement)
+            bundle: list[Gossip] = []
+            for urgent in urgent_messages:
+                if _is_recipient(record, urgent) and urgent.statement not in bundle:
+                    bundle.append(urgent.statement)
             checksum = record.protocol_max() >= _CRC_SINCE
-            effects += self._outbox.urgent(record.endpoint, statements, now, checksum=checksum)
+            effects += self._outbox.urgent(record.endpoint, bundle, now, checksum=checksum)
         return effects
 
     # Gossip and push/pull.
 
     def _gossip(self, now: float) -> list[Effect]:
-        """Gossip to a few random members, including recently dead ones so that they can refute (SWIM §4.1)."""
-        own, window_s = self.members.own, self._config.gossip_to_the_dead_s
+        """Gossip to a few random members (SWIM §4.1)."""
+        if not self._outbox.has_gossip():
+            return []
+        own = self.members.own
 
-        def hears(record: Record) -> bool:
-            if record is own or record.state is State.LEFT:
-                return False
-            return record.state is not State.DEAD or now - record.since <= window_s
+        def gets_gossip(record: Record) -> bool:
+            if record.state is State.DEAD:
+                # A member that was declared dead only recently may still refute.
+                return now - record.since <= self._config.gossip_to_the_dead_s
+            return record is not own and record.state is not State.LEFT
 
         effects: list[Effect] = []
-        if not self._outbox.has_gossip():
-            return effects
-        for record in pick(self._rng, self.members, self._config.gossip_nodes, hears):
-            packets = self._outbox.gossip(record.endpoint, now, checksum=record.protocol_max() >= _CRC_SINCE)
+        for record in pick(self._rng, self.members, self._config.gossip_nodes, gets_gossip):
+            checksum = record.protocol_max() >= _CRC_SINCE
+            packets = self._outbox.gossip(record.endpoint, now, checksum=checksum)
             if not packets:
                 break
             effects += packets
         return effects
 
     def _push_pull(self, now: float) -> list[Effect]:
-        own = self.members.own
-        partners = pick(self._rng, self.members, 1, lambda r: r is not own and r.state is State.ALIVE)
-        return [effect for partner in partners for effect in self._exchanges.push_pull(partner.endpoint, now)]
+        """Exchange the whole member table with one random member."""
+
+        def is_alive_peer(record: Record) -> bool:
+            return record is not self.members.own and record.state is State.ALIVE
+
+        partners = pick(self._rng, self.members, 1, is_alive_peer)
+        if not partners:
+            return []
+        return self._exchanges.push_pull(partners[0].endpoint, now)
 
     # Packets.
 
-    def _packet(self, event: PacketReceived, now: float) -> list[Effect]:
-        sender = self.members.at(event.source)
-        if sender is None and self._limit.exhausted(event.source.address, now):
-            return self._limited([Notify(Rejected(event.source, "RateLimited: too many packets from an unknown sender"))], now)
+    def _handle_packet(self, event: PacketReceived, now: float) -> list[Effect]:
+        """Decrypt a packet and handle its messages.
+
+        An unknown sender is rate-limited, unless its packets prove that it has the key.
+        """
+        source = event.source
+        sender = self.members.at(source)
+        if sender is None and self._source_limit.exhausted(source.address, now):
+            rejection = Rejected(source, "RateLimited: too many packets from an unknown sender")
+            return self._throttle_rejections([Notify(rejection)], now)
         try:
-            opened = open_packet(event.data, self._envelope)
-        except WireError as problem:
+            packet = open_packet(event.data, self._envelope)
+        except WireError as error:
             if sender is None:
-                self._limit.spend(event.source.address, now)
-            return self._rejected(event.source, problem, now)
-        self._keying.heard(sender, opened.key, now)
+                self._source_limit.spend(source.address, now)
+            return self._reject(source, error, now)
+        self._keying.heard(sender, packet.key, now)
+
         effects: list[Effect] = []
-        self._room_for_answers = None
-        if sender is None and not self._trusted():
-            self._limit.spend(event.source.address, now)
-            self._room_for_answers = len(event.data)
+        self._reply_budget = None
         if sender is not None:
             effects += self._heard_from(sender, now)
-        for lost in opened.problems:
-            effects += self._rejected(event.source, lost, now)
-        for data in opened.messages:
+        elif not self._is_authenticated():
+            self._source_limit.spend(source.address, now)
+            # The source may be forged. To prevent amplification, it gets no more bytes than it sent.
+            self._reply_budget = len(event.data)
+
+        for problem in packet.problems:
+            effects += self._reject(source, problem, now)
+        for data in packet.messages:
             try:
                 message = wire.decode(data)
-            except WireError as problem:
-                effects += self._rejected(event.source, problem, now)
+            except WireError as error:
+                effects += self._reject(source, error, now)
                 continue
-            effects += self._message(message, event.source, now, opened.key)
+            effects += self._handle_message(message, source, now, packet.key)
         return effects
 
     def _heard_from(self, sender: Record, now: float) -> list[Effect]:
-        """Fetch the gossip that this member missed while it was cut off, and probe a suspect once more before it can die."""
+        """React to any packet from a known member, whatever it contains."""
         effects: list[Effect] = []
-        if self._safeguards is not None and self._safeguards.heard(sender, now):
-            effects += self._exchanges.push_pull(sender.endpoint, now)
+        if self._safeguards is not None:
+            we_were_isolated = self._safeguards.heard(sender, now)
+            if we_were_isolated:
+                # Fetch the gossip that we missed meanwhile.
+                effects += self._exchanges.push_pull(sender.endpoint, now)
         if self._config.extensions.evidence_hold and sender.suspicion is not None:
+            # The suspect shows a sign of life, so probe it once more before it can be declared dead.
             sender.suspicion.heard(now, self._prober.round_s())
-            effects += self._carried_out(self._prober.verify(sender, now), now)
+            effects += self._encode(self._prober.verify(sender, now), now)
         return effects
 
-    def _declared_dead(self, verdict: Dead, now: float) -> list[Effect]:
-        accused = self.members.get(verdict.node)
-        if accused is not None and self._keying.passed_on(verdict, now):
-            return self._exchanges.push_pull(accused.endpoint, now)  # Its refutation may have been lost.
-        if self._safeguards is not None and self._safeguards.doubts(verdict, now):
-            effects = self._suspected(Suspect(verdict.incarnation, verdict.node, verdict.accuser), now)
-            if accused is not None and verdict.incarnation >= accused.incarnation:
-                self._safeguards.dispute(verdict.node, now)
-            return effects
-        return self.members.dead(verdict, now)
-
-    def _suspected(self, heard: Suspect, now: float) -> list[Effect]:
-        """Handle a suspect message. While confirmations are needed, possibly probe the suspect too."""
-        record = self.members.get(heard.node)
-        if record is not None and self._keying.passed_on(heard, now):
-            return self._carried_out(self._prober.heard_rumour(record, now), now)
-        before = None if record is None or record.suspicion is None else record.suspicion.confirmations
-        effects = self.members.suspect(heard, now)
-        if record is None or record.suspicion is None or not self._config.extensions.probe_on_rumour:
-            return effects
-        wanted = before is None or (record.suspicion.confirmations > before and record.suspicion.wants_confirmation)
-        if wanted:
-            effects += self._carried_out(self._prober.heard_rumour(record, now), now)
-        return effects
-
-    def _message(self, message: Message, source: Endpoint, now: float, key: bytes | None) -> list[Effect]:
+    def _handle_message(
+        self,
+        message: Message,
+        source: Endpoint,
+        now: float,
+        key: bytes | None,
+    ) -> list[Effect]:
         match message:
             case Ping():
-                return self._pinged(message, source, now, key)
+                return self._handle_ping(message, source, now, key)
             case IndirectPing():
-                return self._indirect_ping(message, source, now)
+                return self._handle_indirect_ping(message, source, now)
             case Ack(sequence=sequence, payload=payload):
-                return self._carried_out(self._prober.acked(sequence, now, source, payload), now)
+                return self._encode(self._prober.acked(sequence, now, source, payload), now)
             case Nack(sequence=sequence):
                 self._prober.nacked(sequence, source)
             case Suspect():
-                return self._suspected(message, now)
-            case Alive(port=port):
-                meant = self._config.port_of(port)
-                return self.members.alive(message if meant == port else replace(message, port=meant), now)
+                return self._handle_suspect(message, now)
+            case Alive():
+                return self._handle_alive(message, now)
             case Dead():
-                return self._declared_dead(message, now)
+                return self._handle_dead(message, now)
             case UserMessage(payload=payload):
                 return [Notify(MessageReceived(source, payload))]
             case _:
                 pass
         return []
 
-    def _pinged(self, ping: Ping, source: Endpoint, now: float, key: bytes | None) -> list[Effect]:
-        """Reply with the ping's key. With `sync_probes`, possibly start this member's next probe too."""
-        answer = self._prober.pinged(ping, self._reply_to(ping, source))
-        if not answer or not self._config.extensions.sync_probes or self._room_for_answers is not None:
-            return self._answer(answer, now, key)
-        own = self._prober.join_in(now)
-        if own and own[0].to == answer[0].to and own[0].piggyback:
-            return self._carried_out([replace(own[0], messages=(*answer[0].messages, *own[0].messages))], now, key)
-        return [*self._carried_out(answer, now, key), *self._carried_out(own, now)]
+    def _handle_alive(self, message: Alive, now: float) -> list[Effect]:
+        port = self._config.port_of(message.port)  # Port 0 stands for the port that we use.
+        if port != message.port:
+            message = replace(message, port=port)
+        return self.members.alive(message, now)
 
-    def _answer(self, wanted: Iterable[ProbeEffect], now: float, key: bytes | None) -> list[Effect]:
-        """Reply to a ping. Without encryption, an unknown sender gets no more bytes than it sent, to prevent amplification."""
-        if self._room_for_answers is None:
-            return self._carried_out(wanted, now, key)
-        effects: list[Effect] = []
-        for effect in wanted:
-            if isinstance(effect, Transmit):
-                for packet in self._outbox.packet(replace(effect, piggyback=False), now, key):
-                    if len(packet.data) <= self._room_for_answers:
-                        self._room_for_answers -= len(packet.data)
-                        effects.append(packet)
-                    else:
-                        self.rejections["Reflection"] += 1
+    def _handle_dead(self, message: Dead, now: float) -> list[Effect]:
+        """Apply a dead message, unless there is a reason to distrust its sender."""
+        accused = self.members.get(message.node)
+        if accused is None:
+            return []
+        if self._keying.passed_on(message, now):
+            # The two may just lack a common key, so Keying has forwarded the message for the
+            # accused to refute. Also fetch its state, in case the refutation gets lost.
+            return self._exchanges.push_pull(accused.endpoint, now)
+        if self._safeguards is not None and self._safeguards.doubts(message, now):
+            # The sender may have been isolated itself. Only suspect the accused, and check its host.
+            accusation = Suspect(message.incarnation, message.node, message.accuser)
+            effects = self._handle_suspect(accusation, now)
+            if message.incarnation >= accused.incarnation:
+                self._safeguards.dispute(message.node, now)
+            return effects
+        return self.members.dead(message, now)
+
+    def _handle_suspect(self, message: Suspect, now: float) -> list[Effect]:
+        """Apply a suspect message. While confirmations are needed, possibly probe the suspect too."""
+        accused = self.members.get(message.node)
+        if accused is None:
+            return []
+        if self._keying.passed_on(message, now):
+            # The two may just lack a common key, so believe only a probe of our own.
+            return self._encode(self._prober.heard_rumour(accused, now), now)
+        is_new_suspicion = accused.suspicion is None
+        confirmations_before = accused.suspicion.confirmations if accused.suspicion else 0
+        effects = self.members.suspect(message, now)
+
+        suspicion = accused.suspicion
+        if suspicion is None or not self._config.extensions.probe_on_rumour:
+            return effects
+        # Gossip repeats each message many times, so react only to a new accuser.
+        has_new_accuser = suspicion.confirmations > confirmations_before
+        if is_new_suspicion or (has_new_accuser and suspicion.wants_confirmation):
+            effects += self._encode(self._prober.heard_rumour(accused, now), now)
         return effects
 
-    def _indirect_ping(self, request: IndirectPing, source: Endpoint, now: float) -> list[Effect]:
+    # Pings.
+
+    def _handle_ping(self, ping: Ping, source: Endpoint, now: float, key: bytes | None) -> list[Effect]:
+        """Send an ack, encrypted with the ping's key."""
+        replies = self._prober.pinged(ping, self._reply_to(ping, source))
+        if not replies:
+            return []
+        (ack,) = replies
+        if self._reply_budget is not None:
+            return self._ack_within_budget(ack, now, key)
+        if self._config.extensions.sync_probes:
+            return self._ack_and_probe(ack, now, key)
+        return self._encode([ack], now, key)
+
+    def _ack_and_probe(self, ack: Transmit, now: float, key: bytes | None) -> list[Effect]:
+        """Send an ack. If our own next ping is due soon, send that too, which saves a wake-up."""
+        own_pings = self._prober.join_in(now)
+        if not own_pings:
+            return self._encode([ack], now, key)
+        (own_ping,) = own_pings
+        can_share_packet = own_ping.to == ack.to and own_ping.piggyback
+        if can_share_packet:
+            combined = replace(own_ping, messages=ack.messages + own_ping.messages)
+            return self._encode([combined], now, key)
+        return self._encode([ack], now, key) + self._encode([own_ping], now)
+
+    def _ack_within_budget(self, ack: Transmit, now: float, key: bytes | None) -> list[Effect]:
+        """Send an ack without gossip to an untrusted sender, if it fits into the reply budget."""
+        assert self._reply_budget is not None
+        effects: list[Effect] = []
+        for packet in self._outbox.packet(replace(ack, piggyback=False), now, key):
+            if len(packet.data) <= self._reply_budget:
+                self._reply_budget -= len(packet.data)
+                effects.append(packet)
+            else:
+                self.rejections["Reflection"] += 1
+        return effects
+
+    def _handle_indirect_ping(
+        self,
+        request: IndirectPing,
+        source: Endpoint,
+        now: float,
+    ) -> list[Effect]:
+        """Ping a target on another member's behalf. Without encryption, both must be known members."""
         if len(request.target) not in _ADDRESS_LENGTHS:
             return []
         request = replace(request, port=self._config.port_of(request.port))
         target = Endpoint.of(request.target, request.port)
-        if self._room_for_answers is not None or not (self._trusted() or self.members.knows(target)):
+        sender_is_untrusted = self._reply_budget is not None
+        if sender_is_untrusted or not self._may_send_to(target):
             self.rejections["Relay"] += 1
             return []
-        return self._carried_out(self._prober.asked_to_ping(request, self._reply_to(request, source), now), now)
+        reply_to = self._reply_to(request, source)
+        return self._encode(self._prober.asked_to_ping(request, reply_to, now), now)
 
     def _reply_to(self, message: Ping | IndirectPing, source: Endpoint) -> Endpoint:
-        """Return the reply address: the one in the message, or else the packet's source.
-
-        Without encryption the message's address can be forged, so it must belong to a known member.
-        """
+        """Return the reply address: the one in the message, or else the packet's source."""
         if len(message.source_address) not in _ADDRESS_LENGTHS or not message.source_port:
             return source
-        named = Endpoint.of(message.source_address, message.source_port)
-        return named if self._trusted() or self.members.knows(named) else source
+        in_message = Endpoint.of(message.source_address, message.source_port)
+        return in_message if self._may_send_to(in_message) else source
 
-    def _trusted(self) -> bool:
+    def _may_send_to(self, endpoint: Endpoint) -> bool:
+        """Without encryption, an address in a message can be forged, so it must be a known member's."""
+        return self._is_authenticated() or self.members.knows(endpoint)
+
+    def _is_authenticated(self) -> bool:
+        """Return whether we accept only packets that are encrypted with one of our keys."""
         return self._envelope.keyring is not None and self._envelope.verify_incoming
 
-    def _carried_out(self, wanted: Iterable[ProbeEffect], now: float, key: bytes | None = None) -> list[Effect]:
+    def _encode(
+        self,
+        probe_effects: Iterable[ProbeEffect],
+        now: float,
+        key: bytes | None = None,
+    ) -> list[Effect]:
         """Turn the prober's effects into packets and streams. `key` is that of the request being answered."""
         effects: list[Effect] = []
-        for effect in wanted:
+        for effect in probe_effects:
             match effect:
                 case Transmit():
                     effects += self._outbox.packet(effect, now, key)
@@ -513,18 +661,34 @@ class Core:
 
     # Reports of dropped packets.
 
-    def _rejected(self, source: Endpoint, problem: WireError, now: float) -> list[Effect]:
-        return self._limited([Notify(Rejected(source, f"{type(problem).__name__}: {problem}"))], now)
+    def _reject(self, source: Endpoint, problem: WireError, now: float) -> list[Effect]:
+        rejection = Rejected(source, f"{type(problem).__name__}: {problem}")
+        return self._throttle_rejections([Notify(rejection)], now)
 
-    def _limited(self, effects: list[Effect], now: float) -> list[Effect]:
-        """Count rejections, and report each kind at most once in ten seconds."""
-        passed: list[Effect] = []
+    def _throttle_rejections(self, effects: list[Effect], now: float) -> list[Effect]:
+        """Count the rejections among these effects, and keep one of each kind per ten seconds."""
+        kept: list[Effect] = []
         for effect in effects:
             if isinstance(effect, Notify) and isinstance(effect.event, Rejected):
                 kind = effect.event.reason.partition(":")[0]
                 self.rejections[kind] += 1
-                if now - self._reported.get(kind, now - _REPORT_GAP_S) < _REPORT_GAP_S:
+                last_report = self._reported_at.get(kind)
+                if last_report is not None and now - last_report < _REPORT_GAP_S:
                     continue
-                self._reported[kind] = now
-            passed.append(effect)
-        return passed
+                self._reported_at[kind] = now
+            kept.append(effect)
+        return kept
+
+
+def _reports_failure(effect: Effect) -> bool:
+    """Return whether an effect reports a member's death, as opposed to a graceful leave."""
+    if isinstance(effect, Notify) and isinstance(effect.event, Left):
+        return effect.event.cause is Cause.FAILED
+    return False
+
+
+def _is_recipient(record: Record, urgent: Urgent) -> bool:
+    if urgent.to is not None:
+        return urgent.to == record.endpoint
+    # A message to all goes to the living members, and to its subject so that it can refute.
+    return record.state not in GONE or urgent.statement.node == record.name

@@ -1,6 +1,7 @@
-"""The member table, and the rules for applying alive, suspect and dead messages (state.go in hashicorp/memberlist).
+"""The member table, and the rules for applying alive, suspect and dead messages.
 
-Every message carries the incarnation of its subject, and only that member increments it, so messages converge in any order.
+It corresponds to state.go in hashicorp/memberlist. Every message carries the incarnation of its
+subject, and only that member increments it, so messages converge in any order.
 With a known incarnation i and a received one j, a message applies if:
 
     known state      alive j                      suspect j                    dead j
@@ -8,7 +9,12 @@ With a known incarnation i and a received one j, a message applies if:
     suspect i        j > i                        j >= i confirms              j >= i
     dead, left i     j > i, or address reclaim    never                        never
 
-Methods queue broadcasts and return events. Messages that cannot wait for gossip are collected with take_urgent().
+Methods queue broadcasts and return events. "Go" below means hashicorp/memberlist. We add to it:
+
+* Urgent messages are sent directly, without waiting for gossip. core.py calls take_urgent().
+* Each member publishes its profile, a named set of timings, in a marker at the start of its
+  metadata (marker.py). A member without the marker is "foreign": it runs another implementation.
+* With the same marker, a member can "ask for patience": that all others use slow timings.
 """
 
 from __future__ import annotations
@@ -42,15 +48,19 @@ from memberlist.messages import VERSIONS_LENGTH, Alive, Dead, Gossip, State, Sus
 from memberlist.suspicion import Suspicion
 
 META_ACCEPTED_MAX: Final = 4096  # Go accepts any length, but longer metadata could never be gossiped on.
-_REPEAT_GAP_S: Final = 0.05  # minimum interval between repeated refutations to one accuser
+_REFUTATION_GAP_S: Final = 0.05  # The minimum interval between urgent refutations.
 GONE: Final = frozenset({State.DEAD, State.LEFT})
 
 
 @dataclass(slots=True)
 class Record:
-    """The local state of one member. `address` is in wire format; `since` is the time of the last state change.
+    """The local state of one member.
 
-    For keying.py, `key` is the key that the member last used, and `missed` is whether it has missed a ping since.
+    Attributes:
+        address: its IP, in wire format.
+        since: the time of the last state change.
+        key: the encryption key that the member last used (keying.py).
+        missed: whether it has missed a ping since it used that key.
     """
 
     name: str
@@ -75,7 +85,8 @@ class Record:
 
     def profile(self) -> str:
         """The member's configured profile; "" for other implementations."""
-        return read_mark(self.meta)[0]
+        profile, _ = read_mark(self.meta)
+        return profile
 
     def seen(self) -> Member:
         """Return the record as the application sees it."""
@@ -108,8 +119,10 @@ NO_VETOES: Final = Vetoes()
 class Members:
     """All known members, including this one. Dead members stay until they are reaped.
 
-    Invariants: incarnations never decrease, except on an address reclaim; exactly the suspects have a suspicion timer; and the
-    local member is alive until it leaves.
+    Invariants:
+        Incarnations never decrease, except when another address reclaims a name.
+        Exactly the suspects have a suspicion timer.
+        The local member is alive until it leaves.
     """
 
     def __init__(
@@ -123,17 +136,11 @@ class Members:
         any_key: bool = False,
     ) -> None:
         self._config = config
-        self._any_key = any_key
-        self._vetoes = vetoes
-        self._urgent: list[Urgent] = []
-        self._repeated: dict[str, float] = {}
-        self._refuted_at = -1.0
-        self.changes = 0  # Incremented when a state, an address or metadata changes.
-        self.refused: Counter[str] = Counter()  # Rejected messages, by reason.
         self._queue = queue
         self._awareness = awareness
-        self._leave_id: int | None = None
-        self.generation = 0  # Incremented when a member is added or reaped.
+        self._vetoes = vetoes
+        self._any_key = any_key  # Whether our marker says that we accept every key (keying.py).
+        self._asks_patience = False
         self.own = Record(
             name=config.name,
             address=config.advertised.packed,
@@ -145,12 +152,28 @@ class Members:
             since=0.0,
         )
         self._records = {config.name: self.own}
+
+        # Indexes of the records. The dicts without values are sets that keep their order.
+        self._by_endpoint = self._index_by_endpoint()
         self._suspects: dict[str, Record] = {}
         self._living = {config.name}
         self._foreign: dict[str, None] = {}
-        self._asking: dict[str, None] = {}
-        self._asks_patience = False
-        self._at = self._places()
+        self._asking_patience: dict[str, None] = {}
+
+        # Outgoing messages.
+        self._urgent: list[Urgent] = []
+        self._refuted_at = -1.0  # When we last sent an urgent refutation.
+        self._resent_at: dict[str, float] = {}  # When we last repeated one, by accuser.
+        self._leave_id: int | None = None  # Our leave message's ID in the broadcast queue.
+
+        # Counters.
+        self.changes = 0  # Incremented when a state, an address or metadata changes.
+        self.generation = 0  # Incremented when a member is added or reaped.
+        self.refused: Counter[str] = Counter()  # Rejected messages, by reason.
+
+    def retune(self, config: Config) -> None:
+        """Apply a new configuration; running suspicion timers are unchanged."""
+        self._config = config
 
     # Queries.
 
@@ -166,7 +189,7 @@ class Members:
 
     def usable(self) -> tuple[Member, ...]:
         """Return all members that are alive or suspect, this one included, sorted by name."""
-        return tuple(self._records[name].seen() for name in sorted(self._records) if self._records[name].state not in GONE)
+        return tuple(self._records[name].seen() for name in sorted(self._living))
 
     def knows(self, endpoint: Endpoint) -> bool:
         """Return whether a known member uses this address and port."""
@@ -174,22 +197,27 @@ class Members:
 
     def at(self, endpoint: Endpoint) -> Record | None:
         """Return the member that uses this address and port, or None."""
-        return self._at.get((endpoint.host, endpoint.port))
-
-    def _places(self) -> dict[tuple[str, int], Record]:
-        return {(record.endpoint.host, record.port): record for record in self._records.values()}
+        return self._by_endpoint.get((endpoint.host, endpoint.port))
 
     def suspects(self) -> tuple[Record, ...]:
         """Return the members under suspicion."""
         return tuple(self._suspects.values())
 
     def adopts_suspect(self, name: str) -> bool:
-        """Return whether another member's suspect counts as alive here first. Go leaves it out, as if it were dead."""
+        """Return whether to add an unknown member that a push/pull partner lists as suspect.
+
+        Go leaves such a member out, as if it were dead. With Config.safeguards, we add it as alive
+        and then suspect it, so that it has time to refute.
+        """
         return self._config.safeguards and name not in self._records
+
+    def objection_to_join(self, members: tuple[Member, ...]) -> str | None:
+        """Return the application's reason to reject a join with these members, or None."""
+        return self._vetoes.merge(members)
 
     def alone(self) -> bool:
         """Return whether no other member is alive or suspect."""
-        return self._living <= {self.own.name}
+        return self._living.issubset({self.own.name})
 
     def living(self) -> int:
         """Return how many members are alive or suspect, this one included."""
@@ -201,7 +229,7 @@ class Members:
 
     def asking_patience(self) -> str:
         """Return the name of another living member that asks for patience; "" when there is none."""
-        return next(iter(self._asking), "")
+        return next(iter(self._asking_patience), "")
 
     @property
     def leaving(self) -> bool:
@@ -212,24 +240,11 @@ class Members:
         """Return whether the leave message was transmitted often enough."""
         return self._leave_id is not None and self._leave_id not in self._queue
 
-    def retune(self, config: Config) -> None:
-        """Apply a new configuration; running suspicion timers are unchanged."""
-        self._config = config
-
-    def tell_now(self, statement: Gossip, to: Endpoint) -> None:
-        """Send a message to one member immediately, without waiting for gossip."""
-        self._urgent.append(Urgent(statement, to))
-
-    def take_urgent(self) -> list[Urgent]:
-        """Return and clear the messages to send immediately."""
-        urgent, self._urgent = self._urgent, []
-        return urgent
-
-    # Messages about the local member.
+    # The local member.
 
     def announce(self) -> None:
         """Broadcast that this member is alive; called once at startup."""
-        self._tell(self.own_alive())
+        self._gossip(self.own_alive())
 
     def own_alive(self) -> Alive:
         """Return this member's alive message."""
@@ -238,232 +253,335 @@ class Members:
 
     def set_meta(self, meta: bytes) -> None:
         """Gossip new metadata under a new incarnation."""
-        profile = self._config.profile and (ASKS_PATIENCE if self._asks_patience else self._config.profile)
+        profile = self._config.profile
+        if profile and self._asks_patience:
+            profile = ASKS_PATIENCE
         self.own.meta = marked(profile, meta, any_key=self._any_key)
         self.own.incarnation += 1
         self.changes += 1
-        self._tell(self.own_alive())
+        self._gossip(self.own_alive())
 
     def ask_patience(self, *, asks: bool) -> None:
         """Publish whether this member asks for patience."""
-        if asks != self._asks_patience and self._config.profile and not self.leaving:
+        if asks == self._asks_patience:
+            return
+        has_marker = bool(self._config.profile)
+        if has_marker and not self.leaving:
             self._asks_patience = asks
-            self.set_meta(self.own.seen().meta)
+            self.set_meta(self.own.seen().meta)  # The same metadata, with a new marker.
 
     def leave(self, now: float) -> None:
         """Broadcast that this member is leaving. Idempotent."""
-        if self._leave_id is None:
-            self.own.state, self.own.since = State.LEFT, now
-            self._leave_id = self._tell(Dead(self.own.incarnation, self.own.name, self.own.name))
-            self._changed(self.own)
-
-    def _refute(self, accused_incarnation: int, accuser: str, now: float) -> None:
-        """Refute a message about this member with a higher incarnation (SWIM §4.2).
-
-        At most 20 refutations a second are sent directly to all members, so forged accusations cannot cause a flood. The rest
-        are only gossiped.
-        """
-        self.own.incarnation = max(self.own.incarnation, accused_incarnation) + 1
-        self._awareness.adjust(1)
-        if now - self._refuted_at < _REPEAT_GAP_S:
-            self._tell(self.own_alive())
+        if self.leaving:
             return
-        self._refuted_at = now
-        self._tell_at_once(self.own_alive())
-        if len(self) > FLAT_UP_TO:
-            self._tell_accuser(accuser)
+        own = self.own
+        own.state = State.LEFT
+        own.since = now
+        # On the wire, a leave is a dead message whose accuser is the member itself.
+        self._leave_id = self._gossip(Dead(own.incarnation, node=own.name, accuser=own.name))
+        self._note_change(own)
 
-    def _refute_again(self, accuser: str, now: float) -> None:
-        """Resend the refutation to an accuser that missed it, at most 20 times a second."""
-        if self._config.extensions.direct_sends and now - self._repeated.get(accuser, now - 1) >= _REPEAT_GAP_S:
-            self._repeated = {name: at for name, at in self._repeated.items() if now - at < _REPEAT_GAP_S} | {accuser: now}
-            self._tell_accuser(accuser)
-
-    def _tell_accuser(self, accuser: str) -> None:
-        record = self._records.get(accuser)
-        if record is not None and record is not self.own and self._config.extensions.direct_sends:
-            self._urgent.append(Urgent(self.own_alive(), record.endpoint))
-
-    def _tell(self, statement: Gossip) -> int:
-        return self._queue.enqueue(statement.node, wire.encode(statement))
-
-    def _tell_at_once(self, statement: Gossip) -> None:
-        """Queue a message that originates here; with direct_sends, also send it to all members immediately."""
-        self._tell(statement)
-        if self._config.extensions.direct_sends and len(self) <= FLAT_UP_TO:
-            self._urgent.append(Urgent(statement))
-
-    # Messages from other members.
+    # Alive messages.
 
     def alive(self, heard: Alive, now: float) -> list[Effect]:
         """Apply or reject an alive message; refute it if it is wrong about this member."""
         if heard.node == self._config.name and self.leaving:
             return []
-        if not _acceptable(heard):
+        if not _is_well_formed(heard):
             self.refused["malformed"] += 1
             return []
         record = self._records.get(heard.node)
-        moved = record is None or (record.address, record.port) != (heard.address, heard.port)
-        if not (moved or record is self.own or record is None) and heard.incarnation <= record.incarnation:
-            return []  # The usual case: gossip repeats everything many times.
-        if record is not self.own and (why_not := self._objection(heard, record, moved=moved)):
-            self.refused[why_not] += 1
-            return []
         if record is None:
             return self._add(heard, now)
-        if moved and not self._may_move(record, now):
-            return [Notify(Conflicted(record.seen(), Endpoint.of(heard.address, heard.port)))]
+        moved = record.address != heard.address or record.port != heard.port
         if record is self.own:
-            same = (heard.incarnation, heard.meta, heard.versions) == (record.incarnation, record.meta, record.versions)
-            if heard.incarnation >= record.incarnation and not same:
-                self._refute(heard.incarnation, "", now)
+            if moved:
+                return [_name_conflict(record, heard)]
+            self._refute_if_wrong(heard, now)
             return []
-        was, old_meta = record.state, record.meta
+        if not moved and heard.incarnation <= record.incarnation:
+            return []  # The usual case: gossip repeats everything many times.
+        if reason := self._rejection_reason(heard, new_address=moved):
+            self.refused[reason] += 1
+            return []
+        if moved and not self._may_move(record, now):
+            return [_name_conflict(record, heard)]
+        return self._update(record, heard, now, moved=moved)
+
+    def _add(self, heard: Alive, now: float) -> list[Effect]:
+        """Add an unknown member, unless it is rejected."""
+        if reason := self._rejection_reason(heard, new_address=True):
+            self.refused[reason] += 1
+            return []
+        record = Record(
+            name=heard.node,
+            address=heard.address,
+            port=heard.port,
+            meta=heard.meta,
+            versions=heard.versions,
+            incarnation=heard.incarnation,
+            state=State.ALIVE,
+            since=now,
+        )
+        self._records[heard.node] = record
+        self._by_endpoint[record.endpoint.host, record.port] = record
+        self.generation += 1
+        self._note_change(record)
+        self._gossip(heard)
+        return [Notify(Joined(record.seen()))]
+
+    def _update(self, record: Record, heard: Alive, now: float, *, moved: bool) -> list[Effect]:
+        """Apply an accepted alive message to a known member."""
+        old_state = record.state
+        state_changed = old_state is not State.ALIVE
+        meta_changed = record.meta != heard.meta
         self._clear_suspicion(record)
-        self._tell(heard)
-        record.incarnation, record.meta, record.versions = heard.incarnation, heard.meta, heard.versions
+        self._gossip(heard)
+        record.incarnation = heard.incarnation
+        record.meta = heard.meta
+        record.versions = heard.versions
         if moved:
-            record.address, record.port = heard.address, heard.port
+            record.address = heard.address
+            record.port = heard.port
             record.endpoint = Endpoint.of(heard.address, heard.port)
-            self._at = self._places()
-        if was is not State.ALIVE:
-            record.state, record.since = State.ALIVE, now
-        if was is not State.ALIVE or moved or old_meta != heard.meta:
-            self._changed(record)
-        if was in GONE:
+            self._by_endpoint = self._index_by_endpoint()
+        if state_changed:
+            record.state = State.ALIVE
+            record.since = now
+        if state_changed or moved or meta_changed:
+            self._note_change(record)
+
+        if old_state in GONE:
             return [Notify(Joined(record.seen()))]
-        effects: list[Effect] = [Notify(Refuted(record.seen()))] if was is State.SUSPECT else []
-        if old_meta != record.meta:
+        effects: list[Effect] = []
+        if old_state is State.SUSPECT:
+            effects.append(Notify(Refuted(record.seen())))
+        if meta_changed:
             effects.append(Notify(Updated(record.seen())))
         return effects
 
-    def _objection(self, heard: Alive, record: Record | None, *, moved: bool) -> str | None:
-        """Return the reason to reject an alive message, or None."""
+    def _rejection_reason(self, heard: Alive, *, new_address: bool) -> str | None:
+        """Return the reason to reject an alive message about another member, or None."""
         address = Endpoint.of(heard.address, heard.port).address
-        if moved and not self._config.allows(address):
+        if new_address and not self._config.allows(address):
             return "network"
-        if record is None and len(self._records) >= self._config.members_max:
+        is_new_member = heard.node not in self._records
+        if is_new_member and len(self._records) >= self._config.members_max:
             return "too many members"
         profile, meta = read_mark(heard.meta)
-        claimed = Member(heard.node, address, heard.port, meta, State.ALIVE, heard.incarnation, profile)
-        return None if self._vetoes.alive(claimed) is None else "veto"
-
-    def objection_to_join(self, members: tuple[Member, ...]) -> str | None:
-        """Return the application's reason to reject a join with these members, or None."""
-        return self._vetoes.merge(members)
-
-    def _add(self, heard: Alive, now: float) -> list[Effect]:
-        record = Record(heard.node, heard.address, heard.port, heard.meta, heard.versions, heard.incarnation, State.ALIVE, now)
-        self._records[heard.node] = record
-        self._at[record.endpoint.host, record.port] = record
-        self.generation += 1
-        self._changed(record)
-        self._tell(heard)
-        return [Notify(Joined(record.seen()))]
+        member = Member(heard.node, address, heard.port, meta, State.ALIVE, heard.incarnation, profile)
+        if self._vetoes.alive(member) is not None:
+            return "veto"
+        return None
 
     def _may_move(self, record: Record, now: float) -> bool:
-        """Return whether the name may move to another address: its holder left, or has been dead long enough."""
-        patience_s = self._config.dead_reclaim_s
-        return record.state is State.LEFT or (record.state is State.DEAD and 0 < patience_s < now - record.since)
+        """Return whether another address may reclaim this member's name."""
+        if record.state is State.LEFT:
+            return True
+        reclaim_is_enabled = self._config.dead_reclaim_s > 0
+        if record.state is State.DEAD and reclaim_is_enabled:
+            return now - record.since > self._config.dead_reclaim_s
+        return False
+
+    # Suspect and dead messages.
 
     def suspect(self, heard: Suspect, now: float) -> list[Effect]:
         """Start a suspicion, count a confirmation, or refute."""
         record = self._records.get(heard.node)
-        if record is None:
-            return []
-        if heard.incarnation < record.incarnation:
-            if record is self.own and not self.leaving:
-                self._refute_again(heard.accuser, now)
-            return []
-        first_hand = heard.accuser == self._config.name
-        if record.suspicion is not None:
-            record.suspicion.first_hand |= first_hand
-            if record.suspicion.confirm(heard.accuser, now):
-                (self._tell_at_once if first_hand else self._tell)(heard)
-            return []
-        if record.state is not State.ALIVE:
+        if record is None or record.state in GONE:
             return []
         if record is self.own:
-            self._refute(heard.incarnation, heard.accuser, now)
+            self._answer_accusation(heard, now)
             return []
-        self._tell(heard)
-        record.incarnation, record.state, record.since = heard.incarnation, State.SUSPECT, now
+        if heard.incarnation < record.incarnation:
+            return []
+        if record.suspicion is not None:
+            self._confirm(record.suspicion, heard, now)
+            return []
+        self._gossip(heard)
+        record.incarnation = heard.incarnation
+        record.state = State.SUSPECT
+        record.since = now
+        record.suspicion = self._new_suspicion(heard.accuser, now)
+        self._suspects[record.name] = record
+        self.changes += 1
+        return [Notify(Suspected(record.seen(), heard.accuser))]
+
+    def _confirm(self, suspicion: Suspicion, heard: Suspect, now: float) -> None:
+        """Count a further accuser, and pass the message on if it shortened the timer."""
+        is_own_accusation = heard.accuser == self._config.name
+        if is_own_accusation:
+            suspicion.first_hand = True
+        if suspicion.confirm(heard.accuser, now):
+            self._gossip(heard)
+            if is_own_accusation:
+                self._send_to_all(heard)
+
+    def _new_suspicion(self, accuser: str, now: float) -> Suspicion:
         minimum_s = suspicion_min_s(self._config, len(self))
         living = self.living()
-        record.suspicion = Suspicion(
-            heard.accuser,
+        suspicion = Suspicion(
+            accuser,
             needed=confirmations_needed(self._config, living),
             minimum_s=minimum_s,
             maximum_s=minimum_s * self._config.suspicion_max_mult,
             window_s=self._config.extensions.refutation_s,
-            quorum=2 if living > 2 else 1,
+            quorum=2 if living > 2 else 1,  # A cluster of two has no second accuser.
             now=now,
         )
-        record.suspicion.first_hand = first_hand
-        self._suspects[record.name] = record
-        self.changes += 1
-        return [Notify(Suspected(record.seen(), heard.accuser))]
+        suspicion.first_hand = accuser == self._config.name
+        return suspicion
 
     def dead(self, heard: Dead, now: float) -> list[Effect]:
         """Apply a dead message immediately, whoever sent it; refute it if it is about this member."""
         record = self._records.get(heard.node)
         if record is None or record.state in GONE:
             return []
-        if heard.incarnation < record.incarnation:
-            if record is self.own:
-                self._refute_again(heard.accuser, now)
-            return []
         if record is self.own:
-            self._refute(heard.incarnation, heard.accuser, now)
+            self._answer_accusation(heard, now)
+            return []
+        if heard.incarnation < record.incarnation:
             return []
         self._clear_suspicion(record)
-        self._tell(heard)
-        left = heard.accuser == heard.node
-        record.incarnation, record.since = heard.incarnation, now
-        record.state = State.LEFT if left else State.DEAD
-        self._changed(record)
-        return [Notify(Left(record.seen(), Cause.LEFT if left else Cause.FAILED, heard.accuser))]
+        self._gossip(heard)
+        left_on_purpose = heard.accuser == heard.node
+        record.incarnation = heard.incarnation
+        record.state = State.LEFT if left_on_purpose else State.DEAD
+        record.since = now
+        self._note_change(record)
+        cause = Cause.LEFT if left_on_purpose else Cause.FAILED
+        return [Notify(Left(record.seen(), cause, heard.accuser))]
+
+    # The results of our own failure detection.
 
     def accuse(self, record: Record, now: float) -> list[Effect]:
         """Suspect a member that failed this member's probe."""
         accusation = Suspect(record.incarnation, record.name, self._config.name)
-        new = record.suspicion is None
+        was_suspect = record.suspicion is not None
         effects = self.suspect(accusation, now)
-        if new and record.suspicion is not None and self._config.extensions.direct_sends and len(self) <= FLAT_UP_TO:
-            self._urgent.append(Urgent(accusation))
+        if record.suspicion is not None and not was_suspect:
+            self._send_to_all(accusation)
         return effects
 
     def declare(self, record: Record, now: float) -> list[Effect]:
         """Declare a suspect dead because it did not refute in time."""
         assert record.state is State.SUSPECT
-        verdict = Dead(record.incarnation, record.name, self._config.name)
-        if self._config.extensions.direct_sends and len(self) <= FLAT_UP_TO:
-            self._urgent.append(Urgent(verdict))
-        return self.dead(verdict, now)
+        message = Dead(record.incarnation, record.name, self._config.name)
+        self._send_to_all(message)
+        return self.dead(message, now)
+
+    # Refutations.
+
+    def _refute_if_wrong(self, heard: Alive, now: float) -> None:
+        """Refute an alive message about us that we did not send, such as one from before a restart."""
+        own = self.own
+        if heard.incarnation < own.incarnation:
+            return
+        same_content = heard.meta == own.meta and heard.versions == own.versions
+        if heard.incarnation > own.incarnation or not same_content:
+            self._refute(heard.incarnation, accuser="", now=now)
+
+    def _answer_accusation(self, heard: Suspect | Dead, now: float) -> None:
+        already_refuted = heard.incarnation < self.own.incarnation
+        if already_refuted:
+            self._refute_again(heard.accuser, now)
+        else:
+            self._refute(heard.incarnation, heard.accuser, now)
+
+    def _refute(self, accused_incarnation: int, accuser: str, now: float) -> None:
+        """Refute a message about this member with a higher incarnation (SWIM §4.2)."""
+        self.own.incarnation = max(self.own.incarnation, accused_incarnation) + 1
+        self._awareness.adjust(1)  # Being accused suggests that we are slow (Lifeguard §IV-A).
+        self._gossip(self.own_alive())
+        # Limit the urgent copies, so that forged accusations cannot cause a flood.
+        if now - self._refuted_at < _REFUTATION_GAP_S:
+            return
+        self._refuted_at = now
+        if len(self) <= FLAT_UP_TO:
+            self._send_to_all(self.own_alive())
+        else:
+            self._send_refutation_to(accuser)
+
+    def _refute_again(self, accuser: str, now: float) -> None:
+        """Resend the refutation to an accuser that missed it, at most 20 times a second."""
+        if not self._config.extensions.direct_sends:
+            return
+        last_sent = self._resent_at.get(accuser)
+        if last_sent is not None and now - last_sent < _REFUTATION_GAP_S:
+            return
+        # Drop expired entries, so that forged accuser names cannot fill the memory.
+        for name, sent_at in list(self._resent_at.items()):
+            if now - sent_at >= _REFUTATION_GAP_S:
+                del self._resent_at[name]
+        self._resent_at[accuser] = now
+        self._send_refutation_to(accuser)
+
+    def _send_refutation_to(self, accuser: str) -> None:
+        record = self._records.get(accuser)
+        if record is None or record is self.own:
+            return
+        if self._config.extensions.direct_sends:
+            self.tell_now(self.own_alive(), record.endpoint)
+
+    # Outgoing messages.
+
+    def _gossip(self, statement: Gossip) -> int:
+        """Queue a message for gossip; return its ID in the queue."""
+        return self._queue.enqueue(statement.node, wire.encode(statement))
+
+    def _send_to_all(self, statement: Gossip) -> None:
+        """Send an urgent message to all members, if that is enabled and the cluster is small."""
+        is_small_cluster = len(self) <= FLAT_UP_TO
+        if self._config.extensions.direct_sends and is_small_cluster:
+            self._urgent.append(Urgent(statement))
+
+    def tell_now(self, statement: Gossip, to: Endpoint) -> None:
+        """Send a message to one member immediately, without waiting for gossip."""
+        self._urgent.append(Urgent(statement, to))
+
+    def take_urgent(self) -> list[Urgent]:
+        """Return and clear the messages to send immediately."""
+        urgent = self._urgent
+        self._urgent = []
+        return urgent
+
+    # Upkeep of the table.
 
     def forget_the_dead(self, now: float) -> None:
         """Reap members that have been dead or left for longer than gossip_to_the_dead_s."""
-        patience_s = self._config.gossip_to_the_dead_s
-        forgotten = [r.name for r in self if r is not self.own and r.state in GONE and now - r.since > patience_s]
-        if forgotten:
-            for name in forgotten:
-                del self._records[name]
-            self._at = self._places()
-            self.generation += 1
-            self.changes += 1
+        expired: list[str] = []
+        for record in self:
+            if record is self.own or record.state not in GONE:
+                continue
+            if now - record.since > self._config.gossip_to_the_dead_s:
+                expired.append(record.name)
+        if not expired:
+            return
+        for name in expired:
+            del self._records[name]
+        self._by_endpoint = self._index_by_endpoint()
+        self.generation += 1
+        self.changes += 1
 
-    def _changed(self, record: Record) -> None:
-        """Update the sets of living and foreign members incrementally, so that no packet needs a full scan."""
+    def _note_change(self, record: Record) -> None:
+        """Update the indexes for one changed record, so that no packet needs a scan of the table."""
         self.changes += 1
         self._living.discard(record.name)
         self._foreign.pop(record.name, None)
-        self._asking.pop(record.name, None)
-        if record.state not in GONE:
-            self._living.add(record.name)
-            if record is not self.own and not record.profile():
-                self._foreign[record.name] = None
-            elif record is not self.own and record.profile() == ASKS_PATIENCE:
-                self._asking[record.name] = None
+        self._asking_patience.pop(record.name, None)
+        if record.state in GONE:
+            return
+        self._living.add(record.name)
+        if record is self.own:
+            return
+        profile = record.profile()
+        if not profile:
+            self._foreign[record.name] = None
+        elif profile == ASKS_PATIENCE:
+            self._asking_patience[record.name] = None
+
+    def _index_by_endpoint(self) -> dict[tuple[str, int], Record]:
+        return {(record.endpoint.host, record.port): record for record in self._records.values()}
 
     def _clear_suspicion(self, record: Record) -> None:
         record.suspicion = None
@@ -475,23 +593,31 @@ class Members:
         assert self._living == {record.name for record in self if record.state not in GONE}
         assert self.own.state is (State.LEFT if self.leaving else State.ALIVE)
         for record in self:
-            assert (record.state is State.SUSPECT) == (record.suspicion is not None) == (record.name in self._suspects)
+            is_suspect = record.state is State.SUSPECT
+            assert is_suspect == (record.suspicion is not None)
+            assert is_suspect == (record.name in self._suspects)
             assert record.incarnation > 0
             assert len(record.versions) == VERSIONS_LENGTH
 
 
-def _acceptable(heard: Alive) -> bool:
-    """Return whether an alive message is well-formed. Others are neither applied nor gossiped on.
-
-    Six version bytes are required although Go accepts fewer: a member without them breaks every later push/pull there, and one
-    with three crashes the version that MetalLB ships.
-    """
-    versions = heard.versions
+def _is_well_formed(heard: Alive) -> bool:
+    """Return whether an alive message is well-formed. Others are neither applied nor gossiped on."""
+    # Go accepts fewer than six version bytes. But a member without them breaks every later
+    # push/pull there, and one with three crashes the version that MetalLB ships.
+    if len(heard.versions) != VERSIONS_LENGTH:
+        return False
+    protocol_min = heard.versions[0]
+    protocol_max = heard.versions[1]
     return (
-        len(versions) == VERSIONS_LENGTH
-        and 0 < versions[0] <= versions[1]
+        0 < protocol_min <= protocol_max
         and heard.incarnation > 0
         and heard.node != ""
         and len(heard.address) in {4, 16}
         and len(heard.meta) <= META_ACCEPTED_MAX
     )
+
+
+def _name_conflict(record: Record, heard: Alive) -> Effect:
+    """Report that another address claims the name of a known member."""
+    claimant = Endpoint.of(heard.address, heard.port)
+    return Notify(Conflicted(record.seen(), claimant))

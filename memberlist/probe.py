@@ -1,12 +1,21 @@
-"""The failure detector's probe rounds (SWIM §3.1 and §4.3, Lifeguard §IV-A).
+"""The failure detector's probes (SWIM §3.1 and §4.3, Lifeguard §IV-A).
 
-    0                     ping the target; a suspect is also sent the suspicion, so that it can refute
-    probe_timeout_s / 2   ping again (with `retry`)
-    probe_timeout_s       send indirect pings and a TCP ping
-    probe_interval_s x h  no ack: suspect the target; h is the local health multiplier (awareness.py)
+One probe of one member is a "round". An ack by UDP ends it at any point:
 
-Extra rounds run concurrently for members that others suspect (probe_on_rumour), suspects that sent a packet (evidence_hold),
-and watched members (watch.py). This module also answers pings and relays indirect ones.
+    0                     ping the target; also tell a suspect, so that it can refute
+    probe_timeout_s / 2   ping again (with the extension `retry`)
+    probe_timeout_s       escalate: ask other members for indirect pings, and ping by TCP ("stream")
+    probe_interval_s x h  suspect the target; h grows while we seem slow ourselves (awareness.py)
+
+As in SWIM, one regular round runs per interval. Optional extensions (extensions.py) add to that:
+
+* Successors: members form a hash ring (watch.py), and every second regular round probes the next
+  member on it. So no member goes unprobed for long.
+* Resting: while the membership is stable, regular rounds are rarer, and probe only the successor.
+* Watches: each member also probes its next few successors at a short, fixed interval.
+* Rumours: a member that hears of a suspicion may probe the suspect at once.
+
+This module also answers pings, and relays the indirect pings of other members.
 """
 
 from __future__ import annotations
@@ -29,19 +38,29 @@ from memberlist.rtt import RoundTrip
 from memberlist.watch import successors
 
 _SEQUENCES: Final = 1 << 32
-_STREAM_PING_SINCE: Final = 3  # protocol versions
+
+# The first protocol version with each feature.
+_STREAM_PING_SINCE: Final = 3
 _NACK_SINCE: Final = 4
 _CRC_SINCE: Final = 5
+
 _RELAYS_MAX: Final = 1024
-_TIMEOUT_SHARE_MAX: Final = 0.45  # of the interval; indirect pings need as long again
 _WATCH_TIMEOUT_S: Final = 0.08
-_VOID_MAX: Final = 3  # consecutive discarded rounds for one target
-_RUMOUR_PROBERS: Final = 5  # on average, at any cluster size
-REST_AFTER_S: Final = 5.0  # without a membership change
+_TIMEOUT_SHARE_MAX: Final = 0.45
+"""The most of a probe interval that a direct ping may take: indirect pings need as long again."""
+_DISCARDS_MAX: Final = 3
+"""How often a round is repeated because this process stalled during it."""
+_RUMOUR_PROBERS: Final = 5
+"""How many members probe a new suspect on average, at any cluster size."""
+REST_AFTER_S: Final = 5.0
+"""How long the membership must be stable before the prober rests."""
 
 
 class Transmit(msgspec.Struct, frozen=True):
-    """Send messages in one packet. `piggyback`: add queued broadcasts; `checksum`: the receiver supports CRCs."""
+    """Send messages in one packet.
+
+    `piggyback` allows queued gossip in it too. `checksum` says that the receiver supports CRCs.
+    """
 
     to: Endpoint
     messages: tuple[Message, ...]
@@ -74,14 +93,23 @@ class Reason(Enum):
     """Why this member probes another."""
 
     TURN = auto()
+    """The regular round of this probe interval."""
     WATCHED = auto()
-    RUMOUR = auto()  # also for a suspect that has just sent something
+    """The target is one of the successors that we watch."""
+    RUMOUR = auto()
+    """An extra round: for a suspect, or in place of a discarded round."""
 
 
 class Round(msgspec.Struct):
-    """A probe in progress. `sequence` is that of its first ping and of relayed acks.
+    """A probe in progress.
 
-    `incarnation` is the target's at the start of the round.
+    Attributes:
+        incarnation: the target's incarnation at the start of the round.
+        sequence: the sequence number of the first ping, which indirect and TCP pings reuse.
+        lag_allowed_s: if this process stalls for longer, a missing ack proves nothing.
+        voided: how many rounds before this one were discarded because of such a stall.
+        asked: the names of the members that we asked for indirect pings.
+        nacks: how many of them replied that they got no ack either.
     """
 
     target: str
@@ -103,7 +131,7 @@ class Round(msgspec.Struct):
 
 
 class Relay(msgspec.Struct):
-    """An indirect ping for `requester`; `sequence` is the number in its request."""
+    """A ping that we send on behalf of `requester`; `sequence` is the number in its request."""
 
     requester: Endpoint
     sequence: int
@@ -111,20 +139,46 @@ class Relay(msgspec.Struct):
     expires_at: float
 
 
-def pick(rng: Rng, members: Iterable[Record], count: int, wanted: Callable[[Record], bool]) -> list[Record]:
+def pick(
+    rng: Rng,
+    members: Iterable[Record],
+    count: int,
+    wanted: Callable[[Record], bool],
+) -> list[Record]:
     """Return up to `count` different records that pass `wanted`, at random."""
     candidates = [record for record in members if wanted(record)]
     return rng.sample(candidates, min(count, len(candidates)))
 
 
-def _left_to_checkers(target: Record, now: float) -> bool:
-    """Return whether a failed probe would add nothing: the accusers suffice, and others give the verdict (safeguards.py)."""
+def _is_left_to_others(target: Record, now: float) -> bool:
+    """Return whether probing a suspect would add nothing.
+
+    That is so if it has enough accusers, and other members are checking its host (safeguards.py).
+    """
     suspicion = target.suspicion
-    return suspicion is not None and now < suspicion.delegated_until and not suspicion.wants_confirmation
+    if suspicion is None or suspicion.wants_confirmation:
+        return False
+    return now < suspicion.delegated_until
+
+
+def _health_penalty(failed: Round) -> int:
+    """Return how much a failed round counts against our own health (Lifeguard §IV-A).
+
+    A nack shows that our network works, and each missing one suggests that the fault is ours.
+    """
+    if failed.nacks_expected:
+        return max(0, failed.nacks_expected - failed.nacks)
+    return 0 if failed.nacks else 1
+
+
+def next_tick(due: float, interval_s: float, now: float) -> float:
+    """Return when a periodic timer fires next. It skips missed ticks, but keeps its phase."""
+    missed_ticks = (now - due) // interval_s
+    return due + interval_s * (missed_ticks + 1)
 
 
 class Rotation:
-    """Round-robin over a shuffled list, so that every member is probed within two rounds (SWIM §4.3)."""
+    """Round-robin over a shuffled list, which probes every member within two passes (SWIM §4.3)."""
 
     def __init__(self, members: Members, rng: Rng) -> None:
         self._members = members
@@ -135,31 +189,34 @@ class Rotation:
 
     def next(self, now: float) -> Record | None:
         """Return the next member to probe, if any. Dead members are reaped at the end of each pass."""
-        self._follow_table()
-        for _ in range(2):
+        self._sync_with_table()
+        for _ in range(2):  # The rest of this pass, and then a new one.
             while self._index < len(self._names):
                 record = self._members.get(self._names[self._index])
                 self._index += 1
                 if record is not None and record.state not in GONE:
                     return record
             self._members.forget_the_dead(now)
-            self._follow_table()
+            self._sync_with_table()
             self._rng.shuffle(self._names)
             self._index = 0
         return None
 
-    def _follow_table(self) -> None:
+    def _sync_with_table(self) -> None:
         """Insert new members at random positions, and remove reaped ones."""
         if self._generation == self._members.generation:
             return
         self._generation = self._members.generation
-        current = {record.name for record in self._members if record is not self._members.own}
-        self._index = sum(name in current for name in self._names[: self._index])
-        self._names = [name for name in self._names if name in current]
-        for name in sorted(current.difference(self._names)):
-            place = self._rng.randrange(len(self._names) + 1)
-            self._names.insert(place, name)
-            self._index += place < self._index
+        in_table = {record.name for record in self._members if record is not self._members.own}
+        # Keep the index just behind the members that this pass has already probed.
+        already_probed = self._names[: self._index]
+        self._index = len(in_table.intersection(already_probed))
+        self._names = [name for name in self._names if name in in_table]
+        for name in sorted(in_table.difference(self._names)):
+            position = self._rng.randrange(len(self._names) + 1)
+            self._names.insert(position, name)
+            if position < self._index:
+                self._index += 1
 
 
 class Prober:
@@ -175,49 +232,59 @@ class Prober:
         *,
         several_keys: bool = False,
     ) -> None:
-        self._several_keys = several_keys
         self._config = config
         self._members = members
         self._awareness = awareness
         self._rng = rng
-        self._lag = lag or LagGuard()
-        self._rotation = Rotation(members, rng)
-        self._sequence = rng.getrandbits(32)  # Unpredictable, because only the number identifies an ack.
+        self._lag = lag or LagGuard()  # Detects stalls of this process.
+        self._several_keys = several_keys  # Whether members may use different encryption keys.
+        self.ack_payload = b""
+
+        # Pings in flight. Only its sequence number identifies an ack, so that must be unpredictable.
+        self._sequence = rng.getrandbits(32)
         self.rounds: list[Round] = []
-        self._by_ping: dict[int, Round] = {}
+        self._rounds_by_sequence: dict[int, Round] = {}
         self._relays: dict[int, Relay] = {}
-        self._watch_at: dict[str, float] = {}
-        self._watches_of = -1
+
+        # The schedule.
+        self._rotation = Rotation(members, rng)
+        self._next_probe_at: float | None = None  # None while probing is off.
+        self._rests_from = 0.0
         self._turns = 0
         self._successor = ""
-        self._successor_of = -1
-        self._next_at: float | None = None
-        self._rests_from = 0.0
+        self._watch_at: dict[str, float] = {}  # When to probe each watched member next.
+        # The values of Members.changes for which the successor and the watches were computed.
+        self._successor_version = -1
+        self._watches_version = -1
+
+        # The results of earlier rounds.
         self._round_trips: dict[str, RoundTrip] = {}
-        self._send_nacks: set[str] = set()  # members whose nacks came in time at least once
+        self._known_nack_senders: set[str] = set()
         self.loss = LossMeter()
-        self.ack_payload = b""
         self.answered = 0
         self.voided = 0
 
     def start(self, now: float) -> None:
         """Start probing at a random phase, so that members started together do not probe together."""
-        self._next_at = None
+        self._next_probe_at = None
         if self._config.probe_interval_s > 0:
-            self._next_at = now + self._rng.random() * self._config.probe_interval_s
+            self._next_probe_at = now + self._rng.random() * self._config.probe_interval_s
 
     def retune(self, config: Config, now: float) -> None:
         """Apply a new configuration; running rounds keep their deadlines."""
         self._config = config
         self._watch_at.clear()
-        self._watches_of = -1
-        self._successor_of = -1
+        self._watches_version = -1
+        self._successor_version = -1
         self.start(now)
 
     @property
     def round(self) -> Round | None:
-        """The current scheduled probe, for tests and status pages."""
-        return next((current for current in self.rounds if current.reason is Reason.TURN), None)
+        """The regular round, if one is running."""
+        for probe in self.rounds:
+            if probe.reason is Reason.TURN:
+                return probe
+        return None
 
     @property
     def relays(self) -> bool:
@@ -227,105 +294,139 @@ class Prober:
     @property
     def probing(self) -> tuple[str, ...]:
         """The targets of all running rounds."""
-        return tuple(current.target for current in self.rounds)
+        return tuple(probe.target for probe in self.rounds)
 
     # Timers.
 
     def tick(self, now: float) -> list[ProbeEffect]:
         """Handle due timers: nacks, retries, indirect pings, round deadlines and the next probe."""
         effects = self._tick_relays(now)
-        for current in tuple(self.rounds):
-            if current.retry_at is not None and now >= current.retry_at:
-                current.retry_at = None
-                effects += self._ping_again(current, now)
-            if current.escalate_at is not None and now >= current.escalate_at:
-                effects += self._escalate(current, now)
-            if now >= current.deadline and current in self.rounds:
-                effects += self._end(current, now)
-        if self._next_at is not None and now >= self._next_at and self.round is None:
-            interval_s = self._interval_s(now)
-            # Skip ticks missed during a long round, but keep the phase.
-            self._next_at += interval_s * (1 + (now - self._next_at) // interval_s)
-            target = self._whose_turn(now)
-            if target is not None:
-                effects += self._begin(target, Reason.TURN, now)
-        return [*effects, *self._watch(now)]
+        for probe in tuple(self.rounds):
+            effects += self._tick_round(probe, now)
+        effects += self._tick_schedule(now)
+        effects += self._tick_watches(now)
+        return effects
+
+    def _tick_round(self, probe: Round, now: float) -> list[ProbeEffect]:
+        effects: list[ProbeEffect] = []
+        if probe.retry_at is not None and now >= probe.retry_at:
+            probe.retry_at = None
+            effects += self._ping_again(probe, now)
+        if probe.escalate_at is not None and now >= probe.escalate_at:
+            effects += self._escalate(probe, now)
+        # _escalate() may have closed the round.
+        if now >= probe.deadline and probe in self.rounds:
+            effects += self._end(probe, now)
+        return effects
+
+    def _tick_schedule(self, now: float) -> list[Transmit]:
+        """Start the next regular round if it is due and the last one has ended."""
+        due = self._next_probe_at
+        if due is None or now < due or self.round is not None:
+            return []
+        self._next_probe_at = next_tick(due, self._interval_s(now), now)
+        return self._begin_regular_round(now)
+
+    def _begin_regular_round(self, now: float) -> list[Transmit]:
+        target = self._next_target(now)
+        if target is None:
+            return []
+        return self._begin(target, Reason.TURN, now)
 
     def join_in(self, now: float) -> list[Transmit]:
-        """Start the next probe now, together with an ack, if half of the interval has passed.
+        """Start the next regular round early, if it is due soon. Called when we answer a ping.
 
-        This synchronizes the members' probes (Mirollo and Strogatz 1990), so that each wakes once per interval instead of two
-        or three times. It never delays a probe.
+        This synchronizes the members' probes (Mirollo and Strogatz 1990), so that each process
+        wakes once per interval instead of two or three times. It never delays a probe.
         """
-        interval_s = self._interval_s(now)
-        if self._next_at is None or self._next_at - now > interval_s / 2 or self.round is not None:
+        if self._next_probe_at is None or self.round is not None:
             return []
-        self._next_at = now + interval_s
-        target = self._whose_turn(now)
-        return [] if target is None else self._begin(target, Reason.TURN, now)
+        interval_s = self._interval_s(now)
+        is_due_soon = self._next_probe_at - now <= interval_s / 2
+        if not is_due_soon:
+            return []
+        self._next_probe_at = now + interval_s
+        return self._begin_regular_round(now)
 
     def wake_at(self) -> float | None:
         """Return when tick is next due."""
         if not (self.rounds or self._relays or self._watch_at):
-            return self._next_at
-        times = [self._next_at] if self.round is None else []
-        for current in self.rounds:
-            times += [current.retry_at, current.escalate_at, current.deadline]
+            return self._next_probe_at
+        times = [self._next_probe_at] if self.round is None else []
+        for probe in self.rounds:
+            times += [probe.retry_at, probe.escalate_at, probe.deadline]
         for relay in self._relays.values():
             times += [relay.nack_at, relay.expires_at]
         times += self._watch_at.values()
         return min((time for time in times if time is not None), default=None)
 
-    def _resting(self, now: float) -> bool:
+    def _is_resting(self, now: float) -> bool:
         return self._config.extensions.rest_interval_s > 0 and now >= self._rests_from
 
     def _interval_s(self, now: float) -> float:
-        return self._config.extensions.rest_interval_s if self._resting(now) else self._config.probe_interval_s
+        if self._is_resting(now):
+            return self._config.extensions.rest_interval_s
+        return self._config.probe_interval_s
 
-    def _whose_turn(self, now: float) -> Record | None:
+    def _next_target(self, now: float) -> Record | None:
+        """Return the target of the next regular round: the successor, or the next in the rotation."""
         self._turns += 1
-        if self._config.extensions.successor_turns and (self._turns % 2 or self._resting(now)):
-            if self._successor_of != self._members.changes:  # Computed lazily: the table changes constantly at startup.
-                self._successor_of = self._members.changes
-                # Skip suspects: they are already being probed, and their successors may have died with them.
-                self._successor = next(iter(self._successors(1, but={*GONE, State.SUSPECT})), "")
-            successor = self._members.get(self._successor)
+        is_successors_turn = self._turns % 2 == 1 or self._is_resting(now)
+        if self._config.extensions.successor_turns and is_successors_turn:
+            successor = self._unsuspected_successor()
             if successor is not None:
                 return successor
         target = self._rotation.next(now)
-        return None if target is None or _left_to_checkers(target, now) else target
+        if target is None or _is_left_to_others(target, now):
+            return None
+        return target
 
-    def _successors(self, count: int, *, but: Container[State] = GONE) -> tuple[str, ...]:
-        return successors(self._config.name, (record.name for record in self._members if record.state not in but), count)
+    def _unsuspected_successor(self) -> Record | None:
+        # Computed only when needed, because the table changes constantly at startup.
+        if self._successor_version != self._members.changes:
+            self._successor_version = self._members.changes
+            # Suspects are already being probed, and their successors may have died with them.
+            names = self._successors(1, skipping={*GONE, State.SUSPECT})
+            self._successor = names[0] if names else ""
+        return self._members.get(self._successor)
+
+    def _successors(self, count: int, *, skipping: Container[State] = GONE) -> tuple[str, ...]:
+        names = (record.name for record in self._members if record.state not in skipping)
+        return successors(self._config.name, names, count)
 
     def follow_table(self, now: float) -> None:
-        """Recompute the watched members after a membership change; new watches start at a random phase.
-
-        This also ends the idle mode, because other members may have failed too.
-        """
+        """React to a change of the member table."""
         extensions = self._config.extensions
         if extensions.rest_interval_s:
-            self._rests_from = now + REST_AFTER_S
-            if self._next_at is not None:
-                self._next_at = min(self._next_at, now + self._config.probe_interval_s)
-        if not extensions.watchers or self._watches_of == self._members.changes:
-            return
-        self._watches_of = self._members.changes
-        self._watch_at = {
-            name: self._watch_at.get(name, now + self._rng.random() * extensions.watch_interval_s)
-            for name in self._successors(extensions.watchers)
-        }
+            self._stop_resting(now)  # Other members may have failed too.
+        if extensions.watchers and self._watches_version != self._members.changes:
+            self._watches_version = self._members.changes
+            self._update_watches(now)
 
-    def _watch(self, now: float) -> list[ProbeEffect]:
+    def _stop_resting(self, now: float) -> None:
+        self._rests_from = now + REST_AFTER_S
+        if self._next_probe_at is not None:
+            self._next_probe_at = min(self._next_probe_at, now + self._config.probe_interval_s)
+
+    def _update_watches(self, now: float) -> None:
+        """Watch the current successors. Those that were already watched keep their schedule."""
+        extensions = self._config.extensions
+        old_schedule = self._watch_at
+        self._watch_at = {}
+        for name in self._successors(extensions.watchers):
+            random_start = now + self._rng.random() * extensions.watch_interval_s
+            self._watch_at[name] = old_schedule.get(name, random_start)
+
+    def _tick_watches(self, now: float) -> list[ProbeEffect]:
         effects: list[ProbeEffect] = []
         interval_s = self._config.extensions.watch_interval_s
         for name, due in self._watch_at.items():
             if now < due:
                 continue
-            self._watch_at[name] = due + interval_s * (1 + (now - due) // interval_s)
+            self._watch_at[name] = next_tick(due, interval_s, now)
             target = self._members.get(name)
-            watching = any(one.target == name and one.reason is Reason.WATCHED for one in self.rounds)
-            if target is not None and not watching:
+            in_progress = [probe.target for probe in self.rounds if probe.reason is Reason.WATCHED]
+            if target is not None and name not in in_progress:
                 effects += self._begin(target, Reason.WATCHED, now)
         return effects
 
@@ -333,42 +434,52 @@ class Prober:
 
     def heard_rumour(self, target: Record, now: float) -> list[Transmit]:
         """Possibly probe a member that another one suspects, so that about five members do in total."""
-        if self._rng.random() * len(self._members) >= _RUMOUR_PROBERS:
-            return []
-        return self.verify(target, now)
+        is_chosen = self._rng.random() * len(self._members) < _RUMOUR_PROBERS
+        return self.verify(target, now) if is_chosen else []
 
     def verify(self, target: Record, now: float) -> list[Transmit]:
         """Probe a member at once, unless it is being probed or probing is off."""
-        if self._next_at is None or target.name in self.probing:
+        if self._next_probe_at is None or target.name in self.probing:
             return []
         return self._begin(target, Reason.RUMOUR, now)
 
     def round_s(self) -> float:
-        """Return the maximum duration of an unscheduled round that starts now."""
-        return self._awareness.scaled(self._span_s(Reason.RUMOUR))
+        """Return the maximum duration of an extra round that starts now."""
+        return self._awareness.scaled(self._duration_s(Reason.RUMOUR))
 
-    def _span_s(self, reason: Reason) -> float:
-        return (
-            self._config.probe_interval_s if reason is Reason.TURN or not self._config.extensions.watchers else WATCH_VERDICT_S
-        )
+    def _uses_watch_timings(self, reason: Reason) -> bool:
+        """With watches enabled, all rounds but the regular one use their short timings."""
+        return self._config.extensions.watchers > 0 and reason is not Reason.TURN
+
+    def _duration_s(self, reason: Reason) -> float:
+        if self._uses_watch_timings(reason):
+            return WATCH_VERDICT_S
+        return self._config.probe_interval_s
 
     def _timeout_s(self, target: Record, reason: Reason) -> float:
         """Return the time after which a ping counts as unanswered."""
-        config = self._config
-        quick = config.extensions.watchers and reason is not Reason.TURN
-        most_s = _WATCH_TIMEOUT_S if quick else config.probe_timeout_s
-        known = self._round_trips.get(target.name)
-        if not config.extensions.adaptive_timeout or known is None:
-            return most_s
-        limit_s = most_s if quick else _TIMEOUT_SHARE_MAX * config.probe_interval_s
-        return min(known.timeout_s, limit_s)
+        if self._uses_watch_timings(reason):
+            default_s = _WATCH_TIMEOUT_S
+            limit_s = _WATCH_TIMEOUT_S
+        else:
+            default_s = self._config.probe_timeout_s
+            limit_s = _TIMEOUT_SHARE_MAX * self._config.probe_interval_s
+        round_trip = self._round_trips.get(target.name)
+        if round_trip is None or not self._config.extensions.adaptive_timeout:
+            return default_s
+        return min(round_trip.timeout_s, limit_s)
+
+    def _lag_allowed_s(self, reason: Reason) -> float:
+        """Return the longest harmless stall of this process: a quarter of the usual wait for an ack."""
+        usual_wait_s = self._config.probe_timeout_s
+        if self._uses_watch_timings(reason):
+            usual_wait_s = _WATCH_TIMEOUT_S / 2
+        return self._awareness.scaled(usual_wait_s) / 4
 
     def _begin(self, target: Record, reason: Reason, now: float, voided: int = 0) -> list[Transmit]:
         timeout_s = self._timeout_s(target, reason)
-        ping = self._ping(target.name)
-        quick = self._config.extensions.watchers and reason is not Reason.TURN
-        usual_s = _WATCH_TIMEOUT_S / 2 if quick else self._config.probe_timeout_s
-        current = Round(
+        ping = self._new_ping(target.name)
+        probe = Round(
             target=target.name,
             endpoint=target.endpoint,
             reason=reason,
@@ -377,123 +488,139 @@ class Prober:
             started=now,
             retry_at=now + timeout_s / 2 if self._config.extensions.retry else None,
             escalate_at=now + timeout_s,
-            deadline=now + self._awareness.scaled(self._span_s(reason)),
-            lag_allowed_s=self._awareness.scaled(usual_s) / 4,
+            deadline=now + self._awareness.scaled(self._duration_s(reason)),
+            lag_allowed_s=self._lag_allowed_s(reason),
             voided=voided,
         )
-        self.rounds.append(current)
-        return [self._sent(current, target, ping, now)]
+        self.rounds.append(probe)
+        return [self._send_ping(probe, target, ping, now)]
 
-    def _ping_again(self, current: Round, now: float) -> list[ProbeEffect]:
-        target = self._members.get(current.target)
+    def _ping_again(self, probe: Round, now: float) -> list[ProbeEffect]:
+        target = self._members.get(probe.target)
         if target is None:
             return []
-        target.missed = True
-        return [self._sent(current, target, self._ping(target.name), now)]
+        target.missed = True  # If there are several keys, keying.py now tries all of them.
+        return [self._send_ping(probe, target, self._new_ping(target.name), now)]
 
-    def _sent(self, current: Round, target: Record, ping: Ping, now: float) -> Transmit:
-        current.pings[ping.sequence] = now
-        self._by_ping[ping.sequence] = current
+    def _send_ping(self, probe: Round, target: Record, ping: Ping, now: float) -> Transmit:
+        probe.pings[ping.sequence] = now
+        self._rounds_by_sequence[ping.sequence] = probe
         if target.state is State.SUSPECT:
             accusation = Suspect(target.incarnation, target.name, self._config.name)
             checksum = target.protocol_max() >= _CRC_SINCE
             return Transmit(target.endpoint, (ping, accusation), piggyback=False, checksum=checksum)
         return Transmit(target.endpoint, (ping,))
 
-    def _escalate(self, current: Round, now: float) -> list[ProbeEffect]:
-        """Send indirect pings and a TCP ping, all with the first ping's sequence number.
-
-        If members may have different keys, a target that was pinged only once is pinged again, since the key may have been
-        wrong.
-        """
-        current.retry_at = current.escalate_at = None
-        target = self._members.get(current.target)
+    def _escalate(self, probe: Round, now: float) -> list[ProbeEffect]:
+        """Try other paths to a target that has not answered: indirect pings, and a TCP ping."""
+        probe.retry_at = None
+        probe.escalate_at = None
+        target = self._members.get(probe.target)
         if target is None:
             return []
-        if _left_to_checkers(target, now):
-            self._close(current)
+        if _is_left_to_others(target, now):
+            self._close(probe)
             return []
+        effects: list[ProbeEffect] = []
+        if self._several_keys and len(probe.pings) == 1:
+            # The only ping so far may have been encrypted with the wrong key.
+            effects += self._ping_again(probe, now)
         own = self._members.own
-        again = self._ping_again(current, now) if self._several_keys and len(current.pings) == 1 else []
-        helpers = pick(
-            self._rng,
-            self._members,
-            self._config.indirect_checks,
-            lambda record: record is not own and record is not target and record.state is State.ALIVE,
-        )
-        effects: list[ProbeEffect] = [*again]
-        for helper in helpers:
-            wants_nack = helper.protocol_max() >= _NACK_SINCE
-            proven = not self._config.extensions.proven_nacks or helper.name in self._send_nacks
-            current.nacks_expected += wants_nack and proven
-            current.asked[helper.endpoint] = helper.name
-            request = IndirectPing(
-                current.sequence, target.address, target.port, target.name, wants_nack, own.address, own.port, own.name
-            )
-            effects.append(Transmit(helper.endpoint, (request,)))
+
+        def can_relay(record: Record) -> bool:
+            return record is not own and record is not target and record.state is State.ALIVE
+
+        for helper in pick(self._rng, self._members, self._config.indirect_checks, can_relay):
+            effects.append(self._request_indirect_ping(probe, target, helper))
         if self._config.stream_pings and target.protocol_max() >= _STREAM_PING_SINCE:
-            current.stream = StreamOutcome.SILENT
-            ping = Ping(current.sequence, target.name, own.address, own.port, own.name)
-            effects.append(PingByStream(target.endpoint, ping, current.deadline))
+            probe.stream = StreamOutcome.SILENT
+            ping = Ping(probe.sequence, target.name, own.address, own.port, own.name)
+            effects.append(PingByStream(target.endpoint, ping, probe.deadline))
         return effects
 
-    def _close(self, current: Round) -> None:
-        self.rounds.remove(current)
-        for number in current.pings:
-            self._by_ping.pop(number, None)
+    def _request_indirect_ping(self, probe: Round, target: Record, helper: Record) -> Transmit:
+        supports_nacks = helper.protocol_max() >= _NACK_SINCE
+        # hashicorp/memberlist sends its nacks too late to count. So with `proven_nacks`, we expect
+        # one only from a member whose nack has arrived in time before.
+        needs_proof = self._config.extensions.proven_nacks
+        nacks_in_time = not needs_proof or helper.name in self._known_nack_senders
+        if supports_nacks and nacks_in_time:
+            probe.nacks_expected += 1
+        probe.asked[helper.endpoint] = helper.name
+        own = self._members.own
+        request = IndirectPing(
+            probe.sequence,
+            target.address,
+            target.port,
+            target.name,
+            supports_nacks,
+            own.address,
+            own.port,
+            own.name,
+        )
+        return Transmit(helper.endpoint, (request,))
 
-    def _succeed(self, current: Round, now: float, *, first_answered: bool) -> None:
-        self._close(current)
+    def _close(self, probe: Round) -> None:
+        self.rounds.remove(probe)
+        for sequence in probe.pings:
+            self._rounds_by_sequence.pop(sequence, None)
+
+    def _succeed(self, probe: Round, now: float, *, first_answered: bool) -> None:
+        self._close(probe)
         self.answered += 1
         self._awareness.adjust(-1)
         self.loss.note(now, answered=first_answered)
 
-    def _end(self, current: Round, now: float) -> list[ProbeEffect]:
+    def _end(self, probe: Round, now: float) -> list[ProbeEffect]:
         """Finish a round that got no ack by UDP."""
-        if current.stream is StreamOutcome.ANSWERED:
-            self._succeed(current, now, first_answered=False)
+        if probe.stream is StreamOutcome.ANSWERED:
+            self._succeed(probe, now, first_answered=False)
             return []
-        self._close(current)
-        target = self._members.get(current.target)
-        if now < self._lag.judging_from or self._lag.stalled(current.started, current.lag_allowed_s):
-            return self._void(current, target, now)
-        if target is not None and target.incarnation != current.incarnation:
-            return []  # It has answered since the round began, or came back from the dead.
-        missing = max(0, current.nacks_expected - current.nacks)
-        without_nacks = 0 if current.nacks else 1
-        self._awareness.adjust(missing if current.nacks_expected else without_nacks)
+        self._close(probe)
+        target = self._members.get(probe.target)
+        recovering_from_stall = now < self._lag.judging_from
+        if recovering_from_stall or self._lag.stalled(probe.started, probe.lag_allowed_s):
+            return self._discard(probe, target, now)
+        if target is not None and target.incarnation != probe.incarnation:
+            return []  # It has refuted or rejoined since the round began.
+        self._awareness.adjust(_health_penalty(probe))
         if target is None:
             return []
         effects = self._members.accuse(target, now)
-        refused = current.stream is StreamOutcome.REFUSED
-        if refused and target.suspicion is not None and self._config.extensions.kernel_check:
+        port_is_closed = probe.stream is StreamOutcome.REFUSED
+        if port_is_closed and target.suspicion is not None and self._config.extensions.kernel_check:
             target.suspicion.process_gone = True
-        return [*effects]
+        return list(effects)
 
-    def _void(self, current: Round, target: Record | None, now: float) -> list[ProbeEffect]:
-        """Discard a round because this process stalled, and retry up to _VOID_MAX times."""
+    def _discard(self, probe: Round, target: Record | None, now: float) -> list[ProbeEffect]:
+        """Discard and repeat a round because this process stalled: its ack may just be unread."""
         self.voided += 1
         self._awareness.adjust(1)
-        asked_again = current.voided >= _VOID_MAX or current.target in self.probing
-        if target is None or target.state in GONE or current.reason is Reason.WATCHED or asked_again:
+        if target is None or target.state in GONE:
             return []
-        return [*self._begin(target, Reason.RUMOUR, now, current.voided + 1)]
+        is_probed_anyway = probe.reason is Reason.WATCHED or probe.target in self.probing
+        if is_probed_anyway or probe.voided >= _DISCARDS_MAX:
+            return []
+        return list(self._begin(target, Reason.RUMOUR, now, voided=probe.voided + 1))
 
     def _tick_relays(self, now: float) -> list[ProbeEffect]:
         effects: list[ProbeEffect] = []
-        for number, relay in list(self._relays.items()):
+        for sequence, relay in list(self._relays.items()):
             if relay.nack_at is not None and now >= relay.nack_at:
                 relay.nack_at = None
                 effects.append(Transmit(relay.requester, (Nack(relay.sequence),)))
             if now >= relay.expires_at:
-                del self._relays[number]
+                del self._relays[sequence]
         return effects
 
     # Messages.
 
     def pinged(self, ping: Ping, reply_to: Endpoint) -> list[Transmit]:
-        """Answer a ping meant for this member, or for anyone."""
-        return [] if self.is_for_another(ping) else [Transmit(reply_to, (Ack(ping.sequence, self.ack_payload),))]
+        """Answer a ping, unless it names another member."""
+        if self.is_for_another(ping):
+            return []
+        ack = Ack(ping.sequence, self.ack_payload)
+        return [Transmit(reply_to, (ack,))]
 
     def is_for_another(self, ping: Ping) -> bool:
         """Return whether the ping is meant for a member of another name."""
@@ -503,55 +630,83 @@ class Prober:
         """Relay an indirect ping, unless _RELAYS_MAX are already in progress."""
         if len(self._relays) >= _RELAYS_MAX:
             return []
-        ping = self._ping(request.node)
-        patience_s = self._config.probe_timeout_s
-        nack_at = now + self._config.relay_patience * patience_s if request.nack else None
-        self._relays[ping.sequence] = Relay(reply_to, request.sequence, nack_at, now + patience_s)
-        to = Endpoint.of(request.target, request.port or self._config.bind_port)
-        return [Transmit(to, (ping,))]
+        ping = self._new_ping(request.node)
+        timeout_s = self._config.probe_timeout_s
+        relay = Relay(reply_to, request.sequence, nack_at=None, expires_at=now + timeout_s)
+        if request.nack:
+            # Send the nack after a fraction of the timeout, while the requester is still waiting.
+            relay.nack_at = now + self._config.relay_patience * timeout_s
+        self._relays[ping.sequence] = relay
+        target = Endpoint.of(request.target, request.port or self._config.bind_port)
+        return [Transmit(target, (ping,))]
 
-    def acked(self, sequence: int, now: float, source: Endpoint | None = None, payload: bytes = b"") -> list[ProbeEffect]:
-        """Match an ack by sequence number: finish its round, or forward it to the member that requested the ping.
+    def acked(
+        self,
+        sequence: int,
+        now: float,
+        source: Endpoint | None = None,
+        payload: bytes = b"",
+    ) -> list[ProbeEffect]:
+        """Handle an ack: finish its round, or forward it to the member that requested the ping."""
+        probe = self._rounds_by_sequence.get(sequence)
+        if probe is None:
+            return self._forward_ack(sequence)
+        has_escalated = probe.escalate_at is None
+        was_relayed = has_escalated and source != probe.endpoint
+        if was_relayed:
+            self._succeed(probe, now, first_answered=False)
+            return []
+        answers_first_ping = sequence == probe.sequence
+        self._succeed(probe, now, first_answered=answers_first_ping)
+        round_trip_s = now - probe.pings[sequence]
+        return self._record_round_trip(probe, round_trip_s, payload)
 
-        `source` distinguishes a direct ack from a relayed one.
-        """
-        current = self._by_ping.get(sequence)
-        if current is None:
-            relay = self._relays.pop(sequence, None)
-            return [] if relay is None else [Transmit(relay.requester, (Ack(relay.sequence),))]
-        direct = current.escalate_at is not None or source == current.endpoint
-        self._succeed(current, now, first_answered=direct and sequence == current.sequence)
-        return self._measured(current, now - current.pings[sequence], payload) if direct else []
+    def _forward_ack(self, sequence: int) -> list[ProbeEffect]:
+        relay = self._relays.pop(sequence, None)
+        if relay is None:
+            return []
+        return [Transmit(relay.requester, (Ack(relay.sequence),))]
 
-    def _measured(self, current: Round, round_trip_s: float, payload: bytes) -> list[ProbeEffect]:
-        target = self._members.get(current.target)
+    def _record_round_trip(
+        self,
+        probe: Round,
+        round_trip_s: float,
+        payload: bytes,
+    ) -> list[ProbeEffect]:
+        target = self._members.get(probe.target)
         if target is None:
             return []
-        if current.target in self._round_trips:
-            self._round_trips[current.target].add(round_trip_s)
+        if target.name in self._round_trips:
+            self._round_trips[target.name].add(round_trip_s)
         else:
-            known = {record.name for record in self._members}
-            self._round_trips = {name: trip for name, trip in self._round_trips.items() if name in known}
-            self._round_trips[current.target] = RoundTrip(round_trip_s)
-            self._send_nacks &= known
-        return [Notify(PingCompleted(target.seen(), round_trip_s, payload))] if self._config.report_pings else []
+            self._forget_reaped_members()
+            self._round_trips[target.name] = RoundTrip(round_trip_s)
+        if self._config.report_pings:
+            return [Notify(PingCompleted(target.seen(), round_trip_s, payload))]
+        return []
+
+    def _forget_reaped_members(self) -> None:
+        in_table = {record.name for record in self._members}
+        for name in self._round_trips.keys() - in_table:
+            del self._round_trips[name]
+        self._known_nack_senders &= in_table
 
     def nacked(self, sequence: int, source: Endpoint | None = None) -> None:
         """Count a nack. It proves that this member is reachable, and does not end the round."""
-        current = self._by_ping.get(sequence)
-        if current is None:
+        probe = self._rounds_by_sequence.get(sequence)
+        if probe is None:
             return
-        current.nacks += 1
-        if source is not None and source in current.asked:
-            self._send_nacks.add(current.asked[source])
+        probe.nacks += 1
+        if source is not None and source in probe.asked:
+            self._known_nack_senders.add(probe.asked[source])
 
     def refused(self, to: Endpoint, now: float) -> None:
         """Escalate immediately because a ping could not be sent."""
-        for current in self.rounds:
-            if current.endpoint == to and current.escalate_at is not None:
-                current.escalate_at = now
+        for probe in self.rounds:
+            if probe.endpoint == to and probe.escalate_at is not None:
+                probe.escalate_at = now
 
-    # Streams.
+    # The results of TCP pings.
 
     def stream_connected(self, sequence: int) -> None:
         """Note that the target's kernel accepted the connection."""
@@ -567,11 +722,11 @@ class Prober:
             self._note_stream(sequence, StreamOutcome.REFUSED)
 
     def _note_stream(self, sequence: int, outcome: StreamOutcome) -> None:
-        current = self._by_ping.get(sequence)
-        if current is not None:
-            current.stream = outcome
+        probe = self._rounds_by_sequence.get(sequence)
+        if probe is not None:
+            probe.stream = outcome
 
-    def _ping(self, node: str) -> Ping:
+    def _new_ping(self, node: str) -> Ping:
         self._sequence = (self._sequence + 1) % _SEQUENCES
         own = self._members.own
         return Ping(self._sequence, node, own.address, own.port, own.name)

@@ -1,6 +1,8 @@
-"""The suspicion timer, after which a suspect that has not refuted is declared dead (Lifeguard §IV-B).
+"""The suspicion timer, after which a suspect that has not refuted is declared dead.
 
-A single accuser may be slow itself, so the timeout starts at its maximum. Each independent confirmation shortens it.
+An accuser is a member whose probe of the suspect failed. A single accuser may be slow itself, so
+the timeout starts at its maximum. Each further accuser is a confirmation, and shortens it
+(Lifeguard §IV-B). Signs of life from the suspect "hold" the suspicion: they delay its deadline.
 """
 
 from __future__ import annotations
@@ -10,17 +12,18 @@ from typing import Final
 
 
 def timeout_s(confirmations: int, needed: int, minimum_s: float, maximum_s: float) -> float:
-    """Return the whole length of a suspicion after so many confirmations, never below the minimum.
+    """Return the whole length of a suspicion after so many confirmations.
 
-    maximum - ln(c + 1) / ln(k + 1) x (maximum - minimum), cut to milliseconds as hashicorp/memberlist does; the minimum when no
-    confirmations are needed.
+    It falls logarithmically from the maximum, and reaches the minimum at `needed` confirmations.
     """
     if needed < 1:
         return minimum_s
-    share = math.log(confirmations + 1) / math.log(needed + 1)
-    # Binary fractions may fall just short of a whole millisecond; the added tenth of a microsecond keeps it whole.
-    shortened = math.floor(1000 * (maximum_s - share * (maximum_s - minimum_s)) + 1e-4) / 1000
-    return max(minimum_s, shortened)
+    progress = math.log(confirmations + 1) / math.log(needed + 1)
+    exact_s = maximum_s - progress * (maximum_s - minimum_s)
+    # Round down to milliseconds, as hashicorp/memberlist does. The tiny addend keeps a float that
+    # falls just short of a whole millisecond from losing it.
+    whole_ms = math.floor(1000 * exact_s + 1e-4)
+    return max(minimum_s, whole_ms / 1000)
 
 
 SLOW_LIMIT_S: Final = 5.0
@@ -30,8 +33,12 @@ SLOW_LIMIT_S: Final = 5.0
 class Suspicion:
     """A suspect's accusers and deadline.
 
-    `needed` confirmations reduce the timeout to its minimum. With `window_s`, the suspect instead has that long from the last
-    needed confirmation. `quorum` accusers suffice to declare it dead immediately if its host refuses connections.
+    Args:
+        accuser: the first accuser.
+        needed: how many confirmations reduce the timeout from `maximum_s` to `minimum_s`.
+        window_s: if set, the suspect instead has this long from the last needed confirmation.
+        quorum: how many accusers suffice to skip the timer if the suspect's host refuses
+            connections, which shows that its process is gone.
     """
 
     def __init__(
@@ -46,31 +53,37 @@ class Suspicion:
         quorum: int = 2,
     ) -> None:
         self.accuser = accuser
-        self._confirming: set[str] = {accuser}
-        self._accusers = {accuser}  # capped at the quorum, since names can be forged
+        self.since = now
         self._needed = needed
         self._quorum = quorum
-        self._bounds = (minimum_s, maximum_s)
+        self._minimum_s = minimum_s
+        self._maximum_s = maximum_s
         self._window_s = window_s
+        # Accusers count towards two limits. Each set stops at its own, since names can be forged.
+        self._timer_accusers = {accuser}
+        self._quorum_accusers = {accuser}
+
+        # The deadline is the latest of these three times.
+        self._expires_at = now + self._timeout_s()
         self.held_until = now
         """Until when signs of life delay the deadline."""
-        self.since = now
-        self.first_hand = False
-        """Whether this member's own probe of the suspect failed."""
-        self.process_gone = False
-        """Whether the suspect's host refused a connection."""
         self.delegated_until = -math.inf
-        """Until when this member leaves the verdict to those that check the suspect's host (safeguards.py)."""
+        """Until when we leave the decision to members that check the suspect's host (safeguards.py)."""
+
+        # Evidence that other modules record here.
+        self.first_hand = False
+        """Whether our own probe of the suspect failed."""
+        self.process_gone = False
+        """Whether the suspect's host refused a TCP connection."""
         self.disputed = False
-        """Whether this member has doubted another's verdict, and so must reach its own."""
+        """Whether we doubted another member's dead message, and so must check the host ourselves."""
         self.answered_at = -math.inf
-        """When the suspect's host last answered this member's check."""
-        self._runs_out = now + timeout_s(0, needed, minimum_s, maximum_s)
+        """When the suspect's host last answered our TCP check."""
 
     @property
     def confirmations(self) -> int:
-        """How many accusers after the first counted."""
-        return len(self._confirming) - 1
+        """The number of accusers after the first, up to `needed`."""
+        return len(self._timer_accusers) - 1
 
     @property
     def wants_confirmation(self) -> bool:
@@ -80,25 +93,29 @@ class Suspicion:
     @property
     def deadline(self) -> float:
         """When the suspect may be declared dead."""
-        return max(self._runs_out, self.held_until, self.delegated_until)
+        return max(self._expires_at, self.held_until, self.delegated_until)
 
     @property
     def agreed(self) -> bool:
-        """Whether enough members accuse to believe that the process is gone."""
-        return len(self._accusers) >= self._quorum
+        """Whether the accusers have reached the quorum."""
+        return len(self._quorum_accusers) >= self._quorum
 
     def confirm(self, accuser: str, now: float) -> bool:
         """Count an accuser once; return whether it was new and needed, and so should be gossiped."""
         if not self.agreed:
-            self._accusers.add(accuser)
-        if self.confirmations >= self._needed or accuser in self._confirming:
+            self._quorum_accusers.add(accuser)
+        if not self.wants_confirmation or accuser in self._timer_accusers:
             return False
-        self._confirming.add(accuser)
-        if self._window_s and self.confirmations == self._needed:
-            self._runs_out = now + self._window_s
+        self._timer_accusers.add(accuser)
+        fully_confirmed = self.confirmations == self._needed
+        if fully_confirmed and self._window_s:
+            self._expires_at = now + self._window_s
         else:
-            self._runs_out = self.since + timeout_s(self.confirmations, self._needed, *self._bounds)
+            self._expires_at = self.since + self._timeout_s()
         return True
+
+    def _timeout_s(self) -> float:
+        return timeout_s(self.confirmations, self._needed, self._minimum_s, self._maximum_s)
 
     def heard(self, now: float, hold_s: float) -> None:
         """Record a packet from the suspect, and delay the deadline so that it can be probed once more."""
@@ -107,4 +124,5 @@ class Suspicion:
 
     def hold(self, until: float, limit_s: float = SLOW_LIMIT_S) -> None:
         """Delay the deadline, to at most `limit_s` after the suspicion began."""
-        self.held_until = max(self.held_until, min(until, self.since + limit_s))
+        capped_until = min(until, self.since + limit_s)
+        self.held_until = max(self.held_until, capped_until)

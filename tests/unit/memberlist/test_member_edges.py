@@ -147,10 +147,10 @@ def test_the_accusers_that_were_told_are_forgotten_again() -> None:
     members.suspect(Suspect(1, "me", "x"), 1.0)
     for number in range(60):
         members.suspect(Suspect(1, "me", f"o{number}"), 2.0 + number)
-    assert len(members._repeated) == 1
+    assert len(members._resent_at) == 1
     for number in range(5):
         members.suspect(Suspect(1, "me", f"o{number}"), 100.0 + number / 1000)
-    assert len(members._repeated) == 5
+    assert len(members._resent_at) == 5
 
 
 @pytest.mark.parametrize("accuser", ["nobody", "me"])
@@ -428,8 +428,8 @@ def test_made_up_accusers_are_not_collected() -> None:
     suspicion = clock()
     for number in range(1000):
         suspicion.confirm(f"made up {number}", 10.0)
-    assert len(suspicion._accusers) == 2
-    assert len(suspicion._confirming) == 3
+    assert len(suspicion._quorum_accusers) == 2
+    assert len(suspicion._timer_accusers) == 3
 
 
 def test_evidence_of_life_puts_off_the_end_within_the_slow_limit_and_never_brings_it_nearer() -> None:
@@ -574,7 +574,7 @@ def test_accusers_are_told_again_and_forgotten_whatever_multiple_of_the_first_ti
     for at, accuser in ((1.0, "x"), (5.0, "x"), (10.0, "o0")):
         members.suspect(Suspect(1, "me", accuser), at)
         assert len(members.take_urgent()) == 1
-    assert list(members._repeated) == ["o0"]
+    assert list(members._resent_at) == ["o0"]
 
 
 @pytest.mark.parametrize("name", ["a", "z"])
