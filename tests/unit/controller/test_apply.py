@@ -197,7 +197,8 @@ class TestConflicts:
             }
             reverted = await cluster.client.patch(SERVICES, "web", patch, namespace="default", subresource="status")
             put(stores, reverted)
-            assert not stores.services.take_changed() - {"default/web"}
+            # Consume the change notice, so that only the newer resourceVersion reveals the revert.
+            assert stores.services.take_changed() == {"default/web"}
             reconciler.reconcile()
             await reconciler.writer.idle()
             assert ips(await cluster.get()) == "192.168.20.20"
