@@ -125,7 +125,7 @@ def test_a_release_of_the_previous_chart_is_upgraded_and_rolled_back_in_place(
     upgrade_and_roll_back(empty_cluster, "--reuse-values")
 
 
-def test_harm_is_rejected_beforehand_and_no_upgrade_deletes_users_objects(empty_cluster: Cluster, tmp_path: Path) -> None:
+def test_unsafe_changes_are_rejected_and_upgrades_keep_user_objects(empty_cluster: Cluster, tmp_path: Path) -> None:
     cluster = empty_cluster
     helm(cluster, "install", stand_in(tmp_path), "--create-namespace", "--set=frrk8s.enabled=true")
     resources = [

@@ -67,7 +67,7 @@ def test_silence_and_a_carrier_flap_of_any_node_break_no_connection(cluster: Clu
     assert logs(cluster).count("member_dead") == deaths
 
 
-def test_a_key_rotation_breaks_no_connection_and_ips_and_routes_leave_a_node_that_stops_forwarding(cluster: Cluster) -> None:
+def test_key_rotation_is_hitless_and_forwarding_failure_moves_ips(cluster: Cluster) -> None:
     """One test for both, because the rollout takes most of its time, and only new speakers log their first probes."""
     bird = cluster.start_bird(bfd_ms=1000)
     cluster.kubectl("apply", "-f", "docs/tutorial/bgp.yaml")
@@ -190,7 +190,7 @@ def test_without_the_stand_in_a_deleted_speaker_hands_its_ips_over(cluster: Clus
 
 
 @long
-def test_without_memberlist_an_ip_avoids_nodes_without_a_speaker_and_leaves_one_that_is_not_ready(cluster: Cluster) -> None:
+def test_without_memberlist_ips_need_a_ready_node_with_a_speaker(cluster: Cluster) -> None:
     first = owner_of(cluster, ip := cluster.external_ip("web"))
     cluster.kubectl("label", "nodes", *({*cluster.nodes} - {first}), "speaker=yes")
     container = {"name": "speaker", "env": [{"name": "METALLB_ML_LABELS", "value": ""}]}

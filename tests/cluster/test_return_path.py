@@ -28,7 +28,7 @@ def wait_for_routes(cluster: Cluster) -> None:
 
 
 @recommended
-def test_the_annotation_lets_remote_clients_in_through_a_planned_move_and_leaves_nothing_behind(cluster: Cluster) -> None:
+def test_return_path_survives_a_handover_and_is_cleaned_up(cluster: Cluster) -> None:
     with service_vlan(cluster):
         before, ip = routing(cluster), expose_in_vlan(cluster, "dmz")
         wait_for(lambda: "gateway=ROUTER_IP" in cluster.lbctl("explain", "svc/dmz").stdout, "the warning")
@@ -74,7 +74,7 @@ def test_direct_server_return_holds_through_a_rollout_a_killed_speaker_and_a_pow
             assert held.broken() == {victim: served[victim]}
 
 
-def test_without_the_capability_an_event_and_doctor_say_so_and_a_gateway_in_the_pool_is_rejected(cluster: Cluster) -> None:
+def test_missing_capability_and_gateway_in_pool_are_reported(cluster: Cluster) -> None:
     with service_vlan(cluster):
         with pytest.raises(CommandError, match="inside IPAddressPool dmz"):
             annotate(cluster, "198.51.100.20")

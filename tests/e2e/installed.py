@@ -113,14 +113,14 @@ class Installed:
     async def has(self, name: str, *expected: str, namespace: str = HOME) -> None:
         """Return once a Service shows exactly these addresses; without any, once it has the reason for having none."""
 
-        async def so() -> bool:
+        async def condition_met() -> bool:
             service = await self.get(name, namespace)
             if expected:
                 return addresses(service) == expected
             refused = [one for one in service.status.conditions or () if one.type == CONDITION and one.status == "False"]
             return addresses(service) == () and bool(refused)
 
-        await until(so, f"{name} with {expected or 'no address and a reason'}")
+        await until(condition_met, f"{name} with {expected or 'no address and a reason'}")
 
     async def told(self, name: str, reason: str, namespace: str = HOME, of: Resource[Any] = SERVICES) -> str:
         """Return the text of the newest Event about an object. Events about an earlier object of that name do not count."""
@@ -153,22 +153,22 @@ class Installed:
         pools, _ = await self.kube.list(IP_ADDRESS_POOLS, namespace=SYSTEM)
         names = {one.metadata.name for one in pools}
 
-        async def so() -> bool:
+        async def condition_met() -> bool:
             worlds = [one["world"] for one in await self.controller_statuses()]
             return all({*one["pools"], *one["broken_pools"]} == names for one in worlds)
 
-        await until(so, f"the controller to know the pools {names}")
+        await until(condition_met, f"the controller to know the pools {names}")
 
     async def decides(self, *, instead_of: Mapping[str, int]) -> None:
         """Return once a controller other than these has decided everything and written it."""
 
-        async def so() -> bool:
+        async def condition_met() -> bool:
             if len(now := self.controllers()) != 1 or set(now.values()) & set(instead_of.values()):
                 return False
             said = await self.controller_statuses()
             return len(said) == 1 and bool(said[0]["world"]["ready"]) and not said[0]["pending_writes"]
 
-        await until(so, "the controller's decisions")
+        await until(condition_met, "the controller's decisions")
 
     async def ready(self) -> None:
         """Return once the API server can reach the controller's webhooks."""

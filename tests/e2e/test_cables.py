@@ -12,7 +12,7 @@ pytestmark = pytest.mark.needs("root")
 
 
 @long
-def test_every_pulled_cable_is_noticed_by_all_others_and_nobody_else_is_taken_for_dead() -> None:
+def test_link_failures_are_detected_without_false_positives() -> None:
     """The benchmark fails in either case. Its times do not count here."""
     command = [sys.executable, "-m", "bench.memberlist", "cables", "--kills=3"]
     done = subprocess.run(command, cwd=REPO_ROOT, capture_output=True, text=True, check=False)

@@ -24,7 +24,7 @@ def installed(lab: Lab) -> Lab:
     return lab
 
 
-async def test_a_service_gets_another_address_than_one_that_a_machine_on_the_switch_has(installed: Lab) -> None:
+async def test_conflicting_ip_is_replaced(installed: Lab) -> None:
     """The client has the first address of a pool that asks first."""
     lab = installed
     async with opened(lab) as user:

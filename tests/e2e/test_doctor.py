@@ -230,7 +230,7 @@ FAULTS: dict[str, tuple[str, str, Fault]] = {
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_a_fault_is_found_while_it_is_there_and_not_afterwards(healthy: Lab, fault: str) -> None:
+def test_fault_is_reported_only_while_present(healthy: Lab, fault: str) -> None:
     code, named, made = FAULTS[fault]
     found: list[dict[str, str]] = []
 

@@ -31,7 +31,7 @@ TWO_RESPONDERS_S = 0.5
 
 # tests/cluster/test_helm.py and test_rolling_updates.py cover rollouts in every run.
 @pytest.mark.parametrize("move", [pytest.param(one, marks=long if "rolling" in one else ()) for one in planned_moves.MOVES])
-async def test_a_planned_move_loses_no_request_and_leaves_no_question_unanswered(lab: Lab, move: str) -> None:
+async def test_handover_loses_no_http_or_arp_request(lab: Lab, move: str) -> None:
     async with Stage.set(lab.paths) as stage:
         await until_healthy(stage)
         found = await planned_moves.once(stage, 1, move)
@@ -57,7 +57,7 @@ def lbctl(lab: Lab, *words: str) -> tuple[int, str]:
     return done.returncode, done.stdout + done.stderr
 
 
-async def test_lbctl_maintenance_empties_a_node_and_fills_it_again(lab: Lab) -> None:
+async def test_lbctl_maintenance_drains_and_restores_a_node(lab: Lab) -> None:
     async with a_stage(lab, "kept-up") as stage:
         address, service = await stage.address_of("kept-up"), f"{NAMESPACE}/kept-up"
         await until_healthy(stage)

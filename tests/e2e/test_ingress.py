@@ -137,7 +137,7 @@ def kitchen(cafe: Cafe) -> Iterator[Cafe]:
     cafe.lab.user.run("delete", "ingress,secret", "--all", f"--namespace={NAMESPACE}")
 
 
-def test_several_hosts_on_one_address_are_told_apart(kitchen: Cafe) -> None:
+def test_routing_by_host_name(kitchen: Cafe) -> None:
     hosts = {"coffee.example": "coffee", "*.tea.example": "tea"}
     kitchen.apply(an_ingress("hosts", hosts))
     kitchen.settled(lambda: kitchen.who("http://coffee.example/hostname") == "coffee", "coffee")
@@ -181,7 +181,7 @@ def test_a_renewed_certificate_is_shown_without_a_break(kitchen: Cafe) -> None:
     kitchen.settled(lambda: kitchen.who("https://coffee.example/hostname", *trust) == "coffee", "the renewed certificate")
 
 
-def test_a_backend_is_told_who_asked_and_for_what(kitchen: Cafe) -> None:
+def test_backend_gets_forwarded_headers(kitchen: Cafe) -> None:
     kitchen.apply(an_ingress("told", {"cafe.example": "coffee"}))
     kitchen.settled(lambda: kitchen.curl("http://cafe.example/header?key=Host") == "cafe.example", "the host")
     assert kitchen.curl("http://cafe.example/header?key=X-Forwarded-Proto") == "http"
@@ -189,7 +189,7 @@ def test_a_backend_is_told_who_asked_and_for_what(kitchen: Cafe) -> None:
     assert forged == str(kitchen.lab.topology.client.ip)  # Which the Service keeps, with externalTrafficPolicy: Local.
 
 
-def test_the_ingress_says_at_which_address_it_answers(kitchen: Cafe) -> None:
+def test_ingress_status_shows_its_ip(kitchen: Cafe) -> None:
     kitchen.apply(an_ingress("told", {"cafe.example": "coffee"}))
 
     def shown() -> str:
@@ -230,7 +230,7 @@ def test_the_config_map_changes_nginx_while_it_runs(kitchen: Cafe) -> None:
     kitchen.settled(lambda: kitchen.status("http://cafe.example/", *post) == "413", "the default again")
 
 
-def test_a_setting_that_nginx_refuses_leaves_what_was_in_force(kitchen: Cafe) -> None:
+def test_invalid_nginx_setting_keeps_the_previous_config(kitchen: Cafe) -> None:
     kitchen.apply(an_ingress("menu", {"cafe.example": "coffee"}))
     kitchen.settled(lambda: kitchen.who("http://cafe.example/hostname") == "coffee", "coffee")
     kitchen.set_config("ingress-nginx-controller", http_snippet="no_such_directive on;")

@@ -20,7 +20,7 @@ __all__ = ["clean"]
 pytestmark = [pytest.mark.needs("root", "nginx", "nft")]
 
 
-def test_a_second_lab_in_the_same_place_is_refused_and_the_first_lives_on(lab: Lab) -> None:
+def test_second_lab_in_the_same_directory_is_rejected(lab: Lab) -> None:
     refusal = lab.command("up", status=1)
     assert "a lab is already up" in refusal
     assert "-m lab down" in refusal
@@ -37,7 +37,7 @@ def test_a_second_lab_in_the_same_place_is_refused_and_the_first_lives_on(lab: L
         (["run", "nothing"], "choose from bgp_ecmp, bgp_first_route"),
     ],
 )
-def test_a_wrong_command_is_refused_with_what_would_be_right(lab: Lab, words: list[str], answer: str) -> None:
+def test_invalid_command_is_rejected_with_a_hint(lab: Lab, words: list[str], answer: str) -> None:
     assert answer in lab.command(*words, status=1)
 
 
@@ -97,7 +97,7 @@ def test_a_pod_waits_for_its_secret(clean: Lab) -> None:
     wait_for(lambda: curl(clean, "n1", f"http://{address}/") == "psst", "the secret page")
 
 
-def test_a_program_that_dies_is_started_again(clean: Lab) -> None:
+def test_crashed_container_is_restarted(clean: Lab) -> None:
     clean.user.apply_documents([a_deployment()])
     until_ready(clean, 1)
     (pid,) = clean.pids("web-").values()

@@ -51,7 +51,7 @@ async def stage(lab: Lab) -> AsyncIterator[Stage]:
 async def until_all(stage: Stage, lab: Lab, **expected: dict[str, str]) -> None:
     """Wait until speakers have exactly these containers, of whose processes the kernel says this, and all are ready."""
 
-    async def so() -> bool:
+    async def condition_met() -> bool:
         pods = [pod["pids"] for pod in lab.status()["pods"] if pod["name"].startswith("speaker-")]
         try:
             good = [
@@ -63,7 +63,7 @@ async def until_all(stage: Stage, lab: Lab, **expected: dict[str, str]) -> None:
             return False
         return good == [True] * len(stage.topology.nodes)
 
-    await until(so, f"speakers with {expected}")
+    await until(condition_met, f"speakers with {expected}")
     await stage.until_speakers_ready()
 
 
@@ -82,14 +82,14 @@ def give(lab: Lab, *commands: str) -> None:
     lab.user.run("delete", "pods", "--namespace", SYSTEM, "--selector", "component=speaker", "--wait=false")  # All at once.
 
 
-async def test_packet_sockets_are_the_only_right_that_layer_2_needs(lab: Lab, stage: Stage) -> None:
+async def test_layer_2_needs_only_net_raw(lab: Lab, stage: Stage) -> None:
     give(lab, LAYER2_ONLY)
     await until_all(stage, lab, speaker={"Uid": "0 0 0 0", **capabilities(NET_RAW)})
     assert [root_options(pid)[0] for pid in lab.pids("speaker-", "speaker").values()] == ["ro"] * len(stage.topology.nodes)
     await good_answers(stage, await stage.address_of("web"))
 
 
-async def test_without_layer_2_a_speaker_is_nobody_and_says_what_it_would_need(lab: Lab, stage: Stage) -> None:
+async def test_unprivileged_speaker_reports_the_missing_capability(lab: Lab, stage: Stage) -> None:
     give(lab, BGP_ONLY)
     nobody = {"Uid": NOBODY, **capabilities()}
     await until_all(stage, lab, speaker=nobody, bgp=nobody)

@@ -61,7 +61,7 @@ def before(home: Path) -> list[Step]:
 
 
 @pytest.mark.needs("root", "nft", "nginx", "haproxy")
-def test_the_page_keeps_its_promises_and_no_request_fails(lab: Lab, tmp_path: Path) -> None:
+def test_documented_migration_loses_no_request(lab: Lab, tmp_path: Path) -> None:
     (first,), page = steps(PAGE.read_text().partition("## ")[0]), steps(PAGE.read_text().partition("## ")[2])
     back = next(number for number, step in enumerate(page) if step.command.startswith("lbctl handover"))
     todo = [*before(tmp_path), *page[:back], first, *page[back:], Step("touch ~/enough; wait $asking", "...")]

@@ -131,7 +131,7 @@ async def test_a_service_of_another_class_gets_no_address(user: Installed) -> No
         for how in ("changing the service type to clusterIP", "deleting the service")
     ],
 )  # fmt: skip
-async def test_an_address_given_up_goes_to_the_service_that_waits(user: Installed, how: str) -> None:
+async def test_released_ip_is_assigned_to_a_pending_service(user: Installed, how: str) -> None:
     await user.pool("one", "198.51.100.7/32")
     await user.service("holds")
     await user.has("holds", "198.51.100.7")
@@ -192,7 +192,7 @@ async def test_sharing_is_reconsidered_when_conditions_change(user: Installed) -
 
 
 @parity("IP Assignment > IPV4 removing pools > removes all pools")
-async def test_without_pools_nobody_has_an_address(user: Installed) -> None:
+async def test_no_ips_without_pools(user: Installed) -> None:
     await user.pool("a", A)
     await user.pool("b", B)
     for name, pool, first in (("x", "a", FIRST_A), ("y", "b", FIRST_B)):
@@ -231,7 +231,7 @@ TEAM, LABEL = "parity-team", {"app": "pinned"}
         pytest.param({"namespaceSelectors": [{"matchLabels": {"team": "metal"}}]}, TEAM, {}, id="namespace labels", marks=parity(f"{PINNED} with namespace with labels")),
     ],
 )  # fmt: skip
-async def test_a_pinned_pool_serves_whom_it_is_pinned_to(
+async def test_pinned_pool_serves_only_matching_services(
     user: Installed, allocation: dict[str, Any], namespace: str, labels: dict[str, str]
 ) -> None:
     await user.namespace(TEAM, team="metal")
@@ -296,7 +296,7 @@ async def test_a_pool_that_gains_a_family_gives_its_services_a_second_address(us
 
 
 @parity(f"{DUAL} Single-stack pool should assign based on svc changes between PreferDualStack and RequireDualStack")
-async def test_a_pool_of_one_family_serves_who_prefers_two_and_not_who_requires_them(user: Installed) -> None:
+async def test_single_family_pool_serves_prefer_but_not_require_dual_stack(user: Installed) -> None:
     await user.pool("a", A)
     await user.service(**PREFER)
     await user.has("web", FIRST_A)
@@ -307,7 +307,7 @@ async def test_a_pool_of_one_family_serves_who_prefers_two_and_not_who_requires_
 
 
 @parity(f"{DUAL} Svc assigned from single-stack pool should not jump to dual-stack pool when it's available")
-async def test_a_new_pool_of_both_families_moves_nobody(user: Installed) -> None:
+async def test_new_dual_stack_pool_changes_no_ip(user: Installed) -> None:
     await user.pool("a", A)
     await user.service(**PREFER)
     await user.has("web", FIRST_A)
@@ -334,10 +334,10 @@ async def test_a_pool_counts_both_families(user: Installed) -> None:
     async def counts(four: int, six: int) -> None:
         wanted = {"assignedIPv4": four, "assignedIPv6": six, "availableIPv4": 4 - four, "availableIPv6": 4 - six}
 
-        async def so() -> bool:
+        async def condition_met() -> bool:
             return (await user.kube.get(IP_ADDRESS_POOLS, "counted", SYSTEM)).document.get("status") == wanted
 
-        await until(so, str(wanted))
+        await until(condition_met, str(wanted))
 
     await user.pool("counted", "198.51.100.0/30", "2001:db8:6::/126")
     await counts(0, 0)

@@ -43,20 +43,20 @@ def product(lab: Lab) -> Lab:
 async def user(product: Lab) -> AsyncIterator[Installed]:
     """Somebody with a cluster in which nothing is configured, and everybody says so."""
     async with opened(product) as found:
-        await say(found, {})
+        await until_states(found, {})
         yield found
 
 
-async def say(user: Installed, broken: dict[str, str]) -> None:
-    """Return once every state is there: those named are Invalid with this summary, all others Valid and say nothing."""
+async def until_states(user: Installed, broken: dict[str, str]) -> None:
+    """Wait until the `broken` ConfigurationStates are Invalid with these summaries, and all others are Valid."""
     wanted = {name: ("Invalid", broken[name]) if name in broken else ("Valid", "") for name in ("controller", *SPEAKERS)}
 
-    async def so() -> bool:
+    async def condition_met() -> bool:
         states, _ = await user.kube.list(STATES, namespace=SYSTEM)
         statuses = {one.metadata.name: one.document.get("status") or {} for one in states}
         return {name: (one.get("result"), one.get("errorSummary")) for name, one in statuses.items()} == wanted
 
-    await until(so, str(wanted))
+    await until(condition_met, str(wanted))
 
 
 def everywhere(summary: str) -> dict[str, str]:
@@ -83,9 +83,9 @@ async def secret(user: Installed, name: str, type_: str = "Opaque") -> None:
 @parity("all ConfigurationStates should report valid with a valid BGP peer config")
 async def test_a_repaired_peer_makes_every_state_valid(user: Installed) -> None:
     await user.write("BGPPeer", "peer", **PEER, bfdProfile="none")
-    await say(user, everywhere(NO_PROFILE.format("peer", "none")))
+    await until_states(user, everywhere(NO_PROFILE.format("peer", "none")))
     await change(user, "peer", bfdProfile=None)
-    await say(user, {})
+    await until_states(user, {})
 
 
 @parity("a single speaker should have invalid result when BGPPeer with nodeSelector references secret with wrong type")
@@ -93,17 +93,17 @@ async def test_a_secret_of_the_wrong_type_concerns_the_nodes_that_use_it(user: I
     await secret(user, "wrong")
     try:
         await user.write("BGPPeer", "peer", **PEER, passwordSecret={"name": "wrong"}, nodeSelectors=on("n2"))
-        await say(user, {"speaker-n2": WRONG_SECRET.format("peer", "wrong", "peer")})
+        await until_states(user, {"speaker-n2": WRONG_SECRET.format("peer", "wrong", "peer")})
     finally:
         await user.kube.delete(SECRETS, "wrong", namespace=SYSTEM)
 
 
 @parity("speaker should have invalid result when BFD profile is missing")
-async def test_a_profile_that_comes_makes_the_state_valid(user: Installed) -> None:
+async def test_creating_the_missing_profile_makes_the_state_valid(user: Installed) -> None:
     await user.write("BGPPeer", "peer", **PEER, bfdProfile="fast")
-    await say(user, everywhere(NO_PROFILE.format("peer", "fast")))
+    await until_states(user, everywhere(NO_PROFILE.format("peer", "fast")))
     await user.write("BFDProfile", "fast")
-    await say(user, {})
+    await until_states(user, {})
 
 
 @parity("speaker should have invalid result when valid BGPPeer BFD profile reference is broken at runtime")
@@ -111,24 +111,24 @@ async def test_a_reference_broken_later_makes_the_state_invalid(user: Installed)
     await user.write("BFDProfile", "fast")
     await user.write("BGPPeer", "peer", **PEER, bfdProfile="fast")
     await user.write("BGPPeer", "witness", **{**PEER, "peerAddress": "192.0.2.2"}, bfdProfile="slow", nodeSelectors=on("n3"))
-    await say(user, {"speaker-n3": NO_PROFILE.format("witness", "slow")})
+    await until_states(user, {"speaker-n3": NO_PROFILE.format("witness", "slow")})
     await drop(user, "witness")
-    await say(user, {})
+    await until_states(user, {})
     await change(user, "peer", bfdProfile="gone")
-    await say(user, everywhere(NO_PROFILE.format("peer", "gone")))
+    await until_states(user, everywhere(NO_PROFILE.format("peer", "gone")))
 
 
 @parity("speaker should recover when missing community for BGPAdvertisement is created")
-async def test_a_community_that_comes_makes_the_state_valid(user: Installed) -> None:
+async def test_creating_the_missing_community_makes_the_state_valid(user: Installed) -> None:
     await user.write("BGPAdvertisement", "ad", communities=["later"])
     text = 'configuration error: invalid community format: later\ninvalid community "later" in BGP advertisement'
-    await say(user, everywhere(text))
+    await until_states(user, everywhere(text))
     await user.write("Community", "names", communities=[{"name": "later", "value": "1:1"}])
-    await say(user, {})
+    await until_states(user, {})
 
 
 @parity("FRR - speaker should cycle through errors as invalid BGPPeers are removed one by one")
-async def test_with_each_broken_peer_removed_its_problem_goes(user: Installed) -> None:
+async def test_deleting_an_invalid_peer_clears_its_error(user: Installed) -> None:
     await secret(user, "wrong")
     try:
         await user.write("BGPPeer", "a", **PEER, bfdProfile="none")
@@ -137,17 +137,17 @@ async def test_with_each_broken_peer_removed_its_problem_goes(user: Installed) -
         a, b, c = NO_PROFILE.format("a", "none"), WRONG_SECRET.format("b", "wrong", "b"), NO_PROFILE.format("c", "other")
         remaining = {"a": a, "b": b, "c": c}
         while remaining:
-            await say(user, everywhere("\n".join(sorted(remaining.values()))))
+            await until_states(user, everywhere("\n".join(sorted(remaining.values()))))
             name = min(remaining)
             del remaining[name]
             await drop(user, name)
-        await say(user, {})
+        await until_states(user, {})
     finally:
         await user.kube.delete(SECRETS, "wrong", namespace=SYSTEM)
 
 
 @parity("FRR - should surface configState error when node relabeling causes BGPPeer conflict")
-async def test_a_node_that_two_peers_come_to_share_says_so(user: Installed) -> None:
+async def test_node_selected_by_duplicate_peers_reports_an_error(user: Installed) -> None:
     async def label(node: str, **labels: str | None) -> None:
         await user.kube.patch(NODES, node, {"metadata": {"labels": labels}})
 
@@ -159,22 +159,24 @@ async def test_a_node_that_two_peers_come_to_share_says_so(user: Installed) -> N
         await user.write(
             "BGPPeer", "witness", **{**PEER, "peerAddress": "192.0.2.2"}, bfdProfile="none", nodeSelectors=on("n3")
         )
-        await say(user, {"speaker-n3": NO_PROFILE.format("witness", "none")})
+        await until_states(user, {"speaker-n3": NO_PROFILE.format("witness", "none")})
         await label("n1", tier="b")
-        await say(user, {"speaker-n1": DUPLICATE, "speaker-n3": NO_PROFILE.format("witness", "none")})
+        await until_states(user, {"speaker-n1": DUPLICATE, "speaker-n3": NO_PROFILE.format("witness", "none")})
         await label("n1", tier=None)
-        await say(user, {"speaker-n3": NO_PROFILE.format("witness", "none")})
+        await until_states(user, {"speaker-n3": NO_PROFILE.format("witness", "none")})
     finally:
         await label("n1", zone=None, tier=None)
         await label("n2", tier=None)
 
 
 @parity("FRR - speaker should report node-specific validation results")
-async def test_every_node_speaks_for_itself(user: Installed) -> None:
+async def test_each_node_reports_its_own_errors(user: Installed) -> None:
     await user.write("BGPPeer", "for-n1", **PEER, bfdProfile="one", nodeSelectors=on("n1"))
     await user.write("BGPPeer", "for-n2", **PEER, bfdProfile="two", nodeSelectors=on("n2"))
     await user.write("BGPPeer", "for-n3", **PEER, nodeSelectors=on("n3"))
-    await say(user, {"speaker-n1": NO_PROFILE.format("for-n1", "one"), "speaker-n2": NO_PROFILE.format("for-n2", "two")})
+    await until_states(
+        user, {"speaker-n1": NO_PROFILE.format("for-n1", "one"), "speaker-n2": NO_PROFILE.format("for-n2", "two")}
+    )
 
 
 async def delete_all(user: Installed) -> dict[str, str]:
@@ -185,20 +187,20 @@ async def delete_all(user: Installed) -> dict[str, str]:
     return {one.metadata.name: one.metadata.uid for one in states}
 
 
-async def made_anew(user: Installed, before: dict[str, str]) -> None:
-    async def so() -> bool:
+async def until_recreated(user: Installed, before: dict[str, str]) -> None:
+    async def condition_met() -> bool:
         states, _ = await user.kube.list(STATES, namespace=SYSTEM)
         uids = {one.metadata.name: one.metadata.uid for one in states}
         return uids.keys() == before.keys() and not set(uids.values()) & set(before.values())
 
-    await until(so, "new states")
+    await until(condition_met, "new states")
 
 
 @parity("should self-heal after deletion")
-async def test_deleted_states_come_back_with_their_labels_and_owners(user: Installed) -> None:
+async def test_deleted_states_are_recreated_with_labels_and_owners(user: Installed) -> None:
     before = await delete_all(user)
-    await made_anew(user, before)
-    await say(user, {})
+    await until_recreated(user, before)
+    await until_states(user, {})
     states, _ = await user.kube.list(STATES, namespace=SYSTEM)
     for one in states:
         speaks = one.metadata.name != "controller"
@@ -210,8 +212,8 @@ async def test_deleted_states_come_back_with_their_labels_and_owners(user: Insta
 
 
 @parity("FRR - should preserve invalid state after all ConfigurationStates are deleted and recreated")
-async def test_deleted_states_come_back_with_what_is_wrong(user: Installed) -> None:
+async def test_deleted_states_are_recreated_with_errors(user: Installed) -> None:
     await user.write("BGPPeer", "peer", **PEER, bfdProfile="none")
-    await say(user, everywhere(NO_PROFILE.format("peer", "none")))
-    await made_anew(user, await delete_all(user))
-    await say(user, everywhere(NO_PROFILE.format("peer", "none")))
+    await until_states(user, everywhere(NO_PROFILE.format("peer", "none")))
+    await until_recreated(user, await delete_all(user))
+    await until_states(user, everywhere(NO_PROFILE.format("peer", "none")))

@@ -96,21 +96,21 @@ class Segment:
         """Until one node announces a Service, by its status and by what it answers."""
         address = addresses(await self.user.get(name, NAMESPACE))[0]
 
-        async def so() -> bool:
+        async def condition_met() -> bool:
             if [one.get("node") for one in await self.statuses(name)] != [by]:
                 return False
             return ":" in address or self.answering(address) == {by}
 
-        await until(so, f"{name} ({address}) announced by {by}, by nobody else")
+        await until(condition_met, f"{name} ({address}) announced by {by}, by nobody else")
 
     async def unowned(self, name: str = "web") -> None:
         """Until nobody announces a Service."""
         address = addresses(await self.user.get(name, NAMESPACE))[0]
 
-        async def so() -> bool:
+        async def condition_met() -> bool:
             return await self.statuses(name) == [] and (":" in address or self.answering(address) == set())
 
-        await until(so, f"{name} announced by nobody")
+        await until(condition_met, f"{name} announced by nobody")
 
 
 @pytest.fixture(scope="module")
@@ -148,7 +148,7 @@ async def racks(segment: Segment, **names: str) -> AsyncIterator[None]:
 
 
 @parity("L2 > type=Loadbalancer > should process the status as L2ServiceStatus along with service")
-async def test_one_status_names_the_node_that_the_event_names_and_goes_with_the_service(segment: Segment) -> None:
+async def test_l2_status_matches_the_event_and_is_deleted_with_the_service(segment: Segment) -> None:
     await segment.advertise()
     node = winner(await segment.service())
     await segment.owned(node)
@@ -269,7 +269,7 @@ async def test_the_preferred_node_announces_for_as_long_as_it_has_the_label(segm
 
 
 @parity(f"{PREFERRED} should behave like the baseline advertisement when no node matches the preferred selector")
-async def test_a_preference_that_matches_nobody_changes_nothing(segment: Segment) -> None:
+async def test_unmatched_node_preference_has_no_effect(segment: Segment) -> None:
     await segment.advertise(preferredNodeSelectors=[prefer(100, "nobody")])
     await segment.owned(winner(await segment.service()))
 
@@ -363,7 +363,7 @@ async def test_two_advertisements_that_match_make_one_election(segment: Segment)
 
 
 @parity(f"{FILTERS} should not announce when no advertisement matches both service and node")
-async def test_without_an_advertisement_for_service_and_node_nobody_announces(segment: Segment) -> None:
+async def test_no_announcement_without_a_matching_advertisement(segment: Segment) -> None:
     hosts = [labelled(**{"kubernetes.io/hostname": "n1"})]
     await segment.advertise("gold", nodeSelectors=hosts, serviceSelectors=[labelled(tier="gold")])
     await segment.advertise("silver", nodeSelectors=[rack("nowhere")], serviceSelectors=[labelled(tier="silver")])
@@ -388,11 +388,11 @@ INTERFACE = "L2-interface selector > Interface Selector >"
 async def shows(segment: Segment, *names: str) -> None:
     """Until the status lists these interfaces."""
 
-    async def so() -> bool:
+    async def condition_met() -> bool:
         found = await segment.statuses()
         return len(found) == 1 and [one["name"] for one in found[0].get("interfaces", ())] == list(names)
 
-    await until(so, f"the interfaces {names} in the status")
+    await until(condition_met, f"the interfaces {names} in the status")
 
 
 @parity(f"{INTERFACE} Validate L2ServiceStatus interface", f"{INTERFACE} Validate the LB IP's mac")

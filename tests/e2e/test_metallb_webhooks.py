@@ -110,7 +110,7 @@ async def until_verdict(user: Installed, expected: str | None) -> None:
     It learns of webhooks and their endpoints a moment after they change.
     """
 
-    async def so() -> bool:
+    async def condition_met() -> bool:
         try:
             await dry_run(user, IP_ADDRESS_POOLS, addresses=["198.51.100.9-198.51.100.1"])
         except KubeError as error:
@@ -119,7 +119,7 @@ async def until_verdict(user: Installed, expected: str | None) -> None:
             return True
         return expected is None
 
-    await until(so, f"the verdict {expected or 'accepted'}", retry=KubeError)
+    await until(condition_met, f"the verdict {expected or 'accepted'}", retry=KubeError)
 
 
 async def until_converted(user: Installed) -> None:
@@ -137,11 +137,11 @@ async def alter(user: Installed, change: Callable[[dict[str, Any]], None]) -> No
     change(document["spec"]["template"]["spec"])
     await user.kube.update(DEPLOYMENTS, "controller", document, namespace=SYSTEM)
 
-    async def so() -> bool:
+    async def condition_met() -> bool:
         now = user.controllers()
         return len(now) == 1 and not set(now.values()) & before
 
-    await until(so, "another controller")
+    await until(condition_met, "another controller")
     await user.ready()
 
 
@@ -184,7 +184,7 @@ async def test_an_aggregate_larger_than_its_pool_is_refused(user: Installed) -> 
 
 
 @parity("Webhooks > for BGPAdvertisement > Should reject serviceSelectors with non-default aggregationLength")
-async def test_service_selectors_do_not_go_with_an_aggregate(user: Installed) -> None:
+async def test_service_selectors_with_aggregation_are_rejected(user: Installed) -> None:
     select = [{"matchLabels": {"app": "web"}}]
     said = await refused(user.write("BGPAdvertisement", "ad", aggregationLength=24, serviceSelectors=select))
     assert "serviceSelectors and aggregationLength are mutually exclusive" in said
@@ -192,7 +192,7 @@ async def test_service_selectors_do_not_go_with_an_aggregate(user: Installed) ->
 
 
 @parity("Webhooks > For BGPPeer > Should reject invalid BGPPeer IP address")
-async def test_a_peer_at_no_address_is_refused_in_both_versions(user: Installed) -> None:
+async def test_invalid_peer_address_is_rejected_in_both_versions(user: Installed) -> None:
     for kind in ("BGPPeer", OLD_PEERS):
         said = await refused(user.write(kind, "peer", **{**PEER, "peerAddress": "1.1.1.400"}))
         assert DENIED.format("bgppeers") in said
@@ -293,7 +293,7 @@ async def test_kubectl_reads_and_writes_peers_in_both_versions(user: Installed, 
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_kubectl_explains_every_member_in_our_words(product: Lab, kind: str) -> None:
+def test_kubectl_explain_describes_every_field(product: Lab, kind: str) -> None:
     version = KINDS[kind].versions[-1]
     parts = structural(version.struct)["properties"]
     part = "spec" if parts.get("spec", {}).get("properties") else "status"
@@ -396,7 +396,7 @@ async def test_without_webhooks_addresses_are_assigned(operator: Installed) -> N
         await user.kube.create(VALIDATORS, validators)
 
 
-async def test_with_nothing_but_webhooks_no_address_is_assigned(operator: Installed) -> None:
+async def test_webhook_only_mode_assigns_no_ips(operator: Installed) -> None:
     user = operator
     await alter(user, with_flags("--webhook-mode=onlywebhook"))
     await until_verdict(user, BACKWARDS)
@@ -413,7 +413,7 @@ async def test_with_nothing_but_webhooks_no_address_is_assigned(operator: Instal
     "Webhooks > For Community > reject Community duplications > FRR - in large format",
     "BGP metrics > metrics > should be exposed by the controller > IPV6 - Checking service",
 )
-async def test_a_node_has_no_session_twice_and_a_large_community_one_meaning(user: Installed) -> None:
+async def test_duplicate_peers_and_large_communities_are_rejected(user: Installed) -> None:
     def on(*nodes: str) -> list[Any]:
         return [{"matchLabels": {"kubernetes.io/hostname": node}} for node in nodes]
 
@@ -425,7 +425,7 @@ async def test_a_node_has_no_session_twice_and_a_large_community_one_meaning(use
     await user.metered("2001:db8:6::/64", "BGPAdvertisement", ipFamilies=["IPv6"])
 
 
-async def test_kubectl_applies_what_users_of_metallb_have_in_their_files(user: Installed) -> None:
+async def test_kubectl_applies_existing_metallb_manifests(user: Installed) -> None:
     documents = list(yaml_text.load_all(SAMPLES.read_text(encoding="utf-8")))
     lines = user.lab.user.run("apply", "-f", str(SAMPLES)).splitlines()
     assert len([line for line in lines if line.endswith(" created")]) == len(documents)

@@ -81,7 +81,7 @@ def before(home: Path) -> list[Step]:
 
 
 @pytest.mark.needs("root", "nft")
-def test_the_page_keeps_its_promises_and_every_address_stays(tmp_path: Path) -> None:
+def test_documented_migration_keeps_all_ips(tmp_path: Path) -> None:
     # The page shows kubectl's commands without their output.
     plan, *move, convert = steps(re.sub(r"(?m)^    (kubectl .*)", r"```console\n$ \1\n...\n```", PAGE.read_text()))
     assert len(move) == 10

@@ -23,7 +23,7 @@ BLOCK_TCP = """table inet firewall {
 }"""
 
 
-async def test_a_speaker_that_restarts_behind_a_blocked_tcp_port_takes_only_ips_that_nobody_answers_for(lab: Lab) -> None:
+async def test_speaker_restarted_with_tcp_blocked_takes_only_unowned_ips(lab: Lab) -> None:
     async with split(lab) as (stage, addresses):
 
         async def defers() -> bool:

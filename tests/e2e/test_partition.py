@@ -39,7 +39,7 @@ MATRIX = [(cut, after) for cut in CUTS for after in (1.0, 5.0, 30.0)] if LONG el
 
 
 @pytest.mark.parametrize(("cut", "after_s"), MATRIX, ids=[f"{cut}, healed after {after:g} s" for cut, after in MATRIX])
-async def test_every_side_has_an_owner_and_afterwards_there_is_one(lab: Lab, tmp_path: Path, cut: str, after_s: float) -> None:
+async def test_one_owner_per_partition_and_one_after_healing(lab: Lab, tmp_path: Path, cut: str, after_s: float) -> None:
     words, sides = CUTS[cut]
     async with split(lab) as (stage, addresses):
         before = await owners(stage)
@@ -81,7 +81,7 @@ async def test_every_side_has_an_owner_and_afterwards_there_is_one(lab: Lab, tmp
     print(text)  # noqa: T201 - with -s, for whoever measures
 
 
-async def test_an_isolated_speaker_without_the_api_server_keeps_what_it_has_and_takes_nothing(lab: Lab) -> None:
+async def test_isolated_speaker_keeps_its_ips_and_takes_no_others(lab: Lab) -> None:
     async with split(lab) as (stage, addresses):
         before = await owners(stage)
         lab.command("api", "stop")

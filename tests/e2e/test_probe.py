@@ -88,7 +88,7 @@ def test_a_healthy_service_is_answered_by_its_node(served):
         assert ip_address(one["address"]) in ip_network(one["route"]["prefix"])
 
 
-def test_nobody_answers(served):
+def test_probe_fails_without_replies(served):
     with dropping(served, f"arp saddr ip {IPS[0]} drop; icmpv6 type nd-neighbor-advert drop"):
         assert [one["replies"] for one in probe(served, "FAIL", "LB070")] == [[], []]
 
@@ -137,7 +137,7 @@ def test_lost_replies(served):
     ],
     ids=["scapy", "root"],
 )
-def test_ports_are_tried_without_a_kubeconfig_and_without(served, lbctl, skipped, tmp_path):
+def test_ports_are_probed_without_kubeconfig_or_neighbor_probes(served, lbctl, skipped, tmp_path):
     (one,) = probe(served, "WARN", lbctl=lbctl, subject=(IPS[0], f"--kubeconfig={tmp_path}/none"))
     assert (one["replies"], set(one["ports"]["80"])) == (None, {"accepted"})
     assert skipped in one["skipped"][0]

@@ -167,7 +167,7 @@ async def test_a_move_to_metallb_and_back_keeps_one_owner(lab: Lab, tmp_path: Pa
 
 @with_metallb
 @pytest.mark.offered("MetalLB's own speakers")
-async def test_ours_hold_metallbs_speakers_of_both_keys_together(lab: Lab, tmp_path: Path) -> None:
+async def test_our_speakers_bridge_both_metallb_key_derivations(lab: Lab, tmp_path: Path) -> None:
     async with rolled(lab, tmp_path, [BEFORE, SINCE]) as roll:
         await roll.replace("n2", BEFORE)
         await roll.replace("n3", SINCE)

@@ -35,7 +35,7 @@ ORDERS = list(itertools.permutations(KILLS)) if LONG else [KILLS]
 # Frames
 
 
-async def test_frames_announce_answer_and_fall_silent(lab: Lab, tmp_path: Path) -> None:
+async def test_ip_is_announced_answered_and_withdrawn(lab: Lab, tmp_path: Path) -> None:
     """Both forms of gratuitous ARP, replies by the owner only and only for owned addresses, silence after withdrawal."""
     async with a_stage(lab) as stage:
         with a_capture(lab, tmp_path / "arp.pcapng") as capture:
@@ -147,7 +147,7 @@ async def test_without_the_controller_addresses_go_on_answering(lab: Lab) -> Non
         await converged(stage, before)
 
 
-async def test_a_deleted_service_that_returns_has_its_address_back_although_the_controller_was_killed(lab: Lab) -> None:
+async def test_retained_ip_survives_a_controller_kill(lab: Lab) -> None:
     async with a_stage(lab) as stage:
         await stage.create_service("sticky", {"lb.metallb-py.io/keep-address-for": "24h"})
         address = await stage.address_of("sticky")
@@ -203,7 +203,7 @@ def _restore(lab: Lab, node: str) -> None:
 
 
 @long
-def test_a_dead_nodes_address_answers_again_within_ten_seconds(lab: Lab, tmp_path: Path) -> None:
+def test_failover_takes_under_ten_seconds(lab: Lab, tmp_path: Path) -> None:
     drawn = tmp_path / "death.svg"
     printed = lab.command("run", "node_death", "--runs", "2", "-o", "json", "--picture", str(drawn))
     runs = [json.loads(line) for line in printed.splitlines()]
@@ -240,7 +240,7 @@ def test_a_demo_that_is_interrupted_leaves_nothing(tmp_path: Path) -> None:
 
 @long
 @pytest.mark.needs("conntrack")
-def test_where_traffic_steering_cannot_work_the_demo_says_why_and_goes_on() -> None:
+def test_demo_continues_without_traffic_steering() -> None:
     demo = a_lab("unsteered")
     without_conntrack = ("unshare", "--mount", "sh", "-ec", 'mount --bind /bin/false "$(command -v conntrack)"; exec "$@"', "-")
     words = [*without_conntrack, sys.executable, "-m", "lab", "--state", str(demo.paths.root), "demo"]

@@ -178,7 +178,7 @@ async def test_a_service_is_announced_by_one_of_two_and_reported(pair: Stage) ->
     assert not pair.other(owner).said("address_announced")
 
 
-async def test_a_speaker_is_ready_only_with_its_first_plan_and_stays_so_without_the_api_server(stage: Stage) -> None:
+async def test_readiness_needs_a_first_plan_and_survives_an_api_outage(stage: Stage) -> None:
     def get(path: str) -> str:
         curl = ("curl", "-s", "--noproxy", "*", "-w", " %{http_code}", f"http://127.0.0.1:{HEALTH_PORT['a']}/{path}")
         return subprocess.run(
@@ -226,7 +226,7 @@ async def test_a_killed_speaker_takes_its_address_back_only_after_it_has_joined(
     assert (await pair.owner(VIP)).node == owner.node
 
 
-async def test_where_the_election_is_sticky_a_speaker_that_returns_leaves_its_address_with_the_other(pair: Stage) -> None:
+async def test_sticky_election_does_not_fail_back(pair: Stage) -> None:
     annotations = {"metadata": {"annotations": {ELECTION: "sticky"}}}
     await pair.cluster.client.patch(L2_ADVERTISEMENTS, "default", annotations, namespace=NAMESPACE)
     await pair.cluster.service("web", VIP)
@@ -261,7 +261,7 @@ async def test_sigterm_hands_over_within_its_bound_and_ends(pair: Stage) -> None
     assert not heir.said("member_dead")
 
 
-async def test_what_is_announced_stays_announced_while_the_api_server_is_away(pair: Stage) -> None:
+async def test_announcements_survive_an_api_outage(pair: Stage) -> None:
     await pair.cluster.service("web", VIP)
     owner = await pair.owner(VIP)
     await pair.cluster.server.disconnect()
@@ -273,7 +273,7 @@ async def test_what_is_announced_stays_announced_while_the_api_server_is_away(pa
     assert not [line for one in pair.speakers.values() for line in one.said("address_withdrawn")]
 
 
-async def test_a_speaker_that_starts_without_an_api_server_waits_and_says_so(stage: Stage) -> None:
+async def test_speaker_waits_for_the_api_server_at_startup(stage: Stage) -> None:
     await stage.cluster.service("web", VIP)
     await stage.cluster.server.disconnect()
     one = await stage.begin("a")
@@ -283,7 +283,7 @@ async def test_a_speaker_that_starts_without_an_api_server_waits_and_says_so(sta
     await until(lambda: one.said("gossip_started"), "it goes on")
 
 
-async def test_listed_speakers_that_do_not_answer_hold_it_back_for_fifteen_seconds(stage: Stage) -> None:
+async def test_unreachable_peers_delay_startup_by_15_seconds(stage: Stage) -> None:
     """They are more than the descriptors that it may have."""
     listed, descriptors = (1500, 1024) if LONG else (500, 400)
     for number in range(listed - len(ADDRESS)):
@@ -312,7 +312,7 @@ async def test_a_speaker_whose_node_object_is_deleted_falls_silent_and_the_other
     assert withdrawn["reason"] == "NODE_UNKNOWN"
 
 
-async def test_the_status_socket_tells_members_decisions_and_reasons(pair: Stage) -> None:
+async def test_status_socket_reports_members_decisions_and_reasons(pair: Stage) -> None:
     await pair.cluster.service("web", VIP)
     owner = await pair.owner(VIP)
     status = await pair.status(owner.node)

@@ -147,7 +147,7 @@ def test_a_killed_guardian_ends_the_lab(doomed: Lab) -> None:
     assert left(doomed) == []
 
 
-def test_down_clears_what_is_left_when_everything_was_killed_at_once_and_may_be_repeated(doomed: Lab) -> None:
+def test_down_cleans_up_after_sigkill_and_is_idempotent(doomed: Lab) -> None:
     with starting(doomed) as process:
         os.killpg(process.pid, signal.SIGKILL)
     assert netns.existing(lab_id(doomed.paths.root))
@@ -166,7 +166,7 @@ def test_ctrl_c_during_up_removes_the_lab(doomed: Lab) -> None:
     assert leftovers(doomed.paths) == []
 
 
-def test_an_up_that_is_killed_leaves_a_lab_that_down_takes_away(doomed: Lab) -> None:
+def test_down_cleans_up_after_a_killed_up(doomed: Lab) -> None:
     """`up` is only a messenger: the lab that it started goes on."""
     words = [sys.executable, "-m", "lab", "--state", str(doomed.paths.root), "up", "--nodes", "1"]
     with subprocess.Popen(words, cwd=ROOT, stdout=subprocess.DEVNULL) as process:

@@ -32,7 +32,7 @@ ORDER = ("no-address", "no-answer", "partial-connectivity", "slow-failover", "bg
 
 
 @pytest.mark.needs("root", "nginx", "nft", "vtysh")
-def test_every_step_prints_what_the_page_shows(lab: Lab, tmp_path: Path) -> None:
+def test_troubleshooting_examples_match_output(lab: Lab, tmp_path: Path) -> None:
     assert {page.stem for page in PAGES.glob("*.md")} == set(ORDER)
     todo = [step for name in ORDER for step in steps((PAGES / f"{name}.md").read_text())]
     assert len(todo) > 20

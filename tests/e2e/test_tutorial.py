@@ -9,7 +9,7 @@ from tests.e2e.pages import ROOT, Step, run, steps
 PAGES = [ROOT / "docs" / "tutorial" / name for name in ("first-address.md", "first-bgp-peer.md")]
 
 
-def test_a_promise_that_is_not_kept_is_noticed() -> None:
+def test_output_mismatch_is_detected() -> None:
     assert Step("x", "...b... d").kept_by("a b c d")
     assert not Step("x", "...b... d").kept_by("a c d")
     assert not Step("x", "a").kept_by("a b")
@@ -18,7 +18,7 @@ def test_a_promise_that_is_not_kept_is_noticed() -> None:
 
 
 @pytest.mark.needs("root", "nginx", "nft", "bird", "vtysh")
-def test_the_tutorials_print_what_they_promise(tmp_path: Path) -> None:
+def test_tutorial_examples_match_output(tmp_path: Path) -> None:
     """One after the other in one lab, as a reader who goes on: what the second repeats of the first is done once."""
     (*first, down), second = (steps(page.read_text()) for page in PAGES)
     done = {step.command for step in (*first, down)}

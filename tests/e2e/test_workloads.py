@@ -36,7 +36,7 @@ def test_the_daemons_have_the_users_and_capabilities_of_their_manifests(lab: Lab
         assert {speaker[f"Cap{name}"] for name in ("Inh", "Amb")} == {"0" * 16}
 
 
-def test_a_pod_sees_its_own_files_and_nobody_elses(lab: Lab) -> None:
+def test_pod_sees_only_its_own_files(lab: Lab) -> None:
     lab.user.send(*MANIFESTS)
     pid = wait_for(lambda: lab.pids("controller-"), "a controller").popitem()[1]
     state = Path(f"/proc/{pid}/root{lab.paths.root}")
@@ -45,7 +45,7 @@ def test_a_pod_sees_its_own_files_and_nobody_elses(lab: Lab) -> None:
     assert own.name in str(lab.status()["pods"])
 
 
-def test_probes_decide_whether_a_pod_is_ready_and_whether_it_is_started_again(lab: Lab) -> None:
+def test_probes_control_readiness_and_restarts(lab: Lab) -> None:
     def flag(name: str, *words: str) -> dict[str, object]:
         return {"exec": {"command": ["test", *words, f"/run/flags/{name}"]}, "periodSeconds": 1, "failureThreshold": 1}
 

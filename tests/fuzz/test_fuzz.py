@@ -19,7 +19,7 @@ TRACED = COUNT // 8
 """The last inputs. Their allocations are traced, because the resident size also changes when the kernel reclaims pages."""
 
 
-def test_thousands_of_changed_inputs_are_read_or_refused_and_the_memory_stays_flat() -> None:
+def test_mutated_inputs_do_not_crash_or_leak() -> None:
     corpus, readers = Corpus(seed=1), Readers()
 
     def feed_one() -> int:
@@ -43,7 +43,7 @@ def test_thousands_of_changed_inputs_are_read_or_refused_and_the_memory_stays_fl
 
 @long
 @pytest.mark.offered("atheris")
-def test_inputs_chosen_by_the_code_they_reach_are_read_or_refused(tmp_path: Path) -> None:
+def test_coverage_guided_inputs_do_not_crash(tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-m", "tests.fuzz", "--atheris", "--count", "10000", "--seed", "1", "--corpus", str(tmp_path)],
         capture_output=True,
@@ -56,7 +56,7 @@ def test_inputs_chosen_by_the_code_they_reach_are_read_or_refused(tmp_path: Path
     assert not list(tmp_path.glob("failed-*"))
 
 
-def test_the_inputs_start_from_what_real_peers_sent_and_are_decided_by_the_seed() -> None:
+def test_inputs_derive_from_the_corpus_and_the_seed() -> None:
     one, same, other = Corpus(1), Corpus(1), Corpus(2)
     assert len(one.entries) > 40
     inputs = [one.next() for _ in range(100)]
@@ -64,7 +64,7 @@ def test_the_inputs_start_from_what_real_peers_sent_and_are_decided_by_the_seed(
     assert inputs != [other.next() for _ in range(100)]
 
 
-def test_what_is_no_wire_error_escapes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unexpected_exception_propagates(monkeypatch: pytest.MonkeyPatch) -> None:
     readers = Readers()
 
     def broken(data: bytes) -> None:
@@ -75,7 +75,7 @@ def test_what_is_no_wire_error_escapes(monkeypatch: pytest.MonkeyPatch) -> None:
         readers.feed(b"\x02")
 
 
-def test_the_command_runs_as_many_as_asked(capsys: pytest.CaptureFixture[str]) -> None:
+def test_command_runs_the_requested_count(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--count", "200", "--seed", "3"]) == 0
     assert capsys.readouterr().out.startswith("200 inputs")
     assert main(["--input", "02"]) == 0

@@ -5,7 +5,7 @@ import pytest
 from tests.fuzz.neighbours import Target, main
 
 
-def test_thirty_thousand_changed_messages_raise_nothing_and_nothing_malformed_is_answered() -> None:
+def test_mutated_messages_do_not_crash_or_get_invalid_replies() -> None:
     target = Target(seed=1)
     for _ in range(30_000):
         data, netlink = target.next()
@@ -16,7 +16,7 @@ def test_thirty_thousand_changed_messages_raise_nothing_and_nothing_malformed_is
     assert outcome.netlink_refused < outcome.netlink / 2
 
 
-def test_an_answer_to_something_malformed_is_found_out() -> None:
+def test_reply_to_malformed_input_is_detected() -> None:
     target = Target(seed=1, answers=lambda frame: frame[20:22] != b"\0\1")
     with pytest.raises(AssertionError, match="a malformed message led to"):  # noqa: PT012  (which one it is depends on the seed)
         for _ in range(1_000):
@@ -24,7 +24,7 @@ def test_an_answer_to_something_malformed_is_found_out() -> None:
             target.feed(data, netlink=netlink)
 
 
-def test_the_command_runs_as_many_as_asked(capsys: pytest.CaptureFixture[str]) -> None:
+def test_command_runs_the_requested_count(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--count", "200", "--seed", "3"]) == 0
     assert capsys.readouterr().out.startswith("200 inputs")
 

@@ -19,7 +19,7 @@ OURS = {"bootstrap", "config", "kube", "telemetry"}
 
 
 @pytest.mark.parametrize("daemon", sorted(ALLOWED))
-def test_a_daemon_loads_what_is_listed_and_nothing_else(daemon: str) -> None:
+def test_daemon_imports_only_allowed_modules(daemon: str) -> None:
     code = (
         "import sys\n"
         "before = {*sys.modules, *sys.stdlib_module_names}\n"

@@ -34,13 +34,13 @@ def test_alerts_fire_when_they_should_and_not_otherwise(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_every_alert_is_tried_both_ways() -> None:
+def test_every_alert_has_a_firing_and_a_quiet_test() -> None:
     tried = yaml.safe_load((Path(__file__).parent / "alerts.yaml").read_text())["tests"]
     quiet, loud = ({one["alertname"] for one in case["alert_rule_test"]} for case in tried[:2])
     assert quiet == loud == set(ALERTS)
 
 
-def test_every_alert_has_a_section_that_says_what_to_do() -> None:
+def test_every_alert_has_a_runbook_section() -> None:
     headings = re.findall(r"^### (\w+)", PAGE.read_text(), re.MULTILINE)
     assert [re.sub(r"\d+Percent", "", name) for name in headings] == list(
         dict.fromkeys(re.sub(r"\d+Percent", "", one) for one in ALERTS)

@@ -34,7 +34,7 @@ def test_no_other_distribution_brings_a_package_of_this_name(name: str) -> None:
     assert set(importlib.metadata.packages_distributions().get(name, [])) <= {"metallb-py"}
 
 
-def test_nothing_says_import_config() -> None:
+def test_no_bare_import_of_top_level_packages() -> None:
     suspicious = re.compile(rf"\bimport\b.*\b(?:{'|'.join(PACKAGES)})\b")
     offenders = [
         f"{path.relative_to(ROOT)}:{node.lineno}"

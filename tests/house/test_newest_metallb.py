@@ -59,7 +59,7 @@ def fields(schema: Mapping[str, Any], above: str = "") -> Iterator[str]:
         yield from fields(member.get("items", {}), f"{path}[].")
 
 
-def test_its_fields_are_in_our_custom_resource_definitions() -> None:
+def test_our_crds_have_all_metallb_fields() -> None:
     ours: dict[str, set[str]] = {}
     for file in (ROOT / "manifests" / "crds").glob("*.yaml"):
         definition = yaml.safe_load(file.read_text())["spec"]
@@ -79,7 +79,7 @@ def numbers(version: str) -> list[int]:
     return [int(part) for part in version.split(".")]
 
 
-def test_the_page_about_versions_is_true() -> None:
+def test_versions_page_is_up_to_date() -> None:
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
     exabgp, found = version("exabgp"), table()
     assert found["MetalLB's objects, flags and chart"][1] == NEWEST["version"]

@@ -34,7 +34,7 @@ def collected(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, Links]:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.mark)
-def test_every_title_has_a_test_or_waits_for_work_that_is_named(page: Page, collected: Mapping[str, Links]) -> None:
+def test_every_title_has_a_test_or_is_listed_as_pending(page: Page, collected: Mapping[str, Links]) -> None:
     assert page.missing(collected[page.mark]) == []
 
 
@@ -42,14 +42,14 @@ KNOWN = [Title("one", "ipam", "unit", ""), Title("two", "bgp", "e2e", "BGP"), Ti
 ONE = frozenset({"tests/a.py::test_a"})
 
 
-def test_a_page_reads_back_as_it_was_written() -> None:
+def test_page_round_trip() -> None:
     page = render(KNOWN, {"one": Row(ONE | {"tests/b.py::TestX::test_b"}, FAILED)})
     assert render(KNOWN, rows(page)) == page
     assert "| two |  | not yet: BGP |" in page
     assert "\nDifferent on purpose. Better.\n\n| title | test | status |\n|---|---|---|\n| three |" in page
 
 
-def test_a_matrix_reads_back_as_it_was_written() -> None:
+def test_matrix_round_trip() -> None:
     known = [Feature("IPv4", "Sessions", {}), Feature("one hop", "BFD", {"GoBGP": "has none"})]
     found = {"IPv4 > BIRD": Row(ONE | {"tests/b.py::test_b"}, PASSED), "one hop > FRR": Row(ONE, FAILED)}
     page = interop.render(known, found)
@@ -57,7 +57,7 @@ def test_a_matrix_reads_back_as_it_was_written() -> None:
     assert "| one hop | FAILED: [test_a](../../tests/a.py) | not yet | has none |" in page
 
 
-def test_a_title_passes_when_all_of_its_tests_do_and_only_what_ran_changes() -> None:
+def test_title_needs_all_its_tests_and_updates_only_if_run() -> None:
     both = ONE | {"tests/b.py::test_b"}
     before = {"one": Row(both, PASSED), "two": Row(frozenset({"tests/c.py::test_c"}), PASSED)}
     failed = updated(before, {"one": ONE}, frozenset({"tests/a.py"}), frozenset({"one"}))

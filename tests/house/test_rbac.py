@@ -205,7 +205,7 @@ def granted(account: str) -> set[Permission]:
 
 
 @pytest.mark.parametrize(("account", "rows"), [("controller", CONTROLLER), ("speaker", SPEAKER)])
-def test_the_role_grants_what_is_asked_for_and_nothing_else(account: str, rows: dict[str, list[Permission]]) -> None:
+def test_role_grants_exactly_the_needed_permissions(account: str, rows: dict[str, list[Permission]]) -> None:
     needed = {one for row in (*rows.values(), *SHARED.values()) for one in row}
     has = granted(account)
     assert (needed - has, has - needed) == (set(), set()), "missing, superfluous"

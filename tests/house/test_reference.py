@@ -25,12 +25,12 @@ MIB = 1024 * 1024
 
 
 @pytest.mark.parametrize("name", PAGES)
-def test_a_page_is_as_the_source_has_it(name: str) -> None:
+def test_generated_pages_are_up_to_date(name: str) -> None:
     assert (REFERENCE / name).read_text() == PAGES[name], "run `make generate`, and commit what it writes"
 
 
 @pytest.mark.parametrize("name", PAGES)
-def test_everything_in_a_page_has_a_meaning(name: str) -> None:
+def test_every_entry_has_a_description(name: str) -> None:
     rows = re.findall(r"^\| `.*\|$", PAGES[name], re.MULTILINE)
     assert [row for row in rows if row.endswith("|  |")] == []
     assert len(rows) > 10
@@ -75,7 +75,7 @@ def test_the_page_about_lbctl_has_every_subcommand() -> None:
     assert set(re.findall(r"`([a-z][\w-]+)", first_column)) == SUBCOMMANDS.keys() - {"completion"}
 
 
-def test_the_bounds_that_a_page_names_are_those_of_the_source() -> None:
+def test_documented_limits_match_the_source() -> None:
     page = (REFERENCE / "limits.md").read_text()
     for what, bound in (
         ("interfaces on which a speaker announces", f"{MAX_INTERFACES},"),

@@ -40,7 +40,7 @@ def test_the_chart_has_the_version_of_the_product() -> None:
     assert (chart["version"], f"{image}:{chart['appVersion']}") == (product().version, product().image)
 
 
-def test_the_containerfile_starts_what_our_own_archive_starts() -> None:
+def test_containerfile_matches_the_image_config() -> None:
     said = re.findall(
         r"^(ENV|USER|WORKDIR|ENTRYPOINT) (.*)$", (ROOT / "Containerfile").read_text().rpartition("FROM")[2], re.MULTILINE
     )
@@ -53,7 +53,7 @@ def test_the_containerfile_starts_what_our_own_archive_starts() -> None:
     ]
 
 
-def test_the_lock_of_the_image_is_part_of_the_whole_one() -> None:
+def test_runtime_lock_is_a_subset_of_the_full_lock() -> None:
     lock, runtime = (
         set(re.findall(r"^[\w.-]+==\S+", Path(ROOT / "requirements" / name).read_text(), re.MULTILINE))
         for name in ("lock.txt", "runtime.txt")

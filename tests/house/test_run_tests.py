@@ -57,7 +57,7 @@ def run(tmp_path):
     return run
 
 
-def test_a_run_that_passes_ends_with_what_it_left_out_and_the_totals(run):
+def test_passing_run_prints_skips_and_totals(run):
     status, lines = run("--assume-old=a", "--note=There is more", "good")
     assert re.fullmatch(r"took \d+ min \d+ s", lines[-4])
     assert lines[-3:] == [

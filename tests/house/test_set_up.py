@@ -156,7 +156,7 @@ def packages_of(target: str, clone: Path) -> set[str]:
 
 
 @pytest.mark.parametrize(("machine", "etcd"), [("x86_64", set()), ("aarch64", {"etcd-server"})])
-def test_the_demos_install_only_what_they_run(clone: Path, machine: str, etcd: set[str]) -> None:
+def test_demos_install_only_needed_packages(clone: Path, machine: str, etcd: set[str]) -> None:
     put(clone / "bin", "uname", f'if [ "$1" = -m ]; then echo {machine}; else echo Linux; fi')
     demo = {"python3-venv", "iproute2", "nftables", "conntrack", "nginx-light", "curl", *etcd}
     assert packages_of("image", clone) == {"python3-venv"}

@@ -64,7 +64,7 @@ def test_the_folder_or_a_mark_decides_the_tier_and_other_tiers_are_not_reported(
 
 
 @pytest.mark.parametrize(("target", "left_out"), [("test", {"cluster"}), ("test-system", set())])
-def test_each_tier_looks_for_its_tests_in_all_folders(target, left_out):
+def test_each_tier_collects_from_all_folders(target, left_out):
     folders = {file.relative_to(ROOT).parts[1] for file in (ROOT / "tests").rglob("test_*.py")}
     assert set(re.findall(r" tests/(\S+)", make("--dry-run", *jobs_of(target)))) == folders - left_out
 

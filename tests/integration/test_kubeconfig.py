@@ -13,7 +13,7 @@ ROOT = Path(__file__).parents[2]
 
 
 @pytest.mark.parametrize("daemon", ["controller", "speaker"])
-def test_the_flag_names_the_kubeconfig_and_comes_before_the_variable(daemon: str) -> None:
+def test_kubeconfig_flag_overrides_the_variable(daemon: str) -> None:
     command = [sys.executable, "-m", daemon, "--kubeconfig=/flag", "--port=0"]
     environment = {"PATH": os.environ["PATH"], "KUBECONFIG": "/variable", "METALLB_NODE_NAME": "n1"}
     ended = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False, timeout=60)

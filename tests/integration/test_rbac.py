@@ -38,7 +38,7 @@ async def refusals(cluster: Cluster) -> int:
     return sum(int(float(count)) for count in counts.values())
 
 
-async def test_nothing_that_the_daemons_ask_for_is_refused(tmp_path: Path) -> None:
+async def test_rbac_allows_all_daemon_requests(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         token, before = await tokens(cluster), await refusals(cluster)
         await cluster.client.create(NODES, {"apiVersion": "v1", "kind": "Node", "metadata": {"name": "a"}})

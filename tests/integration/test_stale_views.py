@@ -16,7 +16,7 @@ GAUGE = b'metallb_k8s_client_view_stale_bool{kind="Service"} '
 
 
 @pytest.mark.parametrize("daemon", ["controller", pytest.param("speaker", marks=pytest.mark.needs("root"))])
-async def test_what_is_stale_shows_until_it_was_listed_again(
+async def test_stale_cache_is_reported_until_relisted(
     daemon: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("kube.staleness.GRACE_S", 0.5)

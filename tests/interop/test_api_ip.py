@@ -126,7 +126,7 @@ def test_sigterm_hands_the_ip_over_and_the_last_node_keeps_it_for_its_next_proce
 
 
 @both_families
-def test_an_ip_that_another_program_has_is_taken_only_when_that_gives_it_up(lan, servers):
+def test_ip_held_by_another_program_is_claimed_only_after_release(lan, servers):
     first, second, _ = lan.nodes
     lan.run(first, f"ip address add {lan.ip} dev eth0")
     for node in (first, second):
@@ -140,7 +140,7 @@ def test_an_ip_that_another_program_has_is_taken_only_when_that_gives_it_up(lan,
 
 
 @pytest.mark.usefixtures("servers")
-def test_it_waits_for_the_nodes_address_and_stays_behind_it(lan):
+def test_vip_is_added_after_the_nodes_own_address(lan):
     node = lan.topology.nodes[0]
     lan.run(node.name, f"ip address del {node.address} dev eth0")
     lan.start_api_ip(node.name)
@@ -169,7 +169,7 @@ def test_missing_credentials_and_a_wrong_certificate_are_reported_once(lan, tmp_
         assert set(problems(lan, node)) == {"certificate_lacks_ip"}
 
 
-def test_malformed_frames_and_idle_http_clients_do_no_harm(lan, servers):
+def test_malformed_frames_and_idle_http_clients_are_tolerated(lan, servers):
     first, second = start_two(lan, servers)
     with ExitStack() as stack:
         with inside(lan.topology.netns(CLIENT)):
@@ -184,7 +184,7 @@ def test_malformed_frames_and_idle_http_clients_do_no_harm(lan, servers):
 
 
 @pytest.mark.parametrize("capability", ["net_admin", "net_raw"])
-def test_without_a_capability_it_does_not_pretend_to_be_a_standby(lan, capability):
+def test_node_without_the_capability_is_no_standby(lan, capability):
     command = ["setpriv", f"--bounding-set=-{capability}", "--inh-caps=-all", sys.executable, "-m", "api_ip", str(lan.ip)]
     entered = netns.enter(lan.topology.netns(lan.nodes[0]), command)
     result = subprocess.run(entered, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
@@ -299,7 +299,7 @@ def test_misrouted_standbys_warn_and_move_nothing(lan, servers):
 
 @long
 @pytest.mark.needs("nft")
-def test_new_clients_outweigh_two_complaints(lan, servers):
+def test_new_clients_outweigh_two_unreachability_reports(lan, servers):
     first, *standbys = lan.nodes
     start_two(lan, servers)
     lan.start_api_ip("n3")
@@ -327,7 +327,7 @@ def test_deaf_node_loses_despite_its_lower_mac_address(lan, servers):
 
 @long
 @both_families
-def test_a_pause_a_deleted_ip_and_a_new_mac_address_move_nothing(lan, servers):
+def test_no_failover_on_pause_deleted_ip_or_mac_change(lan, servers):
     first, second = start_two(lan, servers)
     for number in (signal.SIGSTOP, signal.SIGCONT):
         lan.processes[first, "api-ip"].send_signal(number)

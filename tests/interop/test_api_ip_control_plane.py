@@ -46,7 +46,7 @@ def test_the_api_is_served_from_nothing_and_after_power_cuts_of_the_holder_and_o
 
 
 @long
-def test_the_ip_is_held_while_etcd_stalls_and_leaves_an_api_server_that_shuts_down_gracefully(tmp_path):
+def test_ip_stays_during_an_etcd_stall_and_moves_on_graceful_shutdown(tmp_path):
     with built(tmp_path) as lan:
         with skip_if_missing():
             cluster = ControlPlanes(lan)

@@ -51,7 +51,7 @@ SEEN = "[...document.querySelectorAll('#addresses tbody tr')].filter(one => !one
 
 
 @pytest.mark.parametrize("number", [5, pytest.param(5000, marks=long)])
-def test_every_service_is_there_and_can_be_read(browser: Browser, site: DashboardServer, number: int) -> None:
+def test_all_services_are_shown_with_enough_contrast(browser: Browser, site: DashboardServer, number: int) -> None:
     site.show(a_cluster_with(number))
     browser.look()
     browser.open(site.url)
@@ -66,7 +66,7 @@ def test_every_service_is_there_and_can_be_read(browser: Browser, site: Dashboar
     assert len(backs) == 2
 
 
-def test_what_is_typed_leaves_the_rows_that_have_it(browser: Browser, site: DashboardServer) -> None:
+def test_search_filters_rows(browser: Browser, site: DashboardServer) -> None:
     site.show(a_cluster_with(5))
     browser.look()
     browser.open(site.url)
@@ -74,7 +74,7 @@ def test_what_is_typed_leaves_the_rows_that_have_it(browser: Browser, site: Dash
     assert browser.value(SEEN) == ["default/s2"]
 
 
-def test_the_page_follows_the_cluster_without_being_loaded_again(browser: Browser, site: DashboardServer) -> None:
+def test_page_updates_without_a_reload(browser: Browser, site: DashboardServer) -> None:
     site.show(a_cluster_with(5))
     browser.look()
     browser.open(site.url)

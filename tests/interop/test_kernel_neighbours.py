@@ -43,7 +43,7 @@ async def wire() -> AsyncIterator[Wire]:
         yield made
 
 
-async def test_the_kernel_learns_us_from_our_answer(wire: Wire) -> None:
+async def test_kernel_learns_our_mac_from_the_arp_reply(wire: Wire) -> None:
     wire.engine.own({VIP: HERE})
     wire.forget()
     assert await wire.ask(VIP) == SPEAKER_MAC
@@ -64,7 +64,7 @@ async def test_the_kernel_changes_a_young_reachable_entry_by_a_repeated_announce
 
 
 @BOTH_FAMILIES
-async def test_a_link_that_comes_back_announces_again(wire: Wire, target: IPAddress) -> None:
+async def test_link_up_triggers_an_announcement(wire: Wire, target: IPAddress) -> None:
     wire.engine.own({target: HERE})
     ip("-n", wire.speaker, "link", "set", PORT, "down")
     await until(lambda: not any(link.name == PORT and link.up for link in wire.links.links), "netlink to say down")
@@ -99,7 +99,7 @@ class Deafened(AsyncIPRoute):  # type: ignore[misc]  # pyroute2 has no types.
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 2048)
 
 
-async def test_links_are_read_again_when_the_kernel_had_to_drop_news(wire: Wire) -> None:
+async def test_netlink_overflow_triggers_a_resync(wire: Wire) -> None:
     log = Lines()
     watch = LinkWatch(asyncio.Event(), log, open_netlink=Deafened, retry_s=0.01)
     async with asyncio.TaskGroup() as group:
@@ -112,7 +112,7 @@ async def test_links_are_read_again_when_the_kernel_had_to_drop_news(wire: Wire)
     assert "netlink_failed" in log.events()
 
 
-async def test_links_are_read_while_others_come_and_go(wire: Wire) -> None:
+async def test_link_dump_tolerates_concurrent_changes(wire: Wire) -> None:
     many = "\n".join(f"link add v{number} type veth peer name w{number}" for number in range(150))
     subprocess.run(["ip", "-n", wire.speaker, "-batch", "-"], input=many, text=True, check=True)  # noqa: ASYNC221 - short
     log = Lines()
@@ -128,7 +128,7 @@ async def test_links_are_read_while_others_come_and_go(wire: Wire) -> None:
     assert "netlink_failed" not in log.events()
 
 
-async def test_questions_for_foreign_addresses_never_reach_the_process(wire: Wire) -> None:
+async def test_requests_for_foreign_ips_are_filtered_in_the_kernel(wire: Wire) -> None:
     with contextlib.closing(PacketSocket(PORT, Protocol.ARP)) as listening:
         listening.set_targets((VIP.packed,))
         await wire.ask(OTHER)
@@ -152,7 +152,9 @@ def question(sender: bytes, target: bytes, *, tag: str = "", to: bytes = b"\xff"
 
 @BOTH_FAMILIES
 @pytest.mark.parametrize("coarse", [False, True], ids=["precise", "coarse"])
-async def test_questions_of_another_link_never_reach_the_process(wire: Wire, target: IPAddress, *, coarse: bool) -> None:
+async def test_requests_for_vlans_and_stacked_links_are_filtered_in_the_kernel(
+    wire: Wire, target: IPAddress, *, coarse: bool
+) -> None:
     """Of a VLAN that has no interface here, and of an interface on top of this one: both are heard here, too."""
     ip("-n", wire.speaker, "link", "add", "link", PORT, "above", "address", "02:00:00:00:10:03", "type", "macvlan")
     ip("-n", wire.speaker, "link", "set", "above", "up")
@@ -195,7 +197,7 @@ def little_room(wire: Wire) -> Iterator[None]:  # noqa: ARG001 - it has made the
 
 
 @pytest.mark.usefixtures("little_room")
-async def test_a_kernel_without_room_for_two_filters_lets_in_what_is_owned(wire: Wire) -> None:
+async def test_filter_update_works_with_memory_for_only_one_filter(wire: Wire) -> None:
     scattered = [(IPv4Address("198.18.1.0") + 40_503 * number).packed for number in range(5000)]
     with contextlib.closing(PacketSocket(PORT, Protocol.ARP)) as listening:
         for count in (5000, 140, 60):
@@ -223,7 +225,7 @@ async def test_a_flood_is_read_in_bounded_portions(wire: Wire) -> None:
 
 @system
 @pytest.mark.needs("tshark")
-async def test_frames_on_the_wire_are_what_a_dissector_expects(wire: Wire, tmp_path: Path) -> None:
+async def test_dissector_decodes_our_frames(wire: Wire, tmp_path: Path) -> None:
     capture = tmp_path / "wire.pcapng"
     capture.touch()
     async with recording(wire.client, capture):
@@ -292,7 +294,7 @@ def dissect(capture: Path) -> list[dict[str, str]]:
     return [dict(zip(FIELDS, line.split("\t"), strict=True)) for line in run.stdout.splitlines()]
 
 
-async def test_what_a_machine_asks_for_is_known_without_being_answered_and_the_last_comes_first(wire: Wire) -> None:
+async def test_requested_ips_are_tracked_without_replies_latest_first(wire: Wire) -> None:
     pool = Pool(PoolName("default"), (AddressRange(VIP, OTHER),))
     overheard = RequestSampler(lambda: Config({pool.name: pool}))
     listening = asyncio.create_task(overheard.run())

@@ -25,7 +25,7 @@ async def wire() -> AsyncIterator[Wire]:
         yield made
 
 
-async def test_the_kernel_learns_us_from_our_answer(wire: Wire) -> None:
+async def test_kernel_learns_our_mac_from_the_advertisement(wire: Wire) -> None:
     wire.engine.own({VIP: HERE})
     wire.forget()
     assert await wire.ask(VIP) == SPEAKER_MAC
@@ -59,7 +59,7 @@ async def test_a_probe_for_reachability_is_answered(wire: Wire) -> None:
 
 
 @pytest.mark.rfc("4862", "5.4")
-async def test_a_client_that_wants_our_address_finds_it_taken(wire: Wire) -> None:
+async def test_duplicate_address_detection_sees_our_ip(wire: Wire) -> None:
     wire.engine.own({VIP: HERE})
     ip("netns", "exec", wire.client, "sh", "-c", "echo 1 > /proc/sys/net/ipv6/conf/eth0/accept_dad")
     ip("-n", wire.client, "address", "add", f"{VIP}/64", "dev", "eth0")

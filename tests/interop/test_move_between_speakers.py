@@ -179,9 +179,7 @@ def link_local(namespace: str) -> bytes:
 @pytest.mark.parametrize("address", [VIP, VIP6], ids=["IPv4", "IPv6"])
 @pytest.mark.parametrize("client", ["plain", "strict"])
 @pytest.mark.parametrize("state", ["stale", "reachable", "young"])
-async def test_a_client_believes_the_new_owner_and_its_traffic_gets_there(
-    segment: Segment, address: IPAddress, client: str, state: str
-) -> None:
+async def test_client_traffic_follows_the_new_owner(segment: Segment, address: IPAddress, client: str, state: str) -> None:
     segment.own("s1", address)
     await segment.ping(client, address)
     await until(lambda: segment.neighbour(client, address) == mac("s1"), "the client knows the first owner")

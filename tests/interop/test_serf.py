@@ -121,7 +121,7 @@ async def serf_joins(serf: Serf, ours: Ours) -> bool:
     return await joining.wait() == 0
 
 
-async def test_serf_and_our_members_live_and_die_in_one_encrypted_ring(tmp_path: Path) -> None:
+async def test_encrypted_serf_cluster_detects_joins_and_failures(tmp_path: Path) -> None:
     async with running_serf(tmp_path, key=KEY) as serf, our_ring() as ring:
         assert await serf_joins(serf, ring["ours-2"])
 
@@ -164,7 +164,7 @@ async def test_serf_and_our_members_live_and_die_in_one_encrypted_ring(tmp_path:
         assert [member.name for member in ring["ours-1"].agent.members()] == ["ours-1", "ours-2"]
 
 
-async def test_serf_takes_a_member_of_ours_back_after_it_came_again(tmp_path: Path) -> None:
+async def test_serf_accepts_our_restarted_member(tmp_path: Path) -> None:
     async with running_serf(tmp_path, key=KEY) as serf:
         events: list[MemberEvent] = []
         config = lan("ours", "127.0.0.1", free_port(), delegate_versions=DELEGATE_VERSIONS)
@@ -191,7 +191,7 @@ async def test_serf_takes_a_member_of_ours_back_after_it_came_again(tmp_path: Pa
             await second.stop()
 
 
-async def test_serf_with_another_key_stays_outside(tmp_path: Path) -> None:
+async def test_serf_with_another_key_cannot_join(tmp_path: Path) -> None:
     async with running_serf(tmp_path, key=OTHER_KEY) as serf, our_ring() as ring:
         assert not await serf_joins(serf, ring["ours-1"])
         assert await ring["ours-2"].agent.join([("127.0.0.1", serf.port)]) == 0

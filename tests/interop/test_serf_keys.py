@@ -98,14 +98,14 @@ async def update(folder: Path, *keys: bytes) -> None:
             assert ours.agent.rejections() == {}
 
 
-async def test_ours_and_metallbs_of_either_key_agree_before_during_and_after_an_update(tmp_path: Path) -> None:
+async def test_mixed_key_cluster_agrees_throughout_an_update(tmp_path: Path) -> None:
     async with asyncio.TaskGroup() as group:  # Mostly waits.
         for name, keys in {"before": (BEFORE, BEFORE), "since": (SINCE, SINCE), "both": (BEFORE, SINCE)}.items():
             (tmp_path / name).mkdir()
             group.create_task(update(tmp_path / name, *keys), name=name)
 
 
-async def test_an_agent_of_another_secret_is_told_from_a_dead_one(tmp_path: Path) -> None:
+async def test_wrong_key_is_distinguished_from_a_dead_agent(tmp_path: Path) -> None:
     async with Rings(tmp_path, "127.0.0.1", None, None) as rings:
         ours, serf = rings.ours("o1"), rings.serf("s1")
         ours.key, serf.key = metallb_keyring(SECRET), b"x" * 32

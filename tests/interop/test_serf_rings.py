@@ -231,7 +231,7 @@ async def churn(folder: Path) -> None:
             assert set(re.findall("EventMemberFailed: (\\S+)", six.serfs[name].log)) <= {"o3", "s3"}
 
 
-async def test_three_serf_and_three_of_ours_live_and_die_together_plain_and_encrypted_over_both_families(
+async def test_mixed_serf_cluster_detects_joins_and_failures(
     tmp_path: Path,
 ) -> None:
     rings = {

@@ -39,7 +39,7 @@ async def test_ten_thousand_addresses_are_learned_in_small_steps() -> None:
 
 
 @pytest.mark.rfc("4862", "5.4")
-async def test_addresses_come_and_go_and_tentative_ones_do_not_count() -> None:
+async def test_address_changes_are_tracked_except_tentative() -> None:
     rack.sysctl(NODE, "ipv6/conf/eth1/accept_dad", 1)
     async with rack.responder() as (_, watch):
         ip(
@@ -81,7 +81,7 @@ async def test_gateways_of_all_tables_and_next_hops_are_found_and_the_last_outli
 
 
 @pytest.mark.rfc("4862", "5.5.4")
-async def test_lasting_addresses_come_before_temporary_and_deprecated_ones() -> None:
+async def test_permanent_addresses_precede_temporary_and_deprecated() -> None:
     old, new = ip_interface("2001:db8:1::9/64"), ip_interface("2001:db8:2::9/64")
     rack.sysctl(NODE, "ipv6/conf/eth1/use_tempaddr", 2)
     ip(SWITCH, "link set port1 up master core")

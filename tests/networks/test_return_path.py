@@ -63,7 +63,7 @@ async def test_two_vlans_reply_through_their_gateways_and_removing_the_annotatio
 
 
 @with_and_without_address
-async def test_a_client_in_the_vlan_is_answered_directly_and_one_in_the_nodes_subnet_through_the_gateway(numbered):
+async def test_replies_use_the_gateway_except_within_the_vlan(numbered):
     dmz.build(numbered=numbered)
     async with speaker(BOTH, interfaces=""):
         ip(CLIENT, "address add 192.168.20.3/32 dev eth0")
@@ -78,7 +78,7 @@ async def test_a_client_in_the_vlan_is_answered_directly_and_one_in_the_nodes_su
         await all_connect(*IPS[:2])
 
 
-async def test_deleted_rules_come_back_and_a_new_mac_address_of_the_gateway_is_followed():
+async def test_deleted_rules_are_restored_and_gateway_mac_is_tracked():
     dmz.build(numbered=False)
     sysctl(NODE, "ipv4/conf/all/src_valid_mark", 1)  # As WireGuard sets it.
     async with speaker(BOTH, "--return-path-mark-shift=8", "--return-path-priority=300", "--return-path-table=900"):

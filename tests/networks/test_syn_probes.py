@@ -55,7 +55,7 @@ async def reply_to(sockets: ProbeSockets, probe: Syn) -> bytes:
 
 
 @pytest.mark.parametrize("address", VIPS, ids=str)
-async def test_probes_pass_a_tc_egress_filter_and_report_who_replied(port: int, address: IPAddress) -> None:
+async def test_probes_pass_a_tc_egress_filter_and_report_the_responder(port: int, address: IPAddress) -> None:
     script = f'qdisc add dev eth1 clsact\nfilter add dev eth1 egress bpf da bytecode "{DROP_TCP}"\n'
     await asyncio.to_thread(subprocess.run, ["tc", "-n", NODE, "-batch", "-"], input=script, text=True, check=True)
     with closing(ProbeSockets()) as sockets:

@@ -262,7 +262,7 @@ async def client() -> AsyncIterator[KubeClient]:
     await client.close()
 
 
-async def test_what_is_foretold_is_what_happens(client: KubeClient) -> None:
+async def test_predicted_changes_match_actual_changes(client: KubeClient) -> None:
     moved = 0
     for seed in range(SEED, SEED + EXAMPLES):
         chosen = random.Random(seed)  # noqa: S311 - a seed, so that a failure can be repeated

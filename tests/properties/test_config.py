@@ -110,7 +110,7 @@ def test_compile_never_raises_and_its_result_is_consistent(
 
 @UNTIMED
 @given(JSON)
-def test_what_the_check_lets_through_can_be_decoded(spec: Any) -> None:
+def test_schema_valid_document_decodes(spec: Any) -> None:
     schema = structural(IPAddressPool)["properties"]["spec"]
     if not list(findings(spec, schema, "spec")):
         document = {**a_pool_document("p", []), "spec": spec}
@@ -119,7 +119,7 @@ def test_what_the_check_lets_through_can_be_decoded(spec: Any) -> None:
 
 @UNTIMED
 @given(st.text(alphabet="0123456789abcdef:./- ", max_size=24))
-def test_a_range_is_refused_or_reads_the_same_when_shown(text: str) -> None:
+def test_parsed_range_round_trips(text: str) -> None:
     try:
         one = parse_range(text)
     except TextError:

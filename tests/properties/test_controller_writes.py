@@ -235,9 +235,7 @@ OPERATIONS: st.SearchStrategy[Callable[[Simulation], None]] = st.one_of(
 
 @UNTIMED
 @given(st.integers(0, len(NAMES)), st.lists(OPERATIONS, max_size=40))
-def test_no_two_services_ever_show_one_address_they_may_not_share_and_everything_settles(
-    given_already: int, operations: list[Callable[[Simulation], None]]
-) -> None:
+def test_writes_converge_without_ip_conflicts(given_already: int, operations: list[Callable[[Simulation], None]]) -> None:
     simulation = Simulation(given_already)
     for operation in operations:
         operation(simulation)

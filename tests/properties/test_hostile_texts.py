@@ -190,7 +190,7 @@ def standing(daemon: Daemon) -> Any:
 
 
 @pytest.mark.parametrize("make", [Controller, Node])
-async def test_no_text_costs_anybody_but_its_author(
+async def test_hostile_text_affects_only_its_own_object(
     make: Callable[[KubeClient, Cluster], Daemon], client: KubeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     configure("info", component="test", stream=Log(), plain=partial(sanitize, longest=LINE_MAX))

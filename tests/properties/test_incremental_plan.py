@@ -116,7 +116,7 @@ def test_the_incremental_plan_equals_a_full_one(seed: int) -> None:
     assert not speaker.observer.failures.total
 
 
-def test_a_node_that_returns_unhealthy_and_recovers_has_few_services_decided_again() -> None:
+def test_node_recovery_replans_few_services() -> None:
     speaker = Speaker(random.Random(0), 400)  # noqa: S311
     for number in range(200):
         speaker.put_service(number, number + 1, "Cluster" if number % 3 else "Local")

@@ -165,7 +165,7 @@ def held(decisions: Mapping[ServiceKey, Decision]) -> list[tuple[IPAddress, Serv
 
 @UNTIMED
 @given(SERVICES, st.sampled_from(CONFIGS), st.sampled_from(NODES))
-def test_replanning_what_was_planned_changes_nothing(some: list[Service], config: Config, nodes: Nodes) -> None:
+def test_planning_is_idempotent(some: list[Service], config: Config, nodes: Nodes) -> None:
     world = replace(a_world(*some, config=config), nodes=nodes)
     first = plan(world)
     second = plan(replace(world, services=settled(world.services, first)))
@@ -211,7 +211,7 @@ KEPT_FOR_A_NAME_THAT_IS_OTHERS_NOW = [
 @UNTIMED
 @given(st.sampled_from(CONFIGS), st.lists(STEPS, max_size=8))
 @example(CONFIGS[0], KEPT_FOR_A_NAME_THAT_IS_OTHERS_NOW)
-def test_step_by_step_leads_where_a_full_plan_stays(config: Config, steps: list[Step]) -> None:
+def test_incremental_result_is_stable_under_a_full_plan(config: Config, steps: list[Step]) -> None:
     """A full plan is what another process makes of the statuses and of what this one remembered."""
     planner = Planner()
     planner.handle(Change(config=config))
@@ -250,7 +250,7 @@ ORDERS = st.integers(0, LARGEST_DRAW).map(
 
 @UNTIMED
 @given(ORDERS, st.sampled_from(list(product([False, True], repeat=5))))
-def test_no_order_of_events_matters_to_services_that_do_not_compete(order: list[int], shares: tuple[bool, ...]) -> None:
+def test_event_order_is_irrelevant_without_contention(order: list[int], shares: tuple[bool, ...]) -> None:
     """Five Services, three versions of each, in any order between Services; each wants an address that no other one wants."""
     config = a_config(a_pool("p", "10.0.0.0/28,10.0.1.0/28"))
     planner = Planner()
@@ -292,7 +292,7 @@ OPERATIONS = st.lists(st.sampled_from(list(product(VERBS, range(7), range(13), (
 
 @UNTIMED
 @given(OPERATIONS, st.booleans(), st.sampled_from(["", "10.0.0.251-10.0.0.253,10.0.0.253-10.0.0.255,fc00::", "10.0.0.0/8"]))
-def test_the_lowest_address_is_what_a_search_finds(
+def test_lowest_ip_matches_a_brute_force_search(
     operations: list[tuple[str, int, int, int, Sharing]], avoid: object, reserved: str
 ) -> None:
     ranges = "10.0.0.250-10.0.1.2,10.0.0.8/30,fc00::4/126,fc00::/127"

@@ -90,13 +90,13 @@ def nonce() -> bytes:
 
 @given(in_packets)
 @UNTIMED
-def test_a_message_comes_back_from_its_bytes(message: Message) -> None:
+def test_message_round_trip(message: Message) -> None:
     assert wire.decode(wire.encode(message)) == message
 
 
 @given(st.lists(in_packets, min_size=1, max_size=12), envelopes, st.booleans())
 @UNTIMED
-def test_messages_come_back_from_a_packet_in_order(messages: list[Message], envelope: Envelope, checksum: bool) -> None:  # noqa: FBT001  (drawn)
+def test_packet_round_trip_keeps_message_order(messages: list[Message], envelope: Envelope, checksum: bool) -> None:  # noqa: FBT001  (drawn)
     data = packet.make_compound([wire.encode(message) for message in messages])
     opened = packet.open_packet(packet.seal_packet(data, envelope, nonce, checksum=checksum), envelope)
     assert [wire.decode(part) for part in opened.messages] == messages
@@ -105,7 +105,7 @@ def test_messages_come_back_from_a_packet_in_order(messages: list[Message], enve
 
 @given(on_streams, envelopes, st.lists(st.integers(1, 400), max_size=10))
 @UNTIMED
-def test_a_message_comes_back_from_a_stream_however_it_is_cut(message: Message, envelope: Envelope, cuts: list[int]) -> None:
+def test_stream_round_trip_with_any_chunking(message: Message, envelope: Envelope, cuts: list[int]) -> None:
     data = streams.dial(streams.encode(message), envelope, nonce)
     reading = streams.StreamReader(envelope, from_dialer=True, bytes_max=1 << 20, nodes_max=100)
     found = None
@@ -120,13 +120,13 @@ def test_a_message_comes_back_from_a_stream_however_it_is_cut(message: Message, 
 
 @given(st.binary(max_size=3000))
 @UNTIMED
-def test_compressed_data_comes_back(data: bytes) -> None:
+def test_lzw_round_trip(data: bytes) -> None:
     assert lzw.decompress(lzw.compress(data), limit=len(data)) == data
 
 
 @given(st.lists(st.sampled_from([b"A", b"AB", b"node", bytes(40)]), max_size=3000).map(b"".join))
 @settings(UNTIMED, max_examples=20)
-def test_repetitive_data_comes_back(data: bytes) -> None:
+def test_lzw_round_trip_of_repetitive_data(data: bytes) -> None:
     assert lzw.decompress(lzw.compress(data), limit=len(data)) == data
 
 
@@ -147,7 +147,7 @@ def test_any_bytes_decode_or_are_a_wire_error(data: bytes) -> None:
 
 @given(st.lists(bytes_with_structure, max_size=20))
 @UNTIMED
-def test_no_bytes_from_the_network_break_a_member(datagrams: list[bytes]) -> None:
+def test_arbitrary_network_input_does_not_raise(datagrams: list[bytes]) -> None:
     core = Core(lan("me", "192.0.2.1"), 7946, keyring=None, rng=random.Random(1), nonces=nonce)  # noqa: S311  (repeatable)
     core.start(0.0)
     for number, data in enumerate(datagrams, start=1):
@@ -235,7 +235,7 @@ def test_incarnations_never_fall(heard: list[Gossip]) -> None:
 
 @given(st.lists(statements, max_size=30))
 @UNTIMED
-def test_hearing_everything_twice_is_hearing_it_once(heard: list[Gossip]) -> None:
+def test_duplicate_messages_are_idempotent(heard: list[Gossip]) -> None:
     once, twice = a_table(), a_table()
     for statement in heard:
         tell(once, statement)
@@ -257,7 +257,7 @@ def settled(heard: list[Gossip]) -> dict[str, tuple[int, bool]]:
 
 @given(st.lists(statements, max_size=8), st.randoms(use_true_random=False))
 @UNTIMED
-def test_the_order_of_arrival_does_not_decide_who_lives(heard: list[Gossip], shuffler: random.Random) -> None:
+def test_member_state_is_independent_of_message_order(heard: list[Gossip], shuffler: random.Random) -> None:
     """Once the highest incarnation is known, all orders of the statements made under it end with the same members alive."""
     top = {name: max((s.incarnation for s in heard if s.node == name), default=1) for name in NAMES}
     newest: list[Gossip] = [s for s in heard if s.incarnation == top[s.node]]

@@ -82,7 +82,7 @@ def test_a_new_candidate_moves_an_address_only_to_itself(
     assert after[0] in {new, *before[:1]}
 
 
-def test_the_winner_is_the_same_whatever_the_hash_seed() -> None:
+def test_winner_is_independent_of_the_hash_seed() -> None:
     program = (
         "from ipaddress import ip_address\n"
         "from msgspec.structs import replace\n"
@@ -170,7 +170,7 @@ def test_services_at_one_address_are_announced_by_one_node(world: World) -> None
 
 @FEW_WORLDS
 @given(worlds(), st.sampled_from("abcdef"))
-def test_losing_a_node_moves_only_what_it_had(world: World, gone: str) -> None:
+def test_node_loss_moves_only_its_ips(world: World, gone: str) -> None:
     cluster = world.cluster
     members = cluster.members if cluster.members is not None else frozenset(cluster.nodes)
     full = replace(world, cluster=replace(cluster, members=members))
@@ -235,7 +235,7 @@ AN_ANSWER: list[tuple[Event, float]] = [
 
 @example(AN_ANSWER)
 @given(st.lists(st.tuples(events, st.floats(0, 3)), max_size=20))
-def test_no_frame_is_ever_sent_for_an_address_that_is_not_owned_there(script: list[tuple[Event, float]]) -> None:
+def test_frames_are_sent_only_for_ips_owned_on_the_interface(script: list[tuple[Event, float]]) -> None:
     responder, now = Responder(), 0.0
     faces: Mapping[InterfaceName, InterfaceState] = {}
     belongs: dict[IPAddress, frozenset[InterfaceName]] = {}
@@ -294,7 +294,7 @@ def test_any_frame_is_read_or_dropped_and_never_raises(frame: bytes) -> None:
 
 
 @given(st.binary(min_size=42, max_size=60), st.sampled_from(list(range(42))), st.integers(0, 255))
-def test_a_mutated_question_is_never_answered_to_a_group(tail: bytes, position: int, value: int) -> None:
+def test_mutated_request_gets_no_reply_to_a_multicast_mac(tail: bytes, position: int, value: int) -> None:
     a_request = bytearray(
         b"\xff" * 6 + OTHER_MAC + bytes.fromhex("08060001080006040001") + OTHER_MAC + bytes(4) + bytes(6) + b"\xc0\x00\x02\x0a"
     )
@@ -306,7 +306,7 @@ def test_a_mutated_question_is_never_answered_to_a_group(tail: bytes, position: 
 
 
 @given(st.sets(st.integers(0, 2**32 - 1), max_size=40), st.integers(0, 2**32 - 1), st.integers(0, 2**32 - 1))
-def test_the_filter_lets_in_exactly_what_is_about_owned_addresses(found: set[int], other: int, sender: int) -> None:
+def test_filter_accepts_exactly_the_frames_about_owned_ips(found: set[int], other: int, sender: int) -> None:
     program = bpf.arp_filter(number.to_bytes(4, "big") for number in found)
     header = b"\xff" * 6 + OTHER_MAC + bytes.fromhex("08060001080006040001") + OTHER_MAC
     for number in (*found, other, *(n + 1 for n in found if n + 1 < 2**32)):
@@ -315,7 +315,7 @@ def test_the_filter_lets_in_exactly_what_is_about_owned_addresses(found: set[int
 
 
 @given(st.sets(st.integers(0, 2**32 - 1), min_size=1, max_size=300), st.integers(0, 20))
-def test_a_bitmap_has_all_numbers_and_costs_what_it_says(found: set[int], grain: int) -> None:
+def test_bitmap_is_complete_and_filter_size_is_bounded(found: set[int], grain: int) -> None:
     bitmap = bpf.Bitmap.of(found, grain)
     assert {number >> grain for number in found} == {
         place << 5 | bit for place, word in bitmap.words for bit in range(32) if word >> bit & 1

@@ -21,9 +21,7 @@ def rankings(addresses: set[IPAddress], nodes: list[NodeName]) -> dict[IPAddress
 
 
 @given(st.sets(ADDRESSES, max_size=60), NODES)
-def test_where_all_nodes_may_have_all_addresses_their_numbers_differ_by_one_at_most(
-    addresses: set[IPAddress], nodes: list[NodeName]
-) -> None:
+def test_unconstrained_spread_differs_by_at_most_one(addresses: set[IPAddress], nodes: list[NodeName]) -> None:
     count = Counter(spread(rankings(addresses, nodes)).values())
     assert max(count[node] for node in nodes) - min(count[node] for node in nodes) <= 1
 
@@ -33,7 +31,7 @@ def test_where_all_nodes_may_have_all_addresses_their_numbers_differ_by_one_at_m
         ADDRESSES, st.lists(st.sampled_from([NodeName("a"), NodeName("b"), NodeName("c")]), min_size=1, unique=True)
     )
 )
-def test_no_address_goes_to_a_node_that_is_not_good_for_it_and_the_order_of_asking_does_not_matter(
+def test_spread_uses_eligible_nodes_and_ignores_input_order(
     best: dict[IPAddress, list[NodeName]],
 ) -> None:
     found = spread(best)
@@ -50,7 +48,7 @@ def test_one_address_more_or_less_moves_few_others(addresses: set[IPAddress], no
 
 
 @given(st.sets(ADDRESSES, min_size=1, max_size=60), NODES.filter(lambda nodes: len(nodes) > 1))
-def test_a_node_that_goes_moves_what_it_had_and_little_else(addresses: set[IPAddress], nodes: list[NodeName]) -> None:
+def test_node_loss_moves_few_other_ips(addresses: set[IPAddress], nodes: list[NodeName]) -> None:
     before, after = spread(rankings(addresses, nodes)), spread(rankings(addresses, nodes[1:]))
     others = [address for address, owner in before.items() if owner != nodes[0]]
     assert sum(after[address] != before[address] for address in others) <= len(addresses) // 4 + len(nodes)

@@ -87,7 +87,7 @@ PARTS = st.lists(st.integers(0, 2), min_size=len(NAMES), max_size=len(NAMES)).fi
 
 @settings(UNTIMED)
 @given(st.lists(PARTS, max_size=6))
-def test_after_every_partition_has_healed_each_address_has_one_owner_and_it_is_one_of_those_before(events: list[Parts]) -> None:
+def test_healed_partition_leaves_one_of_the_previous_owners(events: list[Parts]) -> None:
     speakers = StickyCluster()
     for parts in events:
         speakers.become(parts)
@@ -103,7 +103,7 @@ def test_after_every_partition_has_healed_each_address_has_one_owner_and_it_is_o
 
 @settings(UNTIMED)
 @given(st.lists(st.lists(st.booleans(), min_size=4, max_size=4).filter(any), max_size=8))
-def test_an_address_moves_only_when_the_node_that_has_it_goes(events: list[list[bool]]) -> None:
+def test_ip_moves_only_when_its_owner_is_lost(events: list[list[bool]]) -> None:
     speakers = StickyCluster()
     for alive in events:
         before = speakers.owners()
@@ -114,7 +114,7 @@ def test_an_address_moves_only_when_the_node_that_has_it_goes(events: list[list[
 
 @settings(UNTIMED)
 @given(st.lists(st.tuples(st.sampled_from(NAMES), st.sets(st.sampled_from(ADDRESSES), min_size=1)), min_size=1, max_size=4))
-def test_whatever_order_news_come_in_all_know_the_same(taken: list[tuple[str, set[IPAddress]]]) -> None:
+def test_tables_converge_in_any_message_order(taken: list[tuple[str, set[IPAddress]]]) -> None:
     speakers = {name: StickyTable(NodeName(name)) for name in NAMES}
     said = [message for name, addresses in taken for message in speakers[name].take(sorted(addresses, key=int))]
     tables = []
@@ -127,7 +127,7 @@ def test_whatever_order_news_come_in_all_know_the_same(taken: list[tuple[str, se
 
 
 @given(st.binary(max_size=300))
-def test_no_bytes_raise_or_change_anything(said: bytes) -> None:
+def test_arbitrary_bytes_are_ignored(said: bytes) -> None:
     sticky_table = StickyTable(NodeName("a"))
     assert not sticky_table.learn(said)
     assert not sticky_table.holders

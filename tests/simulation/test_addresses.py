@@ -15,7 +15,7 @@ pytestmark = system
 SEEDS = range(int(os.environ["HISTORIES"])) if "HISTORIES" in os.environ else range(0 if LONG else 230, 330)
 
 
-def test_no_history_breaks_a_promise() -> None:
+def test_invariants_hold_for_random_histories() -> None:
     """Random users, crashes at random awaits, and failing requests; see tests/simulation/addresses.py.
 
     It can fail. Each of these changes of the product was made once, and found:
@@ -36,7 +36,7 @@ def test_no_history_breaks_a_promise() -> None:
     assert handovers > len(SEEDS) / 20, "hardly any address went to another Service"
 
 
-def test_a_history_follows_from_its_seed_whatever_was_played_before() -> None:
+def test_history_depends_only_on_its_seed() -> None:
     def ends(seeds: range) -> dict[int, float]:
         return {seed: play(seed).rng.random() for seed in seeds}  # Each message on the wire has drawn from it.
 
@@ -44,7 +44,7 @@ def test_a_history_follows_from_its_seed_whatever_was_played_before() -> None:
 
 
 @pytest.mark.parametrize(("script", "awaits"), [(Script, 80), (Handover, 40)])
-def test_a_crash_at_any_await_breaks_no_promise(script: type[Script], awaits: int) -> None:
+def test_invariants_hold_after_a_crash_at_any_await(script: type[Script], awaits: int) -> None:
     dies_at, step = 1, 1 if LONG else 3
     while True:
         minute = script(dies_at)

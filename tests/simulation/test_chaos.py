@@ -14,17 +14,17 @@ SEEDS = range(8 if LONG else 3)
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("profile", PROFILES)
-def test_whatever_happens_no_rule_is_broken_and_the_living_agree_afterwards(profile: str, seed: int) -> None:
+def test_invariants_hold_and_members_converge(profile: str, seed: int) -> None:
     outcome = chaos(profile, 2 + seed % 5, seed, seconds=30.0)
     assert outcome.steps > 100
     assert len(outcome.faults) > 5
 
 
-def test_a_larger_ring_goes_through_the_same() -> None:
+def test_chaos_with_30_members() -> None:
     assert chaos("compat", 30, 1, seconds=20.0).steps > 1000
 
 
-def test_a_failing_seed_says_how_to_run_it_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failure_prints_a_reproduction_command(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Ring, "agreed", lambda _ring: False)
     monkeypatch.setattr(faults, "_bound_s", lambda _ring: 1.0)
     with pytest.raises(InvariantError) as breach:

@@ -127,14 +127,14 @@ def events(effects: list[Effect], *kinds: type) -> list[object]:
 # direct sends
 
 
-def test_a_refutation_goes_to_everybody_at_once() -> None:
+def test_refutation_is_sent_directly_to_all() -> None:
     harness = CoreHarness(4)
     effects = harness.hear(Suspect(1, "me", "m2"))
     told = {to for to, message in harness.said(effects) if isinstance(message, Alive) and message.node == "me"}
     assert told == {at(number) for number in range(4)}
 
 
-def test_an_accuser_that_missed_the_refutation_is_told_again_but_not_in_a_flood() -> None:
+def test_missed_refutation_is_resent_with_a_rate_limit() -> None:
     harness = CoreHarness(4)
     harness.hear(Suspect(1, "me", "m2"))
     harness.now += 1.0
@@ -146,23 +146,23 @@ def test_an_accuser_that_missed_the_refutation_is_told_again_but_not_in_a_flood(
     assert harness.hear(Suspect(1, "me", "nobody")) == []
 
 
-def test_made_up_accusations_do_not_multiply_into_packets() -> None:
+def test_forged_accusations_are_not_amplified() -> None:
     harness = CoreHarness(4)
     sent = sum(len(harness.said(harness.hear(Suspect(incarnation, "me", "m1")))) for incarnation in range(1, 200))
     assert sent <= 4 + 200
 
 
-def test_above_a_hundred_members_only_the_accuser_is_told_at_once() -> None:
+def test_refutation_is_sent_only_to_the_accuser_above_100_members() -> None:
     harness = CoreHarness(105)
     effects = harness.hear(Suspect(1, "me", "m2"))
     assert [to for to, message in harness.said(effects) if isinstance(message, Alive)] == [at(2)]
 
 
-def test_the_plain_algorithm_tells_by_gossip_only() -> None:
+def test_no_direct_sends_without_extensions() -> None:
     assert CoreHarness(4, "").hear(Suspect(1, "me", "m2")) == []
 
 
-def test_own_suspicions_and_deaths_go_to_everybody_and_to_whom_they_are_about() -> None:
+def test_own_accusations_are_sent_to_all_including_the_accused() -> None:
     harness = CoreHarness(2, probe_interval_s=0.1)
     everything = harness.until(0.4)
     suspicions = [(to, message) for to, message in harness.said(everything) if isinstance(message, Suspect)]
@@ -179,7 +179,7 @@ def test_own_suspicions_and_deaths_go_to_everybody_and_to_whom_they_are_about() 
 # probe targets
 
 
-def test_a_rumour_makes_a_small_ring_ask_the_suspect_itself() -> None:
+def test_rumour_triggers_a_probe_in_a_small_cluster() -> None:
     harness = CoreHarness(4)
     effects = harness.hear(Suspect(1, "m1", "m2"))
     pings = [message for to, message in harness.said(effects) if to == at(1) and isinstance(message, Ping)]
@@ -188,7 +188,7 @@ def test_a_rumour_makes_a_small_ring_ask_the_suspect_itself() -> None:
     assert not [1 for _, message in harness.said(harness.hear(Suspect(1, "m1", "m3"))) if isinstance(message, Ping)]
 
 
-def test_in_a_ring_of_a_hundred_about_five_ask() -> None:
+def test_about_five_of_100_members_probe_on_a_rumour() -> None:
     asking = sum("m1" in _asked_after_rumour(seed) for seed in range(100))
     assert 1 <= asking <= 12
 
@@ -199,7 +199,7 @@ def _asked_after_rumour(seed: int) -> tuple[str, ...]:
     return harness.core._prober.probing
 
 
-def test_every_accusation_that_leaves_more_to_be_wished_for_is_another_chance_to_ask() -> None:
+def test_confirmations_trigger_probes_while_more_are_needed() -> None:
     asking = 0
     for seed in range(100):
         harness = CoreHarness(99, seed=seed)
@@ -215,7 +215,7 @@ def test_every_accusation_that_leaves_more_to_be_wished_for_is_another_chance_to
     assert 1 <= asking <= 12
 
 
-def test_a_suspect_that_is_heard_is_asked_again_and_not_declared() -> None:
+def test_packet_from_a_suspect_triggers_a_probe_and_delays_death() -> None:
     harness = CoreHarness(4)
     harness.hear(Suspect(1, "m1", "m2"))
     harness.hear(Suspect(1, "m1", "m3"))
@@ -229,7 +229,7 @@ def test_a_suspect_that_is_heard_is_asked_again_and_not_declared() -> None:
     assert suspicion.deadline >= harness.now + 0.1
 
 
-def test_a_second_ping_goes_out_at_half_the_timeout_and_either_answer_counts() -> None:
+def test_ping_is_retried_at_half_the_timeout_and_either_ack_counts() -> None:
     harness = CoreHarness(1)
     begun, effects = harness.until_probe()
     ((_, first),) = [pair for pair in harness.said(effects) if isinstance(pair[1], Ping)]
@@ -251,7 +251,7 @@ def test_the_timeout_follows_the_round_trip_of_each_member() -> None:
     assert current.escalate_at == pytest.approx(current.started + 0.02)
 
 
-def test_a_watcher_asks_its_successors_every_tenth_of_a_second() -> None:
+def test_watcher_probes_successors_every_100_ms() -> None:
     harness = CoreHarness(9, "ring")
     pings: list[str] = []
     for _ in range(100):
@@ -264,7 +264,7 @@ def test_a_watcher_asks_its_successors_every_tenth_of_a_second() -> None:
     assert len(pings) == pytest.approx(31, abs=2)
 
 
-def test_a_miss_of_a_watcher_is_judged_after_a_hundred_and_forty_milliseconds() -> None:
+def test_watcher_suspects_after_140_ms() -> None:
     harness = CoreHarness(3, "ring")
     while not (rounds := [one for one in harness.core._prober.rounds if one.reason is Reason.WATCHED]):
         harness.until(harness.now + 0.01)
@@ -275,7 +275,7 @@ def test_a_miss_of_a_watcher_is_judged_after_a_hundred_and_forty_milliseconds() 
     assert first.target in {e.member.name for e in events(harness.until(first.deadline), Suspected)}  # type: ignore[attr-defined]
 
 
-def test_every_second_turn_goes_to_the_successor() -> None:
+def test_every_second_probe_targets_the_successor() -> None:
     harness = CoreHarness(20)
     targets: list[str] = []
     for _ in range(40):
@@ -290,7 +290,7 @@ def test_every_second_turn_goes_to_the_successor() -> None:
 # departed members
 
 
-def test_a_kernel_is_asked_before_a_declaration_and_its_answer_saves_the_member() -> None:
+def test_answered_host_check_delays_death() -> None:
     harness = CoreHarness(2)
     effects = harness.until(1.0)
     checks = [effect for effect in effects if isinstance(effect, CheckLiveness)]
@@ -304,11 +304,11 @@ def test_a_kernel_is_asked_before_a_declaration_and_its_answer_saves_the_member(
     assert harness.core.members.suspects()
 
 
-def test_an_answer_to_a_check_that_nobody_asked_for_is_nothing() -> None:
+def test_unknown_check_result_is_ignored() -> None:
     assert CoreHarness(2).take(LivenessChecked(99, Liveness.SILENT)) == []
 
 
-def test_a_round_that_overlapped_a_stall_of_this_process_proves_nothing() -> None:
+def test_probe_during_a_local_stall_is_discarded() -> None:
     harness = CoreHarness(1)
     harness.until_probe()
     due = harness.core.wake_at()
@@ -321,7 +321,7 @@ def test_a_round_that_overlapped_a_stall_of_this_process_proves_nothing() -> Non
     assert harness.core.health == 1
 
 
-def test_after_a_stall_suspects_are_not_declared_before_they_could_be_heard() -> None:
+def test_suspects_get_time_to_refute_after_a_local_stall() -> None:
     harness = CoreHarness(2)
     for number, accuser in ((0, "m1"), (1, "m0")):
         harness.hear(Suspect(1, f"m{number}", accuser))
@@ -331,14 +331,14 @@ def test_after_a_stall_suspects_are_not_declared_before_they_could_be_heard() ->
     assert [e.member.name for e in events(harness.hear(alive(0, 2), alive(1, 2)), Refuted)] == ["m0", "m1"]  # type: ignore[attr-defined]
 
 
-def test_a_target_that_spoke_while_it_was_asked_is_not_accused() -> None:
+def test_target_that_refutes_during_a_probe_is_not_accused() -> None:
     harness = CoreHarness(1)
     current, _ = harness.until_probe()
     harness.hear(alive(0, 7), source=STRANGER)
     assert events(harness.until(current.deadline), Suspected) == []
 
 
-def test_losing_more_than_half_at_once_is_said_to_be_isolation() -> None:
+def test_losing_the_majority_is_reported_as_isolation() -> None:
     harness = CoreHarness(4)
     assert events(harness.hear(Dead(1, "m1", "m0"), Dead(1, "m2", "m0")), Isolated) == []
     assert events(harness.hear(Dead(1, "m3", "m0")), Isolated) == [Isolated(3, 5)]
@@ -354,7 +354,7 @@ def test_losing_the_only_other_member_is_not_isolation() -> None:
 # foreign members
 
 
-def test_a_member_without_the_mark_slows_the_ring_down_until_it_is_gone() -> None:
+def test_foreign_member_triggers_a_fallback_until_it_leaves() -> None:
     harness = CoreHarness(2)
     assert harness.core.profile == "subsecond"
     effects = harness.hear(alive(9, profile=""))
@@ -375,14 +375,14 @@ def test_profiles_that_suit_foreign_members_do_not_change(profile: str) -> None:
     assert harness.core.profile == profile
 
 
-def test_numbers_of_ones_own_never_change_and_carry_no_mark() -> None:
+def test_custom_timings_have_no_fallback_or_marker() -> None:
     harness = CoreHarness(2, "")
     harness.hear(alive(9, profile=""))
     assert (harness.core.profile, harness.core.members.own.meta) == ("", b"")
     assert harness.core._config == harness.config
 
 
-def test_the_mark_is_hidden_from_the_application_and_told_to_the_others() -> None:
+def test_marker_is_gossiped_but_hidden_from_the_application() -> None:
     harness = CoreHarness(1, "ring", meta=b"mine")
     harness.take(UpdateMeta(b"other"))
     own, m0 = (next(one for one in harness.core.members.usable() if one.name == name) for name in ("me", "m0"))
@@ -408,7 +408,7 @@ def test_a_lossy_network_slows_the_member_down() -> None:
 # unknown senders
 
 
-def test_a_stranger_gets_no_more_bytes_than_it_sent() -> None:
+def test_no_amplification_for_unknown_senders() -> None:
     harness = CoreHarness(0)
     harness.core.handle(SetUserState(ack_payload=b"p" * 300), 0.0)
     assert harness.hear(Ping(1, "me", b"", 0, "stranger"), source=STRANGER) == []
@@ -419,7 +419,7 @@ def test_a_stranger_gets_no_more_bytes_than_it_sent() -> None:
     assert sum(len(answer.data) for answer in answers if isinstance(answer, SendPacket)) <= len(request)
 
 
-def test_a_stranger_is_not_pinged_for() -> None:
+def test_no_relaying_for_unknown_senders() -> None:
     harness = CoreHarness(2)
     request = IndirectPing(1, at(1).address.packed, 7946, "m1", nack=True)
     assert harness.hear(request, source=STRANGER) == []
@@ -427,7 +427,7 @@ def test_a_stranger_is_not_pinged_for() -> None:
     assert harness.hear(request, source=at(0)) != []
 
 
-def test_a_flood_of_a_stranger_is_dropped_unread_and_members_are_still_heard() -> None:
+def test_rate_limit_applies_only_to_unknown_senders() -> None:
     harness = CoreHarness(2)
     for _ in range(300):
         harness.hear(Ping(1, "you"), source=STRANGER)
@@ -438,7 +438,7 @@ def test_a_flood_of_a_stranger_is_dropped_unread_and_members_are_still_heard() -
     assert harness.core.rejections["RateLimited"] == 100
 
 
-def test_with_a_key_only_what_it_does_not_open_is_limited() -> None:
+def test_with_a_key_only_undecryptable_packets_are_rate_limited() -> None:
     harness = CoreHarness(2, keyring=Keyring(KEY))
     for _ in range(300):
         harness.hear(Ping(1, "you"), source=STRANGER)
@@ -452,7 +452,7 @@ def test_with_a_key_only_what_it_does_not_open_is_limited() -> None:
     assert harness.core.rejections["AuthError"] == 500
 
 
-def test_an_address_may_have_sixteen_streams_open() -> None:
+def test_streams_are_limited_to_16_per_source() -> None:
     harness = CoreHarness(2)
     refused = [
         effect
@@ -479,13 +479,13 @@ def test_one_member_sends_one_table_at_a_time() -> None:
     assert harness.take(StreamReceived(1, data[half:])) != []
 
 
-def test_a_member_is_asked_for_its_table_once_at_a_time() -> None:
+def test_one_push_pull_per_member_at_a_time() -> None:
     harness = CoreHarness(1)
     assert len(harness.core._exchanges.push_pull(at(0), 0.0)) == 1
     assert harness.core._exchanges.push_pull(at(0), 0.0) == []
 
 
-def test_what_is_not_believed_is_counted_by_kind() -> None:
+def test_rejected_messages_are_counted_by_kind() -> None:
     harness = CoreHarness(1, allowed_networks=(), vetoes=Vetoes(alive=lambda member: "no" if member.name == "m2" else None))
     assert harness.core.members.usable()[0].name == "me"
     harness.hear(Alive(1, "short", b"\x01", 1, b"", VSN))
@@ -495,14 +495,14 @@ def test_what_is_not_believed_is_counted_by_kind() -> None:
 # application hooks
 
 
-def test_members_that_the_application_will_not_have_are_not_let_in() -> None:
+def test_alive_veto_rejects_members() -> None:
     harness = CoreHarness(1, vetoes=Vetoes(alive=lambda member: "not that one" if member.name == "m5" else None))
     harness.hear(alive(5), alive(6))
     assert [one.name for one in harness.core.members.usable()] == ["m0", "m6", "me"]
     assert harness.core.refusals() == {"Statement (veto)": 1}
 
 
-def test_a_join_that_the_application_will_not_have_is_answered_and_not_merged() -> None:
+def test_vetoed_join_is_answered_but_not_merged() -> None:
     seen: list[str] = []
 
     def veto(members: tuple[Any, ...]) -> str:
@@ -542,7 +542,7 @@ def test_messages_of_the_application_go_by_packet_stream_or_gossip() -> None:
     assert set(told) == {at(0), at(1)}
 
 
-def test_messages_that_wait_are_bounded_and_too_long_ones_are_dropped() -> None:
+def test_user_broadcasts_are_limited_in_count_and_size() -> None:
     harness = CoreHarness(2)
     for number in range(1000):
         harness.take(BroadcastMessage(b"%d" % number))
@@ -594,7 +594,7 @@ def test_keys_are_changed_while_the_member_runs() -> None:
     assert packet.open_packet(answer.data, foreign).messages
 
 
-def test_protocol_one_seals_in_the_padded_form_and_takes_its_own_port_for_everybodys() -> None:
+def test_protocol_1_uses_padding_and_a_common_port() -> None:
     harness = CoreHarness(0, "", keyring=Keyring(KEY), protocol_version=1, bind_port=7000)
     harness.hear(Alive(1, "x", at(1).address.packed, 9999, b"", VSN))
     assert harness.core.members.usable()[1].port == 7000
@@ -615,6 +615,6 @@ def test_protocol_one_seals_in_the_padded_form_and_takes_its_own_port_for_everyb
         ({"delegate_versions": (3, 2, 2)}, "must lie in the range"),
     ],
 )
-def test_versions_that_cannot_be_are_refused(settings: dict[str, Any], text: str) -> None:
+def test_invalid_versions_are_rejected(settings: dict[str, Any], text: str) -> None:
     with pytest.raises(ConfigError, match=text):
         lan("me", "192.0.2.1", **settings)

@@ -117,7 +117,7 @@ def test_a_power_cut_costs_each_node_the_same_in_a_cluster_of_any_size(size: int
 
 @pytest.mark.parametrize("profile", ["subsecond", "patient"])
 @pytest.mark.parametrize("size", SIZES)
-def test_a_stalled_speaker_is_neither_buried_nor_declared_dead(size: int, profile: str) -> None:
+def test_stalled_speaker_is_neither_flooded_nor_declared_dead(size: int, profile: str) -> None:
     ring = Switch(size, profile)
     ring.packets.clear()
     ring.stall("n3", 3)
@@ -142,7 +142,7 @@ def test_all_wait_for_a_crashed_speaker_even_if_its_checkers_die(seed: int) -> N
         assert all(one.heard(Left, name) for name in checkers)
 
 
-def test_a_speaker_that_is_short_of_cpu_accuses_nobody() -> None:
+def test_cpu_starved_speaker_declares_no_deaths() -> None:
     ring = Switch(2, "patient")
     ring["n1"].core._prober._lag.stalled = lambda *_: False  # No single stall is long enough to discard a probe.
     for _ in range(2):

@@ -312,7 +312,7 @@ def test_a_survivor_on_the_network_takes_over_from_two_dead_nodes(monkeypatch):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_an_owner_announces_again_after_a_partition_although_its_own_path_heals_last(seed, monkeypatch):
+def test_owner_reannounces_when_its_path_heals_last(seed, monkeypatch):
     """n2 hears of n1's return from n3, and misses n1's broadcasts: a neighbor entry can take a second longer to resolve."""
 
     def set_path(site: Site, a: Host, b: Host, *, cut: bool) -> None:

@@ -64,7 +64,7 @@ def ours(ring: Ring) -> list[Node]:
 
 
 @pytest.mark.parametrize("names", ["m1 n1", "m1 o1", "m1 m2 n1 n2", "m1 m2 o1 o2", "m1 m2 d1 d2", "m1 m2 m3"])
-def test_members_of_one_other_key_and_ours_are_one_ring(names: str) -> None:
+def test_members_with_one_other_key_join_our_cluster(names: str) -> None:
     ring = ring_of(names)
     assert ring.run_until(lambda: all_alive(ring), within_s=10)
     ring.run(120)
@@ -73,7 +73,7 @@ def test_members_of_one_other_key_and_ours_are_one_ring(names: str) -> None:
 
 
 @pytest.mark.parametrize("names", ["m1 n1 o1", "m1 m2 n1 n2 o1 o2", "m1 m2 m3 d1 d2 n1 n2"])
-def test_ours_call_nobody_dead_in_a_ring_whose_other_members_cannot_hear_each_other(names: str) -> None:
+def test_peers_with_disjoint_keys_cause_no_false_deaths(names: str) -> None:
     ring = ring_of(names)
     assert ring.run_until(lambda: all_alive(ring, seen_by="m"), within_s=10)
     ring.run(120)
@@ -82,7 +82,7 @@ def test_ours_call_nobody_dead_in_a_ring_whose_other_members_cannot_hear_each_ot
 
 
 @pytest.mark.parametrize("accuser", ["o1", "d1"])
-def test_a_death_said_by_who_cannot_hear_the_dead_is_not_believed_but_passed_on(accuser: str) -> None:
+def test_death_from_an_accuser_without_a_common_key_is_only_forwarded(accuser: str) -> None:
     ring = ring_of(f"m1 m2 n1 {accuser}")
     assert ring.run_until(lambda: all_alive(ring, seen_by="m"), within_s=10)
     ring.run(2)
@@ -96,7 +96,7 @@ def test_a_death_said_by_who_cannot_hear_the_dead_is_not_believed_but_passed_on(
     assert all(node.table()["n1"][0] > incarnation for node in ours(ring)), "it was told, and said that it lives"
 
 
-def test_a_death_said_by_who_can_hear_the_dead_is_believed_at_once() -> None:
+def test_death_from_an_accuser_with_a_common_key_is_applied() -> None:
     ring = ring_of("m1 m2 n1 n2")
     assert ring.run_until(lambda: all_alive(ring), within_s=10)
     ring.run(2)
@@ -108,7 +108,7 @@ def test_a_death_said_by_who_can_hear_the_dead_is_believed_at_once() -> None:
     assert ring["m1"].heard(Left, "n1")
 
 
-def test_whoever_only_ours_can_reach_is_found_out_when_it_really_dies() -> None:
+def test_real_death_is_detected_with_mixed_keys() -> None:
     ring = ring_of("m1 m2 n1 o1 o2")
     assert ring.run_until(lambda: all_alive(ring, seen_by="m"), within_s=10)
     ring.kill("n1")
@@ -117,7 +117,7 @@ def test_whoever_only_ours_can_reach_is_found_out_when_it_really_dies() -> None:
 
 
 @pytest.mark.parametrize(("before", "after"), [("o", "n"), ("n", "o"), ("d", "m"), ("m", "d"), ("n", "m"), ("m", "n")])
-def test_a_node_whose_speaker_is_replaced_by_one_of_another_key_is_met_again_at_once(before: str, after: str) -> None:
+def test_speaker_replaced_with_another_key_rejoins_quickly(before: str, after: str) -> None:
     """The same name at the same address, as in a rolling update."""
     ring = ring_of("m1 m2")
     names = ("x1", "x2")
@@ -135,7 +135,7 @@ def test_a_node_whose_speaker_is_replaced_by_one_of_another_key_is_met_again_at_
     assert [death for death in ring.wrong_deaths if death.observer[0] == "m"] == []
 
 
-def test_ours_find_whom_they_join_whatever_key_it_holds() -> None:
+def test_join_finds_the_seeds_key() -> None:
     ring = Ring(0, seed=1)
     start(ring, "m1", "n1", "o1", "d1")
     for seed in ("n1", "o1", "d1"):
@@ -145,7 +145,7 @@ def test_ours_find_whom_they_join_whatever_key_it_holds() -> None:
     assert ring["m1"].core.refusals() == {}
 
 
-def test_a_member_of_another_secret_is_reached_and_said_to_share_no_key() -> None:
+def test_wrong_secret_is_reported_as_key_refused() -> None:
     ring = Ring(0, seed=1)
     start(ring, "m1", "x1", "n1")
     ring.join("m1", "x1")

@@ -17,12 +17,12 @@ def a_line(seed: int, code: str = "c0de", **facts: object) -> dict[str, object]:
     return {"cell": cell, "seed": seed, "code": code, "amount": 30, "first": [1.0], "all": [2.0], "wrong_deaths": 0} | facts
 
 
-def test_a_chunk_done_twice_is_the_same_line() -> None:
+def test_chunk_is_deterministic() -> None:
     cell = Cell("steady", "compat", 3, 0.05)
     assert measure.measure(cell, 4) == measure.measure(cell, 4) != measure.measure(cell, 5)
 
 
-def test_the_next_chunk_is_the_most_urgent_and_of_these_the_furthest_behind() -> None:
+def test_next_chunk_is_chosen_by_priority_then_progress() -> None:
     first, second, later = Cell("crash", "compat", 3), Cell("crash", "compat", 10), Cell("stall", "compat", 3)
     wanted = [Task(later, 100, 1), Task(first, 60, 0), Task(second, 60, 0)]
     assert next_chunk(wanted, {}) == (first, 0)
@@ -35,14 +35,14 @@ def test_the_next_chunk_is_the_most_urgent_and_of_these_the_furthest_behind() ->
     assert next_chunk(wanted[1:], lines) is None
 
 
-def test_lines_of_other_code_and_seeds_counted_before_are_not_added_up() -> None:
+def test_outdated_and_duplicate_results_are_not_summed() -> None:
     lines = [a_line(0), a_line(0), a_line(1, code="older"), a_line(2)]
     cell = Cell("crash", "compat", 3)
     assert [line["seed"] for line in done(lines, "c0de")[cell]] == [0, 2]
     assert [line["seed"] for line in done(lines, None)[cell]] == [0, 1, 2]
 
 
-def test_the_command_appends_goes_on_and_writes_the_page(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_command_appends_resumes_and_writes_the_page(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     results, page = tmp_path / "results.jsonl", tmp_path / "page.md"
     page.write_text(f"# Before\n{BEGIN}\nold\n{END}\nafter\n")
     words = [
@@ -81,7 +81,7 @@ def test_the_command_appends_goes_on_and_writes_the_page(tmp_path: Path, capsys:
     assert "| 60 | 0-1 |" in printed
 
 
-def test_one_chunk_can_be_done_again_by_its_seed(capsys: pytest.CaptureFixture[str]) -> None:
+def test_chunk_is_reproducible_from_its_seed(capsys: pytest.CaptureFixture[str]) -> None:
     words = ["chunk", "--kind", "crash", "--profile", "compat", "--n", "3", "--seed", "7"]
     assert command.main(words) == 0
     assert json.loads(capsys.readouterr().out) == measure.measure(Cell("crash", "compat", 3), 7)
@@ -108,7 +108,7 @@ def test_percentiles_are_values_that_occurred() -> None:
     assert percentile([3.0], 0.99) == 3.0
 
 
-def test_lines_of_an_earlier_core_stay_where_a_seed_gives_the_same_again_and_go_where_it_does_not() -> None:
+def test_old_results_are_kept_only_if_reproducible() -> None:
     def line(n: int, seed: int, code: str, first: float) -> dict[str, Any]:
         return {"cell": measure.as_dict(Cell("crash", "fast", n)), "seed": seed, "code": code, "first": [first]}
 

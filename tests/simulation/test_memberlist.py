@@ -42,7 +42,7 @@ def test_every_crash_is_declared_by_all_within_the_documented_bound(size: int, p
 
 
 @pytest.mark.parametrize("size", [3, 10] if LONG else [3])
-def test_detection_takes_as_long_as_the_formula_says(size: int) -> None:
+def test_detection_time_matches_the_formula(size: int) -> None:
     firsts = [crash(size, seed)[0] for seed in range(60)]
     assert statistics.mean(firsts) == pytest.approx(detection_time_mean_s(LAN, size), abs=0.35)
 
@@ -82,7 +82,7 @@ def test_a_leave_is_known_to_all_within_a_second_and_is_no_failure() -> None:
         assert not node.heard(Suspected, "n4")
 
 
-def test_a_member_that_can_be_heard_again_in_time_refutes_and_nobody_declares_it() -> None:
+def test_timely_refutation_prevents_death() -> None:
     ring = Ring(5, seed=5)
     ring.join_all()
     ring["n3"].cable = False
@@ -97,7 +97,7 @@ def test_a_member_that_can_be_heard_again_in_time_refutes_and_nobody_declares_it
     assert all(node.table()["n3"] == (incarnation, state) == (incarnation, State.ALIVE) for node in ring.nodes.values())
 
 
-def test_a_member_whose_cable_is_pulled_survives_and_comes_back_by_joining() -> None:
+def test_disconnected_member_rejoins() -> None:
     ring = Ring(4, seed=8)
     ring.join_all()
     ring["n2"].cable = False
@@ -112,7 +112,7 @@ def test_a_member_whose_cable_is_pulled_survives_and_comes_back_by_joining() -> 
     assert JoinAnswered(7) in ring["n2"].answers
 
 
-def test_two_sides_of_a_partition_bury_each_other_and_are_one_again_after_a_join() -> None:
+def test_partition_heals_after_a_join() -> None:
     ring = Ring(6, seed=21)
     ring.join_all()
     left, right = ("n1", "n2", "n3"), ("n4", "n5", "n6")
@@ -144,7 +144,7 @@ def test_a_restarted_member_is_back_with_one_exchange() -> None:
     )
 
 
-def test_a_dead_name_stays_with_its_address_and_a_departed_one_may_move() -> None:
+def test_name_can_move_after_a_leave_but_not_after_a_death() -> None:
     ring = Ring(3, seed=4)
     ring.join_all()
     ring.kill("n3")
@@ -165,7 +165,7 @@ def test_a_dead_name_stays_with_its_address_and_a_departed_one_may_move() -> Non
 
 
 @pytest.mark.parametrize("loss", [0.02, 0.1])
-def test_packet_loss_buries_nobody(loss: float) -> None:
+def test_packet_loss_causes_no_false_deaths(loss: float) -> None:
     ring = Ring(10, seed=6, loss=loss)
     for node in ring.nodes.values():
         ring.give(node, Join(1, ring["n1"].endpoint))
@@ -174,7 +174,7 @@ def test_packet_loss_buries_nobody(loss: float) -> None:
     assert all(len(node.core.members.usable()) == 10 for node in ring.nodes.values())
 
 
-def test_an_idle_ring_costs_two_packets_a_second_and_member_whatever_its_size() -> None:
+def test_idle_member_sends_two_packets_per_second_at_any_size() -> None:
     for size in (3, 20):
         ring = Ring(size, seed=9, push_pull_interval_s=0.0)
         ring.join_all()
@@ -185,14 +185,14 @@ def test_an_idle_ring_costs_two_packets_a_second_and_member_whatever_its_size() 
         assert per_second == pytest.approx(2.0, rel=0.02)
 
 
-def test_the_dead_are_forgotten_and_may_be_known_again() -> None:
+def test_dead_members_are_reaped_and_can_rejoin() -> None:
     ring = Ring(3, seed=12)
     ring.join_all()
     ring.kill("n3")
     assert ring.run_until(lambda: all("n3" not in node.states() for node in ring.living()), within_s=60)
 
 
-def test_nobody_is_blamed_for_a_prober_that_cannot_hear() -> None:
+def test_prober_with_inbound_loss_causes_no_false_deaths() -> None:
     """A prober that misses even the relays' nacks takes longer over its next probes (Lifeguard)."""
     ring = Ring(5, seed=14)
     ring.join_all()

@@ -64,7 +64,7 @@ def test_a_good_link_delivers_in_order_after_its_delay() -> None:
     assert {at for at, _ in pair.b.packets} == {0.01}
 
 
-def test_a_lossy_link_loses_its_share_and_another_direction_its_own() -> None:
+def test_loss_rate_is_per_direction() -> None:
     pair = Pair(loss=0.2)
     pair.network.set_link(pair.b, pair.a, loss=0.0)
     assert len(pair.flood(10_000)) == pytest.approx(8000, abs=200)
@@ -96,7 +96,7 @@ def test_a_one_way_link_carries_nothing_the_other_way() -> None:
     assert pair.b.streams == []
 
 
-def test_a_connection_takes_one_round_trip_and_its_bytes_one_way_more() -> None:
+def test_tcp_connect_and_data_latency() -> None:
     pair = Pair()
     pair.network.connect(pair.a, -1, pair.b, b"hello")
     pair.clock.run(1)
@@ -109,7 +109,7 @@ def test_a_connection_takes_one_round_trip_and_its_bytes_one_way_more() -> None:
     assert pair.network.open_streams(pair.a) == pair.network.open_streams(pair.b) == 0
 
 
-def test_a_lost_syn_costs_a_second_and_lost_data_two_tenths() -> None:
+def test_retransmission_delays_for_syn_and_data() -> None:
     connected, received = set(), set()
     for seed in range(200):
         pair = Pair(seed=seed, loss=0.3)
@@ -123,7 +123,7 @@ def test_a_lost_syn_costs_a_second_and_lost_data_two_tenths() -> None:
     assert {0.01, 0.21, 0.61} <= received
 
 
-def test_bytes_never_overtake() -> None:
+def test_stream_bytes_stay_in_order() -> None:
     for seed in range(50):
         pair = Pair(seed=seed, loss=0.3, jitter_s=0.05)
         pair.network.connect(pair.a, -1, pair.b, b"0")
@@ -134,7 +134,7 @@ def test_bytes_never_overtake() -> None:
         assert b"".join(data for _, _, _, data in pair.b.streams) == b"0123456789"
 
 
-def test_a_killed_process_refuses_a_stopped_one_accepts_and_is_silent_and_a_host_without_power_says_nothing() -> None:
+def test_tcp_behaviour_of_killed_stopped_and_powered_off_peers() -> None:
     pair = Pair()
     pair.b.power = Power.PROCESS_KILLED
     pair.network.connect(pair.a, -1, pair.b, b"x")
@@ -150,7 +150,7 @@ def test_a_killed_process_refuses_a_stopped_one_accepts_and_is_silent_and_a_host
     assert len(pair.a.streams) == 2
 
 
-def test_a_knock_tells_a_kernel_that_lives_from_a_process_that_is_gone_and_from_nothing() -> None:
+def test_host_check_distinguishes_answered_refused_and_silent() -> None:
     pair = Pair()
     heard: list[tuple[float, str]] = []
 
@@ -171,7 +171,7 @@ def test_a_knock_tells_a_kernel_that_lives_from_a_process_that_is_gone_and_from_
     assert heard == [(0.02, "answered"), (1.02, "answered"), (2.02, "refused"), (3.05, "silent"), (4.05, "silent")]
 
 
-def test_a_knock_that_gets_lost_is_silence_unless_there_is_time_for_another() -> None:
+def test_lost_host_check_is_retransmitted_within_its_timeout() -> None:
     outcomes: dict[float, list[str]] = {0.05: [], 4.0: []}
     for timeout_s, heard in outcomes.items():
         for seed in range(300):
@@ -182,7 +182,7 @@ def test_a_knock_that_gets_lost_is_silence_unless_there_is_time_for_another() ->
     assert outcomes[4.0].count("silent") == pytest.approx(300 * 0.36**3, abs=12)
 
 
-def test_a_stopped_process_has_a_backlog_and_no_more() -> None:
+def test_stopped_process_has_a_bounded_backlog() -> None:
     pair = Pair()
     pair.b.power = Power.STOPPED
     for number in range(BACKLOG + 20):
@@ -216,7 +216,7 @@ def test_a_process_that_dies_breaks_its_connections() -> None:
     assert pair.network.open_streams(pair.a) == 0
 
 
-def test_a_stopped_process_reads_all_that_waited_when_it_goes_on() -> None:
+def test_resumed_process_reads_queued_packets() -> None:
     ring = Ring(3, seed=1)
     ring.join_all()
     ring.stall("n2", 1.0)
@@ -231,7 +231,7 @@ def test_a_stopped_process_reads_all_that_waited_when_it_goes_on() -> None:
     assert ring.wrong_deaths == []
 
 
-def test_a_slow_process_takes_its_time_for_each_thing_and_keeps_the_order() -> None:
+def test_slow_process_handles_inputs_in_order() -> None:
     ring = Ring(3, seed=1)
     ring.join_all()
     ring["n2"].slow_s = 0.01
@@ -240,7 +240,7 @@ def test_a_slow_process_takes_its_time_for_each_thing_and_keeps_the_order() -> N
     assert not any(ring.nodes[name].heard(Suspected, "n2") for name in ("n1", "n3"))
 
 
-def test_a_paused_machine_is_dead_to_the_others_and_no_wrong_death() -> None:
+def test_paused_host_does_not_count_as_a_false_death() -> None:
     ring = Ring(4, seed=1)
     ring.join_all()
     ring.freeze("n2", 20.0)
@@ -253,7 +253,7 @@ def test_a_paused_machine_is_dead_to_the_others_and_no_wrong_death() -> None:
     assert ring.agreed()
 
 
-def test_whoever_is_declared_dead_and_lives_is_counted() -> None:
+def test_false_deaths_are_recorded() -> None:
     ring = Ring(3, seed=1)
     ring.join_all()
     for other in ("n1", "n3"):
@@ -306,7 +306,7 @@ def test_the_checker_sees_a_queue_that_grows() -> None:
         ring.run(5)
 
 
-def test_the_checker_sees_who_takes_itself_for_dead() -> None:
+def test_checker_detects_a_dead_local_member() -> None:
     ring = Ring(2, seed=1)
     ring.join_all()
     checker = Checker()

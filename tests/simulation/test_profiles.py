@@ -33,7 +33,7 @@ def ring_of(profile: str, n: int, seed: int, **settings: Any) -> Ring:
 
 @pytest.mark.parametrize(("profile", "p50_s", "max_s"), [("subsecond", 0.72, 0.95), ("ring", 0.45, 0.5)])
 @pytest.mark.parametrize("n", [3, 10] if LONG else [3])
-def test_all_members_know_of_a_crash_within_the_promise(profile: str, p50_s: float, max_s: float, n: int) -> None:
+def test_crash_is_detected_within_the_documented_time(profile: str, p50_s: float, max_s: float, n: int) -> None:
     everyone = measure.measure(Cell("crash", profile, n), 100 if LONG else 25)["all"]
     assert percentile(everyone, 0.5) <= p50_s
     assert max(everyone) <= max_s
@@ -63,7 +63,7 @@ def test_a_stall_of_a_second_is_no_death(profile: str) -> None:
 
 
 @pytest.mark.parametrize("profile", FAST)
-def test_a_twentieth_of_the_packets_lost_is_no_death(profile: str) -> None:
+def test_five_percent_loss_causes_no_deaths(profile: str) -> None:
     ring = ring_of(profile, 5, 1, loss=0.05)
     ring.run(60 if LONG else 20)
     assert ring.wrong_deaths == []
@@ -102,7 +102,7 @@ def profiles_of(ring: Ring) -> dict[str, str]:
     return {node.name: node.core.profile for node in ring.living()}
 
 
-def test_near_a_foreign_member_nobody_is_faster_than_balanced_until_the_last_one_leaves() -> None:
+def test_fallback_to_balanced_lasts_while_foreign_members_exist() -> None:
     ring = Ring(4, seed=1, configure=mixed)
     ring.join_all()
     assert profiles_of(ring) == {"n1": "", "n2": "balanced", "n3": "", "n4": "balanced"}
@@ -120,7 +120,7 @@ def test_near_a_foreign_member_nobody_is_faster_than_balanced_until_the_last_one
     assert {change.configured for change in changes} == {"subsecond"}
 
 
-def test_in_a_mixed_ring_either_side_finds_the_crash_of_the_other_and_nobody_else_dies() -> None:
+def test_mixed_cluster_detects_crashes_without_false_deaths() -> None:
     for victim in ("n1", "n2"):
         ring = Ring(6, seed=3, configure=mixed)
         ring.join_all()
@@ -137,7 +137,7 @@ def with_loss(ring: Ring, loss: float) -> None:
 
 
 @pytest.mark.parametrize("profile", FAST)
-def test_on_a_lossy_network_a_member_falls_back_to_balanced_says_so_and_comes_back(profile: str) -> None:
+def test_loss_triggers_a_reported_fallback_and_recovery(profile: str) -> None:
     ring = Ring(4, seed=1, configure=configure(f"{profile}-shipped"))
     ring.join_all()
     ring.run(60)
@@ -151,7 +151,7 @@ def test_on_a_lossy_network_a_member_falls_back_to_balanced_says_so_and_comes_ba
     assert ring.wrong_deaths == []
 
 
-def test_who_loses_more_than_half_at_once_takes_itself_for_isolated_and_the_majority_does_not() -> None:
+def test_only_the_minority_reports_isolation() -> None:
     ring = ring_of("subsecond", 5, 1)
     ring.partition(["n1"], ["n2", "n3", "n4", "n5"])
     ring.run(5)
@@ -166,7 +166,7 @@ def test_who_loses_more_than_half_at_once_takes_itself_for_isolated_and_the_majo
     assert ring.run_until(lambda: told("n1", IsolationEnded), within_s=10)
 
 
-def test_of_two_members_none_takes_itself_for_isolated() -> None:
+def test_no_isolation_with_two_members() -> None:
     ring = ring_of("subsecond", 2, 1)
     ring.partition(["n1"], ["n2"])
     ring.run(10)
@@ -176,7 +176,7 @@ def test_of_two_members_none_takes_itself_for_isolated() -> None:
 # What holds for Go's own numbers (properties of hashicorp's code, measured there).
 
 
-def test_suspicions_under_loss_are_as_many_as_the_formula_says() -> None:
+def test_suspicion_rate_under_loss_matches_the_formula() -> None:
     """Packets only: [1-(1-p)^2] [1-(1-p)^4]^3 for each probe, one a second and member."""
     loss, n, seconds = 0.15, 10, 600.0 if LONG else 200.0
     ring = Ring(n, seed=1, loss=loss, checked=False, recorded=False, stream_pings=False, suspicion_mult=60)
@@ -208,7 +208,7 @@ def keyed(*, verify: bool, encrypt: bool) -> Callable[[str, str], Config]:
     return lambda name, address: lan(name, address, verify_incoming=verify, encrypt_outgoing=encrypt)
 
 
-def test_encryption_is_brought_into_a_running_ring_in_three_steps_without_losing_a_member() -> None:
+def test_encryption_rollout_loses_no_member() -> None:
     ring = Ring(3, seed=1)
     ring.join_all()
     key = bytes(range(32))
@@ -231,7 +231,7 @@ def test_the_bound_on_detection_shrinks_from_profile_to_profile() -> None:
     )
 
 
-def test_members_of_a_subsecond_ring_fall_into_step_so_that_they_wake_seldom() -> None:
+def test_subsecond_probes_synchronize_to_save_wakeups() -> None:
     ring = ring_of("subsecond", 5, 1)
     ring.run(REST_AFTER_S + 3)
     awake: dict[str, list[float]] = {name: [] for name in ring.nodes}

@@ -11,7 +11,7 @@ from tests.simulation.site import Site, started
 
 
 @pytest.mark.parametrize("make", [lambda: Site(30, seed=2), lambda: Crowd(300, 2, seed=2)], ids=["all real", "two real"])
-def test_all_may_announce_and_know_all_within_a_minute(make: Callable[[], Site]) -> None:
+def test_all_speakers_converge_within_a_minute(make: Callable[[], Site]) -> None:
     outcome = started(make, lambda _: None)
     assert outcome.may_announce_after_s < 60
     assert outcome.knows_all_after_s < 60

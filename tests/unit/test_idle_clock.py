@@ -7,7 +7,7 @@ import time
 import pytest
 
 
-async def test_a_stall_does_not_time_out_an_answer_that_is_on_its_way() -> None:
+async def test_stall_does_not_time_out_a_response_in_flight() -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:
         ours.setblocking(False)
@@ -18,6 +18,6 @@ async def test_a_stall_does_not_time_out_an_answer_that_is_on_its_way() -> None:
             assert await loop.sock_recv(ours, 10) == b"answer"
 
 
-async def test_an_answer_that_never_comes_times_out() -> None:
+async def test_missing_response_times_out() -> None:
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(asyncio.Event().wait(), 0.01)

@@ -51,7 +51,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
         yield made
 
 
-async def test_the_right_to_have_speakers_ask_is_one_of_its_own(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_network_probes_need_a_separate_permission(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     bodies: list[Any] = []
 
     async def ask(body: bytes) -> tuple[HTTPStatus, object]:

@@ -56,7 +56,7 @@ def said(capsys: pytest.CaptureFixture[str]) -> str:
     return " ".join(" ".join(line for line in lines if not re.match(r"\d{4}-\d\d-\d\d ", line)).split())
 
 
-async def test_an_address_goes_to_another_service(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_ip_is_transferred_to_another_service(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     await cluster.change("old", spec={"ports": [{"port": 443}]})
     assert await lbctl("svc/old", "svc/new") == 1
     assert "TCP/443" in said(capsys)
@@ -69,7 +69,9 @@ async def test_an_address_goes_to_another_service(cluster: Cluster, capsys: pyte
     assert await cluster.event("old", "HandedOver") == 'Handed 192.168.20.20 over to "default/new"'
 
 
-async def test_what_cannot_be_done_is_said_and_leaves_no_trace(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_failed_transfer_is_reported_and_leaves_no_annotations(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
     await cluster.change("new", metadata={"annotations": {"metallb.io/loadBalancerIPs": "192.168.20.21"}})
     await cluster.service("plain", type="ClusterIP")
     await endpoints_of(cluster, "plain", "n1")
@@ -93,7 +95,7 @@ async def test_what_cannot_be_done_is_said_and_leaves_no_trace(cluster: Cluster,
     assert ips(await cluster.get("old")) == "192.168.20.20"
 
 
-async def test_who_owns_one_side_is_told_what_the_other_owner_has_to_do(
+async def test_owner_of_one_service_gets_instructions_for_the_other(
     cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     await cluster.client.create(NAMESPACES, {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}})

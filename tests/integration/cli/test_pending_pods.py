@@ -10,7 +10,7 @@ MESSAGE = "2 node(s) didn't match pod affinity rules"
 UNSCHEDULED = {"conditions": [{"type": "PodScheduled", "status": "False", "message": MESSAGE}]}
 
 
-async def test_explain_names_pending_pods_if_it_may_list_them(tmp_path, capsys):
+async def test_explain_names_pending_pods_if_permitted(tmp_path, capsys):
     async with a_cluster(tmp_path) as cluster:
         await cluster.pool()
         await cluster.service()

@@ -35,7 +35,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
         yield made
 
 
-async def test_a_reader_hears_from_the_daemon_itself(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_status_is_read_by_port_forward(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     port = free_port()
     async with cluster.controlled(f"--port={port}"), forwarding(cluster.server, {POD: port}) as url:
         await cluster.address()
@@ -56,7 +56,7 @@ async def test_a_reader_hears_from_the_daemon_itself(cluster: Cluster, capsys: p
         )
 
 
-async def test_who_may_not_ask_the_daemons_still_has_an_answer(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_explain_works_without_access_to_the_daemons(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     port = free_port()
     rules = (await cluster.client.get(ROLES, "reader", NAMESPACE)).document["rules"]
     missing = {"serviceaccounts/token": "no permission to create a token", "pods/portforward": "no permission to port-forward"}

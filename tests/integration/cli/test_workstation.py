@@ -74,7 +74,7 @@ async def test_every_verb_answers_from_the_api_server_alone(cluster: Cluster, ca
         assert said in " ".join(capsys.readouterr().out.split("\n  "))
 
 
-async def test_what_may_not_be_read_is_named_and_the_rest_is_true(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_partial_rbac_is_reported_and_output_stays_correct(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     may = [{"apiGroups": [""], "resources": ["services"], "verbs": ["list"]}]
     may.append({"apiGroups": ["metallb.io"], "resources": ["servicel2statuses"], "verbs": ["list"]})
     await a_user(cluster, *may)
@@ -86,15 +86,13 @@ async def test_what_may_not_be_read_is_named_and_the_rest_is_true(cluster: Clust
     assert "cannot read Service objects" not in said.err
 
 
-async def test_who_may_read_nothing_is_told_so_and_not_that_there_is_nothing(
-    cluster: Cluster, capsys: pytest.CaptureFixture[str]
-) -> None:
+async def test_forbidden_list_is_an_error_not_an_empty_result(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     for verb in ("explain svc/web", "who 192.168.20.20", "status", "events", "pools", "peers", "members", "doctor"):
         assert await lbctl(*verb.split(), "--kubeconfig", str(cluster.server.kubeconfig), "--as", "nobody") == 2
         assert "no permission to list services" in capsys.readouterr().err
 
 
-async def test_flags_do_without_a_kubeconfig(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_flags_work_without_a_kubeconfig(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     server = ("--server", cluster.server.url, "--certificate-authority", str(cluster.server.ca_file))
     assert await lbctl("explain", "web", "-o", "json", *server, "--token", cluster.server.token) == 0
     assert json.loads(capsys.readouterr().out)["announced_by"] == "n2"

@@ -57,7 +57,7 @@ def lost(row: Row, shown: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-async def test_the_schema_refuses_what_it_can_and_names_the_path(tmp_path: Path) -> None:
+async def test_schema_rejection_names_the_field_path(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         for row in UNCONVERTED:
             if row.refused == "api":
@@ -68,7 +68,7 @@ async def test_the_schema_refuses_what_it_can_and_names_the_path(tmp_path: Path)
                 await written(cluster.client, row)
 
 
-async def test_what_users_write_comes_back_with_nothing_lost(tmp_path: Path) -> None:
+async def test_objects_round_trip_without_loss(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         for row in UNCONVERTED:
             if row.refused == "api":
@@ -141,7 +141,7 @@ STATUSES = [
 ]  # fmt: skip
 
 
-async def test_every_kind_with_a_status_takes_what_our_processes_write_and_nothing_else(tmp_path: Path) -> None:
+async def test_status_schemas_accept_only_known_fields(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         for row in STATUSES:
             resource = kind(row.kind, KINDS[row.kind].plural)
@@ -185,7 +185,7 @@ async def with_webhooks(tmp_path: Path) -> AsyncIterator[Hooked]:
             yield hooks
 
 
-async def test_webhooks_say_of_every_object_what_the_daemons_say(tmp_path: Path) -> None:
+async def test_webhooks_and_daemons_validate_alike(tmp_path: Path) -> None:
     async with with_webhooks(tmp_path) as hooks:
         for row in ROWS:
             if row.refused not in {"api", "config"}:
@@ -205,7 +205,7 @@ async def test_webhooks_say_of_every_object_what_the_daemons_say(tmp_path: Path)
             assert [one for one in expected if one not in said] == [], said
 
 
-async def test_files_that_users_of_metallb_have_are_taken_as_they_are(tmp_path: Path) -> None:
+async def test_existing_metallb_manifests_are_accepted(tmp_path: Path) -> None:
     documents = [one.value for one in read([str(SAMPLES)])[0]]
     assert {one["kind"] for one in documents} >= {"IPAddressPool", "L2Advertisement", "BGPAdvertisement", "BGPPeer", "BFDProfile", "Community"}  # fmt: skip
     async with with_webhooks(tmp_path) as hooks:

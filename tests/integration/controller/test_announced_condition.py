@@ -69,7 +69,7 @@ async def make_announceable(cluster: Cluster) -> None:
     await cluster.client.create(ENDPOINT_SLICES, slices, namespace="default")
 
 
-async def test_a_service_says_whether_anybody_announces_it_and_why_not(tmp_path: Path) -> None:
+async def test_announced_condition_reports_state_and_reason(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster, cluster.controlled():
         await cluster.pool()
         for name in ("web", "silent", "other"):
@@ -87,7 +87,7 @@ async def test_a_service_says_whether_anybody_announces_it_and_why_not(tmp_path:
         await condition(cluster, "web", "Announced")
 
 
-async def test_the_event_names_the_nodes_where_each_has_a_reason_of_its_own(tmp_path: Path) -> None:
+async def test_event_lists_per_node_reasons(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster, cluster.controlled():
         for name, labels in (("n1", {EXCLUDE_LABEL: ""}), ("n2", {}), ("n3", {})):
             await cluster.client.create(
@@ -103,7 +103,7 @@ async def test_the_event_names_the_nodes_where_each_has_a_reason_of_its_own(tmp_
         assert "n1: excluded from load balancing by a label; n2, n3: no ready local endpoint" in said
 
 
-async def test_without_the_right_to_read_reports_nothing_is_claimed(tmp_path: Path) -> None:
+async def test_no_announced_condition_without_rbac_for_reports(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         token = (await tokens(cluster))["controller"]
         role = await cluster.client.get(ROLES, "controller", NAMESPACE)

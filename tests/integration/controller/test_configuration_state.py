@@ -47,7 +47,7 @@ async def create(cluster: Cluster, resource: Resource[RawObject], name: str, **s
     "ConfigurationState > all true is Valid with an empty summary",
     "ConfigurationState > a ConfigurationError is Invalid with its message",
 )
-async def test_it_is_valid_then_invalid_with_every_problem_then_valid_again(tmp_path: Path) -> None:
+async def test_state_follows_config_validity_and_lists_all_errors(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster, cluster.controlled():
         valid = await state(cluster, "Valid")
         assert valid["metadata"]["labels"] == {"metallb.io/component-type": "controller"}
@@ -83,7 +83,7 @@ async def test_it_is_valid_then_invalid_with_every_problem_then_valid_again(tmp_
 
 
 @pytest.mark.parametrize("result", ["Valid", "Invalid"])
-async def test_it_comes_back_with_the_same_result_when_somebody_deletes_it(tmp_path: Path, result: str) -> None:
+async def test_deleted_state_is_recreated(tmp_path: Path, result: str) -> None:
     async with a_cluster(tmp_path) as cluster, cluster.controlled():
         if result == "Invalid":
             await cluster.pool("bad", "192.168.20.9-192.168.20.1")
@@ -97,7 +97,7 @@ async def test_it_comes_back_with_the_same_result_when_somebody_deletes_it(tmp_p
         assert (await state(cluster, result))["status"]["errorSummary"] == before["status"]["errorSummary"]
 
 
-async def test_what_somebody_writes_into_it_is_put_right(tmp_path: Path) -> None:
+async def test_edited_state_is_reverted(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster, cluster.controlled():
         await state(cluster, "Valid")
         edit = {"status": {"result": "Unknown"}}
@@ -118,7 +118,7 @@ async def test_nothing_is_written_over_a_restart_when_nothing_changed(tmp_path: 
         assert await state(cluster, "Valid") == before
 
 
-async def test_it_is_owned_by_our_pod(tmp_path: Path) -> None:
+async def test_state_is_owned_by_the_controller_pod(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         container = {"name": "controller", "image": "x"}
         body = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "me"}, "spec": {"containers": [container]}}
@@ -128,7 +128,7 @@ async def test_it_is_owned_by_our_pod(tmp_path: Path) -> None:
         assert (owner["kind"], owner["name"], owner["uid"]) == ("Pod", "me", pod.metadata.uid)
 
 
-async def test_a_broken_peer_is_told_with_an_event_and_is_not_the_controllers_fault(tmp_path: Path) -> None:
+async def test_invalid_peer_gets_an_event_and_controller_state_stays_valid(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster, cluster.controlled():
         await create(cluster, PEERS, "router", myASN=1, peerASN=2, peerAddress="nowhere")
         assert "invalid BGPPeer address 'nowhere'" in await cluster.event("router", "ConfigurationInvalid", NAMESPACE)
@@ -137,7 +137,7 @@ async def test_a_broken_peer_is_told_with_an_event_and_is_not_the_controllers_fa
         assert problems[0]["path"] == "spec.peerAddress"
 
 
-async def test_nothing_seems_to_be_missing_while_the_first_lists_come(tmp_path: Path) -> None:
+async def test_no_missing_reference_events_during_initial_sync(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         await cluster.pool()
         await create(cluster, COMMUNITIES, "names", communities=[{"name": "a", "value": "1:1"}])
@@ -151,17 +151,17 @@ async def test_nothing_seems_to_be_missing_while_the_first_lists_come(tmp_path: 
 
 
 class TestStatus:
-    def test_a_time_moves_only_with_its_condition(self) -> None:
+    def test_transition_time_changes_only_with_the_condition(self) -> None:
         first = build_status("a", {}, NOW, CONDITION)
         later = datetime(2026, 2, 2, tzinfo=UTC)
         assert build_status("b", first, later, CONDITION)["conditions"][0]["lastTransitionTime"] == "2026-01-01T00:00:00Z"
         assert build_status("", first, later, CONDITION)["conditions"][0]["lastTransitionTime"] == "2026-02-02T00:00:00Z"
 
-    def test_conditions_of_others_stay(self) -> None:
+    def test_foreign_conditions_are_preserved(self) -> None:
         other = {"type": "configReconcilerValid", "status": "True"}
         assert build_status("", {"conditions": [other]}, NOW, CONDITION)["conditions"][0] == other
 
-    def test_a_status_says_something_only_if_it_is_whole(self) -> None:
+    def test_incomplete_status_has_no_summary(self) -> None:
         whole = build_status("a", {}, NOW, CONDITION)
         assert summary_in(whole, CONDITION) == "a"
         assert summary_in({}, CONDITION) is None

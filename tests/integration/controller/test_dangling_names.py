@@ -10,9 +10,7 @@ from tests.builders import NAMESPACE
 from tests.unit.controller.cluster import a_cluster
 
 
-async def test_a_misspelt_pool_in_an_advertisement_is_told_once_it_lasts(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_lasting_unknown_pool_reference_gets_an_event(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(configuration, "DANGLING_FOR_S", 0.5)
     async with a_cluster(tmp_path) as cluster, cluster.controlled():
         for name, pool in (("late", "office"), ("misspelt", "ofice")):

@@ -50,7 +50,7 @@ async def condition_with(cluster: Cluster, reason: str, name: str = "web") -> Co
     return found
 
 
-async def test_the_service_of_a_gateway_gets_its_address_and_gets_it_back(tmp_path: Path) -> None:
+async def test_gateway_service_gets_and_retains_its_ip(tmp_path: Path) -> None:
     async with prepared(tmp_path) as account:
         cluster = account.cluster
         async with cluster.controlled("--gateway-addresses", token=account.token):
@@ -102,7 +102,7 @@ async def test_neither_another_namespace_nor_auto_assignment_gets_a_gateways_ip(
 
 
 @pytest.mark.needs("kubectl")
-async def test_the_page_about_it_prints_what_it_promises(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_gateway_docs_examples_match_output(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with prepared(tmp_path, "192.168.20.40-192.168.20.60") as account:
         cluster = account.cluster
         monkeypatch.setenv("KUBECONFIG", str(cluster.server.kubeconfig))
@@ -115,7 +115,7 @@ async def test_the_page_about_it_prints_what_it_promises(tmp_path: Path, monkeyp
         assert len(page) == 5
 
 
-async def test_a_service_moves_to_the_address_that_its_gateway_names_and_a_taken_one_is_said(tmp_path: Path) -> None:
+async def test_gateway_address_is_assigned_or_conflict_is_reported(tmp_path: Path) -> None:
     async with prepared(tmp_path) as account:
         cluster = account.cluster
         async with cluster.controlled("--gateway-addresses", token=account.token):
@@ -133,9 +133,7 @@ async def test_a_service_moves_to_the_address_that_its_gateway_names_and_a_taken
             assert '(requested by Gateway "default/late")' in await cluster.event("late", "AllocationFailed")
 
 
-async def test_a_condition_that_the_gateways_controller_removes_comes_back_only_after_a_while(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_removed_condition_is_restored_after_a_delay(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with prepared(tmp_path) as account:
         cluster = account.cluster
         async with cluster.controlled("--gateway-addresses", token=account.token):
@@ -153,7 +151,7 @@ async def test_a_condition_that_the_gateways_controller_removes_comes_back_only_
             await condition_with(cluster, "ServiceNotFound")
 
 
-async def test_without_gateways_or_the_right_to_read_them_all_else_works_and_it_is_said_once(
+async def test_missing_gateway_crd_or_rbac_is_logged_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(node_networks, "RECHECK_S", 0.05)
@@ -175,9 +173,7 @@ async def test_without_gateways_or_the_right_to_read_them_all_else_works_and_it_
     assert "spec.addresses of Gateways is ignored" in lines[0]
 
 
-async def test_lbctl_says_beforehand_which_service_a_gateway_would_move(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+async def test_lbctl_predicts_ip_changes_caused_by_gateways(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async with prepared(tmp_path) as account:
         cluster = account.cluster
         await cluster.client.create(PODS, a_pod("controller", "n1", arguments=("--gateway-addresses",)), namespace=NAMESPACE)

@@ -31,7 +31,7 @@ async def test_it_serves_until_sigterm_and_exits_0(tmp_path: Path) -> None:
         assert said[-2:] == ["controller_stopping", "controller_stopped"]
 
 
-async def test_killed_at_any_moment_it_goes_on_where_it_was(tmp_path: Path) -> None:
+async def test_assignments_survive_sigkill(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         await cluster.pool("default", "10.0.0.0/24")
         names = [f"s{number}" for number in range(12)]
@@ -58,7 +58,7 @@ async def test_killed_at_any_moment_it_goes_on_where_it_was(tmp_path: Path) -> N
             given = now
 
 
-async def test_without_an_api_server_it_says_so_waits_and_still_ends_on_sigterm(tmp_path: Path) -> None:
+async def test_waits_for_api_server_and_exits_on_sigterm(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         server = cluster.server
     async with process(tmp_path, f"--namespace={NAMESPACE}", kubeconfig=server.kubeconfig) as running:
@@ -71,13 +71,13 @@ async def test_without_an_api_server_it_says_so_waits_and_still_ends_on_sigterm(
         assert (code, err) == (0, "")
 
 
-async def test_without_credentials_it_exits_1_and_says_what_is_missing(tmp_path: Path) -> None:
+async def test_missing_credentials_exit_1(tmp_path: Path) -> None:
     async with process(tmp_path, f"--namespace={NAMESPACE}", kubeconfig=None) as running:
         code, said, _ = await ended(running)
     assert (code, said) == (1, ["controller_cannot_start"])
 
 
-async def test_without_a_namespace_it_exits_1_and_says_how_to_give_one(tmp_path: Path) -> None:
+async def test_missing_namespace_exits_1_with_a_hint(tmp_path: Path) -> None:
     kubeconfig = tmp_path / "kubeconfig"
     kubeconfig.write_text(
         "{kind: Config, apiVersion: v1, current-context: c, clusters: [{name: c, cluster: {server: 'https://127.0.0.1:1'}}], "
@@ -89,7 +89,7 @@ async def test_without_a_namespace_it_exits_1_and_says_how_to_give_one(tmp_path:
     assert "--namespace (or METALLB_NAMESPACE)" in err
 
 
-async def test_a_port_that_is_taken_ends_it_with_1(tmp_path: Path) -> None:
+async def test_port_in_use_exits_1(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         with socket.create_server(("", 0)) as taken:
             flags = (f"--namespace={NAMESPACE}", f"--health-probe-port={taken.getsockname()[1]}")

@@ -60,7 +60,7 @@ async def test_no_service_gets_the_address_of_a_node(tmp_path: Path) -> None:
             assert len(said) == 1, "nodes that come change nothing that has to be said"
 
 
-async def test_what_speakers_tell_of_their_networks_decides_which_addresses_can_be_reached(tmp_path: Path) -> None:
+async def test_reported_node_subnets_determine_usable_ips(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         metadata = {
             "name": "speaker-n1",
@@ -86,7 +86,7 @@ async def test_what_speakers_tell_of_their_networks_decides_which_addresses_can_
 
 
 @pytest.mark.parametrize("verbs", [(), ("list",), ("watch",)])
-async def test_without_the_right_all_else_works_and_it_is_asked_for_again(
+async def test_missing_rbac_is_tolerated_and_retried(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, verbs: tuple[str, ...]
 ) -> None:
     monkeypatch.setattr(node_networks, "RECHECK_S", 0.05)

@@ -53,7 +53,7 @@ async def delete(cluster: Cluster, *pools: str) -> None:
 
 
 @pytest.mark.parametrize("first", ["namespace", "permissions"])
-async def test_pools_that_go_in_an_uninstall_take_no_ip_with_them(tmp_path: Path, first: str) -> None:
+async def test_uninstalling_pools_releases_no_ips(tmp_path: Path, first: str) -> None:
     async with a_cluster(tmp_path) as cluster:
         token = (await tokens(cluster))["controller"]
         await served(cluster)
@@ -95,7 +95,7 @@ async def test_ips_outlive_the_crd_under_a_running_controller(tmp_path: Path) ->
                 assert await held(cluster, "a", "b") == HELD
 
 
-async def test_a_restore_may_bring_the_pools_one_by_one_and_outlast_a_controller(tmp_path: Path) -> None:
+async def test_ips_survive_a_gradual_pool_restore_and_a_restart(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         await served(cluster)
         await delete(cluster, "a")
@@ -114,7 +114,7 @@ async def test_a_restore_may_bring_the_pools_one_by_one_and_outlast_a_controller
             assert [one.reason for one in (await cluster.get("films")).status.conditions or ()] == ["HoldsAddress"]
 
 
-async def test_a_pool_that_never_arrives_is_given_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_wait_for_a_missing_pool_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pool_changes, "ARRIVAL_S", 0.5)
     async with a_cluster(tmp_path) as cluster:
         await served(cluster)
@@ -124,7 +124,7 @@ async def test_a_pool_that_never_arrives_is_given_up(tmp_path: Path, monkeypatch
             assert await held(cluster, "b") == HELD | {"films": "192.168.20.30"}
 
 
-async def test_a_sync_may_rename_or_split_a_pool_in_two_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_ips_survive_a_two_step_pool_rename_or_split(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pool_changes, "CONFIRM_S", 600.0)
     async with a_cluster(tmp_path) as cluster:
         await served(cluster)

@@ -44,7 +44,7 @@ def test_the_counters_of_a_fresh_pool(ranges: str, avoid: object, four: int, six
     assert (found.assigned_ipv4, found.assigned_ipv6, found.available_ipv4, found.available_ipv6) == (0, 0, four, six)
 
 
-def test_a_shared_address_counts_once_and_only_touched_pools_are_looked_at() -> None:
+def test_shared_ip_counts_once_and_only_changed_pools_are_updated() -> None:
     ledger = Ledger(a_config(a_pool("p", "10.0.0.0/31"), a_pool("q", "10.0.1.0/31")))
     assert ledger.take_touched() == {"p", "q"}
     ledger.claim(ServiceKey("ns/a"), addresses("10.0.0.0"))
@@ -54,7 +54,7 @@ def test_a_shared_address_counts_once_and_only_touched_pools_are_looked_at() -> 
 
 
 @pytest.mark.parametrize("status", [None, {}, {"assignedIPv4": "x"}, {"assignedIPv4": 1}])
-def test_a_status_that_is_not_ours_counts_as_none(status: Any) -> None:
+def test_foreign_status_counts_as_missing(status: Any) -> None:
     assert observe.pool_status(RawObject(document={"status": status})) is None
 
 
@@ -65,10 +65,10 @@ async def status_of(cluster: Cluster, name: str = "default") -> PoolCounters | N
 async def until_status(cluster: Cluster, in_use: int, free: int, name: str = "default") -> None:
     expected = PoolCounters(assigned_ipv4=in_use, assigned_ipv6=0, available_ipv4=free, available_ipv6=0)
 
-    async def so() -> bool:
+    async def condition_met() -> bool:
         return await status_of(cluster, name) == expected
 
-    await until(so)
+    await until(condition_met)
 
 
 @pytest.mark.parity(
@@ -76,7 +76,7 @@ async def until_status(cluster: Cluster, in_use: int, free: int, name: str = "de
     "Kubernetes glue > IPAddressPool status > written on a change",
     "Kubernetes glue > IPAddressPool status > an edit is reverted",
 )
-async def test_a_pool_says_how_much_of_it_is_in_use_and_edits_are_reverted(tmp_path: Path) -> None:
+async def test_pool_status_shows_usage_and_reverts_edits(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         await cluster.pool()
         async with cluster.controlled():
@@ -105,7 +105,7 @@ async def test_a_pool_says_how_much_of_it_is_in_use_and_edits_are_reverted(tmp_p
         assert after == before, "a restart writes nothing"
 
 
-async def test_many_allocations_become_few_writes(tmp_path: Path) -> None:
+async def test_pool_status_writes_are_batched(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         await cluster.pool("default", "192.168.20.0/24")
         async with cluster.controlled():

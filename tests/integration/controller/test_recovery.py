@@ -20,7 +20,7 @@ async def has(cluster: Cluster, ip: str) -> None:
     await until(there)
 
 
-async def test_after_a_restore_old_services_are_written_and_new_ones_served(tmp_path: Path) -> None:
+async def test_allocation_resumes_after_a_restore(tmp_path: Path) -> None:
     """This needs a second server: the revision of the shared etcd cannot go back."""
     async with a_cluster(tmp_path) as cluster:
         await cluster.pool()

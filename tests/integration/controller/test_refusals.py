@@ -10,7 +10,7 @@ from tests.builders import NAMESPACE
 from tests.integration.permissions import granted
 
 
-async def test_services_and_pools_are_written_again_after_a_moment_of_refusals(tmp_path: Path) -> None:
+async def test_writes_resume_after_temporary_denials(tmp_path: Path) -> None:
     async with granted(tmp_path) as account:
         cluster = account.cluster
         await cluster.pool()

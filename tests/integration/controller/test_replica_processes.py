@@ -18,7 +18,7 @@ from tests.unit.controller.cluster import Cluster, ips
 TERMS = "--lease-duration=2s"
 
 
-async def test_a_killed_leader_is_replaced_by_one_that_had_full_caches_and_answered_webhooks(tmp_path: Path) -> None:
+async def test_warm_standby_replaces_a_killed_leader(tmp_path: Path) -> None:
     async with hooked(tmp_path) as hooks:
         cluster, kubeconfig = hooks.cluster, hooks.cluster.server.kubeconfig
 

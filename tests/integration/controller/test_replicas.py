@@ -53,7 +53,7 @@ async def holder(cluster: Cluster) -> str:
     return held
 
 
-async def test_the_next_replica_goes_on_where_the_leader_ended(tmp_path: Path) -> None:
+async def test_standby_continues_after_the_leader_stops(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         await cluster.pool()
         async with replica(cluster, "one") as one:
@@ -70,7 +70,7 @@ async def test_the_next_replica_goes_on_where_the_leader_ended(tmp_path: Path) -
                 assert await holder(cluster) == "two"
 
 
-async def test_when_the_leader_vanishes_another_replica_takes_over_once_the_lease_has_ended(tmp_path: Path) -> None:
+async def test_standby_takes_over_after_lease_expiry(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         await cluster.pool()
         async with replica(cluster, "one") as one:
@@ -84,7 +84,7 @@ async def test_when_the_leader_vanishes_another_replica_takes_over_once_the_leas
                 assert ips(await cluster.get("a")) == before
 
 
-async def test_a_leader_that_lost_the_lease_decides_nothing_until_it_has_it_again(tmp_path: Path) -> None:
+async def test_no_allocation_while_the_lease_is_lost(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         await cluster.pool()
         async with replica(cluster, "one"):

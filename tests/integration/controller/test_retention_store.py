@@ -33,7 +33,7 @@ async def until_settled(cluster: Cluster) -> None:
     await until(settled)
 
 
-async def test_a_service_deleted_and_made_again_has_its_address_and_nobody_else_got_it(tmp_path: Path) -> None:
+async def test_recreated_service_gets_its_retained_ip(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster, cluster.controlled():
         await cluster.pool()
         await cluster.service(annotations=DAY)
@@ -54,7 +54,7 @@ async def test_a_service_deleted_and_made_again_has_its_address_and_nobody_else_
 
 
 @pytest.mark.parametrize("when", ["before", "while nobody looks"])
-async def test_a_restart_forgets_nothing(tmp_path: Path, when: str) -> None:
+async def test_retention_survives_a_restart(tmp_path: Path, when: str) -> None:
     async with a_cluster(tmp_path) as cluster:
         await cluster.pool()
         async with cluster.controlled():
@@ -74,7 +74,7 @@ async def test_a_restart_forgets_nothing(tmp_path: Path, when: str) -> None:
             assert await cluster.address() == "192.168.20.20"
 
 
-async def test_the_time_ends_without_any_other_event_and_who_waits_gets_the_address(tmp_path: Path) -> None:
+async def test_expired_retention_frees_the_ip_for_a_pending_service(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster, cluster.controlled():
         await cluster.pool("tiny", "192.168.20.20/32")
         await cluster.service(annotations={KEEP_ADDRESS_FOR: "300ms"})
@@ -86,7 +86,7 @@ async def test_the_time_ends_without_any_other_event_and_who_waits_gets_the_addr
         assert await stored(cluster) == {}
 
 
-async def test_a_bad_value_is_told_and_the_service_is_served(tmp_path: Path) -> None:
+async def test_invalid_retention_is_reported_and_ip_is_assigned(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster, cluster.controlled():
         await cluster.pool()
         await cluster.service(annotations={KEEP_ADDRESS_FOR: "a day"})
@@ -106,7 +106,7 @@ async def test_a_bad_value_is_told_and_the_service_is_served(tmp_path: Path) -> 
         assert ips(await cluster.get()) == "192.168.20.20"
 
 
-async def test_nothing_is_made_or_written_where_nobody_asks_for_it_and_once_all_is_said(tmp_path: Path) -> None:
+async def test_config_map_is_not_written_without_changes(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         await cluster.pool()
         async with cluster.controlled():
@@ -140,7 +140,7 @@ async def a_store(cluster: Cluster, table: RetentionTable) -> AsyncIterator[tupl
             task.cancel()
 
 
-async def test_many_changes_become_few_writes_of_only_what_changed(tmp_path: Path) -> None:
+async def test_changes_are_batched_into_few_writes(tmp_path: Path) -> None:
     table = RetentionTable()
     async with a_cluster(tmp_path) as cluster, a_store(cluster, table) as (store, _):
         for number in range(200):
@@ -160,7 +160,7 @@ async def test_many_changes_become_few_writes_of_only_what_changed(tmp_path: Pat
 
 
 @pytest.mark.parametrize("what", ["changed", "deleted"])
-async def test_what_somebody_else_did_to_it_is_put_right_with_the_next_change(tmp_path: Path, what: str) -> None:
+async def test_external_edit_is_repaired_on_the_next_write(tmp_path: Path, what: str) -> None:
     table = RetentionTable()
     async with a_cluster(tmp_path) as cluster, a_store(cluster, table) as (store, _):
         for name in ("a", "b"):
@@ -191,7 +191,7 @@ async def with_entries(cluster: Cluster, data: dict[str, str], **annotations: st
     await cluster.client.create(CONFIG_MAPS, body, namespace=NAMESPACE)
 
 
-async def test_entries_that_cannot_be_read_are_named_and_stay_and_the_others_are_taken(tmp_path: Path) -> None:
+async def test_unreadable_entries_are_reported_and_preserved(tmp_path: Path) -> None:
     """They belong to a newer release, which has been rolled back and may return."""
     good = RetentionEntry(addresses("192.0.2.1 fc00::1"), 60.0, 1000.5)
     newer = {"default.b": "nonsense", "default.c": '{"addresses":["x"],"keepForSeconds":1}'}
@@ -239,7 +239,7 @@ async def test_after_a_rollback_the_first_release_reads_every_entry_and_the_form
         assert heard.lines == []
 
 
-async def test_what_was_remembered_is_waited_for_while_the_server_refuses_everything(tmp_path: Path) -> None:
+async def test_load_is_retried_while_all_requests_are_denied(tmp_path: Path) -> None:
     """As it does for seconds after its start."""
     kept, heard = RetentionEntry(addresses("192.168.20.20"), 60.0, 4_000_000_000.0), Heard()
     async with granted(tmp_path) as account, client_of(account.cluster.server, account.token) as client:
@@ -260,7 +260,7 @@ async def test_what_was_remembered_is_waited_for_while_the_server_refuses_everyt
             tasks[0].cancel()
 
 
-async def test_without_the_right_to_it_services_are_served_and_what_is_granted_later_is_used(tmp_path: Path) -> None:
+async def test_retention_is_stored_once_rbac_is_granted(tmp_path: Path) -> None:
     async with granted(tmp_path) as account:
         cluster = account.cluster
         await cluster.pool()
@@ -279,7 +279,7 @@ async def test_without_the_right_to_it_services_are_served_and_what_is_granted_l
             assert set(await stored(cluster)) == {"default.old", "default.asks"}
 
 
-async def test_what_finds_no_room_is_left_out_said_and_written_once_there_is_room(tmp_path: Path) -> None:
+async def test_entries_over_the_size_limit_are_reported_and_stored_later(tmp_path: Path) -> None:
     table = RetentionTable()
     count = MAX_BYTES // 100
     async with a_cluster(tmp_path) as cluster, a_store(cluster, table) as (store, heard):
@@ -300,7 +300,7 @@ async def test_what_finds_no_room_is_left_out_said_and_written_once_there_is_roo
         assert store.pending == []
 
 
-def test_an_entry_reads_as_it_was_written() -> None:
+def test_entry_round_trip() -> None:
     for one in (
         RetentionEntry(addresses("192.0.2.1"), 0.3),
         RetentionEntry(addresses("192.0.2.1 fc00::1"), 86400.0, 1767225600.125),

@@ -135,7 +135,7 @@ async def test_our_examples_are_accepted(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("what", [Renewal.SERVER, Renewal.BOTH])
-async def test_certificates_are_rotated_while_requests_come_in(tmp_path: Path, what: Renewal) -> None:
+async def test_certificates_rotate_under_load(tmp_path: Path, what: Renewal) -> None:
     now = datetime.now(UTC)
     if what is Renewal.SERVER:
         clock = [now - timedelta(days=299)]
@@ -212,7 +212,7 @@ async def test_webhooks_work_after_an_installation_with_a_wrong_clock(
             await hooks.until_served()
 
 
-async def test_writes_are_judged_while_hundreds_send_nothing_or_never_end_their_review(tmp_path: Path) -> None:
+async def test_validation_works_despite_hundreds_of_stalled_connections(tmp_path: Path) -> None:
     async with hooked(tmp_path) as hooks, AsyncExitStack() as crowd:
         served, log = ServingCertificate.of(TlsOptions()), get_logger("test")
         keeper = CertificateRotator(hooks.client, served, log, namespace=NAMESPACE, secret=SECRET, service=SERVICE)
@@ -243,7 +243,7 @@ def trusting_anybody() -> ssl.SSLContext:
 
 
 @pytest.mark.parametrize("other", [False, True], ids=["deleted", "replaced"])
-async def test_no_request_fails_when_somebody_takes_the_secret_away(tmp_path: Path, other: object) -> None:
+async def test_deleting_the_secret_fails_no_request(tmp_path: Path, other: object) -> None:
     async with hooked(tmp_path) as hooks:
         served, log = ServingCertificate.of(TlsOptions()), get_logger("test")
         keeper = CertificateRotator(
@@ -275,7 +275,7 @@ async def test_no_request_fails_when_somebody_takes_the_secret_away(tmp_path: Pa
             assert hooks.waits_for_trust
 
 
-async def test_while_the_controller_is_away_the_failure_policy_decides(tmp_path: Path) -> None:
+async def test_failure_policy_applies_while_the_controller_is_down(tmp_path: Path) -> None:
     async with hooked(tmp_path) as hooks:
         async with hooks.cluster.controlled(*hooks.flags()):
             await hooks.until_served()
@@ -296,7 +296,7 @@ async def test_while_the_controller_is_away_the_failure_policy_decides(tmp_path:
             assert "start is after end" in await hooks.refused(IP_ADDRESS_POOLS, addresses=["198.51.100.9-198.51.100.2"])
 
 
-async def test_as_installed_nobody_waits_for_a_controller_that_is_not_there(tmp_path: Path) -> None:
+async def test_default_webhooks_fail_open_without_a_controller(tmp_path: Path) -> None:
     """A pool is applied together with the manifests; a namespace is deleted, the controller in it first."""
     async with hooked(tmp_path, as_written=True) as hooks:
         await hooks.create(IP_ADDRESS_POOLS, "early", addresses=["192.0.2.0/28"])
@@ -305,7 +305,7 @@ async def test_as_installed_nobody_waits_for_a_controller_that_is_not_there(tmp_
         await hooks.client.delete(profiles, "late", namespace=NAMESPACE)
 
 
-async def test_a_restart_and_a_second_replica_use_the_certificate_that_is_there(tmp_path: Path) -> None:
+async def test_restart_and_second_replica_reuse_the_certificate(tmp_path: Path) -> None:
     async with hooked(tmp_path) as hooks:
         async with hooks.cluster.controlled(*hooks.flags()):
             await hooks.until_served()
@@ -320,7 +320,7 @@ async def test_a_restart_and_a_second_replica_use_the_certificate_that_is_there(
         assert (await hooks.client.get(SECRETS.raw(), SECRET, NAMESPACE)).document == first.document
 
 
-async def test_a_bundle_that_somebody_removes_comes_back(tmp_path: Path) -> None:
+async def test_removed_ca_bundle_is_restored(tmp_path: Path) -> None:
     async with hooked(tmp_path) as hooks, hooks.cluster.controlled(*hooks.flags()):
         await hooks.until_served()
         document = yaml.safe_load(list(MANIFEST.read_text().split("---"))[-1])
@@ -330,13 +330,13 @@ async def test_a_bundle_that_somebody_removes_comes_back(tmp_path: Path) -> None
         await hooks.until_served()
 
 
-async def test_without_a_secret_one_is_made_and_without_validators_nothing_is_waited_for(tmp_path: Path) -> None:
+async def test_missing_secret_is_created_without_waiting_for_webhooks(tmp_path: Path) -> None:
     async with hooked(tmp_path, kinds=("Service",)) as hooks, hooks.cluster.controlled(*hooks.flags()):
         await until(hooks.secret, retry=KubeError)
         await hooks.until_converted()
 
 
-async def test_a_certificate_of_ones_own_is_served_and_followed_and_nothing_else_is_touched(tmp_path: Path) -> None:
+async def test_user_provided_certificate_is_served_and_reloaded(tmp_path: Path) -> None:
     folder = tmp_path / "certificates"
     folder.mkdir()
     pair = renewed(None, Renewal.BOTH, HOST, datetime.now(UTC))
@@ -357,7 +357,7 @@ async def test_a_certificate_of_ones_own_is_served_and_followed_and_nothing_else
         assert await hooks.secret() is None
 
 
-def test_files_that_cannot_be_used_leave_what_is_shown(tmp_path: Path) -> None:
+def test_invalid_files_keep_the_current_certificate(tmp_path: Path) -> None:
     served = ServingCertificate.of(TlsOptions())
     keeper = CertificateFileWatcher(tmp_path, served, get_logger("test"))
     keeper.reload()
@@ -384,9 +384,7 @@ def test_files_that_cannot_be_used_leave_what_is_shown(tmp_path: Path) -> None:
         ("POST", "/validate-metallb-io-v1beta1-community", b'{"kind":"AdmissionReview"}', 400),
     ],
 )
-async def test_what_is_no_review_is_answered_with_a_sentence(
-    tmp_path: Path, method: str, path: str, body: bytes, status: int
-) -> None:
+async def test_malformed_review_gets_an_http_error(tmp_path: Path, method: str, path: str, body: bytes, status: int) -> None:
     served = ServingCertificate.of(TlsOptions())
     pair = renewed(None, Renewal.BOTH, "localhost", datetime.now(UTC))
     served.load(pair.certificate, pair.key)

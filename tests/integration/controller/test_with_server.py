@@ -72,7 +72,7 @@ async def test_addresses_stay_over_a_restart_and_nothing_is_written(tmp_path: Pa
             )
 
 
-async def test_an_exhausted_pool_is_said_once_and_a_freed_address_goes_to_the_oldest(tmp_path: Path) -> None:
+async def test_exhaustion_is_reported_once_and_oldest_gets_the_freed_ip(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster, cluster.controlled():
         await cluster.pool("tiny", "192.168.20.20/32")
         await cluster.service("holder")
@@ -93,7 +93,7 @@ async def test_an_exhausted_pool_is_said_once_and_a_freed_address_goes_to_the_ol
         assert [reason for _, reason, _ in await cluster.events("second")] == ["AllocationFailed", "IPAllocated"]
 
 
-async def test_a_service_of_another_type_gives_its_address_back(tmp_path: Path) -> None:
+async def test_type_change_releases_the_ip(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster, cluster.controlled():
         await cluster.pool("tiny", "192.168.20.20/32")
         await cluster.service()
@@ -223,7 +223,7 @@ class TestBrokenPools:
 
             assert await until(repaired)
 
-    async def test_no_held_address_is_dropped_by_a_broken_edition_even_over_a_restart(self, tmp_path: Path) -> None:
+    async def test_invalid_pool_update_keeps_ips_across_a_restart(self, tmp_path: Path) -> None:
         async with a_cluster(tmp_path) as cluster:
             await cluster.pool()
             async with cluster.controlled():
@@ -257,7 +257,7 @@ class TestBrokenPools:
 
 
 @pytest.mark.parametrize("entry", ["nonsense", "192.168.20.1", "192.168.20.0/24/24", ""])
-async def test_obvious_nonsense_in_a_pool_is_refused_by_the_api_server(tmp_path: Path, entry: str) -> None:
+async def test_api_server_rejects_malformed_pool_addresses(tmp_path: Path, entry: str) -> None:
     async with a_cluster(tmp_path) as cluster:
         with pytest.raises(Invalid) as caught:
             await cluster.pool("bad", entry)
@@ -339,7 +339,7 @@ async def test_the_controller_waits_for_an_api_server_and_survives_its_restart(t
             assert await cluster.address("second") == "192.168.20.21"
 
 
-async def test_with_only_webhooks_asked_for_no_address_is_assigned(tmp_path: Path) -> None:
+async def test_webhook_only_mode_assigns_no_ips(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         await cluster.pool()
         await cluster.service()
@@ -352,7 +352,7 @@ async def test_with_only_webhooks_asked_for_no_address_is_assigned(tmp_path: Pat
 class TestMemberlistSecret:
     FLAGS = ("--ml-secret-name=memberlist", "--deployment=controller")
 
-    async def test_it_is_made_once_with_its_owner(self, tmp_path: Path) -> None:
+    async def test_secret_is_created_once_with_an_owner(self, tmp_path: Path) -> None:
         async with a_cluster(tmp_path) as cluster:
             deployment = await cluster.client.create(DEPLOYMENTS, a_deployment(), namespace=NAMESPACE)
             async with cluster.controlled(*self.FLAGS):
@@ -367,7 +367,7 @@ class TestMemberlistSecret:
                 await cluster.quiet()
             assert await cluster.client.get(SECRETS, "memberlist", NAMESPACE) == secret
 
-    async def test_a_namespace_that_comes_late_is_waited_for(self, tmp_path: Path) -> None:
+    async def test_waits_for_a_missing_namespace(self, tmp_path: Path) -> None:
         async with a_cluster(tmp_path) as cluster, cluster.controlled(*self.FLAGS, "--namespace=later"):
             await cluster.status()
             namespaces = Resource("", "v1", "namespaces", "Namespace", RawObject, namespaced=False)
@@ -395,10 +395,10 @@ async def test_services_share_an_address_and_are_reconsidered_when_conditions_ch
         async with cluster.controlled():
 
             async def held(expected: str) -> None:
-                async def so() -> bool:
+                async def condition_met() -> bool:
                     return [name for name in "ab" if ips(await cluster.get(name))] == list(expected)
 
-                await until(so)
+                await until(condition_met)
 
             for name, port in (("a", 80), ("b", 8080)):
                 await cluster.service(name, annotations=shared, ports=[{"port": port}], selector={"app": "web"})
@@ -422,7 +422,7 @@ async def condition(cluster: Cluster, name: str) -> tuple[str, str, str]:
     return (found[0].status, found[0].reason, found[0].message) if found else ("", "", "")
 
 
-async def test_a_condition_says_whether_there_is_an_address_and_why_not(tmp_path: Path) -> None:
+async def test_assigned_condition_reports_state_and_reason(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         await cluster.pool("tiny", "192.168.20.20/32")
         async with cluster.controlled():
@@ -455,7 +455,7 @@ async def test_a_condition_says_whether_there_is_an_address_and_why_not(tmp_path
             await until(gone)
 
 
-async def test_a_service_that_had_its_address_before_us_is_not_written_for_a_condition(tmp_path: Path) -> None:
+async def test_existing_holder_is_not_written_just_for_a_condition(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         await cluster.pool()
         await cluster.service()
@@ -489,7 +489,7 @@ async def test_a_reservation_takes_effect_when_the_annotation_is_written(tmp_pat
             assert ips(await cluster.get("a")) == "192.168.20.20"
 
 
-async def test_a_namespace_may_have_a_quota_of_addresses(tmp_path: Path) -> None:
+async def test_namespace_quota_is_enforced(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         await cluster.pool()
 

@@ -160,7 +160,7 @@ def test_every_value_has_an_effect() -> None:
         assert [path for path, text in rendered if text == before[path[0] in need_memberlist] or ignored(text)] == []
 
 
-def test_of_metallbs_values_only_those_for_frr_are_ignored() -> None:
+def test_only_frr_related_metallb_values_are_ignored() -> None:
     defaults = dict(leaves(yaml.safe_load((CHART / "values.yaml").read_text())))
     values: Values = {}
     for path in (tuple(key.split(".")) for key in NEWEST["values"].split()):

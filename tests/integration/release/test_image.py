@@ -83,7 +83,7 @@ def test_a_program_that_does_not_start_fails_the_build() -> None:
         smoke_test([], host_architecture())
 
 
-async def test_the_controller_gives_addresses_as_nobody_with_nothing_but_flags(root: Path, tmp_path: Path) -> None:
+async def test_controller_runs_as_non_root_with_flags_only(root: Path, tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         token = await tokens(cluster)
         account, run = tmp_path / "account", tmp_path / "run"

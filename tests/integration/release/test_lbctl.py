@@ -31,7 +31,7 @@ def zipapp() -> bytes:
             return lbctl.lbctl(ROOT / "build" / "lbctl")
 
 
-def test_it_runs_where_nothing_but_python_is(zipapp: bytes, tmp_path: Path) -> None:
+def test_lbctl_runs_with_only_python_installed(zipapp: bytes, tmp_path: Path) -> None:
     file = tmp_path / "lbctl"
     file.write_bytes(zipapp)
     broken = tmp_path / "broken.yaml"

@@ -46,7 +46,7 @@ def predicted(text: str, code: str) -> list[str]:
         "controller: {securityContext: {runAsUser: 0}}",
     ],
 )
-def test_the_plan_names_what_the_chart_rejects(text: str) -> None:
+def test_plan_predicts_rejected_values(text: str) -> None:
     (path,) = predicted(text, values.REJECTED)
     with pytest.raises(AssertionError, match=path):
         template(text)
@@ -61,7 +61,7 @@ def test_the_plan_names_what_the_chart_rejects(text: str) -> None:
         "speaker: {image: {tag: v0.14.9}, frr: {enabled: true, metricsPort: 7473}, tolerateMasters: false, labels: {a: b}}",
     ],
 )
-def test_the_plan_names_what_the_chart_ignores(text: str) -> None:
+def test_plan_predicts_ignored_values(text: str) -> None:
     assert predicted(text, values.REJECTED) == []
     assert predicted(text, values.IGNORED) == [
         one.removesuffix(".tag") for one in ignored(template(text, "--set=naming=metallb"))

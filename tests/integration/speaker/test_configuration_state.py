@@ -76,7 +76,7 @@ async def state(cluster: Cluster, result: str, summary: str | None = None) -> di
     return document
 
 
-async def test_it_is_valid_and_has_the_names_and_labels_that_programs_know(tmp_path: Path) -> None:
+async def test_state_is_valid_with_metallb_names_and_labels(tmp_path: Path) -> None:
     async with a_node(tmp_path) as cluster, a_speaker(cluster):
         document = await state(cluster, "Valid")
         assert document["metadata"]["labels"] == {
@@ -93,7 +93,7 @@ async def test_it_is_valid_and_has_the_names_and_labels_that_programs_know(tmp_p
         )
 
 
-async def test_it_tells_the_controller_the_networks_of_the_node(tmp_path: Path) -> None:
+async def test_state_reports_node_subnets(tmp_path: Path) -> None:
     """Beside the annotations of others, and written again when somebody takes it away."""
     async with a_node(tmp_path) as cluster, a_speaker(cluster) as speaker:
 
@@ -202,9 +202,7 @@ async def repair_duplicate(cluster: Cluster) -> None:
     ids=["secret type", "secret missing", "profile missing", "alias", "duplicate"],
 )
 @pytest.mark.parity("BGP metrics > FRR metrics related to config should be exposed")
-async def test_the_texts_that_programs_compare_letter_by_letter(
-    tmp_path: Path, spoil: Any, repair: Any, summary: str, told: str
-) -> None:
+async def test_error_messages_match_metallb_exactly(tmp_path: Path, spoil: Any, repair: Any, summary: str, told: str) -> None:
     async with a_node(tmp_path) as cluster, a_speaker(cluster):
         await state(cluster, "Valid")
         await spoil(cluster)
@@ -223,7 +221,7 @@ async def test_the_texts_that_programs_compare_letter_by_letter(
         assert b"metallb_k8s_client_config_stale_bool 0.0" in await cluster.ask("/metrics")
 
 
-async def test_what_is_for_other_nodes_is_not_this_ones_fault_until_its_labels_say_so(tmp_path: Path) -> None:
+async def test_errors_apply_only_to_selected_nodes(tmp_path: Path) -> None:
     async with a_node(tmp_path) as cluster, a_speaker(cluster):
         await state(cluster, "Valid")
         selector = [{"matchLabels": {"rack": "b"}}]
@@ -238,7 +236,7 @@ async def test_what_is_for_other_nodes_is_not_this_ones_fault_until_its_labels_s
 
 
 @pytest.mark.parametrize("result", ["Valid", "Invalid"])
-async def test_it_comes_back_with_the_same_result_when_somebody_deletes_it(tmp_path: Path, result: str) -> None:
+async def test_deleted_state_is_recreated(tmp_path: Path, result: str) -> None:
     async with a_node(tmp_path) as cluster, a_speaker(cluster):
         if result == "Invalid":
             await broken_alias(cluster)
@@ -283,7 +281,7 @@ def idle(speaker: Speaker) -> Any:
     return look
 
 
-async def test_a_broken_pool_is_told_by_every_speaker_and_the_others_are_in_force(tmp_path: Path) -> None:
+async def test_invalid_pool_is_reported_and_valid_pools_stay_active(tmp_path: Path) -> None:
     async with a_node(tmp_path) as cluster, a_speaker(cluster) as speaker:
         await cluster.client.create(IP_ADDRESS_POOLS, a_pool_document("good", ["192.0.2.0/24"]) | {}, namespace=NAMESPACE)
         await cluster.client.create(IP_ADDRESS_POOLS, a_pool_document("bad", ["192.0.2.9-192.0.2.1"]), namespace=NAMESPACE)

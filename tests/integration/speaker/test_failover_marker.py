@@ -95,9 +95,7 @@ async def test_each_pod_is_written_once_even_if_its_kubelet_restores_it(shop: Sh
     assert await shop.mark() == Outcome()
 
 
-async def test_the_wide_scope_marks_the_pods_behind_our_ips_first_and_then_those_behind_an_ingress(
-    shop: Shop, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_wide_scope_marks_load_balancer_pods_before_ingress_backends(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(routed, "TIMEOUT_S", PATIENCE_S)
     names = [f"app-{number}" for number in range(CONCURRENCY + 1)]
     for name in names:
@@ -131,7 +129,7 @@ async def test_a_pod_that_another_speaker_marks_at_the_same_time_is_no_failure(s
     assert not any(one.errors for one in outcomes)
 
 
-async def test_pods_behind_udp_ports_wait_while_the_node_may_be_paused(shop: Shop) -> None:
+async def test_udp_pods_are_deferred_during_a_possible_pause(shop: Shop) -> None:
     await shop.expose("vpn", "LoadBalancer", {"d": "n1", "e": "n2"}, protocol="UDP")
     shop.incident = replace(shop.incident, may_be_paused=True)
     assert (await shop.mark()).deferred

@@ -8,7 +8,7 @@ def clients(count, ip="192.0.2.1"):
     return [ip_address(ip).packed + port.to_bytes(2) for port in range(count)]
 
 
-def test_heartbeats_take_turns_among_the_clients_and_list_new_ones_first():
+def test_heartbeats_page_through_clients_newest_first():
     own, (new, *old) = OwnClients(), clients(10)
     assert {one for now in range(3) for one in own.next_page(now, old, 3)} == set(old)
     assert own.next_page(3, [*old, new], 3) == (new, *old[:2])
@@ -30,7 +30,7 @@ def test_resets_are_bounded_in_rate_and_number():
     assert (len(sent), set(sent.values())) == (MAX_CLIENTS, {ATTEMPTS})
 
 
-def test_old_clients_and_impossible_ones_get_no_reset():
+def test_expired_and_invalid_clients_get_no_reset():
     stranded = StrandedClients()
     stranded.remember(0, clients(1))
     for ip in ("127.0.0.1", "224.0.0.1", "255.255.255.255", "0.0.0.0", "fe80::1", "ff02::1", "::1"):

@@ -80,7 +80,7 @@ def test_a_holder_that_returns_late_causes_no_second_move(lan, fault):
     assert lan.holders() == [new]
 
 
-def test_a_starved_standby_does_not_take_its_deafness_for_silence(lan):
+def test_starved_standby_does_not_claim(lan):
     for _ in range(50):
         lan.standbys[0].pause(3, deaf=True)
         lan.run(3.001)
@@ -98,7 +98,7 @@ def test_a_standby_without_carrier_does_not_claim(lan):
     assert_nothing_moves(lan)
 
 
-def test_a_tenth_of_the_frames_may_be_lost(lan):
+def test_ten_percent_loss_causes_no_failover(lan):
     lan.loss = 0.1
     assert_nothing_moves(lan, 300)
 
@@ -143,7 +143,7 @@ def test_a_check_that_timed_out_during_our_own_stall_is_no_failure(lan):
     assert election.step(lan.now + 1.9).heartbeat.state is State.READY
 
 
-def test_the_winner_of_two_holders_announces_again_soon_but_not_for_every_frame(lan):
+def test_split_brain_winner_reannounces_with_a_rate_limit(lan):
     election, announced = lan.holder.election, []
     start = election.wake_at
     assert election.step(start).announce
@@ -291,7 +291,7 @@ def test_returning_node_takes_the_ip_from_a_broken_successor():
     assert lan.holders() == [lan.holder]
 
 
-def test_one_good_standby_outweighs_three_complaints():
+def test_one_good_standby_outweighs_three_unreachability_reports():
     lan = Lan(0, size=5)
     for node in lan.standbys[:3]:
         node.drops_tcp = True

@@ -19,7 +19,7 @@ from bootstrap.flags import FlagError
         ("192.0.2.1 --print-manifest --token-file=t", "absolute path"),
     ],
 )
-def test_a_mistake_is_named(line, message):
+def test_invalid_setting_is_reported(line, message):
     with pytest.raises(FlagError, match=message):
         read(line.split())
 

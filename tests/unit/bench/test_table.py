@@ -12,13 +12,13 @@ SLOW = Row("start <now>", "3 s, 0 lost", "<= 2 s, 0", (1.5, none(0)))
 LOSSY = Row("move", "1 s, 1 lost", "<= 2 s, 0", (0.5, none(1)))
 
 
-def test_a_promise_is_kept_when_every_part_of_it_is() -> None:
+def test_target_is_met_only_if_all_parts_are() -> None:
     assert [row.kept for row in (FAST, SLOW, LOSSY)] == [True, False, False]
     assert str(FAST).split()[0] == "kept"
     assert str(LOSSY).split()[0] == "MISSED"
 
 
-def test_the_files_hold_what_was_printed(tmp_path: Path) -> None:
+def test_output_files_match_the_printed_table(tmp_path: Path) -> None:
     data, picture = write(tmp_path / "new", "bench", "load 1", [FAST, SLOW, LOSSY], {"runs": [1, 2]})
     found = json.loads(data.read_text())
     assert [(row["what"], row["kept"]) for row in found["rows"]] == [("answer", True), ("start <now>", False), ("move", False)]

@@ -32,6 +32,6 @@ def test_metallbs_programs_are_in_a_named_folder_or_in_that_of_the_newest_versio
     assert programs({}) is None
 
 
-def test_what_metallb_lacks_is_named(tmp_path: Path) -> None:
+def test_missing_metallb_binaries_are_reported(tmp_path: Path) -> None:
     with pytest.raises(LabError, match=r"METALLB_BIN=.* has no speaker and controller binaries"):
         programs({"METALLB_BIN": str(tmp_path)})

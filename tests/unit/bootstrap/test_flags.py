@@ -28,7 +28,7 @@ def test_one_dash_or_two_with_equals_or_space_and_the_last_wins(arguments: list[
     ("arguments", "value"),
     [(["--webhook-http2"], True), (["-webhook-http2=true"], True), (["--webhook-http2=f"], False), ([], False)],
 )
-def test_a_switch_needs_no_value(arguments: list[str], value: bool) -> None:  # noqa: FBT001 - parametrized
+def test_boolean_flag_needs_no_value(arguments: list[str], value: bool) -> None:  # noqa: FBT001 - parametrized
     assert parse(TABLE, arguments, {}).boolean("webhook-http2") is value
 
 
@@ -67,14 +67,14 @@ def test_a_value_may_begin_with_a_dash_or_hold_equals_signs() -> None:
         (["--METALLB_BGP_TYPE=frr"], {}, "METALLB_BGP_TYPE is an environment variable"),
     ],
 )
-def test_what_cannot_be_used_is_named_with_its_remedy(arguments: list[str], environment: dict[str, str], message: str) -> None:
+def test_invalid_flag_error_has_a_remedy(arguments: list[str], environment: dict[str, str], message: str) -> None:
     with pytest.raises(FlagError) as caught:
         parse(TABLE, arguments, environment)
     assert message in str(caught.value)
 
 
 @pytest.mark.parametrize("later", [["--colour=red"], ["-colour", "red"], ["--colour"], ["--colour=red", "--colour=blue"]])
-def test_a_flag_of_a_later_metallb_is_passed_over_with_its_value(later: list[str]) -> None:
+def test_unknown_flag_and_its_value_are_ignored(later: list[str]) -> None:
     parsed = parse(TABLE, [*later, "--port=1"], {})
     assert parsed.integer("port") == 1
     assert [(flag.key, flag.no_effect) for flag in parsed.not_in_effect] == [("colour", UNKNOWN)]
@@ -87,7 +87,7 @@ def test_settings_without_effect_are_reported_only_when_given_another_value() ->
 
 
 @pytest.mark.parametrize("argument", ["-h", "-help", "--help"])
-def test_help_is_asked_in_any_form(argument: str) -> None:
+def test_all_help_flag_forms_work(argument: str) -> None:
     with pytest.raises(HelpRequested):
         parse(TABLE, [argument], {})
 
@@ -108,7 +108,7 @@ def test_main_exits_1_with_one_line_when_a_flag_is_bad(capsys: pytest.CaptureFix
     assert capsys.readouterr().err == "speaker: unknown flag --prot: did you mean --port? See --help.\n"
 
 
-def test_main_exits_0_when_help_is_asked(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_exits_0(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as caught:
         parse_or_exit("speaker", TABLE, ["--help"], {})
     assert caught.value.code == 0

@@ -13,7 +13,7 @@ POOL = structural(IPAddressPool)["properties"]["spec"]
 L2 = structural(L2Advertisement)["properties"]["spec"]
 
 
-def test_a_sound_spec_has_no_findings() -> None:
+def test_valid_spec_has_no_findings() -> None:
     selector = {"matchLabels": {"a": "b"}, "matchExpressions": [{"key": "a", "operator": "In", "values": ["x"]}]}
     spec = {
         "addresses": ["10.0.0.0/8"],
@@ -50,9 +50,7 @@ def test_a_sound_spec_has_no_findings() -> None:
         (L2, {"interfaces": {}}, "spec.interfaces", "type", "use an array"),
     ],
 )  # fmt: skip
-def test_what_the_schema_does_not_allow_is_found_with_its_path(
-    schema: Any, spec: object, path: str, code: str, remedy: str
-) -> None:
+def test_schema_violation_is_reported_with_its_path(schema: Any, spec: object, path: str, code: str, remedy: str) -> None:
     (finding,) = findings(spec, schema, "spec")
     assert (finding.path, finding.code) == (path, code)
     assert remedy in finding.remedy
@@ -68,7 +66,7 @@ def test_every_difference_is_found_not_only_the_first() -> None:
     }
 
 
-def test_an_unknown_field_where_none_is_known_has_to_go() -> None:
+def test_unknown_field_in_an_empty_schema_is_reported() -> None:
     (finding,) = findings({"a": 1}, {"type": "object", "properties": {}}, "status")
     assert finding.remedy == "no fields are allowed here"
 

@@ -26,7 +26,7 @@ def ranges(result: Compiled, name: str) -> list[str]:
 
 
 @pytest.mark.parity("Parser > an empty configuration")
-def test_nothing_is_a_valid_configuration() -> None:
+def test_empty_config_is_valid() -> None:
     result = compiled()
     assert (result.config, result.problems, result.stale) == (EMPTY, (), False)
 
@@ -46,7 +46,7 @@ def test_a_pool_and_its_advertisement_are_cross_referenced() -> None:
 
 
 @pytest.mark.parity("Parser > pool > no advertisement")
-def test_members_of_a_pool_reach_the_configuration() -> None:
+def test_pool_fields_are_compiled() -> None:
     document = a_pool_document(
         "p",
         ["10.0.0.0/24", "fc00::1-fc00::2"],
@@ -101,7 +101,7 @@ def test_an_advertisement_names_the_pools_it_is_for(spec: dict[str, Any], expect
     assert result.config.l2_advertisements[0].pools == expected
 
 
-def test_members_of_an_advertisement_reach_the_configuration() -> None:
+def test_advertisement_fields_are_compiled() -> None:
     document = an_l2_document(
         "ad",
         interfaces=["eth0", "eth1"],
@@ -154,7 +154,7 @@ def test_every_problem_of_an_object_is_collected() -> None:
     ]
 
 
-def test_a_problem_reads_as_a_sentence() -> None:
+def test_problem_string_format() -> None:
     problem = compiled(a_pool_document("p", ["1.2.3.4"])).problems[0]
     assert str(problem) == (
         "IPAddressPool metallb-system/p: spec.addresses[0]: invalid CIDR '1.2.3.4': no prefix length "
@@ -169,7 +169,7 @@ def test_a_broken_pool_does_not_hold_up_the_others() -> None:
     assert result.config.broken_pools == {"bad"}
 
 
-def test_a_broken_edition_is_replaced_by_the_last_valid_one() -> None:
+def test_invalid_update_keeps_the_last_valid_version() -> None:
     before = compiled(a_pool_document("p", ["10.0.0.0/24"]))
     result = compiled(a_pool_document("p", BAD), after=before)
     assert ranges(result, "p") == ["10.0.0.0-10.0.0.255"]
@@ -180,14 +180,14 @@ def test_a_broken_edition_is_replaced_by_the_last_valid_one() -> None:
     assert ranges(again, "p") == ["10.0.0.0-10.0.0.255"]
 
 
-def test_a_repaired_edition_is_in_force_at_once() -> None:
+def test_fixed_version_applies_immediately() -> None:
     before = compiled(a_pool_document("p", BAD), after=compiled(a_pool_document("p", ["10.0.0.0/24"])))
     result = compiled(a_pool_document("p", ["10.0.1.0/24"]), after=before)
     assert ranges(result, "p") == ["10.0.1.0-10.0.1.255"]
     assert (result.problems, result.replaced, result.stale) == ((), frozenset(), False)
 
 
-def test_without_a_last_valid_edition_a_pool_is_listed_as_broken() -> None:
+def test_pool_without_a_valid_version_is_listed_as_broken() -> None:
     result = compiled(a_pool_document("p", BAD))
     assert result.config.broken_pools == {"p"}
     assert any("keep their IPs" in one.message for one in result.problems)
@@ -198,19 +198,19 @@ def test_deleting_a_pool_is_honoured_at_once() -> None:
     assert (result.config, result.valid) == (EMPTY, {})
 
 
-def test_a_new_pool_of_a_deleted_pools_name_does_not_inherit_its_edition() -> None:
+def test_recreated_pool_does_not_inherit_the_last_valid_version() -> None:
     before = compiled(a_pool_document("p", ["10.0.0.0/24"], uid="one"))
     assert compiled(a_pool_document("p", BAD, uid="two"), after=before).config.broken_pools == {"p"}
 
 
-def test_the_last_valid_edition_follows_the_present_labels() -> None:
+def test_last_valid_version_uses_current_labels() -> None:
     before = compiled(a_pool_document("p", ["10.0.0.0/24"], labels={"zone": "a"}))
     ad = an_l2_document("ad", ipAddressPoolSelectors=[{"matchLabels": {"zone": "b"}}])
     result = compiled(a_pool_document("p", BAD, labels={"zone": "b"}), ad, after=before)
     assert result.config.l2_advertisements[0].pools == {"p"}
 
 
-def test_a_broken_advertisement_is_replaced_by_its_last_valid_edition_or_ignored() -> None:
+def test_invalid_advertisement_falls_back_or_is_ignored() -> None:
     good, bad = an_l2_document("ad", interfaces=["eth0"]), an_l2_document("ad", interfaces="eth1")
     assert compiled(bad, after=compiled(good)).config.l2_advertisements[0].interfaces == {"eth0"}
     alone = compiled(bad)
@@ -237,7 +237,7 @@ def test_of_two_overlapping_pools_of_the_same_age_the_first_by_name_keeps_its_ra
     assert set(result.config.pools) == {"a"}
 
 
-def test_a_pool_changed_into_an_overlap_falls_back_to_its_last_valid_edition() -> None:
+def test_overlapping_update_keeps_the_last_valid_version() -> None:
     older, newer = a_pool_document("old", ["10.0.0.0/24"], created=1), a_pool_document("new", ["10.0.1.0/24"], created=2)
     before = compiled(older, newer)
     result = compiled(older, a_pool_document("new", ["10.0.0.0/23"], created=2), after=before)
@@ -247,7 +247,7 @@ def test_a_pool_changed_into_an_overlap_falls_back_to_its_last_valid_edition() -
     assert [name for name, _, code in errors(result) if code == "overlap"] == ["old"]
 
 
-def test_a_last_valid_edition_that_overlaps_does_not_help() -> None:
+def test_overlapping_last_valid_version_is_not_used() -> None:
     broken = a_pool_document("p", BAD, created=9)
     before = compiled(a_pool_document("p", ["10.0.0.0/24"], created=9, uid="x"))
     result = compiled(
@@ -319,7 +319,7 @@ def test_the_order_of_the_objects_does_not_matter() -> None:
     assert compiled(*documents) == compiled(*reversed(documents))
 
 
-def test_the_pool_of_addresses_has_all_of_them() -> None:
+def test_pool_lookup_needs_all_addresses_in_one_pool() -> None:
     config = compiled(a_pool_document("a", ["10.0.0.0/24"]), a_pool_document("b", ["10.0.1.0/24"])).config
     one, other = ip_address("10.0.0.1"), ip_address("10.0.1.1")
     assert config.pool_of((one,)) == config.pools[PoolName("a")]
@@ -345,7 +345,7 @@ def test_addresses_that_a_pool_reserves_are_read_from_its_annotation() -> None:
     ]
 
 
-def test_a_reservation_that_cannot_be_read_leaves_the_last_valid_one_in_force() -> None:
+def test_invalid_reservation_keeps_the_last_valid_version() -> None:
     good = compile_config([a_reserving("10.0.0.1")], {}, {})
     bad = compile_config([a_reserving("10.0.0.1-")], {}, good.valid)
     assert bad.config.pools[PoolName("p")].reserved == good.config.pools[PoolName("p")].reserved
@@ -363,7 +363,7 @@ def test_the_kind_of_election_is_read_from_an_annotation(annotations: dict[str, 
     assert found.election == election
 
 
-def test_an_election_that_does_not_exist_leaves_the_last_valid_edition_in_force() -> None:
+def test_unknown_election_mode_keeps_the_last_valid_version() -> None:
     document = an_l2_document("all")
     document["metadata"]["annotations"] = {"lb.metallb-py.io/election": "fair"}
     result = compile_config([document], {}, {})
@@ -392,7 +392,7 @@ def test_an_advertisement_without_node_selectors_excludes_no_node() -> None:
     ],
 )
 @pytest.mark.parity("Parser > Layer 2 advertisements that differ in one member stay two")
-def test_two_advertisements_that_differ_are_both_in_force(other: dict[str, Any]) -> None:
+def test_distinct_advertisements_are_both_active(other: dict[str, Any]) -> None:
     result = compiled(a_pool_document("p"), an_l2_document("plain"), an_l2_document("special", **other))
     assert [ad.pools for ad in result.config.l2_advertisements] == [{"p"}, {"p"}]
     assert not result.problems
@@ -407,7 +407,7 @@ class RaisingDocument(dict[str, Any]):
         return super().get(name, default)
 
 
-def test_an_object_that_our_own_code_fails_over_stays_as_it_was_and_costs_no_other() -> None:
+def test_internal_error_keeps_the_last_version_and_is_isolated() -> None:
     good = compile_config([a_pool_document("a", ["10.0.0.0/24"]), a_pool_document("b", ["10.0.1.0/24"])], {}, {})
     objects = [RaisingDocument(a_pool_document("a", ["10.0.2.0/24"])), a_pool_document("b", ["10.0.3.0/24"])]
     for last, pools, broken in ((good.valid, {"a", "b"}, frozenset()), ({}, {"b"}, {"a"})):

@@ -13,7 +13,7 @@ def a_peer(version: str, **spec: Any) -> dict[str, Any]:
     return {"apiVersion": version, "kind": "BGPPeer", "metadata": METADATA, "spec": spec, "status": {}}
 
 
-def test_an_old_peer_becomes_a_new_one_with_its_timers_off_where_it_has_none() -> None:
+def test_v1beta1_peer_converts_with_unset_timers() -> None:
     old = a_peer(OLD, myASN=1, peerASN=2, peerAddress="192.0.2.1", peerPort=0, nodeSelectors=[{}, {"matchLabels": {"a": "b"}}])
     assert convert(old, NEW) == {
         "apiVersion": NEW,
@@ -30,7 +30,7 @@ def test_an_old_peer_becomes_a_new_one_with_its_timers_off_where_it_has_none() -
     }
 
 
-def test_every_member_of_an_old_peer_survives() -> None:
+def test_conversion_keeps_all_v1beta1_fields() -> None:
     spec = {
         "myASN": 1, "peerASN": 2, "peerAddress": "192.0.2.1", "sourceAddress": "192.0.2.2", "peerPort": 1790, "holdTime": "90s",
         "keepaliveTime": "30s", "routerID": "1.2.3.4", "nodeSelectors": [{"matchExpressions": [{"key": "a", "operator": "In", "values": ["b"]}]}],
@@ -41,7 +41,7 @@ def test_every_member_of_an_old_peer_survives() -> None:
     assert convert(new, OLD)["spec"] == spec
 
 
-def test_a_new_peer_loses_what_the_old_version_cannot_say() -> None:
+def test_conversion_to_v1beta1_drops_unsupported_fields() -> None:
     new = a_peer(
         NEW, myASN=1, dynamicASN="external", interface="eth0", connectTime="1s", passwordSecret={"name": "x"}, vrf="red",
         enableGracefulRestart=True, disableMP=True, dualStackAddressFamily=True, localASN=5, peerPort=179,
@@ -58,7 +58,7 @@ def test_a_new_peer_loses_what_the_old_version_cannot_say() -> None:
     }
 
 
-def test_an_object_that_is_in_the_version_already_stays_as_it_is() -> None:
+def test_conversion_to_the_same_version_is_a_no_op() -> None:
     assert convert(a_peer(NEW, myASN=1), NEW) == a_peer(NEW, myASN=1)
 
 
@@ -72,6 +72,6 @@ def test_an_object_that_is_in_the_version_already_stays_as_it_is() -> None:
         (a_peer(OLD, nodeSelectors=["a"]), NEW, "not an object"),
     ],
 )
-def test_what_cannot_be_converted_is_refused_with_a_sentence(document: dict[str, Any], wanted: str, said: str) -> None:
+def test_unconvertible_object_raises_an_error(document: dict[str, Any], wanted: str, said: str) -> None:
     with pytest.raises(ConversionError, match=said):
         convert(document, wanted)

@@ -14,7 +14,7 @@ from config.kinds import KINDS
 RECORDED = Path(__file__).parents[2] / "recorded" / "apiserver" / "crds"
 
 
-def test_the_definitions_are_the_same_every_time() -> None:
+def test_crd_generation_is_deterministic() -> None:
     first = crd.files()
     crd.structural.cache_clear()
     assert crd.files() == first
@@ -25,7 +25,7 @@ def schema_of(definition: Any) -> Any:
 
 
 @pytest.mark.parametrize("plural", ["ipaddresspools", "servicel2statuses"])
-def test_the_definition_has_the_shape_that_existing_objects_need(plural: str) -> None:
+def test_crd_schema_matches_metallb(plural: str) -> None:
     ours = yaml.safe_load(crd.files()[f"{plural}.yaml"])
     theirs = yaml.safe_load((RECORDED / f"{plural}.yaml").read_text(encoding="utf-8"))
     assert _near(schema_of(ours), schema_of(theirs))
@@ -70,7 +70,7 @@ def test_the_schema_is_structural(kind: str) -> None:
                 assert node["description"].strip(), path
 
 
-def test_only_defaults_that_say_something_are_written() -> None:
+def test_only_meaningful_defaults_are_written() -> None:
     text = crd.files()["ipaddresspools.yaml"]
     assert re.findall(r"default: (.*)", text) == ["true", "false"]
 
@@ -82,7 +82,7 @@ def test_the_node_of_a_service_l2_status_cannot_change() -> None:
     assert all(status[name]["x-kubernetes-validations"] == rule for name in ("node", "serviceName", "serviceNamespace"))
 
 
-def test_both_versions_of_a_peer_have_the_shape_that_existing_objects_need() -> None:
+def test_peer_schemas_match_metallb() -> None:
     ours = yaml.safe_load(crd.files()["bgppeers.yaml"])["spec"]
     theirs = yaml.safe_load((RECORDED / "bgppeers.yaml").read_text(encoding="utf-8"))["spec"]
     for mine, recorded in zip(ours["versions"], theirs["versions"], strict=True):
@@ -105,7 +105,7 @@ def test_a_state_has_conditions_that_can_be_applied_one_by_one() -> None:
     assert columns[0] == columns[1]
 
 
-def test_there_is_a_definition_for_each_of_the_nine_kinds() -> None:
+def test_all_nine_kinds_have_a_crd() -> None:
     assert sorted(crd.files()) == [
         "bfdprofiles.yaml",
         "bgpadvertisements.yaml",
@@ -119,7 +119,7 @@ def test_there_is_a_definition_for_each_of_the_nine_kinds() -> None:
     ]
 
 
-def test_a_bgp_advertisement_has_the_shape_that_existing_objects_need() -> None:
+def test_bgp_advertisement_schema_matches_metallb() -> None:
     ours = yaml.safe_load(crd.files()["bgpadvertisements.yaml"])
     theirs = yaml.safe_load((RECORDED / "bgpadvertisements.yaml").read_text(encoding="utf-8"))
     del schema_of(theirs)["required"]  # An advertisement without a spec is one of everything.

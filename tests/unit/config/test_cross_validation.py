@@ -32,7 +32,7 @@ def summary(result: Compiled) -> str:
     "Parser > every feature together",
     "Communities > the text of a large one",
 )
-def test_everything_of_bgp_reaches_the_configuration() -> None:
+def test_bgp_fields_are_compiled() -> None:
     result = compiled(
         a_pool_document("v4", ["10.0.0.0/24"], labels={"zone": "a"}),
         a_community("names", blackhole="65535:666"),
@@ -87,7 +87,7 @@ def test_a_password_is_not_shown_with_its_peer() -> None:
     assert "hunter2" not in repr(peer)
 
 
-class TestTextsThatProgramsCompare:
+class TestMetalLBMessages:
     @pytest.mark.parity("Parser > password > Secret of another type")
     def test_a_secret_of_the_wrong_type(self) -> None:
         around = ValidationContext(secrets={"s": PasswordSecret("Opaque", has_password=True)})
@@ -129,7 +129,7 @@ class TestTextsThatProgramsCompare:
         in_vrf = summary(compiled(a_peer("a", vrf="red"), a_peer("b", vrf="red")))
         assert in_vrf == f"configuration error: peer 192.0.2.1-red {text}"
 
-    def test_several_problems_are_sorted_and_nothing_wrong_is_nothing(self) -> None:
+    def test_summary_is_sorted_and_empty_without_problems(self) -> None:
         result = compiled(a_peer("z", bfdProfile="fast"), a_peer("a", bfdProfile="slow", peerAddress="192.0.2.2"))
         assert summary(result).splitlines() == [
             "configuration error: peer a referencing non existing bfd profile slow",
@@ -208,7 +208,7 @@ class TestPeersOfOneNode:
         assert [peer.name for peer in result.config.peers] == ["a"]
 
     @pytest.mark.parity("Modes > FRR > duplicates > the third overlaps the first")
-    def test_each_two_of_three_are_compared(self) -> None:
+    def test_peers_are_compared_pairwise(self) -> None:
         peers = (
             a_peer(name, nodeSelectors=where)
             for name, where in (("a", ON_A), ("b", ON_B), ("c", [*ON_A, {"matchLabels": {"x": "y"}}]))
@@ -216,7 +216,7 @@ class TestPeersOfOneNode:
         ((name, _, message),) = errors(compiled(*peers, around=ValidationContext(nodes=NODES)))
         assert (name, "already exists" in message) == ("c", True)
 
-    def test_a_relabelled_node_takes_the_younger_peer_and_says_so(self) -> None:
+    def test_relabelled_node_reports_the_newer_duplicate_peer(self) -> None:
         peers = a_peer("a", nodeSelectors=ON_A), a_peer("b", nodeSelectors=[{"matchLabels": {"also": "b"}}])
         around = ValidationContext(nodes={"a": {"host": "a"}, "b": {"also": "b"}})
         before = compiled(*peers, around=around)
@@ -234,23 +234,23 @@ def test_objects_for_other_nodes_are_left_out() -> None:
 
 
 @pytest.mark.parametrize(("references", "severities"), [("check", ["error"] * 2), ("warn", ["warning"] * 2), ("ignore", [])])
-def test_names_that_nothing_has_are_errors_warnings_or_nothing(references: str, severities: list[str]) -> None:
+def test_severity_of_dangling_references(references: str, severities: list[str]) -> None:
     result = compiled(a_peer(bfdProfile="x"), an_ad(communities=["y"]), around=ValidationContext(references=ReferencePolicy(references)))  # fmt: skip
     assert [one.severity for one in result.problems if one.code == "unresolved"] == severities
     assert bool(result.config.peers) == (references != "check")
 
 
 class TestCommunities:
-    def test_the_younger_of_two_definitions_loses(self) -> None:
+    def test_newer_duplicate_community_is_rejected(self) -> None:
         result = compiled(a_community("a", created=5, x="1:1"), a_community("b", created=1, x="2:2"), an_ad(communities=["x"]))
         assert errors(result) == [("a", "spec.communities[0].name", 'duplicate definition of community "x"')]
         assert result.config.bgp_advertisements[0].communities == {Community((2, 2))}
 
-    def test_a_name_beats_the_number_it_looks_like(self) -> None:
+    def test_community_name_overrides_its_numeric_reading(self) -> None:
         (ad,) = compiled(a_document("Community", "c", communities=[{"name": "1:1", "value": "2:2"}]), an_ad(communities=["1:1"])).config.bgp_advertisements  # fmt: skip
         assert ad.communities == {Community((2, 2))}
 
-    def test_an_advertisement_keeps_a_community_whose_definition_is_gone(self) -> None:
+    def test_advertisement_keeps_a_deleted_community(self) -> None:
         before = compiled(a_community("c", keep="65535:65281"), an_ad(communities=["keep", "1:1"]))
         after = compiled(an_ad(communities=["keep", "1:1"]), after=before)
         assert [path for _, path, _ in errors(after)] == ["spec.communities[0]"]
@@ -260,8 +260,8 @@ class TestCommunities:
         assert again.config.bgp_advertisements[0].communities == {Community((3, 3)), Community((1, 1))}
 
 
-class TestChangesOfOthers:
-    def test_a_peer_goes_on_without_a_profile_that_is_deleted(self) -> None:
+class TestChangedReferences:
+    def test_peer_stays_active_without_its_deleted_profile(self) -> None:
         profile = a_document("BFDProfile", "fast")
         before = compiled(profile, a_peer(bfdProfile="fast"))
         after = compiled(a_peer(bfdProfile="fast"), after=before)
@@ -278,7 +278,7 @@ class TestChangesOfOthers:
         assert after.config.bgp_advertisements == before.config.bgp_advertisements
         assert not compiled(a_pool_document("p", ["10.0.0.0/28"]), ad).config.bgp_advertisements
 
-    def test_layer_2_and_pools_do_not_mind_what_is_wrong_with_bgp(self) -> None:
+    def test_bgp_errors_do_not_affect_pools_or_layer_2(self) -> None:
         sound = a_pool_document("p"), an_l2_document("ad")
         alone = compiled(*sound).config
         broken = compiled(*sound, a_peer(myASN=0), an_ad(communities=["1:2:3"]), a_community("c", x="1")).config
@@ -301,7 +301,7 @@ class TestChangesOfOthers:
     "Parser > aggregation of a range > /26 fits",
     "Parser > aggregation of a range > /24 does not",
 )
-def test_an_aggregate_must_not_be_larger_than_what_a_pool_has(entry: str, lengths: dict[str, Any], fault: str) -> None:
+def test_aggregate_must_fit_into_the_pool(entry: str, lengths: dict[str, Any], fault: str) -> None:
     found = errors(compiled(a_pool_document("p", [entry]), an_ad(**lengths)))
     assert bool(found) == bool(fault)
     assert all(fault in message for _, _, message in found)
@@ -350,7 +350,7 @@ def test_a_route_has_one_as_path() -> None:
     assert not errors(compiled(*documents[:2], an_ad("b", asPathPrepend=1)))
 
 
-def test_without_nodes_selectors_may_keep_preferences_apart() -> None:
+def test_node_selectors_separate_local_prefs_without_known_nodes() -> None:
     documents = a_pool_document("p"), an_ad("a", localPref=1, nodeSelectors=ON_A), an_ad("b", localPref=2, nodeSelectors=ON_B)
     assert not errors(compiled(*documents))
     assert errors(compiled(a_pool_document("p"), an_ad("a", localPref=1), an_ad("b", localPref=2)))
@@ -378,7 +378,7 @@ class TestIpv6Pools:
         "Parser > BFD > echo and an IPv6 pool",
         "Parser > BFD > echo and an IPv4 pool",
     )
-    def test_a_profile_that_echoes_costs_no_advertisement(self) -> None:
+    def test_echo_mode_profile_keeps_advertisements(self) -> None:
         profile, peer = a_document("BFDProfile", "echo", echoMode=True), a_peer(bfdProfile="echo")
         assert not errors(compiled(self.POOL, a_pool_document("four"), profile, peer, an_ad()))
 

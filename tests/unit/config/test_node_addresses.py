@@ -14,6 +14,6 @@ def test_internal_and_external_addresses_are_read_and_names_are_not() -> None:
     assert read([*entries, ("ExternalIP", "192.0.2.1")]) == (ONE, TWO)
 
 
-def test_what_several_nodes_have_is_no_nodes_own() -> None:
+def test_ip_on_several_nodes_has_no_owner() -> None:
     assert owners([(A, [ONE, TWO]), (B, [TWO, THREE])]) == {ONE: A, THREE: B}
     assert owners([(A, [ONE]), (B, [TWO])]) == {ONE: A, TWO: B}

@@ -9,7 +9,7 @@ from config.problem import Severity
 from tests.unit.config.objects import ROWS, Row, document
 
 
-def test_the_table_is_long_enough_to_mean_something() -> None:
+def test_table_covers_all_kinds() -> None:
     assert len(ROWS) >= 120
     assert {row.kind for row in ROWS} == {
         "IPAddressPool",

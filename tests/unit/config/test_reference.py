@@ -15,7 +15,7 @@ def test_each_kind_has_a_page_or_a_section_of_the_index() -> None:
     assert reference.files() == pages
 
 
-def test_a_page_says_type_default_bounds_and_meaning() -> None:
+def test_page_lists_type_default_bounds_and_description() -> None:
     page = reference.page(KINDS["BGPPeer"])
     assert "| `spec.peerPort` | integer | `179` | 1 to 16384 | Peer TCP port. |" in page
     assert "| `spec.myASN` | integer | required |" in page
@@ -24,7 +24,7 @@ def test_a_page_says_type_default_bounds_and_meaning() -> None:
     assert "Deprecated: v1beta1 is deprecated" in page
 
 
-def test_members_of_lists_are_unfolded_but_for_label_selectors() -> None:
+def test_list_item_fields_are_expanded_except_selectors() -> None:
     page = reference.page(KINDS["L2Advertisement"])
     assert "| `spec.preferredNodeSelectors[].weight` | integer | required |" in page
     assert "| `spec.nodeSelectors` | list of label selectors |" in page

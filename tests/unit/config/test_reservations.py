@@ -10,7 +10,7 @@ from config.reservations import RESERVED_FOR, findings
 @pytest.mark.parametrize(
     "text", ["", "192.0.2.1 shop/web", "192.0.2.1 - 192.0.2.9 shop/*, 2001:db8::/120 example.org/tier=gold", "192.0.2.1 tier="]
 )
-def test_services_namespaces_and_labels_may_have_addresses(text: str) -> None:
+def test_reservation_by_service_namespace_or_label_is_valid(text: str) -> None:
     assert list(findings({RESERVED_FOR: text})) == []
 
 
@@ -26,7 +26,7 @@ def test_services_namespaces_and_labels_may_have_addresses(text: str) -> None:
         (",".join(["192.0.2.1 shop/web"] * 2000), "entries"),
     ],
 )
-def test_what_cannot_be_meant_is_named(text: str, said: str) -> None:
+def test_invalid_reservation_is_reported(text: str, said: str) -> None:
     ((path, message),) = [(one.path, one.message) for one in findings({RESERVED_FOR: text})]
     assert path == f'metadata.annotations["{RESERVED_FOR}"]'
     assert said in message

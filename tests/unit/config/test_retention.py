@@ -28,7 +28,7 @@ def compiled(annotations: dict[str, str]) -> tuple[RetentionPolicy | None, list[
         ({KEPT_FOR: "namespace"}, RetentionPolicy(own_namespace=True)),
     ],
 )
-def test_the_owner_of_a_pool_says_how_addresses_are_kept(annotations: dict[str, str], means: RetentionPolicy) -> None:
+def test_pool_retention_annotations_are_parsed(annotations: dict[str, str], means: RetentionPolicy) -> None:
     assert compiled(annotations) == (means, [])
 
 
@@ -48,5 +48,5 @@ def test_the_owner_of_a_pool_says_how_addresses_are_kept(annotations: dict[str, 
         (KEPT_FOR, "me", "unknown value 'me' (use namespace or anybody)"),
     ],
 )
-def test_what_cannot_be_read_is_named_with_what_to_write(annotation: str, value: str, says: str) -> None:
+def test_invalid_retention_is_reported_with_a_remedy(annotation: str, value: str, says: str) -> None:
     assert compiled({annotation: value}) == (None, [f'metadata.annotations["{annotation}"]: {says}'])

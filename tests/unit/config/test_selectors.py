@@ -71,17 +71,17 @@ def test_one_matching_selector_of_several_is_enough() -> None:
         ),
     ],
 )
-def test_what_the_api_would_refuse_in_a_selector_is_found(selector: LabelSelector, path: str, said: str) -> None:
+def test_invalid_selector_is_reported(selector: LabelSelector, path: str, said: str) -> None:
     (finding,) = check_selector(selector, "s")
     assert (finding.path, said in finding.message) == (path, True)
 
 
-def test_a_sound_selector_has_no_findings() -> None:
+def test_valid_selector_has_no_findings() -> None:
     selector = LabelSelector(match_labels={"example.com/a": ""}, match_expressions=(expression("b.c_d-e", "NotIn", "1", "2"),))
     assert not list(check_selectors([selector, LabelSelector()], "s"))
 
 
-def test_two_selectors_that_say_the_same_are_found_whatever_the_order_of_values() -> None:
+def test_duplicate_selectors_are_found_in_any_value_order() -> None:
     one = LabelSelector(match_expressions=(expression("a", "In", "1", "2"),))
     two = LabelSelector(match_expressions=(expression("a", "In", "2", "1"),))
     (finding,) = check_selectors([one, two], "s")

@@ -15,12 +15,12 @@ from config.text import SHOWN_MAX, TextError, check_length, parse_uint, quoted, 
         ("a" * SHOWN_MAX, "a" * SHOWN_MAX),
     ],
 )
-def test_what_would_not_be_seen_or_would_steer_a_terminal_is_escaped(text: str, expected: str) -> None:
+def test_invisible_and_control_characters_are_escaped(text: str, expected: str) -> None:
     assert sanitize(text) == expected
 
 
 @pytest.mark.parametrize("text", ["a" * 100_000, "\x1b" * 100_000, "\x1b" * SHOWN_MAX, "日" * (SHOWN_MAX + 1)])
-def test_a_text_is_cut_after_it_was_escaped_and_shows_it(text: str) -> None:
+def test_text_is_escaped_then_visibly_truncated(text: str) -> None:
     assert len(sanitize(text)) == SHOWN_MAX
     assert sanitize(text).endswith("…")
     assert len(quoted(text)) == SHOWN_MAX + 2
@@ -41,6 +41,6 @@ def test_a_whole_number_is_read(text: str, number: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["", " 1", "-1", "+1", "1.0", "1_0", "٣", "²", "9223372036854775808", "9" * 4301])
-def test_anything_else_is_no_whole_number(text: str) -> None:
+def test_non_integers_are_rejected(text: str) -> None:
     with pytest.raises(TextError):
         parse_uint(text)

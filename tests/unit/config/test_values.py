@@ -97,7 +97,7 @@ def test_a_range_is_shown_as_a_cidr_only_if_it_is_one() -> None:
 @pytest.mark.parametrize(
     "text", ["9" * 12_000, "65000:" + "9" * 4_301, "10.0.0.0/" + "9" * 4_301, "\x1b" * 200_000, "-" * 100_000]
 )
-def test_a_text_of_any_length_is_refused_in_a_short_sentence(parse: Callable[[str], object], text: str) -> None:
+def test_oversized_text_gets_a_short_error(parse: Callable[[str], object], text: str) -> None:
     with pytest.raises(TextError) as caught:
         parse(text)
     assert caught.value.remedy
@@ -105,13 +105,13 @@ def test_a_text_of_any_length_is_refused_in_a_short_sentence(parse: Callable[[st
     assert caught.value.message.isprintable()
 
 
-def test_a_duration_is_no_longer_than_go_can_count() -> None:
+def test_duration_is_limited_to_the_go_maximum() -> None:
     assert parse_duration("2562047h") == 2562047 * 3600
     with pytest.raises(TextError, match="out of range"):
         parse_duration("2562048h")
 
 
-def test_no_more_entries_of_a_list_are_read_than_somebody_means() -> None:
+def test_list_length_is_capped() -> None:
     assert parse_ranges(",".join(["10.0.0.1"] * 5_000))[-1] == a_range("10.0.0.1", "10.0.0.1")
     with pytest.raises(TextError, match="has 5001 entries, of which only the first 5000 are read"):
         parse_ranges("10.0.0.1," * 5_000)

@@ -38,12 +38,12 @@ from config.yaml_text import load, load_all
         ("'1'", "1"),
     ],
 )
-def test_a_plain_scalar_is_what_kubectl_takes_it_for(text: str, value: Any) -> None:
+def test_plain_scalars_parse_as_in_kubectl(text: str, value: Any) -> None:
     found = load(f"a: {text}")["a"]
     assert (found, type(found)) == (value, type(value))
 
 
-def test_documents_are_read_one_by_one_and_nonsense_is_refused() -> None:
+def test_multiple_documents_load_and_invalid_yaml_raises() -> None:
     assert list(load_all("a: 1\n---\nb: 1:2\n")) == [{"a": 1}, {"b": "1:2"}]
     with pytest.raises(yaml.YAMLError):
         load("a: [")

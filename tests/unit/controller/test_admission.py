@@ -57,7 +57,7 @@ def admit(
 ALLOWED = Verdict(allowed=True)
 
 
-def test_a_sound_object_is_allowed() -> None:
+def test_valid_object_is_allowed() -> None:
     for document in (
         a_pool_document(),
         an_l2_document(),
@@ -79,7 +79,7 @@ def test_objects_in_another_namespace_are_refused_when_they_are_created(kind: st
     assert admit(document, old=document, namespace="default").allowed
 
 
-def test_the_pool_that_comes_is_the_one_that_is_refused() -> None:
+def test_overlap_rejects_the_new_pool() -> None:
     older = a_pool_document("newcomer", ["10.0.0.0/24"], created=0)
     verdict = admit(older, a_pool_document("there", ["10.0.0.128/25"], created=9))
     assert not verdict.allowed
@@ -88,7 +88,7 @@ def test_the_pool_that_comes_is_the_one_that_is_refused() -> None:
 
 
 @pytest.mark.parity("Webhooks > a second object, an update and the same name again are judged with the others")
-def test_a_pool_may_be_changed_and_written_again() -> None:
+def test_pool_update_is_checked_only_against_other_pools() -> None:
     there = a_pool_document("a", ["10.0.0.0/24"])
     assert admit(a_pool_document("a", ["10.0.0.0/25"]), there, old=there).allowed
     assert admit(there, there, old=None).allowed
@@ -96,7 +96,7 @@ def test_a_pool_may_be_changed_and_written_again() -> None:
     assert "overlaps with already defined CIDR" in verdict.message
 
 
-def test_what_is_broken_already_does_not_stop_others_nor_changes_of_its_labels() -> None:
+def test_existing_invalid_pool_blocks_no_unrelated_write() -> None:
     broken = a_pool_document("broken", ["10.0.0.9-10.0.0.1"])
     assert admit(a_pool_document("new", ["10.1.0.0/24"]), broken).allowed
     labelled = {**broken, "metadata": {**broken["metadata"], "labels": {"a": "b"}}}
@@ -106,13 +106,13 @@ def test_what_is_broken_already_does_not_stop_others_nor_changes_of_its_labels()
     assert admit(a_pool_document("broken", ["10.0.0.0/24"]), broken, old=broken).allowed
 
 
-def test_a_name_that_the_server_will_choose_is_no_fault() -> None:
+def test_generate_name_is_allowed() -> None:
     document = a_pool_document("x", ["10.0.0.0/24"])
     document["metadata"] = {"generateName": "pool-", "namespace": NAMESPACE}
     assert admit(document, a_pool_document("pool-", ["10.1.0.0/24"])).allowed
 
 
-def test_every_problem_is_in_the_answer() -> None:
+def test_response_lists_all_problems() -> None:
     verdict = admit(a_pool_document("p", ["10.0.0.0/33", "x"]))
     assert "spec.addresses[0]" in verdict.message
     assert "spec.addresses[1]" in verdict.message
@@ -130,12 +130,12 @@ class TestAdvertisements:
         assert admit(a_pool_document("p", ["10.0.0.0/28"]), pool, ad, old=pool).allowed
 
     @pytest.mark.parity("Webhooks > unresolved > a community without a colon passes")
-    def test_names_of_communities_are_not_looked_up(self) -> None:
+    def test_community_names_are_not_resolved(self) -> None:
         assert admit(a_document("BGPAdvertisement", "ad", communities=["later"])).allowed
         verdict = admit(a_document("BGPAdvertisement", "ad", communities=["1:2:3"]))
         assert "invalid community format: 1:2:3" in verdict.message
 
-    def test_nodes_decide_whether_preferences_contradict_each_other(self) -> None:
+    def test_local_pref_conflicts_depend_on_selected_nodes(self) -> None:
         def ad(name: str, host: str, preference: int) -> dict[str, Any]:
             return a_document("BGPAdvertisement", name, localPref=preference, nodeSelectors=[{"matchLabels": {"host": host}}])
 
@@ -153,7 +153,7 @@ class TestPeers:
         "Webhooks > unresolved > a BFD profile passes",
         "Webhooks > unresolved > a password's Secret passes",
     )
-    def test_profile_and_secret_may_come_later(self) -> None:
+    def test_missing_bfd_profile_and_secret_are_allowed(self) -> None:
         assert admit(a_peer(bfdProfile="later", passwordSecret={"name": "later"})).allowed
 
     @pytest.mark.parity("Webhooks > unresolved > nothing else passes")
@@ -161,14 +161,14 @@ class TestPeers:
         assert "password and passwordSecret are both set" in admit(a_peer(password="x", passwordSecret={"name": "y"})).message
 
     @pytest.mark.parity("Webhooks > peers are judged with the nodes")
-    def test_the_second_with_one_address_on_a_node_is_refused(self) -> None:
+    def test_duplicate_peer_on_a_node_is_rejected(self) -> None:
         on_a, on_b = ({"nodeSelectors": [{"matchLabels": {"host": host}}]} for host in "ab")
         nodes = {"a": {"host": "a"}, "b": {"host": "b"}}
         assert "already exists" in admit(a_peer("a", **on_a), a_peer("b", **on_a), nodes=nodes).message
         assert admit(a_peer("a", **on_a), a_peer("b", **on_b), nodes=nodes).allowed
         assert "already exists" in admit(a_peer("a", **on_a), a_peer("b", **on_b), nodes={}).message
 
-    def test_a_deprecated_member_is_warned_of_and_everything_else_still_checked(self) -> None:
+    def test_deprecated_field_warns_and_validation_continues(self) -> None:
         verdict = admit(a_peer(disableMP=True))
         assert verdict.allowed
         assert "disableMP is deprecated" in verdict.warnings[0]
@@ -186,20 +186,20 @@ class TestCommunities:
         assert said in admit(document, old=a_document("Community", "c")).message
 
     @pytest.mark.parametrize("value", ["1:1", "large:1:1:1"])
-    def test_a_second_definition_is_refused(self, value: str) -> None:
+    def test_duplicate_community_is_rejected(self, value: str) -> None:
         one, two = (a_document("Community", name, communities=[{"name": "a", "value": value}]) for name in ("one", "two"))
         assert "duplicate definition of community" in admit(one, two).message
 
 
 class TestProfiles:
     @pytest.mark.parity("Webhooks > a BFD profile in use is not deleted")
-    def test_one_in_use_cannot_be_deleted(self) -> None:
+    def test_profile_in_use_cannot_be_deleted(self) -> None:
         profile = a_document("BFDProfile", "fast")
         verdict = admit(None, a_peer("b", bfdProfile="fast"), a_peer("a", bfdProfile="fast"), a_peer("c"), old=profile)
         assert verdict.message.startswith("failed to delete BFDProfile fast, used by BGPPeer a, b")
         assert admit(None, a_peer("c", bfdProfile="other"), old=profile).allowed
 
-    def test_other_kinds_may_always_be_deleted(self) -> None:
+    def test_deleting_other_kinds_is_allowed(self) -> None:
         assert admit(None, old=a_pool_document()).allowed
 
 
@@ -207,7 +207,7 @@ class TestReviews:
     def admit(self, **request: Any) -> dict[str, Any]:
         return {"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "request": {"uid": "7", **request}}
 
-    def test_a_review_names_the_write(self) -> None:
+    def test_admission_review_is_parsed(self) -> None:
         uid, request = request_of(self.admit(operation="UPDATE", name="p", namespace="n", object={"a": 1}, oldObject={}))
         assert (uid, request) == ("7", Request(operation="UPDATE", name="p", namespace="n", new={"a": 1}, old={}))
 
@@ -220,7 +220,7 @@ class TestReviews:
             {"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "request": {"object": []}},
         ],
     )
-    def test_what_is_no_review_is_refused(self, review: dict[str, Any]) -> None:
+    def test_malformed_admission_review_is_rejected(self, review: dict[str, Any]) -> None:
         with pytest.raises(BadReviewError):
             request_of(review)
 
@@ -231,7 +231,7 @@ class TestReviews:
         assert refused == {"uid": "7", "allowed": False, "status": {"code": 403, "reason": "Forbidden", "message": "no"}}
 
     @pytest.mark.parametrize("version", ["v1", "v1beta1"])
-    def test_a_conversion_answers_in_the_version_it_was_asked_in(self, version: str) -> None:
+    def test_conversion_response_uses_the_request_version(self, version: str) -> None:
         review = {
             "kind": "ConversionReview",
             "apiVersion": f"apiextensions.k8s.io/{version}",
@@ -242,7 +242,7 @@ class TestReviews:
         assert (answer["response"]["uid"], answer["response"]["result"]) == ("7", {"status": "Success"})
         assert [one["apiVersion"] for one in answer["response"]["convertedObjects"]] == ["metallb.io/v1beta1"] * 2
 
-    def test_a_conversion_that_is_impossible_says_why(self) -> None:
+    def test_unsupported_conversion_fails_with_a_message(self) -> None:
         request = {"uid": "7", "desiredAPIVersion": "metallb.io/v1beta1", "objects": [a_document("Community", "c")]}
         response = converted({"kind": "ConversionReview", "apiVersion": "apiextensions.k8s.io/v1", "request": request})[
             "response"
@@ -251,7 +251,7 @@ class TestReviews:
         assert "only BGPPeer can be converted" in response["result"]["message"]
 
     @pytest.mark.parametrize("review", [{}, {"kind": "ConversionReview", "apiVersion": "apiextensions.k8s.io/v1"}])
-    def test_what_is_no_conversion_is_refused(self, review: dict[str, Any]) -> None:
+    def test_malformed_conversion_review_is_rejected(self, review: dict[str, Any]) -> None:
         with pytest.raises(BadReviewError):
             converted(review)
 
@@ -276,7 +276,7 @@ def test_a_malformed_gateway_is_rejected(text: str) -> None:
     assert FIELD in verdict.message
 
 
-def test_a_gateway_inside_a_pool_is_rejected_whichever_comes_first() -> None:
+def test_gateway_inside_a_pool_is_rejected_in_either_order() -> None:
     pool, inside = a_document("IPAddressPool", "lan", addresses=["192.0.2.0/28"]), with_gateway("192.0.2.1")
     assert admit(with_gateway(" 192.0.2.17/26, fe80::1"), pool) == ALLOWED
     for verdict in (admit(inside, pool), admit(pool, inside)):

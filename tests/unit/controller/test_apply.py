@@ -45,7 +45,7 @@ NONE, ONE = Recorded(), Recorded(addresses("192.0.2.1"), DEFAULT)
         (ONE, Recorded(addresses("192.0.2.1 fc00::1"), DEFAULT), None, {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}, {"ip": "fc00::1"}]}}),
     ],
 )  # fmt: skip
-def test_a_patch_has_only_what_differs_on_top_of_one_version(
+def test_patch_has_only_changed_fields_and_a_resource_version(
     before: Recorded, after: Recorded, annotations: Any, status: Any
 ) -> None:
     patch = status_patch(a_write(before, after), NOW)
@@ -53,7 +53,7 @@ def test_a_patch_has_only_what_differs_on_top_of_one_version(
     assert patch.get("status") == status
 
 
-def test_a_replacement_keeps_what_is_not_ours() -> None:
+def test_put_preserves_foreign_fields() -> None:
     document = {
         "kind": "Service",
         "metadata": {"name": "web", "annotations": {"a": "b", observe.ALLOCATED_FROM_POOL: "old"}},
@@ -97,7 +97,7 @@ def test_the_condition_is_patched_only_when_it_changes(
     assert patch.get("status") == (None if conditions is None else {"conditions": conditions})
 
 
-def test_in_a_replacement_the_condition_stands_beside_those_of_others() -> None:
+def test_put_preserves_other_conditions() -> None:
     ready = {"type": "Ready", "status": "True"}
     old = a_condition("False", "PoolExhausted", "m", "2020-01-01T00:00:00Z")
     document = {"metadata": {}, "status": {"conditions": [old, ready]}}
@@ -115,7 +115,7 @@ def test_an_event_points_at_the_service() -> None:
 
 
 class TestConflicts:
-    async def test_a_service_that_changed_in_nothing_that_matters_is_written_at_once(self, tmp_path: Path) -> None:
+    async def test_conflict_from_an_irrelevant_change_is_retried_immediately(self, tmp_path: Path) -> None:
         async with a_cluster(tmp_path) as cluster, by_hand(cluster.client) as (reconciler, stores, heard):
             await with_pool(cluster, stores)
             put(stores, await cluster.service())
@@ -130,7 +130,7 @@ class TestConflicts:
             assert not reconciler.planner.unconfirmed
             assert reconciler.counters.writes == 1
 
-    async def test_a_service_that_asks_for_something_else_by_now_is_decided_again_first(self, tmp_path: Path) -> None:
+    async def test_changed_request_is_replanned_before_writing(self, tmp_path: Path) -> None:
         async with a_cluster(tmp_path) as cluster, by_hand(cluster.client) as (reconciler, stores, heard):
             await with_pool(cluster, stores)
             put(stores, await cluster.service())
@@ -146,7 +146,7 @@ class TestConflicts:
             assert ips(await cluster.get()) == "192.168.20.22"
             assert reconciler.status()["pending_writes"] == {}
 
-    async def test_a_newer_edition_in_the_store_is_what_is_written_on(self, tmp_path: Path) -> None:
+    async def test_write_uses_the_newest_cached_version(self, tmp_path: Path) -> None:
         async with a_cluster(tmp_path) as cluster, by_hand(cluster.client) as (reconciler, stores, _):
             await with_pool(cluster, stores)
             put(stores, await cluster.service())
@@ -157,7 +157,7 @@ class TestConflicts:
             assert ips(await cluster.get()) == "192.168.20.20"
             assert reconciler.counters.update_errors == 0
 
-    async def test_a_service_that_waits_to_be_decided_again_is_not_written(self, tmp_path: Path) -> None:
+    async def test_no_write_while_a_replan_is_pending(self, tmp_path: Path) -> None:
         async with a_cluster(tmp_path) as cluster, by_hand(cluster.client) as (reconciler, stores, _):
             await with_pool(cluster, stores)
             put(stores, await cluster.service())
@@ -170,7 +170,7 @@ class TestConflicts:
             await reconciler.writer.idle()
             assert ips(await cluster.get()) == "192.168.20.22"
 
-    async def test_a_service_that_is_gone_is_not_written_and_not_tried_again(self, tmp_path: Path) -> None:
+    async def test_write_to_a_deleted_service_is_not_retried(self, tmp_path: Path) -> None:
         async with a_cluster(tmp_path) as cluster, by_hand(cluster.client) as (reconciler, stores, heard):
             await with_pool(cluster, stores)
             service = await cluster.service()
@@ -185,7 +185,7 @@ class TestConflicts:
             assert not reconciler.planner.services
             assert not list(reconciler.planner.ledger.holdings())
 
-    async def test_a_write_reverted_by_somebody_else_is_done_again(self, tmp_path: Path) -> None:
+    async def test_reverted_write_is_repeated(self, tmp_path: Path) -> None:
         async with a_cluster(tmp_path) as cluster, by_hand(cluster.client) as (reconciler, stores, _):
             await with_pool(cluster, stores)
             put(stores, await cluster.service())
@@ -205,10 +205,10 @@ class TestConflicts:
 
 
 def server_has_a_request(server: Any) -> Callable[[], Awaitable[bool]]:
-    async def so() -> bool:
+    async def condition_met() -> bool:
         return bool(server.requests)
 
-    return so
+    return condition_met
 
 
 class TestFailures:
@@ -226,7 +226,7 @@ class TestFailures:
         document = {"kind": "IPAddressPool", "metadata": metadata, "spec": {"addresses": ["192.168.20.20/32"]}}
         return IP_ADDRESS_POOLS.from_mapping(document)
 
-    async def test_a_write_is_tried_again_until_it_succeeds(self) -> None:
+    async def test_failed_write_is_retried(self) -> None:
         answers = [500, 429, 422, 200]
 
         async def answer(_: Request, line: Line) -> None:
@@ -269,7 +269,7 @@ class TestFailures:
                 reconciler.failed(write, Forbidden("no", status=403), backoff_s)
                 assert heard.events == [("web", "StatusWriteFailed")] * events
 
-    async def test_a_write_whose_answer_was_lost_is_announced_when_it_is_seen(self) -> None:
+    async def test_event_for_a_lost_response_is_emitted_on_confirmation(self) -> None:
         async def answer(_: Request, line: Line) -> None:
             await line.answer(503, {"kind": "Status", "code": 503, "message": "connection lost"}, Retry_After="5")
 
@@ -307,7 +307,7 @@ class TestFailures:
             reconciler.reconcile()
             assert heard.events == [("web", "IPAllocated")]
 
-    async def test_what_is_being_written_when_the_leadership_ends_is_given_up(self) -> None:
+    async def test_leadership_loss_cancels_writes_in_flight(self) -> None:
         leads = True
 
         async def answer(_: Request, __: Line) -> None:
@@ -331,7 +331,7 @@ class TestFailures:
                 reconciler.reconcile()
                 assert reconciler.next_write(ServiceKey("default/web")) is not None
 
-    async def test_a_lost_write_that_is_not_wanted_any_more_is_looked_for(self) -> None:
+    async def test_obsolete_write_with_a_lost_response_is_resolved_by_a_read(self) -> None:
         """Until the write is known to have had no effect, its IP must not go to another Service."""
         document = msgspec.to_builtins(self.service())
         document["status"] = {"conditions": [a_condition("False", "NoPools", "no IPAddressPool is configured", NOW)]}
@@ -365,7 +365,7 @@ class TestFailures:
             assert await until(resolved)
             assert (reads, "IPAllocated" in str(heard.events)) == ([], False)
 
-    async def test_somebody_who_changes_a_service_all_the_time_is_not_fought(self) -> None:
+    async def test_conflict_retries_are_limited(self) -> None:
         asked = 0
 
         async def answer(request: Request, line: Line) -> None:

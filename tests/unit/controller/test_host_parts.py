@@ -79,7 +79,7 @@ def test_services_stay_in_their_pools():
 
 
 @pytest.mark.parametrize("policy", [PREFER, REQUIRE])
-def test_a_request_for_the_whole_ip_comes_first(policy):
+def test_explicit_ip_request_beats_a_kept_host_part(policy):
     site = site_with(a_service(holds=PAIR, **policy), a_service("static", wants="fc02::5", **IPV6))
     assert site.pools(lan=NEW) == {"web": "10.0.0.3 fc02::", "static": "fc02::5"}
 

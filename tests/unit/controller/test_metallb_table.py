@@ -140,13 +140,13 @@ def decide(planner: Planner, service: Service, now: float = 0.0) -> Decision:
 
 
 @pytest.mark.parametrize("row", MARKED)
-def test_what_becomes_of_a_service(row: Row) -> None:
+def test_service_outcome(row: Row) -> None:
     planner = Planner()
     planner.handle(Change(config=CONFIG))
     assert outcome(decide(planner, row.service())) == (row.expected, list(row.told))
 
 
-def test_no_outcome_depends_on_what_the_service_was_a_day_before() -> None:
+def test_outcome_is_independent_of_expired_history() -> None:
     planner = Planner()
     planner.handle(Change(config=CONFIG))
     chance, version = random.Random(7), 1  # noqa: S311 - the same order every time
@@ -175,7 +175,7 @@ def started(config: Config, *services: Service) -> Planner:
 
 
 @pytest.mark.parity("Controller > a deleted service")
-def test_nothing_becomes_of_a_service_that_is_gone() -> None:
+def test_deleted_service_gets_no_decision() -> None:
     planner = started(CONFIG)
     assert planner.handle(Change(services={PLAIN.key: None})) == []
 
@@ -188,13 +188,13 @@ def test_before_any_configuration_nothing_is_decided_or_written() -> None:
 
 
 @pytest.mark.parity("Controller > an empty set of pools is accepted")
-def test_no_pools_are_a_configuration() -> None:
+def test_config_without_pools_counts_as_loaded() -> None:
     decision = started(compiled(), PLAIN).decisions[PLAIN.key]
     assert (decision.outcome, outcome(decision)) == (Outcome.REFUSED, ("", ["AllocationFailed"]))
 
 
 @pytest.mark.parity("Controller > a pool removed under a service > none left")
-def test_a_service_whose_last_pool_goes_is_cleared() -> None:
+def test_removing_the_last_pool_clears_the_ip() -> None:
     planner = started(compiled(POOLS[0]), replace(PLAIN, recorded=started(CONFIG, PLAIN).decisions[PLAIN.key].recorded))
     planner.handle(Change(config=compiled()))
     assert outcome(planner.decisions[PLAIN.key]) == ("", ["AllocationFailed"])
@@ -202,14 +202,14 @@ def test_a_service_whose_last_pool_goes_is_cleared() -> None:
 
 
 @pytest.mark.parity("Controller > a pool removed under a service > another there")
-def test_a_service_whose_pool_goes_moves_to_another() -> None:
+def test_removing_a_pool_moves_its_service_to_another() -> None:
     planner = started(compiled(*POOLS[:2]), PLAIN)
     planner.handle(Change(config=compiled(POOLS[1])))
     assert outcome(planner.decisions[PLAIN.key])[0] == FIRST_OF_B
 
 
 @pytest.mark.parity("Controller > a second pool moves nobody")
-def test_a_pool_that_comes_first_by_name_moves_nobody() -> None:
+def test_adding_a_preferred_pool_changes_no_ip() -> None:
     planner = started(compiled(POOLS[1]), PLAIN)
     planner.handle(Change(config=compiled(*POOLS[:2])))
     assert outcome(planner.decisions[PLAIN.key]) == (FIRST_OF_B, [])
@@ -218,7 +218,7 @@ def test_a_pool_that_comes_first_by_name_moves_nobody() -> None:
 @pytest.mark.parity(
     "Controller > a pool of one address > the second service is warned, not written, and served when the first is deleted"
 )
-def test_a_pool_of_one_address_serves_one_after_the_other() -> None:
+def test_single_ip_is_reused_after_release() -> None:
     first, second = another("first"), another("second", 2)
     planner = started(compiled(a_pool_document("one", ["192.0.2.1-192.0.2.1"])), first, second)
     assert outcome(planner.decisions[second.key]) == ("", FAILED)

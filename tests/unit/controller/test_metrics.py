@@ -14,7 +14,7 @@ def scraped(tally: Counters, ledger: Ledger) -> list[str]:
     return [line for line in generate_latest(registry).decode().splitlines() if not line.startswith("#")]
 
 
-def test_pools_show_their_size_and_what_is_in_use_from_the_start() -> None:
+def test_pool_size_and_usage_are_exported_from_the_start() -> None:
     ledger = Ledger(
         a_config(a_pool("a", "10.0.0.0/24,10.0.1.0/25", avoid_buggy_ips=True), a_pool("b", "fc00::/64,10.2.0.0/31"))
     )
@@ -29,7 +29,7 @@ def test_pools_show_their_size_and_what_is_in_use_from_the_start() -> None:
     assert 'metallb_controller_service_address{ip="10.0.0.1",service="ns/s"} 1.0' in lines
 
 
-def test_counters_and_gauges_keep_the_names_that_dashboards_know() -> None:
+def test_metric_names_are_stable() -> None:
     tally = Counters(updates=3, update_errors=1, config_loaded=True, config_stale=True, writes=2)
     lines = scraped(tally, Ledger(a_config()))
     assert lines == [
@@ -45,7 +45,7 @@ def test_counters_and_gauges_keep_the_names_that_dashboards_know() -> None:
     ]
 
 
-def test_how_things_stand_is_asked_at_each_scrape() -> None:
+def test_state_is_read_at_each_scrape() -> None:
     registry = CollectorRegistry()
     gauges = Gauges(leads=False, pending_writes=3, waiting=2, retained=1, failures={"service": 4, "pool": 0})
     registry.register(Metrics(Counters(), lambda: Ledger(a_config()), lambda: gauges))
@@ -56,7 +56,7 @@ def test_how_things_stand_is_asked_at_each_scrape() -> None:
     assert registry.get_sample_value("metallb_controller_write_failures_total", {"object": "pool"}) == 0
 
 
-def test_webhooks_are_counted_by_kind_operation_and_verdict_and_no_stranger_makes_series() -> None:
+def test_webhook_metrics_have_bounded_labels() -> None:
     registry, tally = CollectorRegistry(), WebhookCounters()
     registry.register(Metrics(Counters(), lambda: Ledger(a_config()), webhooks=tally))
     ends = "metallb_controller_webhook_certificate_expiry_timestamp_seconds"
@@ -77,7 +77,7 @@ def test_webhooks_are_counted_by_kind_operation_and_verdict_and_no_stranger_make
     assert registry.get_sample_value(ends) == 1.5e9
 
 
-def test_every_metric_of_metallbs_controller_is_there() -> None:
+def test_all_metallb_controller_metrics_exist() -> None:
     """The list is MetalLB's, without metallb_allocator_services_allocated_total, which it names and never sets."""
     lines = scraped(Counters(), Ledger(a_config(a_pool("a", "10.0.0.0/24"))))
     assert {line.partition(" ")[0].partition("{")[0] for line in lines} >= {
@@ -94,7 +94,7 @@ def test_every_metric_of_metallbs_controller_is_there() -> None:
     }
 
 
-def test_the_series_of_a_pool_end_with_it() -> None:
+def test_pool_metrics_are_removed_with_the_pool() -> None:
     ledgers = [Ledger(a_config(a_pool("a", "10.0.0.0/24"))), Ledger(a_config())]
     registry = CollectorRegistry()
     registry.register(Metrics(Counters(), lambda: ledgers[0]))

@@ -29,7 +29,7 @@ def told(node_stores: NodeStores) -> Nodes | None:
     return node_stores.take_facts(announcements_known=True, resync=False)
 
 
-def test_heartbeats_and_statuses_of_others_are_no_news() -> None:
+def test_heartbeats_and_unrelated_statuses_are_ignored() -> None:
     node_stores = NodeStores()
     node_stores.nodes.put(node_view(a_node("a", "192.0.2.1")), node_fingerprint)
     node_stores.states.put(state_view(a_state("a")), state_fingerprint)
@@ -39,7 +39,7 @@ def test_heartbeats_and_statuses_of_others_are_no_news() -> None:
     assert told(node_stores) is None
 
 
-def test_what_a_speaker_has_told_outlives_its_pod_and_ends_with_its_node() -> None:
+def test_reported_subnets_last_until_the_node_is_deleted() -> None:
     node_stores = NodeStores()
     for name in "ab":
         node_stores.nodes.put(node_view(a_node(name, f"192.0.2.{ord(name)}")), node_fingerprint)
@@ -51,7 +51,7 @@ def test_what_a_speaker_has_told_outlives_its_pod_and_ends_with_its_node() -> No
     assert told(node_stores) == Nodes(frozenset({ip_address("192.0.2.98")}))
 
 
-def test_a_speaker_of_the_first_release_tells_nothing_and_the_controllers_own_state_does_not_count() -> None:
+def test_old_speakers_and_the_controller_report_no_subnets() -> None:
     node_stores = NodeStores()
     node_stores.states.put(state_view(a_state("", None)), state_fingerprint)
     assert told(node_stores) == Nodes()
@@ -62,7 +62,7 @@ def test_a_speaker_of_the_first_release_tells_nothing_and_the_controllers_own_st
     assert (found.networks, found.networks_complete) == (frozenset({NET}), False)
 
 
-def test_what_speakers_found_with_strangers_is_told_as_long_as_one_of_them_says_so() -> None:
+def test_ip_conflict_lasts_while_any_speaker_reports_it() -> None:
     node_stores, text = NodeStores(), "192.0.2.7=02:00:00:00:00:99"
     for node in "ab":
         state = a_state(node)

@@ -34,7 +34,7 @@ def a_document(
     return msgspec.convert(document, objects.Service)
 
 
-def test_the_members_of_a_service_reach_the_decision() -> None:
+def test_service_fields_are_read() -> None:
     service = observe.service(
         a_document(
             {"metallb.io/allow-shared-ip": "key", "metallb.universe.tf/address-pool": "p"},
@@ -67,7 +67,7 @@ def test_the_members_of_a_service_reach_the_decision() -> None:
         ({"clusterIPs": ["::ffff:10.96.0.9"]}, "10.96.0.9"),
     ],
 )
-def test_cluster_ips_are_addresses_or_nothing(spec: dict[str, Any], expected: str) -> None:
+def test_only_valid_cluster_ips_are_read(spec: dict[str, Any], expected: str) -> None:
     assert observe.service(a_document(**spec)).cluster_ips == addresses(expected)
 
 
@@ -106,7 +106,7 @@ def test_requested_addresses_are_read_from_annotation_or_spec(annotation: str, s
         ("", "192.0.2.1,fc00::1", "spec.loadBalancerIP: invalid IP"),
     ],
 )
-def test_a_request_that_cannot_be_read_says_why(annotation: str, spec: str, said: str) -> None:
+def test_invalid_request_has_a_problem_message(annotation: str, spec: str, said: str) -> None:
     service = observe.service(a_document({"metallb.io/loadBalancerIPs": annotation}, loadBalancerIP=spec))
     assert service.wanted_addresses == ()
     assert said in service.request_problem
@@ -130,7 +130,7 @@ def test_a_status_is_compared_in_normal_form(entries: list[dict[str, str]] | Non
     assert observe.service(a_document(status=entries)).recorded == expected
 
 
-def test_the_output_annotation_is_part_of_what_is_recorded() -> None:
+def test_pool_annotation_is_read_into_the_recorded_state() -> None:
     assert observe.service(a_document({"metallb.io/ip-allocated-from-pool": ""})).recorded == Recorded((), "")  # type: ignore[arg-type]  # a pool's name
     assert observe.service(a_document({"metallb.universe.tf/ip-allocated-from-pool": "p"})).recorded == Recorded()
 
@@ -139,7 +139,7 @@ def fingerprint(document: objects.Service) -> object:
     return observe.service_fingerprint(observe.service(document))
 
 
-def test_only_what_decisions_read_changes_the_fingerprint() -> None:
+def test_fingerprint_covers_only_decision_inputs() -> None:
     before = fingerprint(a_document())
     same = [
         a_document({"example.com/a": "b"}),
@@ -183,7 +183,7 @@ def test_a_configuration_document_gets_the_kind_that_a_list_left_out() -> None:
         ({"metallb.io/allow-shared-ip": "k"}, {"externalTrafficPolicy": "Local"}, a_use("k", ports="TCP/80 UDP/80")),
     ],
 )
-def test_how_a_service_shares_its_address(annotations: dict[str, str], spec: dict[str, Any], sharing: Sharing) -> None:
+def test_sharing_is_parsed(annotations: dict[str, str], spec: dict[str, Any], sharing: Sharing) -> None:
     document = a_document(annotations=annotations, ports=[{"port": 80}, {"port": 80, "protocol": "UDP"}], **spec)
     assert observe.service(document).sharing == sharing
 
@@ -214,9 +214,7 @@ def test_selectors_matter_only_to_services_that_share() -> None:
         ("", None, "invalid duration ''"),
     ],
 )
-def test_how_long_an_address_is_kept_is_read_or_the_problem_is_named(
-    text: str | None, seconds: float | None, said: str
-) -> None:
+def test_retention_period_is_parsed_or_reported(text: str | None, seconds: float | None, said: str) -> None:
     document = a_document(annotations={} if text is None else {observe.KEEP_ADDRESS_FOR: text})
     read = observe.service(document)
     assert read.keep_for_s == seconds
@@ -230,7 +228,7 @@ HOSTILE = ["web\x1b[2J\u202e", "9" * 12_000, "\x1b" * 200_000, "192.0.2.1," * 20
 
 @pytest.mark.parametrize("text", HOSTILE)
 @pytest.mark.parametrize("name", ["metallb.io/loadBalancerIPs", "metallb.io/address-pool", observe.KEEP_ADDRESS_FOR])
-def test_an_annotation_of_any_length_is_refused_by_name_in_a_short_sentence(name: str, text: str) -> None:
+def test_oversized_annotation_gets_a_short_error(name: str, text: str) -> None:
     service = observe.service(a_document({name: text}))
     problem = service.request_problem or service.retention_problem
     assert problem.startswith(f"annotation {name}: ")
@@ -262,7 +260,7 @@ def test_a_quota_that_cannot_be_read_names_its_annotation(text: str) -> None:
         ("lb.metallb-py.io/keep-addresses-for", "lb.metallb-py.io/keep-address-for"),
     ],
 )
-def test_an_annotation_that_does_not_exist_is_no_deprecated_one_and_has_a_proposal(annotation: str, meant: str) -> None:
+def test_unknown_annotation_gets_a_suggestion_not_a_deprecation(annotation: str, meant: str) -> None:
     service = observe.service(a_document({annotation: "x", "example.com/pool-name": "y"}))
     assert service.unknown_annotations == (f"unknown annotation {annotation}: did you mean {meant}?",)
     assert service.deprecated_annotations == ()

@@ -42,7 +42,7 @@ class TestAssigning:
         assert decision.recorded == Recorded(addresses("10.0.0.0"), POOL.pools[next(iter(POOL.pools))].name)
         assert decision.events_after_write == (ServiceEvent("Normal", "IPAllocated", 'Assigned IP ["10.0.0.0"]'),)
 
-    def test_who_waits_for_an_address_is_told_who_is_in_the_way_now(self) -> None:
+    def test_refusal_names_the_current_holder(self) -> None:
         holder = a_service("holder", holds="10.0.0.0", pool="default", sharing_key="k")
         made = planner(holder, a_service("next", created=5, wants="10.0.0.0", sharing_key="k"))
         assert "port TCP/80 is already in use" in made.decisions[ServiceKey("default/next")].detail
@@ -50,7 +50,7 @@ class TestAssigning:
         assert "the other Service has no sharing key" in told["next"].detail
         assert set(told) == {"holder", "next"}
 
-    def test_who_waits_for_an_address_is_told_of_everybody_who_shares_it(self) -> None:
+    def test_refusal_names_all_sharing_holders(self) -> None:
         first = a_service("first", holds="10.0.0.0", pool="default", sharing_key="k")
         made = planner(first, a_service("next", created=5, wants="10.0.0.0"))
         second = a_service("second", created=9, wants="10.0.0.0", sharing_key="k", ports="TCP/81")
@@ -86,13 +86,13 @@ class TestAssigning:
 
 
 class TestKeeping:
-    def test_an_address_in_the_status_is_kept_and_nothing_has_to_be_written(self) -> None:
+    def test_valid_ip_is_kept_without_a_write(self) -> None:
         made = planner(a_service(holds="10.0.0.3", pool="default"))
         decision = made.decisions[ServiceKey("default/web")]
         assert (decision.outcome, ips(decision)) == (Outcome.KEPT, "10.0.0.3")
         assert made.pending(ServiceKey("default/web")) is None
 
-    def test_holders_are_settled_before_anybody_else_is_served(self) -> None:
+    def test_holders_are_settled_before_allocation(self) -> None:
         made = planner(a_service("old", created=1), a_service("holder", created=9, holds="10.0.0.0", pool="default"))
         assert ips(made.decisions[ServiceKey("default/holder")]) == "10.0.0.0"
         assert ips(made.decisions[ServiceKey("default/old")]) == "10.0.0.1"
@@ -108,7 +108,7 @@ class TestKeeping:
         verdict = AssignedCondition(True, "HoldsAddress", '10.0.0.2 from pool "default"')
         assert write.after == Recorded(addresses("10.0.0.2"), write.before.pool, condition=verdict)
 
-    def test_of_two_with_one_address_the_older_keeps_it_and_the_other_is_told(self) -> None:
+    def test_older_service_keeps_a_duplicate_ip(self) -> None:
         made = planner(
             a_service("young", created=2, holds="10.0.0.0", pool="default"),
             a_service("old", created=1, holds="10.0.0.0", pool="default"),
@@ -126,12 +126,12 @@ class TestKeeping:
         assert (decision.outcome, ips(decision), decision.recorded.pool) == (Outcome.KEPT, "10.0.0.1", "new")
         assert made.pending(ServiceKey("default/web")) is not None
 
-    def test_a_second_pool_moves_nobody(self) -> None:
+    def test_adding_a_pool_changes_no_ip(self) -> None:
         made = planner(a_service(holds="10.0.0.1", pool="default"))
         decision = change(made, config=a_config(a_pool("default", "10.0.0.0/30"), a_pool("a", "10.9.0.0/24")))["web"]
         assert (decision.outcome, ips(decision)) == (Outcome.KEPT, "10.0.0.1")
 
-    def test_turning_auto_assign_off_evicts_nobody(self) -> None:
+    def test_disabling_auto_assign_keeps_ips(self) -> None:
         made = planner(a_service(holds="10.0.0.1", pool="default"))
         decision = change(made, config=a_config(a_pool("default", "10.0.0.0/30", auto_assign=False)))["web"]
         assert decision.outcome is Outcome.KEPT
@@ -159,7 +159,7 @@ class TestLosing:
         assert 'current IP of "default/web" not allowed by config, will try another' in notice.note
         assert cause in notice.note
 
-    def test_without_any_pool_every_status_is_cleared_and_the_way_out_said(self) -> None:
+    def test_no_pools_clears_the_status_with_a_reason(self) -> None:
         made = planner(a_service(holds="10.0.0.0", pool="default"))
         decision = change(made, config=Config())["web"]
         assert (decision.outcome, decision.reason, ips(decision)) == (Outcome.REFUSED, Reason.NO_POOLS, "")
@@ -182,13 +182,13 @@ class TestLosing:
         moved = decided(replace(held, wanted_pool=PoolName("other")), config)
         assert (ips(moved), moved.events) == ("10.9.0.0", ())
 
-    def test_a_request_that_cannot_be_met_costs_the_address_held(self) -> None:
+    def test_unsatisfiable_request_releases_the_current_ip(self) -> None:
         decision = decided(a_service(holds="10.0.0.0", pool="default", wants="192.0.2.1"))
         assert (decision.outcome, decision.reason, ips(decision)) == (Outcome.REFUSED, Reason.NOT_IN_A_POOL, "")
         assert decision.problem_event is not None
         assert decision.problem_event.reason == "AllocationFailed"
 
-    def test_a_request_that_cannot_be_read_costs_nothing_but_an_event(self) -> None:
+    def test_invalid_request_keeps_the_ip_and_emits_an_event(self) -> None:
         decision = decided(a_service(holds="10.0.0.0", pool="default", problem="spec.loadBalancerIP: invalid IP 'x'"))
         assert (decision.outcome, decision.reason, ips(decision)) == (Outcome.REFUSED, Reason.BAD_REQUEST, "10.0.0.0")
         assert decision.problem_event is not None
@@ -198,7 +198,7 @@ class TestLosing:
         decision = decided(a_service(holds="fc00::1", pool="default"), DUAL)
         assert (decision.outcome, ips(decision)) == (Outcome.ASSIGNED, "10.0.0.0")
 
-    def test_recorded_addresses_of_no_known_family_are_replaced_and_said(self) -> None:
+    def test_status_ips_of_unknown_family_are_replaced(self) -> None:
         decision = decided(a_service(holds="10.0.0.0 10.0.0.1 10.0.0.2", pool="default"))
         assert (decision.outcome, ips(decision)) == (Outcome.ASSIGNED, "10.0.0.0")
         assert decision.events[0].reason == "nolbIPsIPFamily"
@@ -209,7 +209,7 @@ class TestLosing:
 
 
 class TestRefusing:
-    def test_an_exhausted_pool_is_said_with_its_name(self) -> None:
+    def test_exhausted_pool_is_named_in_the_event(self) -> None:
         decision = decided(a_service(), a_config(a_pool("tiny", "10.0.0.0/31", avoid_buggy_ips=True, namespaces=["x"])))
         assert decision.outcome is Outcome.REFUSED
         assert decision.problem_event is not None
@@ -217,29 +217,29 @@ class TestRefusing:
             'Failed to allocate IP for "default/web": no available IPs: pool "tiny" does not allow namespace "default" ('
         )
 
-    def test_a_request_that_cannot_be_read_is_said(self) -> None:
+    def test_invalid_request_is_reported(self) -> None:
         decision = decided(a_service(problem="spec.loadBalancerIP: invalid IP 'x'"))
         assert decision.problem_event is not None
         assert decision.problem_event.note == "Failed to allocate IP for \"default/web\": spec.loadBalancerIP: invalid IP 'x'"
 
-    def test_a_service_without_a_cluster_ip_is_cleared_in_silence(self) -> None:
+    def test_service_without_a_cluster_ip_is_cleared_without_an_event(self) -> None:
         decision = decided(a_service(cluster_ips="", holds="10.0.0.0", pool="default"))
         assert (decision.reason, decision.problem_event, ips(decision)) == (Reason.NO_CLUSTER_IP, None, "")
 
-    def test_require_dual_stack_with_one_cluster_ip_is_said(self) -> None:
+    def test_require_dual_stack_with_one_cluster_ip_is_reported(self) -> None:
         decision = decided(a_service(policy=FamilyPolicy.REQUIRE_DUAL, holds="10.0.0.0", pool="default"))
         assert ips(decision) == ""
         assert decision.problem_event is not None
         assert decision.problem_event.reason == "not enough clusterips"
 
     @pytest.mark.parametrize(("holds", "reason"), [("", "AllocationFailed"), ("10.0.0.0", "noclusterIPsIPFamily")])
-    def test_cluster_ips_of_no_known_family_are_said_and_nothing_is_cleared(self, holds: str, reason: str) -> None:
+    def test_unknown_cluster_ip_family_is_reported_and_keeps_ips(self, holds: str, reason: str) -> None:
         decision = decided(a_service(cluster_ips="10.96.0.1 10.96.0.2", holds=holds))
         assert (decision.reason, ips(decision)) == (Reason.UNKNOWN_FAMILY, holds)
         assert decision.problem_event is not None
         assert decision.problem_event.reason == reason
 
-    def test_nobody_shares_an_address_even_if_its_request_is_unclear(self) -> None:
+    def test_invalid_request_does_not_keep_a_duplicate_ip(self) -> None:
         made = planner(
             a_service("a", created=1, holds="10.0.0.0", pool="default"),
             a_service("b", created=2, holds="10.0.0.0", pool="default", cluster_ips="10.96.0.1 10.96.0.2"),
@@ -247,7 +247,7 @@ class TestRefusing:
         assert ips(made.decisions[ServiceKey("default/b")]) == ""
 
 
-class TestWhoseServiceItIs:
+class TestClassAndType:
     @pytest.mark.parametrize(
         ("ours", "its", "handled"),
         [
@@ -268,13 +268,13 @@ class TestWhoseServiceItIs:
         "Kubernetes glue > lb-class > set and the same",
         "Kubernetes glue > lb-class > set and another",
     )
-    def test_the_class_decides(self, ours: str, its: str, handled: object) -> None:
+    def test_load_balancer_class_selects_services(self, ours: str, its: str, handled: object) -> None:
         decision = decided(a_service(lb_class=its, holds="192.0.2.1"), lb_class=ours)
         assert (decision.outcome is not Outcome.IGNORED) is handled
         if decision.outcome is Outcome.IGNORED:
             assert (decision.reason, ips(decision)) == (Reason.OTHER_CLASS, "192.0.2.1")
 
-    def test_a_service_of_another_class_frees_what_it_held_and_is_not_touched(self) -> None:
+    def test_class_change_frees_the_ip_without_a_write(self) -> None:
         made = planner(a_service(holds="10.0.0.0", pool="default"), a_service("b", created=2, wants="10.0.0.0"))
         decisions = change(made, a_service(holds="10.0.0.0", pool="default", lb_class="other", version="2"))
         assert decisions["web"].outcome is Outcome.IGNORED
@@ -301,17 +301,17 @@ class TestWhoseServiceItIs:
 class TestBrokenPools:
     BROKEN = a_config(a_pool("good", "10.9.0.0/24"), broken=["bad"])
 
-    def test_services_keep_what_they_have_from_a_broken_pool(self) -> None:
+    def test_invalid_pool_keeps_assigned_ips(self) -> None:
         made = planner(a_service(holds="192.0.2.1", pool="bad"), config=self.BROKEN)
         decision = made.decisions[ServiceKey("default/web")]
         assert (decision.outcome, decision.reason, ips(decision)) == (Outcome.KEPT, Reason.HOLDS_FROM_BROKEN_POOL, "192.0.2.1")
         assert made.pending(ServiceKey("default/web")) is None
 
-    def test_nothing_new_comes_from_a_broken_pool(self) -> None:
+    def test_invalid_pool_assigns_no_new_ips(self) -> None:
         decision = decided(a_service(wants_pool="bad"), self.BROKEN)
         assert decision.reason is Reason.POOL_BROKEN
 
-    def test_with_only_broken_pools_nobody_is_cleared(self) -> None:
+    def test_ips_are_kept_when_all_pools_are_invalid(self) -> None:
         made = planner(a_service(holds="192.0.2.1", pool="bad"), a_service("new"), config=a_config(broken=["bad"]))
         assert ips(made.decisions[ServiceKey("default/web")]) == "192.0.2.1"
         assert made.decisions[ServiceKey("default/new")].reason is Reason.NO_SUITABLE_POOL
@@ -326,7 +326,7 @@ class TestBrokenPools:
     def test_the_address_of_a_deleted_pool_is_not_kept(self) -> None:
         assert ips(decided(a_service(holds="192.0.2.1", pool="deleted"), self.BROKEN)) == "10.9.0.0"
 
-    def test_a_service_may_ask_to_leave_a_broken_pool(self) -> None:
+    def test_service_can_move_out_of_an_invalid_pool(self) -> None:
         service = a_service(holds="192.0.2.1", pool="bad", wants_pool="good")
         assert ips(decided(service, self.BROKEN)) == "10.9.0.0"
 
@@ -336,14 +336,14 @@ class TestFreedAddresses:
         services = [a_service(name, created=at, holds=f"10.0.0.{at}", pool="default") for at, name in enumerate("abcd")]
         return planner(*services, a_service("w2", created=12), a_service("w1", created=11), a_service("w3", created=13))
 
-    def test_the_oldest_that_waits_gets_the_address_of_a_deleted_service(self) -> None:
+    def test_oldest_pending_service_gets_the_freed_ip(self) -> None:
         made = self.full()
         assert made.waiting == ["default/w1", "default/w2", "default/w3"]
         decisions = change(made, gone="b")
         assert {name: ips(one) for name, one in decisions.items()} == {"w1": "10.0.0.1"}
         assert made.waiting == ["default/w2", "default/w3"]
 
-    def test_one_that_cannot_use_the_address_lets_the_next_have_it(self) -> None:
+    def test_freed_ip_skips_an_ineligible_pending_service(self) -> None:
         made = self.full()
         change(made, replace(a_service("w1", created=11), wanted_addresses=addresses("10.0.0.3")))
         decisions = change(made, gone="a")
@@ -356,7 +356,7 @@ class TestFreedAddresses:
         second = change(made, a_service("b", holds="10.0.0.1", pool="default", wants="10.0.0.0", version="2"))
         assert {name: ips(one) for name, one in second.items()} == {"a": "10.0.0.1", "b": "10.0.0.0"}
 
-    def test_in_one_pass_they_swap_at_once(self) -> None:
+    def test_swap_completes_in_one_pass(self) -> None:
         made = planner(a_service("a", holds="10.0.0.0", pool="default"), a_service("b", holds="10.0.0.1", pool="default"))
         both = change(
             made,
@@ -365,7 +365,7 @@ class TestFreedAddresses:
         )
         assert {name: ips(one) for name, one in both.items()} == {"a": "10.0.0.1", "b": "10.0.0.0"}
 
-    def test_a_grown_pool_serves_those_who_wait(self) -> None:
+    def test_extended_pool_serves_pending_services(self) -> None:
         made = self.full()
         decisions = change(made, config=a_config(a_pool("default", "10.0.0.0/29")))
         assert {name: ips(decisions[name]) for name in ("w1", "w2", "w3")} == {
@@ -374,7 +374,7 @@ class TestFreedAddresses:
             "w3": "10.0.0.6",
         }
 
-    def test_a_deleted_service_that_waited_waits_no_more(self) -> None:
+    def test_deleted_service_leaves_the_waiting_set(self) -> None:
         made = self.full()
         change(made, gone="w1 w2")
         assert made.waiting == ["default/w3"]
@@ -386,7 +386,7 @@ class TestDualStack:
         assert ips(decision) == "10.0.0.0 fc00::"
         assert decision.events_after_write[0].note == 'Assigned IP ["10.0.0.0" "fc00::"]'
 
-    def test_a_preferred_pair_may_be_one_address(self) -> None:
+    def test_prefer_dual_stack_accepts_one_ip(self) -> None:
         service = a_service(cluster_ips=TWO_IPS, policy=FamilyPolicy.PREFER_DUAL)
         assert ips(decided(service, DUAL)) == "10.0.0.0 fc00::"
         assert ips(decided(service, POOL)) == "10.0.0.0"
@@ -408,7 +408,7 @@ class TestDualStack:
         assert (decision.outcome, ips(decision)) == (Outcome.ASSIGNED, "10.0.0.1 fc00::")
         assert decision.events_after_write[0] == ServiceEvent("Normal", "IPAllocated", 'Assigned additional IP "fc00::"')
 
-    def test_a_second_address_that_becomes_free_goes_to_who_lacks_it(self) -> None:
+    def test_freed_ip_completes_a_dual_stack_pair(self) -> None:
         config = a_config(a_pool("default", "10.0.0.0/30,fc00::/128"))
         made = planner(
             a_service("six", holds="fc00::", pool="default", cluster_ips="fd00::1", primary=6),
@@ -441,7 +441,7 @@ class TestDualStack:
         )
         assert ips(decided(held, DUAL)) == "10.0.0.3"
 
-    def test_a_requested_pair_is_held_in_the_order_of_the_request_and_another_one_as_the_status_has_it(self) -> None:
+    def test_pair_order_follows_the_request_or_else_the_status(self) -> None:
         pair = {"cluster_ips": TWO_IPS, "policy": FamilyPolicy.REQUIRE_DUAL}
         asked = a_service(holds="fc00::1 10.0.0.1", pool="default", wants="10.0.0.1 fc00::1", **pair)  # type: ignore[arg-type]  # one mapping of several types
         assert ips(decided(asked, DUAL)) == "10.0.0.1 fc00::1"
@@ -449,7 +449,7 @@ class TestDualStack:
         assert ips(decided(given, DUAL)) == "fc00::1 10.0.0.1"
 
 
-class TestAssumedUntilSeen:
+class TestUnconfirmedWrites:
     KEY = ServiceKey("default/web")
 
     def write(self, made: Planner) -> Write:
@@ -457,14 +457,14 @@ class TestAssumedUntilSeen:
         assert write is not None
         return write
 
-    def test_a_decision_stands_while_the_api_does_not_show_it(self) -> None:
+    def test_decision_is_assumed_until_confirmed(self) -> None:
         made = planner(a_service())
         again = change(made, a_service(version="2", labels={"a": "b"}))["web"]
         assert (again.outcome, ips(again)) == (Outcome.KEPT, "10.0.0.0")
         assert self.write(made).version == "2"
         assert self.write(made).events_after_write[0].reason == "IPAllocated"
 
-    def test_once_shown_there_is_nothing_to_write(self) -> None:
+    def test_no_write_after_the_watch_confirms(self) -> None:
         made = planner(a_service())
         change(made, seen(made, "web"))
         assert made.pending(self.KEY) is None
@@ -477,7 +477,7 @@ class TestAssumedUntilSeen:
         made.written(write, version)
         made.check_invariants()
 
-    def test_between_the_answer_and_the_watch_there_is_nothing_to_write(self) -> None:
+    def test_no_write_between_response_and_watch_event(self) -> None:
         made = planner(a_service())
         self.done(made, "2")
         assert made.pending(self.KEY) is None
@@ -485,13 +485,13 @@ class TestAssumedUntilSeen:
         change(made, seen(made, "web"))
         assert not made.unconfirmed
 
-    def test_what_somebody_else_writes_wins(self) -> None:
+    def test_external_status_write_wins(self) -> None:
         made = planner(a_service())
         decision = change(made, a_service(holds="10.0.0.3", pool="default", version="2"))["web"]
         assert ips(decision) == "10.0.0.3"
         assert made.unconfirmed == ()
 
-    def test_a_later_version_that_shows_the_old_state_again_is_trusted(self) -> None:
+    def test_revert_in_a_newer_version_is_rewritten(self) -> None:
         made = planner(a_service(version="10"))
         self.done(made, "12")
         decision = change(made, a_service(version="13"))["web"]
@@ -505,7 +505,7 @@ class TestAssumedUntilSeen:
         assert decision.outcome is Outcome.KEPT
         assert made.pending(self.KEY) is None
 
-    def test_the_api_may_have_moved_on_before_the_answer_came(self) -> None:
+    def test_revert_before_the_response_is_rewritten(self) -> None:
         made = planner(a_service(version="10"))
         write = self.write(made)
         made.sent(write)
@@ -513,7 +513,7 @@ class TestAssumedUntilSeen:
         made.written(write, "12")
         assert self.write(made).version == "13"
 
-    def test_our_own_write_may_be_seen_before_its_answer(self) -> None:
+    def test_watch_event_can_precede_the_response(self) -> None:
         made = planner(a_service(version="10"))
         write = self.write(made)
         made.sent(write)
@@ -523,7 +523,7 @@ class TestAssumedUntilSeen:
         assert made.pending(self.KEY) is None
         assert not made.unconfirmed
 
-    def test_a_newer_version_that_differs_in_nothing_is_what_the_write_goes_on(self) -> None:
+    def test_write_uses_the_refreshed_version(self) -> None:
         made = planner(a_service(version="10"))
         assert made.refresh(self.KEY, "11") == []
         assert made.refresh(self.KEY, "11") == []
@@ -536,14 +536,14 @@ class TestAssumedUntilSeen:
         (decision,) = made.refresh(self.KEY, "13")
         assert decision.outcome is Outcome.ASSIGNED
 
-    def test_versions_that_are_no_numbers_are_later_when_they_differ(self) -> None:
+    def test_non_numeric_versions_are_newer_if_different(self) -> None:
         made = planner(a_service(version="a"))
         self.done(made, "b")
         assert made.refresh(self.KEY, "a") == []
         assert change(made, a_service(version="a", labels={"x": "y"}))["web"].outcome is Outcome.KEPT
         assert change(made, a_service(version="c"))["web"].outcome is Outcome.ASSIGNED
 
-    def test_after_an_answer_to_an_older_write_the_newer_one_goes_on_top(self) -> None:
+    def test_next_write_builds_on_the_previous_response(self) -> None:
         made = planner(a_service())
         write = self.write(made)
         made.sent(write)
@@ -552,7 +552,7 @@ class TestAssumedUntilSeen:
         newer = self.write(made)
         assert (newer.version, newer.before, newer.after.addresses) == ("3", write.after, addresses("10.0.0.2"))
 
-    def test_answers_about_services_that_are_gone_are_ignored(self) -> None:
+    def test_responses_for_deleted_services_are_ignored(self) -> None:
         made = planner(a_service())
         write = self.write(made)
         made.sent(write)
@@ -568,13 +568,13 @@ class TestAssumedUntilSeen:
         assert not made.unconfirmed
         made.check_invariants()
 
-    def test_a_service_deleted_and_created_again_starts_anew(self) -> None:
+    def test_recreated_service_gets_a_new_write(self) -> None:
         made = planner(a_service(), a_service("b", created=1, holds="10.0.0.1", pool="default"))
         decision = change(made, a_service(uid="another", created=9, version="7"))["web"]
         assert (decision.outcome, ips(decision)) == (Outcome.ASSIGNED, "10.0.0.0")
         assert self.write(made).uid == "another"
 
-    def test_changing_ones_mind_before_the_write_leaves_nothing_to_write(self) -> None:
+    def test_undone_change_cancels_the_pending_write(self) -> None:
         made = planner(a_service())
         decision = change(made, a_service(version="2", load_balancer=False))["web"]
         assert decision.outcome is Outcome.RELEASED
@@ -609,7 +609,7 @@ class TestHandingOver:
         assert made.take_unblocked() == {self.B}
         assert made.pending(self.B) is not None
 
-    def test_it_need_not_wait_for_a_service_that_is_gone(self) -> None:
+    def test_write_does_not_wait_for_a_deleted_holder(self) -> None:
         made = self.handed_over()
         change(made, gone="a")
         assert made.take_unblocked() == {self.B}
@@ -632,7 +632,7 @@ class TestHandingOver:
         assert (third.version, third.before, third.after.addresses) == ("3", Recorded(), addresses("10.0.0.1"))
         assert third.events_after_write[0].reason == "IPAllocated"
 
-    def test_a_write_without_a_known_result_counts_as_shown_until_the_service_was_read(self) -> None:
+    def test_unresolved_write_blocks_until_a_reread(self) -> None:
         config = a_config(a_pool("default", "10.0.0.0/32"))
         made = planner(a_service("a"), a_service("b", created=1), config=config)
         lost = made.pending(self.A)
@@ -647,7 +647,7 @@ class TestHandingOver:
         assert made.take_unblocked() == {self.B}
         assert made.pending(self.B) is not None
 
-    def test_a_refused_write_is_not_shown(self) -> None:
+    def test_rejected_write_does_not_block(self) -> None:
         made = planner(a_service("a"))
         write = made.pending(self.A)
         assert write is not None
@@ -679,7 +679,7 @@ class TestQuota:
         made.check_invariants()
         return made
 
-    def test_a_namespace_gets_no_more_addresses_than_it_may_have(self) -> None:
+    def test_quota_limits_ips_per_namespace(self) -> None:
         made = self.limited(a_service("a"), a_service("b", created=1), a_service("c", namespace="x", created=2), default=1)
         assert [ips(one) for one in made.decisions.values()] == ["10.0.0.0", "", "10.0.0.1"]
         refused = made.decisions[ServiceKey("default/b")]
@@ -688,7 +688,7 @@ class TestQuota:
             'namespace "default" would exceed its IP quota of 1, which includes IPs retained for deleted Services (annotation lb.metallb-py.io/max-addresses)',
         )
 
-    def test_an_address_given_up_counts_no_more(self) -> None:
+    def test_released_ip_frees_quota(self) -> None:
         made = self.limited(a_service("a"), a_service("b", created=1), default=1)
         assert ips(change(made, gone="a")["b"]) == "10.0.0.0"
 
@@ -698,7 +698,7 @@ class TestQuota:
         found = change(made, gone="a")
         assert (ips(found["c"]), ips(found["b"])) == ("10.0.0.0", "10.0.0.1")
 
-    def test_a_higher_quota_serves_those_who_wait_and_a_lower_one_takes_nothing(self) -> None:
+    def test_raised_quota_allocates_and_lowered_quota_keeps_ips(self) -> None:
         made = self.limited(a_service("a"), a_service("b", created=1), default=1)
         assert [ips(one) for one in made.handle(Change(quotas={"default": 2}))] == ["10.0.0.1"]
         assert made.handle(Change(quotas={"default": 0})) == []
@@ -711,25 +711,25 @@ class TestQuota:
         made = self.limited(*sharers, default=1)
         assert [ips(one) for one in made.decisions.values()] == ["10.0.0.0", "10.0.0.0"]
 
-    def test_who_prefers_two_gets_one_where_there_is_room_for_one(self) -> None:
+    def test_prefer_dual_stack_gets_one_ip_with_quota_for_one(self) -> None:
         prefers = a_service(cluster_ips=TWO_IPS, policy=FamilyPolicy.PREFER_DUAL)
         made = self.limited(prefers, config=DUAL, default=1)
         assert ips(made.decisions[prefers.key]) == "10.0.0.0"
         assert [ips(one) for one in made.handle(Change(quotas={"default": 2}))] == ["10.0.0.0 fc00::"]
         made.check_invariants()
 
-    def test_who_needs_two_gets_none_where_there_is_room_for_one(self) -> None:
+    def test_require_dual_stack_is_refused_with_quota_for_one(self) -> None:
         needs = a_service(cluster_ips=TWO_IPS, policy=FamilyPolicy.REQUIRE_DUAL)
         made = self.limited(needs, config=DUAL, default=1)
         assert made.decisions[needs.key].reason is Reason.NAMESPACE_QUOTA
 
-    def test_without_room_a_sharer_joins_what_its_namespace_has_whichever_address_is_the_next(self) -> None:
+    def test_service_at_quota_shares_an_ip_of_its_namespace(self) -> None:
         holder = a_service("holder", holds="10.0.0.2", pool="default", sharing_key="k")
         joins = a_service("joins", created=1, sharing_key="k", ports="TCP/81")
         made = self.limited(holder, joins, default=1)
         assert ips(made.decisions[joins.key]) == "10.0.0.2", "10.0.0.0 is free, but the namespace may have no more"
 
-    def test_without_room_a_pair_is_made_of_one_that_is_shared_and_a_new_one(self) -> None:
+    def test_pair_at_quota_combines_a_shared_and_a_new_ip(self) -> None:
         holder = a_service("holder", holds="10.0.0.2", pool="default", sharing_key="k")
         pair = a_service(
             "pair", created=1, cluster_ips=TWO_IPS, policy=FamilyPolicy.REQUIRE_DUAL, sharing_key="k", ports="TCP/81"
@@ -737,7 +737,7 @@ class TestQuota:
         made = self.limited(holder, pair, config=DUAL, default=2)
         assert ips(made.decisions[pair.key]) == "10.0.0.2 fc00::"
 
-    def test_an_older_one_joins_what_a_younger_one_brings_into_the_namespace(self) -> None:
+    def test_service_at_quota_shares_an_ip_allocated_in_the_same_pass(self) -> None:
         old = a_service("old", created=1, sharing_key="k", ports="TCP/81")
         made = self.limited(old, a_service("none", namespace="x"), default=0)
         assert ips(made.decisions[old.key]) == ""
@@ -746,7 +746,7 @@ class TestQuota:
         made.check_invariants()
         assert {one.service: ips(one) for one in found} == {"default/young": "10.0.0.3", "default/old": "10.0.0.3"}
 
-    def test_what_is_kept_for_a_deleted_service_takes_its_room(self) -> None:
+    def test_retained_ip_counts_against_the_quota(self) -> None:
         kept = a_service("kept", keep_for_s=60.0)
         made = self.limited(kept, default=1)
         made.handle(Change(services={kept.key: None}, now=1.0))
@@ -771,7 +771,7 @@ class TestReserved:
 
     CONFIG = a_config(a_pool("default", "10.0.0.0/30", reserved="10.0.0.0,10.0.0.2-10.0.0.9"))
 
-    def test_only_who_asks_for_a_reserved_address_gets_it(self) -> None:
+    def test_reserved_ip_is_assigned_only_on_request(self) -> None:
         made = planner(
             a_service("a"), a_service("b", created=1), a_service("c", created=2, wants="10.0.0.2"), config=self.CONFIG
         )
@@ -782,22 +782,22 @@ class TestReserved:
         change(made, gone="c")
         assert ips(made.decisions[ServiceKey("default/b")]) == "", "it is reserved again"
 
-    def test_who_holds_an_address_keeps_it_when_it_becomes_reserved(self) -> None:
+    def test_holder_keeps_a_newly_reserved_ip(self) -> None:
         made = planner(a_service(holds="10.0.0.2", pool="default"))
         assert not change(made, config=self.CONFIG)["web"].events
         assert ips(made.decisions[ServiceKey("default/web")]) == "10.0.0.2"
 
-    def test_nobody_joins_a_reserved_address_without_asking(self) -> None:
+    def test_reserved_ip_is_shared_only_on_request(self) -> None:
         config = a_config(a_pool("default", "10.0.0.0/32", reserved="10.0.0.0"))
         asks = a_service("a", wants="10.0.0.0", sharing_key="k")
         made = planner(asks, a_service("b", created=1, sharing_key="k", ports="TCP/81"), config=config)
         assert [ips(made.decisions[ServiceKey(f"default/{name}")]) for name in "ab"] == ["10.0.0.0", ""]
 
 
-class TestVerdict:
+class TestAssignedCondition:
     """The AddressAssigned condition."""
 
-    def test_a_service_that_was_there_before_us_gets_none_until_something_changes(self) -> None:
+    def test_existing_service_gets_no_condition_until_it_changes(self) -> None:
         made = planner(a_service(holds="10.0.0.0", pool="default"))
         assert made.pending(ServiceKey("default/web")) is None
         change(made, a_service(holds="10.0.0.0", pool="default", wants="10.0.0.1"))
@@ -805,7 +805,7 @@ class TestVerdict:
         assert write is not None
         assert write.after.condition == AssignedCondition(True, "HoldsAddress", '10.0.0.1 from pool "default"')
 
-    def test_it_is_not_written_again_while_it_stays(self) -> None:
+    def test_unchanged_condition_is_not_rewritten(self) -> None:
         made = planner(a_service("a"), a_service("b", created=1), config=a_config(a_pool("default", "10.0.0.0/32")))
         change(made, seen(made, "a"), seen(made, "b"))
         assert made.pending(ServiceKey("default/a")) is None
@@ -813,7 +813,7 @@ class TestVerdict:
         change(made, replace(seen(made, "b", "3"), labels={"a": "b"}))
         assert made.pending(ServiceKey("default/b")) is None
 
-    def test_a_bad_request_of_a_holder_says_so_and_that_it_has_its_address(self) -> None:
+    def test_invalid_request_of_a_holder_keeps_the_condition_true(self) -> None:
         made = planner(a_service(holds="10.0.0.0", pool="default", problem="unreadable"))
         write = made.pending(ServiceKey("default/web"))
         assert write is not None
@@ -821,7 +821,7 @@ class TestVerdict:
             addresses("10.0.0.0"), write.before.pool, condition=AssignedCondition(True, "BadRequest", "unreadable")
         )
 
-    def test_it_goes_with_the_type(self) -> None:
+    def test_type_change_removes_the_condition(self) -> None:
         made = planner(a_service(), config=POOL)
         change(made, seen(made, "web"))
         change(made, replace(seen(made, "web", "3"), load_balancer=False))
@@ -829,14 +829,14 @@ class TestVerdict:
         assert write is not None
         assert write.after == Recorded()
 
-    def test_it_goes_with_the_type_of_a_service_of_our_class_that_had_no_address(self) -> None:
+    def test_type_change_removes_the_condition_of_a_pending_service(self) -> None:
         made = planner(a_service(lb_class="x", cluster_ips=""), lb_class="x")
         change(made, replace(seen(made, "web"), load_balancer=False, load_balancer_class="", version="3"))
         write = made.pending(ServiceKey("default/web"))
         assert write is not None
         assert write.after == Recorded()
 
-    def test_one_that_somebody_edited_is_put_right(self) -> None:
+    def test_edited_condition_is_restored(self) -> None:
         made = planner(a_service())
         change(made, seen(made, "web"))
         edited = seen(made, "web", "3")
@@ -893,18 +893,18 @@ class TestSharing:
         change(made, self.sharer("b", made, ports="TCP/81", backend="app=other"))
         assert held() == "ab"
 
-    def test_a_port_given_up_goes_to_the_oldest_waiter_that_can_use_it(self) -> None:
+    def test_freed_port_serves_the_oldest_eligible_service(self) -> None:
         made = planner(self.sharer("a"), self.sharer("z", key="other"), self.sharer("c"), self.sharer("d"), config=ONE)
         found = change(made, self.sharer("a", made, ports="TCP/443"))
         assert {name: ips(one) for name, one in found.items()} == {"a": "10.0.0.0", "c": "10.0.0.0", "d": "", "z": ""}
 
-    def test_a_service_that_begins_to_share_lets_waiting_ones_in(self) -> None:
+    def test_adding_a_sharing_key_serves_pending_services(self) -> None:
         made = planner(a_service("a"), self.sharer("b", ports="TCP/81"), config=ONE)
         assert ips(made.decisions[ServiceKey("default/b")]) == ""
         found = change(made, self.sharer("a", made))
         assert ips(found["b"]) == "10.0.0.0"
 
-    def test_nobody_waits_for_a_sharer_that_stays_but_for_one_that_leaves(self) -> None:
+    def test_write_waits_only_for_a_departing_sharer(self) -> None:
         made = planner(
             replace(self.sharer("a"), recorded=Recorded(addresses("10.0.0.0"), PoolName("default"))),
             self.sharer("b", ports="TCP/81"),
@@ -929,13 +929,13 @@ class TestSharing:
         found = [ips(made.decisions[ServiceKey(f"default/{name}")]) for name in "abc"]
         assert found == ["10.0.0.0 fc00::", "10.0.0.0 fc00::", ""]
 
-    def test_a_requested_shared_address_is_refused_with_the_port_in_the_way(self) -> None:
+    def test_refusal_names_the_conflicting_port(self) -> None:
         made = planner(*(replace(self.sharer(name), wanted_addresses=addresses("10.0.0.0")) for name in "ab"), config=ONE)
         assert made.decisions[ServiceKey("default/b")].reason is Reason.ADDRESS_IN_USE
         assert made.decisions[ServiceKey("default/b")].detail == 'port TCP/80 is already in use on "10.0.0.0" by default/a'
 
 
-class TestSayingWhatPoolsLack:
+class TestExhaustionMessages:
     """A refusal's message reflects the end of the pass, and changes only when its cause does."""
 
     def pair(self, name: str, created: int = 9, *, sharing_key: str = "", ports: str = "TCP/80") -> Service:
@@ -948,12 +948,12 @@ class TestSayingWhatPoolsLack:
             ports=ports,
         )
 
-    def test_a_pool_without_a_family_says_that_whatever_else_is_taken(self) -> None:
+    def test_refusal_names_only_the_family_that_the_pool_lacks(self) -> None:
         made = planner(self.pair("pair"), config=ONE)
         change(made, a_service("single"))
         assert made.decisions[ServiceKey("default/pair")].detail == 'no available IPs: pool "default" has no IPv6 addresses'
 
-    def test_who_wants_a_pair_is_told_in_the_pass_in_which_the_other_family_runs_out_too(self) -> None:
+    def test_pair_refusal_is_updated_when_the_other_family_runs_out(self) -> None:
         made = planner(a_service("six", cluster_ips="fd00::1"), self.pair("pair"), config=a_config(ONE_OF_EACH))
         assert made.decisions[ServiceKey("default/pair")].detail == (
             'no available IPs: pool "default" has no free IPv6 address (all 1 in use)'
@@ -965,7 +965,7 @@ class TestSayingWhatPoolsLack:
         )
         assert change(made, a_service("five")).keys() == {"five"}
 
-    def test_an_older_one_is_told_what_a_younger_one_takes_in_the_same_pass(self) -> None:
+    def test_refusal_reflects_later_allocations_in_the_same_pass(self) -> None:
         made = planner(
             a_service("six", cluster_ips="fd00::1"),
             self.pair("pair", 1),
@@ -974,7 +974,7 @@ class TestSayingWhatPoolsLack:
         )
         assert "has no free IPv4 address" in made.decisions[ServiceKey("default/pair")].detail
 
-    def test_who_prefers_two_and_gets_none_is_told_of_both(self) -> None:
+    def test_prefer_dual_stack_refusal_names_both_families(self) -> None:
         made = planner(a_service("four"), replace(self.pair("prefers"), policy=FamilyPolicy.PREFER_DUAL), config=ONE)
         refused = made.decisions[ServiceKey("default/prefers")]
         assert (refused.reason, refused.detail) == (
@@ -982,7 +982,7 @@ class TestSayingWhatPoolsLack:
             'no available IPs: pool "default" has no free IPv4 address (all 1 in use) and pool "default" has no IPv6 addresses',
         )
 
-    def test_who_wants_a_pair_is_told_when_it_can_share_neither_address_any_more(self) -> None:
+    def test_pair_refusal_is_updated_when_sharing_becomes_impossible(self) -> None:
         four = a_service("four", sharing_key="k", ports="TCP/81")
         six = a_service("six", cluster_ips="fd00::1", sharing_key="k")
         made = planner(four, six, self.pair("pair", sharing_key="k"), config=a_config(ONE_OF_EACH))
@@ -1051,17 +1051,17 @@ class TestOverwrittenStatus:
         change(made, seen(made, "web"))
         assert made.pending(service.key) is None
 
-    def test_a_user_may_write_another_ip_of_a_pool(self) -> None:
+    def test_manually_written_pool_ip_is_accepted(self) -> None:
         made = self.second_in_the_pool()
         decision = change(made, self.overwritten(made, "10.0.0.3"))["web"]
         assert (ips(decision), decision.reverts) == ("10.0.0.3", False)
 
-    def test_a_user_may_clear_the_status_and_the_annotation_to_start_over(self) -> None:
+    def test_clearing_status_and_annotation_reallocates(self) -> None:
         made = self.second_in_the_pool()
         decision = change(made, self.overwritten(made, "", pool=None))["web"]
         assert (ips(decision), decision.reverts) == ("10.0.0.0", False)
 
-    def test_a_request_for_another_ip_counts_more(self) -> None:
+    def test_new_request_overrides_restoring_the_ip(self) -> None:
         made = self.second_in_the_pool()
         service = replace(self.overwritten(made, "192.0.2.1"), wanted_addresses=addresses("10.0.0.3"))
         assert ips(change(made, service)["web"]) == "10.0.0.3"
@@ -1083,7 +1083,7 @@ def test_a_full_plan_is_the_first_step_of_a_planner() -> None:
     assert {key: ips(one) for key, one in decisions.items()} == {"default/a": "192.168.20.20", "default/b": "192.168.20.21"}
 
 
-def test_a_service_that_our_own_code_fails_over_keeps_its_address_and_costs_no_other() -> None:
+def test_internal_error_keeps_the_ip_and_is_isolated() -> None:
     selecting = Selector((Requirement("a", "In", frozenset("b")),))
     config = a_config(a_pool("default", "10.0.0.0/30", selectors=(selecting,)))
     labels = {"a": "b"}

@@ -26,20 +26,20 @@ def site_with(ranges, *services):
     return site
 
 
-def test_requests_come_before_older_services_when_the_pool_arrives_last():
+def test_requests_beat_older_services_when_the_pool_arrives_last():
     site = Site()
     site.put(a_service("blog"), a_service("chat"), a_service("dns", created=1, wants="10.0.0.0"))
     assert site.pools(lan="10.0.0.0/31") == {"blog": "10.0.0.1", "chat": "", "dns": "10.0.0.0"}
 
 
-def test_the_ip_of_a_request_that_cannot_be_met_yet_is_the_last_of_all_pools_to_go():
+def test_ip_requested_by_a_pending_service_is_allocated_last():
     site = site_with("10.0.0.0/31", a_service("dns", wants="10.0.0.0 fc00::", **REQUIRE))
     site.pools(lan="10.0.0.0/31", other="10.0.1.0/32")
     assert site.put(*map(a_service, "abc")) == {"dns": "", "a": "10.0.0.1", "b": "10.0.1.0", "c": "10.0.0.0"}
 
 
 @pytest.mark.parametrize("restart", [False, True])
-def test_a_pruned_pool_returns_with_the_same_ips_even_shared_ones(restart):
+def test_recreated_pool_restores_the_same_ips_including_shared(restart):
     site = site_with(
         LAN,
         a_service("tcp", created=1, holds="10.0.0.3", sharing_key="k", keep_for_s=60),
@@ -55,14 +55,14 @@ def test_a_pruned_pool_returns_with_the_same_ips_even_shared_ones(restart):
     assert list(site.planner.retention.entries) == ["default/tcp"]
 
 
-def test_a_request_beats_a_previous_ip_and_the_loser_displaces_nobody():
+def test_request_beats_a_previous_ip_without_displacing_others():
     site = site_with(LAN, a_service("a"), a_service("b"))
     site.pools()
     site.put(a_service("c", wants="10.0.0.0"))
     assert site.pools(lan="10.0.0.0/31") == {"a": "", "b": "10.0.0.1", "c": "10.0.0.0"}
 
 
-def test_a_previous_ip_goes_last_but_leaves_nobody_pending():
+def test_previous_ip_of_another_service_is_allocated_last():
     site = site_with("10.0.0.0/31,fc00::/127", a_service("dual", **REQUIRE))
     site.pools(lan="10.0.0.0/31")
     assert site.put(a_service("a"), a_service("b")) == {"dual": "", "a": "10.0.0.1", "b": "10.0.0.0"}
@@ -77,7 +77,7 @@ def test_a_previous_ip_is_forgotten_after_a_day_or_the_retention_period(keep_for
 
 
 @pytest.mark.parametrize(("keep_for_s", "ip"), [(None, "10.0.0.0"), (60, "10.0.0.5")])
-def test_a_service_that_is_pruned_after_its_pool_has_its_ip_retained_if_it_asked(keep_for_s, ip):
+def test_retention_applies_to_a_service_deleted_after_its_pool(keep_for_s, ip):
     site = site_with(LAN, a_service(holds="10.0.0.5", keep_for_s=keep_for_s))
     site.pools()
     site.delete("web")
@@ -85,7 +85,7 @@ def test_a_service_that_is_pruned_after_its_pool_has_its_ip_retained_if_it_asked
     assert site.put(a_service(uid="new")) == {"web": ip}
 
 
-def test_a_service_that_has_moved_returns_only_when_it_needs_an_ip_again():
+def test_moved_service_gets_its_old_ip_only_on_reallocation():
     site = site_with(LAN, a_service(holds="10.0.0.5"))
     assert site.pools(other="10.0.1.0/30") == site.pools(lan=LAN, other="10.0.1.0/30") == {"web": "10.0.1.0"}
     assert site.edit("web", wanted_pool="lan") == {"web": "10.0.0.5"}
@@ -101,7 +101,7 @@ def test_a_new_ipv6_prefix_leaves_the_ipv4_address_with_its_holder(policy):
 
 
 @pytest.mark.parametrize("policy", [FamilyPolicy.PREFER_DUAL, FamilyPolicy.REQUIRE_DUAL])
-def test_a_service_that_drops_a_family_and_adds_it_again_keeps_both_ips(policy):
+def test_readded_family_gets_its_previous_ip(policy):
     site = site_with(f"{LAN},fc00::/125", a_service(holds="10.0.0.5 fc00::5", cluster_ips=BOTH, policy=policy))
     assert site.edit("web", cluster_ips=addresses("10.96.0.1"), policy=FamilyPolicy.SINGLE) == {"web": "10.0.0.5"}
     assert site.edit("web", cluster_ips=addresses(BOTH), policy=policy) == {"web": "10.0.0.5 fc00::5"}

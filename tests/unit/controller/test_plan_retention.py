@@ -66,7 +66,7 @@ def test_a_deleted_service_that_returns_gets_its_address_back() -> None:
     assert not harness.planner.retention.entries, "without the annotation nothing is remembered of it any more"
 
 
-def test_an_address_that_is_awaited_stays_kept_beyond_its_time() -> None:
+def test_retention_is_extended_while_a_gateway_requests_the_ip() -> None:
     for limit_s, kept in ((None, True), (2 * DAY_S, False)):
         harness = Harness(a_config(a_pool("default", "10.0.0.0/32", retention=RetentionPolicy(limit_s))))
         harness.create(keep_for_s=DAY_S)
@@ -79,7 +79,7 @@ def test_an_address_that_is_awaited_stays_kept_beyond_its_time() -> None:
         assert harness.ips("other") == "10.0.0.0", "nobody waits for it any more"
 
 
-def test_after_its_time_the_oldest_who_waits_gets_the_address() -> None:
+def test_expired_ip_is_assigned_to_the_oldest_pending_service() -> None:
     harness = Harness(a_config(a_pool("default", "10.0.0.0/32")))
     harness.create(keep_for_s=DAY_S)
     harness.delete("web")
@@ -95,7 +95,7 @@ def test_after_its_time_the_oldest_who_waits_gets_the_address() -> None:
     assert harness.create() == ""
 
 
-def test_who_asks_for_a_kept_address_by_name_gets_it() -> None:
+def test_retained_ip_can_be_requested_explicitly() -> None:
     harness = Harness()
     harness.create(keep_for_s=DAY_S)
     harness.delete("web")
@@ -105,7 +105,7 @@ def test_who_asks_for_a_kept_address_by_name_gets_it() -> None:
     assert harness.create("next") == "10.0.0.1", "who got another address has none kept back"
 
 
-def test_the_address_is_kept_on_while_somebody_who_asked_for_it_had_it() -> None:
+def test_retention_outlasts_a_temporary_holder() -> None:
     harness = Harness()
     harness.create(keep_for_s=DAY_S)
     harness.delete("web")
@@ -115,7 +115,7 @@ def test_the_address_is_kept_on_while_somebody_who_asked_for_it_had_it() -> None
     assert harness.create() == "10.0.0.0"
 
 
-def test_what_a_returned_service_asks_for_counts_more_than_what_it_had() -> None:
+def test_new_request_overrides_the_retained_ip() -> None:
     config = a_config(a_pool("default", "10.0.0.0/30"), a_pool("other", "10.9.0.0/24", auto_assign=False))
     harness = Harness(config)
     harness.create(keep_for_s=DAY_S)
@@ -128,14 +128,14 @@ def test_what_a_returned_service_asks_for_counts_more_than_what_it_had() -> None
     assert harness.create("next", wants_pool="other") == "10.9.0.0"
 
 
-def test_an_address_from_a_pool_that_is_not_automatic_comes_back_without_being_asked_for() -> None:
+def test_retained_ip_returns_despite_auto_assign_false() -> None:
     harness = Harness(a_config(a_pool("default", "10.0.0.0/30"), a_pool("other", "10.9.0.0/24", auto_assign=False)))
     assert harness.create(wants_pool="other", keep_for_s=DAY_S) == "10.9.0.0"
     harness.delete("web")
     assert harness.create() == "10.9.0.0"
 
 
-def test_what_cannot_be_had_any_more_is_let_go_and_those_who_wait_get_it() -> None:
+def test_unusable_retained_ip_is_released_to_pending_services() -> None:
     """The pool now serves another namespace: the recreated Service gets another IP, in the same pass as the waiting one."""
     config = a_config(a_pool("a", "10.0.0.0/32"), a_pool("b", "10.1.0.0/32", namespaces=["x"]))
     harness = Harness(config)
@@ -150,7 +150,7 @@ def test_what_cannot_be_had_any_more_is_let_go_and_those_who_wait_get_it() -> No
     assert harness.planner.decisions[ServiceKey("y/waits")].recorded.addresses == addresses("10.0.0.0")
 
 
-def test_a_service_made_anew_before_its_deletion_was_seen_has_its_address_back() -> None:
+def test_recreation_without_a_delete_event_keeps_the_ip() -> None:
     """After a relist or a late pass, only the new Service is seen, with a new UID."""
     harness = Harness(a_config(a_pool("default", "10.0.0.0/32")))
     harness.create(keep_for_s=DAY_S)
@@ -167,7 +167,7 @@ def test_without_the_annotation_nothing_is_kept() -> None:
     assert harness.ips("waits") == "10.0.0.0"
 
 
-def test_removing_the_annotation_while_the_service_lives_ends_it() -> None:
+def test_removing_the_annotation_disables_retention() -> None:
     harness = Harness()
     harness.create(keep_for_s=DAY_S)
     service = harness.planner.services[WEB]
@@ -185,7 +185,7 @@ def test_a_returned_service_that_is_no_load_balancer_yet_still_has_its_address_k
     assert harness.ips() == "10.0.0.0"
 
 
-def test_a_pair_comes_back_as_a_pair() -> None:
+def test_dual_stack_pair_is_retained() -> None:
     harness = Harness(a_config(a_pool("default", "10.0.0.0/30,fc00::/126")))
     dual = {"cluster_ips": "10.96.0.1 fd00::1", "policy": FamilyPolicy.REQUIRE_DUAL}
     assert harness.create(keep_for_s=DAY_S, **dual) == "10.0.0.0 fc00::"
@@ -194,7 +194,7 @@ def test_a_pair_comes_back_as_a_pair() -> None:
     assert harness.create(**dual) == "10.0.0.0 fc00::"
 
 
-def test_a_service_that_returns_with_another_family_gets_an_address_of_that() -> None:
+def test_service_recreated_with_another_family_gets_a_new_ip() -> None:
     harness = Harness(a_config(a_pool("default", "10.0.0.0/30,fc00::/126")))
     harness.create(keep_for_s=DAY_S)
     harness.delete("web")
@@ -202,7 +202,7 @@ def test_a_service_that_returns_with_another_family_gets_an_address_of_that() ->
     assert harness.create("other") == "10.0.0.0"
 
 
-def test_a_place_on_a_shared_address_is_kept_for_the_one_who_had_it() -> None:
+def test_shared_ip_is_retained() -> None:
     harness = Harness()
     harness.create("stays", sharing_key="k", ports="TCP/1")
     assert harness.create(sharing_key="k", ports="TCP/80", keep_for_s=DAY_S) == "10.0.0.0"
@@ -215,7 +215,7 @@ def test_a_place_on_a_shared_address_is_kept_for_the_one_who_had_it() -> None:
     assert harness.create("late", sharing_key="k", ports="TCP/80") == "10.0.0.0", "its time is over"
 
 
-def test_what_is_kept_stays_so_when_the_configuration_changes() -> None:
+def test_retention_survives_a_config_change() -> None:
     harness = Harness()
     harness.create(keep_for_s=DAY_S)
     harness.delete("web")
@@ -236,32 +236,32 @@ class TestOverRestarts:
         harness.handle(Change(services=there, config=config, retention=noted))
         return harness
 
-    def test_what_was_kept_stays_kept_until_its_end(self) -> None:
+    def test_stored_retention_lasts_until_expiry(self) -> None:
         harness = self.started(retention={"web": RetentionEntry(addresses("10.0.0.0"), DAY_S, 1500.0)})
         assert harness.create("other") == "10.0.0.1"
         assert harness.create() == "10.0.0.0"
 
-    def test_what_ended_meanwhile_is_not_kept(self) -> None:
+    def test_expired_stored_retention_is_dropped(self) -> None:
         harness = self.started(retention={"web": RetentionEntry(addresses("10.0.0.0"), DAY_S, 999.0)})
         assert harness.create("other") == "10.0.0.0"
 
-    def test_a_service_deleted_while_nobody_looked_is_found_out(self) -> None:
+    def test_deletion_during_downtime_starts_retention(self) -> None:
         harness = self.started(retention={"web": RetentionEntry(addresses("10.0.0.0"), DAY_S)})
         assert harness.planner.retention.wake_at() == 1000.0 + DAY_S
         assert harness.create() == "10.0.0.0"
 
-    def test_a_service_deleted_and_made_anew_while_nobody_looked_gets_its_address_before_older_ones(self) -> None:
+    def test_service_recreated_during_downtime_gets_its_ip_first(self) -> None:
         resync, older = a_service("web", created=9), a_service("older", created=1)
         harness = self.started(resync, older, retention={"web": RetentionEntry(addresses("10.0.0.0"), DAY_S)})
         assert (harness.ips("web"), harness.ips("older")) == ("10.0.0.0", "10.0.0.1")
 
-    def test_a_service_that_is_there_with_its_address_needs_nothing_kept(self) -> None:
+    def test_existing_holder_starts_no_retention_period(self) -> None:
         there = a_service("web", holds="10.0.0.0", pool="default", keep_for_s=DAY_S)
         harness = self.started(there, retention={"web": RetentionEntry(addresses("10.0.0.0"), DAY_S)})
         assert harness.planner.retention.wake_at() is None
         assert harness.planner.pending(WEB) is None
 
-    def test_one_that_became_no_load_balancer_while_nobody_looked_was_not_deleted(self) -> None:
+    def test_type_change_during_downtime_retains_nothing(self) -> None:
         there = a_service("web", load_balancer=False)
         harness = self.started(there, retention={"web": RetentionEntry(addresses("10.0.0.0"), DAY_S)})
         assert harness.create("other") == "10.0.0.0"
@@ -270,7 +270,7 @@ class TestOverRestarts:
 class TestBadValues:
     PROBLEM = 'annotation lb.metallb-py.io/keep-address-for: invalid duration "x"'
 
-    def test_the_service_is_served_and_told(self) -> None:
+    def test_invalid_retention_is_reported_and_ip_is_assigned(self) -> None:
         harness = Harness()
         assert harness.create(retention_problem=self.PROBLEM) == "10.0.0.0"
         decision = harness.planner.decisions[WEB]
@@ -283,14 +283,14 @@ class TestBadValues:
             f'10.0.0.0 from pool "default"; {self.PROBLEM}',
         )
 
-    def test_one_that_had_its_address_before_us_is_told_too(self) -> None:
+    def test_invalid_retention_is_reported_on_an_existing_holder(self) -> None:
         harness = Harness()
         harness.put(a_service(holds="10.0.0.2", pool="default", retention_problem=self.PROBLEM))
         write = harness.planner.pending(WEB)
         assert write is not None
         assert write.after.addresses == addresses("10.0.0.2")
 
-    def test_a_refusal_says_both(self) -> None:
+    def test_refusal_also_reports_invalid_retention(self) -> None:
         harness = Harness()
         harness.create(wants_pool="nope", retention_problem=self.PROBLEM)
         decision = harness.planner.decisions[WEB]
@@ -300,13 +300,13 @@ class TestBadValues:
         assert decision.problem_event is not None
         assert decision.problem_event.reason == "AllocationFailed"
 
-    def test_one_that_is_no_load_balancer_is_left_alone(self) -> None:
+    def test_invalid_retention_is_ignored_on_other_service_types(self) -> None:
         harness = Harness()
         harness.create(load_balancer=False, retention_problem=self.PROBLEM)
         assert harness.planner.decisions[WEB].problem_event is None
 
 
-def test_who_returns_with_two_families_has_its_address_back_and_gets_the_second_one_with_it() -> None:
+def test_service_recreated_as_dual_stack_keeps_its_ip_and_adds_one() -> None:
     made = Planner()
     made.handle(Change(config=a_config(a_pool("default", "10.0.0.0/30,fc00::/126"))))
     web = a_service(keep_for_s=DAY_S, holds="10.0.0.2")
@@ -322,10 +322,10 @@ def test_who_returns_with_two_families_has_its_address_back_and_gets_the_second_
     ]
 
 
-class TestOwnersOfPools:
+class TestPoolPolicy:
     """A pool's annotations limit retention."""
 
-    def test_a_pool_may_keep_nothing_and_who_asks_is_told(self) -> None:
+    def test_pool_can_disable_retention(self) -> None:
         harness = Harness(a_config(a_pool("default", "10.0.0.0/30", retention=RetentionPolicy(0.0))))
         harness.create(keep_for_s=DAY_S)
         decision = harness.planner.decisions[WEB]
@@ -336,7 +336,7 @@ class TestOwnersOfPools:
         harness.delete("web")
         assert harness.create("other") == "10.0.0.0"
 
-    def test_a_pool_may_limit_the_time(self) -> None:
+    def test_pool_can_limit_the_retention_period(self) -> None:
         harness = Harness(a_config(a_pool("default", "10.0.0.0/30", retention=RetentionPolicy(60.0))))
         harness.create(keep_for_s=DAY_S)
         harness.delete("web")
@@ -345,7 +345,7 @@ class TestOwnersOfPools:
         harness.pass_s(1)
         assert harness.create("another") == "10.0.0.0"
 
-    def test_a_limit_counts_for_what_is_kept_already(self) -> None:
+    def test_new_limit_shortens_running_retention(self) -> None:
         harness = Harness()
         harness.create("short", keep_for_s=30.0)
         harness.create(keep_for_s=DAY_S)
@@ -357,7 +357,7 @@ class TestOwnersOfPools:
         assert not harness.planner.retention.entries
         assert harness.create("other") == "10.0.0.0"
 
-    def test_a_pool_may_let_only_the_namespace_ask_for_a_kept_address(self) -> None:
+    def test_pool_can_restrict_retained_ips_to_their_namespace(self) -> None:
         harness = Harness(a_config(a_pool("default", "10.0.0.0/30", retention=RetentionPolicy(own_namespace=True))))
         harness.create(keep_for_s=DAY_S)
         harness.delete("web")
@@ -371,7 +371,7 @@ class TestOwnersOfPools:
 
 
 class TestQuotas:
-    def test_what_is_kept_counts_and_is_there_for_who_returns(self) -> None:
+    def test_retained_ip_holds_quota_for_the_recreated_service(self) -> None:
         harness = Harness()
         harness.handle(Change(quotas={"default": 1}))
         harness.create(keep_for_s=DAY_S)
@@ -384,7 +384,7 @@ class TestQuotas:
         harness.delete("web")
         assert harness.ips("other") == "10.0.0.0"
 
-    def test_when_the_time_is_over_there_is_room_again(self) -> None:
+    def test_expiry_frees_quota(self) -> None:
         harness = Harness()
         harness.handle(Change(quotas={"default": 1}))
         harness.create(keep_for_s=DAY_S)
@@ -393,7 +393,7 @@ class TestQuotas:
         harness.pass_s(DAY_S)
         assert harness.ips("other") == "10.0.0.0"
 
-    def test_a_kept_address_that_another_service_of_the_namespace_asks_for_counts_once(self) -> None:
+    def test_retained_ip_held_in_the_same_namespace_counts_once(self) -> None:
         harness = Harness()
         harness.handle(Change(quotas={"default": 1}))
         harness.create(keep_for_s=DAY_S)

@@ -29,7 +29,7 @@ def changes(*configs: Config, arriving: bool = False) -> PoolChanges:
 
 @pytest.mark.parametrize("arriving", [False, True])
 @pytest.mark.parametrize("after", [a_config(B), a_config(a_pool("a", "10.0.0.0/31"), B), Config()])
-def test_a_removal_counts_once_the_installation_has_outlived_it(after: Config, *, arriving: bool) -> None:
+def test_pool_removal_is_confirmed_after_a_delay(after: Config, *, arriving: bool) -> None:
     made = changes(a_config(A, B), after, arriving=arriving)
     for now, installed in (0.0, True), (CONFIRM_S, None), (2 * ARRIVAL_S, True):
         assert made.doubt.awaits(A.name)
@@ -74,7 +74,7 @@ def decided(service: Service, doubt: Doubt = ONLY_B, **more: object) -> Decision
 
 
 @pytest.mark.parametrize("service", [WEB, replace(a_service(holds="10.0.0.2"), legacy_pool=PoolName("a"))])
-def test_a_service_keeps_its_ip_for_a_pool_that_may_yet_arrive(service: Service) -> None:
+def test_ip_is_kept_while_its_pool_is_awaited(service: Service) -> None:
     kept = decided(service)
     assert (ips(kept), kept.recorded.pool, kept.reason) == ("10.0.0.2", "a", Reason.AWAITS_POOL)
     assert kept.condition is not None

@@ -65,21 +65,21 @@ def test_an_undone_typo_returns_no_restricted_ip(restriction, pool_is_gone):
     assert site.edit("web", wanted_pool=None) == {"web": ""}
 
 
-def test_another_ip_after_a_typo_ends_the_memory():
+def test_new_ip_after_a_typo_clears_the_previous_ip():
     site = public_site()
     site.edit("web", wanted_pool="typo")
     site.edit("web", wanted_pool="private")
     assert site.edit("web", wanted_pool="public") == {"web": "192.0.2.0"}
 
 
-def test_a_request_that_is_removed_while_no_controller_runs_ends_the_memory():
+def test_request_removed_during_downtime_clears_the_previous_ip():
     site = public_site(wants_pool="public")
     site.pools()
     site.restart(replace(site.planner.services["default/web"], wanted_pool=None))
     assert site.pools(public=PUBLIC, private=PRIVATE) == {"web": "10.0.0.0"}
 
 
-def test_a_change_of_the_service_type_ends_the_memory():
+def test_type_change_clears_the_previous_ip():
     site = public_site()
     site.pools()
     site.edit("web", load_balancer=False)

@@ -21,7 +21,7 @@ from tests.unit.controller.reconcilers import by_hand, put, with_pool
 
 
 @pytest.mark.parity("Kubernetes glue > no service is handled before the first lists")
-async def test_nothing_is_decided_before_every_first_list_has_come(tmp_path: Path) -> None:
+async def test_no_decisions_before_caches_sync(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster, by_hand(cluster.client) as (reconciler, stores, _):
         put(stores, await cluster.service())
         stores.l2_advertisements.synced = False
@@ -45,7 +45,7 @@ def test_all_kinds_are_waited_for() -> None:
     assert Stores().unsynced == ["Service", "IPAddressPool", "L2Advertisement", "Namespace", "Node", "ConfigurationState"]
 
 
-async def test_a_complaint_is_repeated_only_when_it_changes(tmp_path: Path) -> None:
+async def test_warning_event_is_repeated_only_on_change(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster, by_hand(cluster.client) as (reconciler, stores, heard):
         await with_pool(cluster, stores)
         for added in ({"metallb.io/address-pool": "nope"}, {"a": "b"}, {"metallb.io/address-pool": "neither"}):
@@ -69,9 +69,7 @@ async def test_a_complaint_is_repeated_only_when_it_changes(tmp_path: Path) -> N
         assert "address_released" in heard.lines
 
 
-async def test_after_a_failure_of_the_loop_everything_is_looked_at_anew(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_reconcile_failure_triggers_a_resync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The changed keys that the failed pass had taken out of the stores would be lost otherwise."""
     async with a_cluster(tmp_path) as cluster, by_hand(cluster.client) as (reconciler, stores, _):
         await with_pool(cluster, stores)
@@ -108,7 +106,7 @@ async def test_a_service_deleted_while_the_loop_was_down_is_forgotten(tmp_path: 
 
 
 @pytest.mark.parity("Kubernetes glue > a configuration that means the same is not handled again")
-async def test_a_configuration_that_means_the_same_is_not_planned_again(tmp_path: Path) -> None:
+async def test_equivalent_config_is_not_replanned(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster, by_hand(cluster.client) as (reconciler, stores, heard):
         await with_pool(cluster, stores)
         reconciler.reconcile()
@@ -151,7 +149,7 @@ async def test_two_services_swap_their_addresses(tmp_path: Path) -> None:
         assert reconciler.counters.writes == 6
 
 
-async def test_a_namespace_that_cannot_be_read_keeps_its_quota_and_costs_no_other(tmp_path: Path) -> None:
+async def test_unreadable_namespace_keeps_its_quota_and_is_isolated(tmp_path: Path) -> None:
     def namespace(name: str, annotations: dict[str, str], version: str) -> Namespace:
         metadata = ObjectMeta(name=name, uid=name, resource_version=version, annotations=annotations)
         return Namespace(metadata=metadata)
@@ -170,7 +168,7 @@ async def test_a_namespace_that_cannot_be_read_keeps_its_quota_and_costs_no_othe
         assert [one["object"] for one in reconciler.status()["failures"]["objects"]] == ["Namespace a"]
 
 
-async def test_a_service_that_cannot_be_decided_about_is_logged_and_costs_no_other(tmp_path: Path) -> None:
+async def test_decision_failure_is_logged_and_isolated(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster, by_hand(cluster.client) as (reconciler, stores, heard):
         allocation = {"serviceSelectors": [{"matchLabels": {"a": "b"}}]}
         pool = a_pool_document("main", ["10.0.0.0/24"], serviceAllocation=allocation)

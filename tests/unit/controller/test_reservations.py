@@ -24,16 +24,16 @@ CONFIG = a_config(a_pool("default", "10.0.0.0/29", reserved_for=CLAIMS))
         ("a", "", "10.0.0.4"),
     ],
 )
-def test_an_address_goes_to_those_it_is_reserved_for_if_they_ask(name: str, wants: str, got: str) -> None:
+def test_reserved_ip_is_assigned_to_listed_services_on_request(name: str, wants: str, got: str) -> None:
     assert ips(decided(a_service(name, wants=wants), config=CONFIG)) == got
 
 
-def test_an_address_may_be_for_all_with_a_label() -> None:
+def test_ip_can_be_reserved_by_label() -> None:
     asking = a_service("b", wants="10.0.0.3")
     assert ips(decided(replace(asking, labels={"tier": "gold"}), config=CONFIG)) == "10.0.0.3"
     refused = decided(asking, config=CONFIG)
     assert refused.detail == '"10.0.0.3" is not allowed in config: 10.0.0.3 is reserved for other Services'
 
 
-def test_who_has_an_address_keeps_it_when_it_becomes_reserved_for_others() -> None:
+def test_holder_keeps_an_ip_newly_reserved_for_others() -> None:
     assert ips(decided(a_service("b", holds="10.0.0.0", pool="default"), config=CONFIG)) == "10.0.0.0"

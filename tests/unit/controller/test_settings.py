@@ -40,7 +40,7 @@ def test_environment_and_flags_in_both_dash_forms_are_read() -> None:
     assert settings(["--metrics-cert-dir=/x"], {}).metrics_cert_dir == Path("/x")
 
 
-def test_options_without_a_meaning_are_accepted_and_named() -> None:
+def test_no_op_flags_are_accepted_and_reported() -> None:
     chosen = settings(["--webhook-http2", "--cert-service-name=metallb-webhook-service"], {"METALLB_BGP_TYPE": "frr"})
     assert {flag.key for flag in chosen.not_in_effect} == {"webhook-http2", "METALLB_BGP_TYPE"}
 
@@ -68,9 +68,7 @@ def test_options_of_webhooks_are_in_effect() -> None:
         ("--lease-retry-period=0s", "retry period must be positive"),
     ],
 )
-def test_what_cannot_be_used_is_said_in_one_line_with_exit_status_1(
-    flag: str, said: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_invalid_setting_exits_1_with_one_line(flag: str, said: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as caught:
         settings([flag], {})
     assert caught.value.code == 1
@@ -87,5 +85,5 @@ def test_what_cannot_be_used_is_said_in_one_line_with_exit_status_1(
         ("--lease-duration=1h0m30s --lease-renew-deadline=1.5s", LeaseTiming(3630, 1.5, 0.75, 484.0)),
     ],
 )
-def test_the_terms_of_the_lease_keep_their_proportions(flags: str, terms: LeaseTiming) -> None:
+def test_lease_timings_keep_their_ratios(flags: str, terms: LeaseTiming) -> None:
     assert settings(flags.split(), {}).lease == terms

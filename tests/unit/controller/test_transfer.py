@@ -103,7 +103,7 @@ class Cluster:
         return self.planner.decisions[key]
 
 
-def test_both_have_the_ip_for_one_write_and_the_new_service_is_written_again_after_that() -> None:
+def test_transfer_overlaps_for_one_write_then_rewrites_the_target() -> None:
     """Cilium rejects a Service whose IP another one has, and looks again only when it changes."""
     cluster = Cluster(*a_pair())
     cluster.finish()
@@ -114,7 +114,7 @@ def test_both_have_the_ip_for_one_write_and_the_new_service_is_written_again_aft
     assert cluster.api[B].recorded.transfer_state == TransferState(TransferRole.TOOK, A)
 
 
-def test_each_service_says_what_happens_to_it() -> None:
+def test_both_services_report_transfer_progress() -> None:
     cluster = Cluster(*a_pair())
     assert (cluster.decision(A).reason, cluster.decision(A).detail) == (Reason.HANDS_OVER, "handing 10.0.0.1 over to other/b")
     cluster.later()
@@ -127,7 +127,7 @@ def test_each_service_says_what_happens_to_it() -> None:
     assert (verdict.reason, verdict.message) == ("HandsOver", "handing 10.0.0.1 over to other/b")
 
 
-def test_a_controller_that_starts_in_the_middle_goes_on() -> None:
+def test_restarted_controller_resumes_the_transfer() -> None:
     for restarts in range(12):
         cluster = Cluster(*a_pair())
         for _ in range(restarts):
@@ -138,7 +138,7 @@ def test_a_controller_that_starts_in_the_middle_goes_on() -> None:
         assert all("10.0.0.1" in one.values() for one in cluster.desired), restarts
 
 
-def test_the_new_address_of_the_old_service_is_not_handed_over_as_well() -> None:
+def test_new_ip_of_the_source_is_not_transferred() -> None:
     cluster = Cluster(*a_pair())
     cluster.finish()
     cluster.start()
@@ -148,7 +148,7 @@ def test_the_new_address_of_the_old_service_is_not_handed_over_as_well() -> None
     assert [cluster.has(A), cluster.has(B)] == ["10.0.0.0", "10.0.0.1"]
 
 
-def test_kubectl_replace_begins_nothing_again() -> None:
+def test_kubectl_replace_does_not_restart_the_transfer() -> None:
     """It replaces the object with the user's manifest, which drops our record of the completed transfer."""
     cluster = Cluster(*a_pair())
     cluster.finish()
@@ -162,7 +162,7 @@ def test_kubectl_replace_begins_nothing_again() -> None:
     assert cluster.api[B].recorded.transfer_state == TransferState(TransferRole.TOOK, A)
 
 
-def test_it_is_undone_by_the_opposite_and_can_be_done_again() -> None:
+def test_transfer_can_be_reversed_and_repeated() -> None:
     cluster = Cluster(*a_pair())
     for _ in range(3):
         cluster.finish()
@@ -180,7 +180,7 @@ def test_it_is_undone_by_the_opposite_and_can_be_done_again() -> None:
         )
 
 
-def test_the_old_service_gets_no_address_if_it_asks_for_the_one_it_gave() -> None:
+def test_source_that_requests_the_transferred_ip_stays_pending() -> None:
     source, target = a_pair()
     cluster = Cluster(replace(source, wanted_addresses=addresses("10.0.0.1")), target)
     cluster.finish()
@@ -201,7 +201,7 @@ def test_a_service_that_is_deleted_in_the_middle_leaves_the_address_to_the_other
         assert cluster.api[stays].recorded.transfer_state in {None, TransferState(TransferRole.TOOK, A)}
 
 
-def test_it_is_called_off_before_both_have_the_address_and_finished_after() -> None:
+def test_transfer_is_cancellable_only_before_the_overlap() -> None:
     for steps, has in ((0, ["10.0.0.1", "10.0.0.5"]), (1, ["10.0.0.0", "10.0.0.1"])):
         cluster = Cluster(*a_pair())
         for _ in range(steps):
@@ -212,7 +212,7 @@ def test_it_is_called_off_before_both_have_the_address_and_finished_after() -> N
         assert cluster.api[A].recorded.transfer_state is None
 
 
-def test_nobody_takes_an_address_that_is_not_handed_over() -> None:
+def test_transfer_needs_consent_of_the_source() -> None:
     source, target = a_pair()
     cluster = Cluster(replace(source, transfer_request=NO_TRANSFER), target)
     assert cluster.decision(B).problem_event is None, "the other user may be about to agree"
@@ -230,7 +230,7 @@ def test_nobody_takes_an_address_that_is_not_handed_over() -> None:
     assert cluster.api == before, "a restart writes nothing"
 
 
-def test_a_shared_address_goes_to_who_may_share_it_with_the_others() -> None:
+def test_shared_ip_transfers_to_a_compatible_service() -> None:
     source, target = a_pair()
     sharing = a_service(sharing_key="k", ports="TCP/80").sharing
     third = a_service("c", holds="10.0.0.1", pool="default", sharing_key="k", ports="TCP/443")
@@ -259,7 +259,7 @@ def test_a_service_that_joins_waits_until_the_old_one_has_left() -> None:
     assert [cluster.has(B), cluster.has(clashing.key)] == ["10.0.0.1", "10.0.0.1"]
 
 
-def test_two_addresses_go_together() -> None:
+def test_dual_stack_pair_is_transferred_together() -> None:
     config = a_config(a_pool("default", "10.0.0.0/29,fc00::/125"))
     dual = {"cluster_ips": addresses("10.96.0.1 fd00::1"), "policy": FamilyPolicy.REQUIRE_DUAL}
     source, target = a_pair(**dual)
@@ -269,7 +269,7 @@ def test_two_addresses_go_together() -> None:
     assert [cluster.has(A), cluster.has(B)] == ["10.0.0.0 fc00::", "10.0.0.1 fc00::1"]
 
 
-def test_two_addresses_are_in_one_order_while_both_have_them() -> None:
+def test_pair_order_matches_during_the_overlap() -> None:
     """Speakers elect by the first address of a status: in another order there would be two owners."""
     config = a_config(a_pool("default", "203.0.113.0/29,2001:db8::/125"))
     dual = {"cluster_ips": addresses("10.96.0.1 fd00::1"), "policy": FamilyPolicy.REQUIRE_DUAL}
@@ -305,7 +305,7 @@ SHARED = a_service("c", holds="10.0.0.1", pool="default", sharing_key="k", ports
         ({}, POOL, "address also in use by default/c"),
     ],
 )  # fmt: skip
-def test_what_is_in_the_way_is_said_with_the_remedy(target: dict[str, object], config: Config, says: str) -> None:
+def test_blocked_transfer_reports_cause_and_remedy(target: dict[str, object], config: Config, says: str) -> None:
     a, b = a_pair(**target)
     others = [SHARED] if "c" in says.partition("default/")[2][:1] else []
     cluster = Cluster(
@@ -320,7 +320,7 @@ def test_what_is_in_the_way_is_said_with_the_remedy(target: dict[str, object], c
     assert says in problem_event.note
 
 
-def test_a_quota_holds_for_what_is_handed_over() -> None:
+def test_transfer_respects_the_quota() -> None:
     source, target = a_pair()
     cluster = Cluster(source, target, a_service("c", namespace="other", holds="10.0.0.6", pool="default"), quotas={"other": 2})
     cluster.finish()
@@ -334,14 +334,14 @@ def test_a_quota_holds_for_what_is_handed_over() -> None:
     assert 'namespace "other" would exceed its IP quota of 0' in problem_event.note
 
 
-def test_who_goes_before_the_other_service_was_missed_leaves_nothing_to_wait_for() -> None:
+def test_deletion_cancels_the_wait_for_the_other_service() -> None:
     cluster = Cluster(a_pair()[0])
     assert cluster.planner.wake_at() is not None
     cluster.delete(A)
     cluster.finish()
 
 
-def test_a_handover_that_was_refused_begins_once_nothing_is_in_the_way() -> None:
+def test_blocked_transfer_starts_when_unblocked() -> None:
     source, target = a_pair(wanted_addresses=addresses("10.0.0.5"))
     cluster = Cluster(source, target)
     cluster.finish()
@@ -401,7 +401,7 @@ def with_condition(service: Service, **change: str) -> Service:
 
 
 @pytest.mark.parametrize("change", [{"message": "reworded"}, {"reason": "HoldsAddress"}], ids=["reason", "text of 0.3"])
-def test_a_completed_or_blocked_transfer_is_recognized_by_its_reason_or_by_the_text_of_older_releases(
+def test_transfer_result_is_read_from_reason_or_legacy_message(
     change: dict[str, str],
 ) -> None:
     completed, blocked = Cluster(*a_pair()), Cluster(*a_pair(wanted_addresses=addresses("10.0.0.5")))

@@ -47,11 +47,11 @@ def test_certificates_have_the_names_and_lifetimes_that_existing_clusters_have(p
         (days(-1.1), Renewal.BOTH),
     ],
 )
-def test_they_are_renewed_ninety_days_ahead(pair: CertificateBundle, at: datetime, expected: Renewal) -> None:
+def test_certificates_are_renewed_90_days_before_expiry(pair: CertificateBundle, at: datetime, expected: Renewal) -> None:
     assert renewal(pair, HOST, at) is expected
 
 
-def test_what_does_not_fit_is_renewed(pair: CertificateBundle) -> None:
+def test_missing_or_invalid_certificates_are_renewed(pair: CertificateBundle) -> None:
     other = renewed(None, Renewal.BOTH, HOST, NOW)
     assert renewal(None, HOST, NOW) is Renewal.BOTH
     assert renewal(pair, "other.svc", NOW) is Renewal.SERVER
@@ -62,7 +62,7 @@ def test_what_does_not_fit_is_renewed(pair: CertificateBundle) -> None:
     assert renewal(replace(pair, ca=b"x"), HOST, NOW) is Renewal.BOTH
 
 
-def test_a_renewed_server_certificate_keeps_its_authority(pair: CertificateBundle) -> None:
+def test_server_renewal_keeps_the_ca(pair: CertificateBundle) -> None:
     after = renewed(pair, Renewal.SERVER, HOST, days(300))
     assert (after.ca, after.ca_key) == (pair.ca, pair.ca_key)
     assert after.certificate != pair.certificate
@@ -70,7 +70,7 @@ def test_a_renewed_server_certificate_keeps_its_authority(pair: CertificateBundl
     assert renewed(pair, Renewal.NOTHING, HOST, NOW) is pair
 
 
-def test_a_renewed_authority_leaves_the_old_one_trusted_and_no_older_one(pair: CertificateBundle) -> None:
+def test_ca_renewal_keeps_only_the_previous_ca_trusted(pair: CertificateBundle) -> None:
     after = renewed(pair, Renewal.BOTH, HOST, days(3600))
     assert len(x509.load_pem_x509_certificates(after.ca)) == 2
     assert after.ca.endswith(pair.ca)
@@ -82,7 +82,7 @@ def test_a_renewed_authority_leaves_the_old_one_trusted_and_no_older_one(pair: C
     assert len(x509.load_pem_x509_certificates(renewed(replace(pair, ca=b"x"), Renewal.BOTH, HOST, NOW).ca)) == 1
 
 
-def test_while_either_of_two_certificates_may_be_shown_both_authorities_are_trusted(pair: CertificateBundle) -> None:
+def test_bundle_has_both_cas_during_rotation(pair: CertificateBundle) -> None:
     stranger = renewed(None, Renewal.BOTH, HOST, NOW)
     assert combined_ca_bundle(stranger, pair) == stranger.ca + ca_certificate(pair)
     successor = renewed(pair, Renewal.BOTH, HOST, NOW)
@@ -109,18 +109,18 @@ class TestTrust:
         ]
     }
 
-    def test_every_client_that_does_not_trust_us_gets_the_bundle(self) -> None:
+    def test_outdated_ca_bundles_are_patched(self) -> None:
         assert webhooks_ca_patch(self.HOOKS, b"AB")["webhooks"] == [
             {"name": "a", "clientConfig": {"url": "u", "caBundle": "QUI="}},
             {"name": "b", "clientConfig": {"caBundle": "WEFCWg=="}},
             {"name": "c", "clientConfig": {"caBundle": "QUI="}},
         ]
 
-    def test_nothing_is_written_where_all_trust_us_already(self) -> None:
+    def test_current_ca_bundles_are_not_patched(self) -> None:
         assert webhooks_ca_patch({"webhooks": [{"clientConfig": {"caBundle": "WEFCWg=="}}]}, b"AB") == {}
         assert webhooks_ca_patch({}, b"AB") == {}
 
-    def test_a_definition_that_is_not_converted_by_webhook_is_left_alone(self) -> None:
+    def test_crd_without_a_conversion_webhook_is_not_patched(self) -> None:
         assert crd_ca_patch({"spec": {"conversion": {"strategy": "None"}}}, b"AB") == {}
         patch = crd_ca_patch({"spec": {"conversion": {"webhook": {"clientConfig": {}}}}}, b"AB")
         assert patch == {"spec": {"conversion": {"webhook": {"clientConfig": {"caBundle": "QUI="}}}}}

@@ -55,7 +55,7 @@ async def reviewing() -> AsyncIterator[tuple[Cluster, AccessReviewer]]:
         yield cluster, AccessReviewer(client, clock=lambda: cluster.now)
 
 
-async def test_a_known_holder_who_may_get_the_path_is_let_in() -> None:
+async def test_authorized_token_is_accepted() -> None:
     async with reviewing() as (cluster, reviewer):
         assert await reviewer.authorize("good", "/metrics") is HTTPStatus.OK
         assert await reviewer.authorize("good", "/status") is HTTPStatus.FORBIDDEN
@@ -69,7 +69,7 @@ async def test_a_known_holder_who_may_get_the_path_is_let_in() -> None:
         }
 
 
-async def test_an_answer_holds_for_a_while_and_a_refusal_for_a_shorter_one() -> None:
+async def test_denials_are_cached_for_less_time_than_approvals() -> None:
     async with reviewing() as (cluster, reviewer):
         await reviewer.authorize("good", "/metrics")
         await reviewer.authorize("good", "/status")
@@ -85,7 +85,7 @@ async def test_an_answer_holds_for_a_while_and_a_refusal_for_a_shorter_one() -> 
         assert await reviewer.authorize("good", "/metrics") is HTTPStatus.FORBIDDEN
 
 
-async def test_while_the_api_server_is_away_only_those_it_has_just_vouched_for_get_in() -> None:
+async def test_only_cached_tokens_are_accepted_during_an_api_outage() -> None:
     async with reviewing() as (cluster, reviewer):
         await reviewer.authorize("good", "/metrics")
         cluster.away = True
@@ -104,7 +104,7 @@ async def test_tokens_are_not_kept_and_the_memory_is_bounded(monkeypatch: pytest
         assert "guess" not in repr(reviewer._cache)
 
 
-async def test_many_made_up_tokens_are_asked_about_a_few_at_a_time_and_known_ones_get_in() -> None:
+async def test_token_reviews_are_throttled_without_blocking_cached_tokens() -> None:
     async with reviewing() as (cluster, reviewer), asyncio.TaskGroup() as group:
         await reviewer.authorize("good", "/metrics")
         cluster.awake.clear()
@@ -117,7 +117,7 @@ async def test_many_made_up_tokens_are_asked_about_a_few_at_a_time_and_known_one
         assert {await guess for guess in guesses} == {HTTPStatus.UNAUTHORIZED}
 
 
-async def test_the_right_to_read_a_path_is_none_to_post_to_it() -> None:
+async def test_get_permission_does_not_allow_post() -> None:
     async with reviewing() as (cluster, reviewer):
         await reviewer.authorize("good", "/metrics")
         await reviewer.authorize("good", "/metrics", "post")

@@ -76,7 +76,7 @@ def test_a_service_account_that_cannot_be_used_is_named(account: Path, spoil: Ca
         Credentials.from_environment(environment=POD, service_account=account)
 
 
-async def test_a_rotated_token_is_used_after_the_next_look(account: Path) -> None:
+async def test_rotated_token_is_reloaded(account: Path) -> None:
     clock = Clock()
     credentials = Credentials.from_environment(environment=POD, service_account=account, clock=clock)
     replace_file(account / "token", "second\n")
@@ -88,7 +88,7 @@ async def test_a_rotated_token_is_used_after_the_next_look(account: Path) -> Non
     assert not await credentials.reload_if_changed()
 
 
-async def test_a_refused_token_is_read_again_at_once(account: Path) -> None:
+async def test_rejected_token_is_reloaded_immediately(account: Path) -> None:
     credentials = Credentials.from_environment(environment=POD, service_account=account, clock=Clock())
     assert not await credentials.reload(credentials.access)
     replace_file(account / "token", "second")
@@ -110,14 +110,14 @@ async def test_a_token_that_cannot_be_read_for_a_moment_leaves_the_old_one(accou
     assert credentials.problem == ""
 
 
-async def test_a_rotated_ca_is_another_access(account: Path) -> None:
+async def test_rotated_ca_is_reloaded(account: Path) -> None:
     credentials = Credentials.from_environment(environment=POD, service_account=account, clock=Clock())
     replace_file(account / "ca.crt", "CA TWO")
     assert await credentials.reload(credentials.access)
     assert credentials.access.ca == b"CA TWO"
 
 
-def test_a_given_kubeconfig_comes_before_the_variable_and_that_before_the_pod(account: Path, tmp_path: Path) -> None:
+def test_precedence_is_flag_then_variable_then_in_cluster(account: Path, tmp_path: Path) -> None:
     given = kubeconfig(tmp_path, user="token: given", name="given")
     variable = kubeconfig(tmp_path, user="token: variable", name="variable")
     environment = POD | {"KUBECONFIG": variable}
@@ -149,7 +149,7 @@ def test_without_anything_else_the_config_in_the_home_directory_is_used(tmp_path
     assert Credentials.from_environment(environment={"HOME": str(tmp_path)}).access.authorization == "Bearer home"
 
 
-def test_no_way_to_an_api_server_is_said_with_every_place_that_was_looked_at(tmp_path: Path) -> None:
+def test_missing_credentials_error_lists_all_sources(tmp_path: Path) -> None:
     with pytest.raises(CredentialsError, match=r"KUBECONFIG and KUBERNETES_SERVICE_HOST are not set.*kube/config is missing"):
         Credentials.from_environment(environment={"HOME": str(tmp_path)})
 
@@ -185,7 +185,7 @@ def an_exec_plugin(folder: Path, *first: str) -> str:
     )
 
 
-async def test_an_exec_plugin_runs_again_when_its_token_ends(tmp_path: Path) -> None:
+async def test_exec_plugin_reruns_on_token_expiry(tmp_path: Path) -> None:
     clock = Clock()
     credentials = Credentials.from_environment(an_exec_plugin(tmp_path), environment={}, clock=clock)
     assert credentials.access.authorization == "Bearer t1"
@@ -194,7 +194,7 @@ async def test_an_exec_plugin_runs_again_when_its_token_ends(tmp_path: Path) -> 
     assert credentials.access.authorization == "Bearer t2"
 
 
-async def test_an_exec_plugin_does_not_hold_up_the_loop_and_runs_once_for_all_who_wait(tmp_path: Path) -> None:
+async def test_exec_plugin_is_async_and_shared_by_concurrent_callers(tmp_path: Path) -> None:
     """From its second run on the plugin waits for a line that only this loop can write."""
     os.mkfifo(pipe := tmp_path / "pipe")
     path = an_exec_plugin(tmp_path, f"[ $(wc -l < {tmp_path}/runs) = 1 ] || read line < {pipe}")
@@ -220,7 +220,7 @@ def is_running(pid: str) -> bool:
     return state.exists() and " Z " not in state.read_text()
 
 
-async def test_a_plugin_that_is_waited_for_no_more_is_ended(tmp_path: Path) -> None:
+async def test_cancelled_exec_plugin_is_terminated(tmp_path: Path) -> None:
     os.mkfifo(pipe := tmp_path / "pipe")
     path = an_exec_plugin(tmp_path, f"echo $$ > {tmp_path}/new && mv {tmp_path}/new {tmp_path}/pid", f"read line < {pipe}")
     async with asyncio.timeout(PATIENCE_S):

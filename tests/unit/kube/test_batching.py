@@ -22,19 +22,19 @@ from tests.unit.kube.responder import Line, responding
 MANY = 40
 
 
-def test_a_stream_is_busy_when_many_pieces_came_in_a_short_time():
+def test_frequent_chunks_mark_a_stream_busy():
     traffic = ChunkRate()
     step_s = BUSY_WINDOW_S / BUSY_CHUNKS
     said = [traffic.is_busy(number * step_s) for number in range(BUSY_CHUNKS + 1)]
     assert said == [False] * (BUSY_CHUNKS - 1) + [True, True]
 
 
-def test_a_stream_with_pieces_now_and_then_is_never_busy():
+def test_sparse_chunks_never_mark_a_stream_busy():
     traffic = ChunkRate()
     assert not any(traffic.is_busy(number * BUSY_WINDOW_S / (BUSY_CHUNKS - 2)) for number in range(100))
 
 
-async def test_the_kernel_keeps_what_comes_while_events_gather(monkeypatch):
+async def test_data_stays_in_the_socket_buffer_during_batching(monkeypatch):
     monkeypatch.setattr(batching, "BATCH_DELAY_S", 3600.0)
     with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as ours:
         theirs, _ = server.accept()
@@ -50,7 +50,7 @@ async def test_the_kernel_keeps_what_comes_while_events_gather(monkeypatch):
 
 
 @pytest.mark.parametrize("batched", [False, True])
-async def test_a_patient_reader_gets_everything_in_fewer_pieces(batched, monkeypatch):
+async def test_batching_delivers_all_data_in_fewer_reads(batched, monkeypatch):
     monkeypatch.setattr(batching, "BATCH_DELAY_S", 0.5)
     monkeypatch.setattr(batching, "BUSY_WINDOW_S", PATIENCE_S)  # However slow the machine is, this is busy.
 
@@ -71,7 +71,7 @@ async def test_a_patient_reader_gets_everything_in_fewer_pieces(batched, monkeyp
     assert len(got) < MANY / 2 if batched else len(got) > MANY / 2
 
 
-async def test_a_busy_tls_stream_that_breaks_is_unreachable_at_whatever_moment(monkeypatch):
+async def test_broken_tls_stream_raises_unreachable(monkeypatch):
     """A TLS connection is torn down over several loop iterations; the reader resumes in each of them."""
     monkeypatch.setattr(batching, "BUSY_CHUNKS", 1)
     ca, tls, writers = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), []

@@ -33,9 +33,7 @@ async def echo(request: Request, line: Line) -> None:
     await line.answer(200, {"metadata": {"name": "x"}, "seen": document})
 
 
-async def test_the_token_is_sent_and_nothing_comes_from_the_environment(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+async def test_token_is_sent_and_environment_is_ignored(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """Releases of the package have sent no Authorization header at all; proxies and ~/.netrc are not ours to use."""
     monkeypatch.setenv("HTTP_PROXY", "http://127.0.0.1:1")
     monkeypatch.setenv("HOME", str(tmp_path))
@@ -109,7 +107,7 @@ async def test_create_posts_to_the_collection() -> None:
     assert request["headers"]["content-type"] == "application/json"
 
 
-async def test_structs_are_written_as_the_api_names_their_members() -> None:
+async def test_structs_are_encoded_with_api_field_names() -> None:
     status = ServiceStatus(load_balancer=LoadBalancerStatus(ingress=(LoadBalancerIngress(ip="192.0.2.1", ip_mode="VIP"),)))
     patch = {"status": status}
     request = await seen("patch", SERVICES.raw(), "web", patch, namespace="default", subresource="status")
@@ -146,7 +144,7 @@ async def test_update_puts_the_whole_object() -> None:
     assert request["body"] == body
 
 
-async def test_delete_can_be_limited_to_one_very_object() -> None:
+async def test_delete_supports_preconditions() -> None:
     async with responding(echo) as server, connected(server.url) as client:
         await client.delete(NODES, "n1")
         await client.delete(SERVICES, "web", namespace="d", uid="u-1")
@@ -157,7 +155,7 @@ async def test_delete_can_be_limited_to_one_very_object() -> None:
     assert json.loads(at_once.body) == {"apiVersion": "v1", "kind": "DeleteOptions", "gracePeriodSeconds": 0}
 
 
-async def test_post_gives_the_answer_as_it_came() -> None:
+async def test_post_returns_the_raw_response() -> None:
     async with responding(echo) as server, connected(server.url) as client:
         answer = await client.post("/apis/authentication.k8s.io/v1/tokenreviews", {"spec": {"token": "t"}})
     assert msgspec.json.decode(answer)["seen"]["body"] == {"spec": {"token": "t"}}
@@ -184,7 +182,7 @@ async def test_selectors_are_sent_with_a_list_and_a_watch() -> None:
 
 
 @pytest.mark.parametrize(("status", "error"), [(403, Forbidden), (404, NotFound), (409, Conflict)])
-async def test_an_error_answer_is_raised_by_its_name(status: int, error: type[Exception]) -> None:
+async def test_error_status_raises_its_exception_type(status: int, error: type[Exception]) -> None:
     async def answer(_: Request, line: Line) -> None:
         await line.answer(status, {"kind": "Status", "code": status, "message": "because"})
 
@@ -193,14 +191,14 @@ async def test_an_error_answer_is_raised_by_its_name(status: int, error: type[Ex
             await client.get(SERVICES, "a", "default")
 
 
-async def test_a_server_that_is_away_is_unreachable() -> None:
+async def test_server_down_raises_unreachable() -> None:
     async with connected("http://127.0.0.1:1") as client:
         with pytest.raises(Unreachable, match=r"cannot connect to http://127\.0\.0\.1:1") as caught:
             await client.get(SERVICES, "a", "default")
     assert caught.value.phase == "connect"
 
 
-async def test_a_server_whose_certificate_is_not_trusted_is_unreachable_and_the_reason_is_said() -> None:
+async def test_untrusted_certificate_raises_unreachable() -> None:
     from telemetry.tls import ServerCertificate, TlsOptions  # noqa: PLC0415 - a certificate that is at hand
 
     context = ServerCertificate(TlsOptions(), None, clock=lambda: 0.0).context()
@@ -213,7 +211,7 @@ async def test_a_server_whose_certificate_is_not_trusted_is_unreachable_and_the_
     await server.wait_closed()
 
 
-async def test_an_answer_that_breaks_off_is_unreachable() -> None:
+async def test_truncated_response_raises_unreachable() -> None:
     async def answer(request: Request, line: Line) -> None:
         if request.path.endswith("/half"):
             line._writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n{")
@@ -272,7 +270,7 @@ async def test_an_event_whose_metadata_cannot_be_read_keeps_the_watch_going() ->
     assert second.object is not None
 
 
-async def test_events_may_arrive_in_any_pieces() -> None:
+async def test_watch_events_decode_with_any_chunking() -> None:
     lines = b"".join(
         json.dumps({"type": "ADDED", "object": service(f"s{number}", number)}).encode() + b"\n" for number in range(20)
     )
@@ -307,7 +305,7 @@ async def test_a_watch_that_is_left_closes_its_connection() -> None:
         await closed.wait()
 
 
-async def test_ca_certificates_that_are_none_are_refused_at_the_start() -> None:
+async def test_invalid_ca_is_rejected_at_startup() -> None:
     for rubbish in (b"no certificate", b"\xff"):
         with pytest.raises(CredentialsError, match="CA certificate for https://a:1"):
             await KubeClient.connect(Credentials(lambda content=rubbish: Access("https://a:1", ca=content)))  # type: ignore[misc]

@@ -23,7 +23,7 @@ def attempt(failures: Failures, name: str, error: BaseException | None) -> None:
             raise error
 
 
-def test_a_failure_is_said_once_for_each_object_with_its_traceback_the_first_time() -> None:
+def test_failure_is_logged_once_per_object_with_one_traceback() -> None:
     log = Lines()
     failures = Failures(log)
     for name in ("a", "a", "b"):
@@ -33,7 +33,7 @@ def test_a_failure_is_said_once_for_each_object_with_its_traceback_the_first_tim
     assert failures.total == 3
 
 
-def test_another_error_of_the_same_object_is_said_again() -> None:
+def test_different_error_of_the_same_object_is_logged() -> None:
     log = Lines()
     failures = Failures(log)
     attempt(failures, "a", ValueError("one"))

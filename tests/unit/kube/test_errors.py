@@ -45,7 +45,7 @@ def recorded_errors() -> Iterator[tuple[str, int, Any]]:
 
 
 @pytest.mark.parametrize(("name", "status", "body"), [pytest.param(*each, id=each[0]) for each in recorded_errors()])
-def test_recorded_errors_are_named_by_what_to_do_next(name: str, status: int, body: Any) -> None:
+def test_recorded_errors_map_to_exception_types(name: str, status: int, body: Any) -> None:
     content = body.encode() if isinstance(body, str) else json.dumps(body).encode()
     error = error_from_response(status, content)
     assert isinstance(error, BY_STATUS[status]), name
@@ -55,13 +55,13 @@ def test_recorded_errors_are_named_by_what_to_do_next(name: str, status: int, bo
         assert error.reason == body.get("reason", "")
 
 
-def test_a_name_that_is_taken_is_told_from_a_lost_race() -> None:
+def test_already_exists_is_distinguished_from_conflict() -> None:
     taken = error_from_status(Status(code=409, reason="AlreadyExists", message='services "a" already exists'))
     assert type(taken) is AlreadyExists
     assert type(error_from_status(Status(code=409, reason="Conflict"))) is Conflict
 
 
-def test_the_members_that_were_refused_are_kept() -> None:
+def test_invalid_error_keeps_its_causes() -> None:
     body = b'{"code":422,"details":{"causes":[{"field":"spec.ports","reason":"FieldValueRequired","message":"Required"}]}}'
     assert [cause.field for cause in error_from_response(422, body).causes] == ["spec.ports"]
     assert error_from_response(422, b"{}").causes == ()
@@ -71,7 +71,7 @@ def test_the_members_that_were_refused_are_kept() -> None:
     ("retry_after", "details", "seconds"),
     [("7", "{}", 7.0), ("", '{"retryAfterSeconds": 3}', 3.0), ("soon", "{}", None), ("0", "{}", None), ("", "null", None)],
 )
-def test_the_wait_that_is_asked_for_is_in_the_error(retry_after: str, details: str, seconds: float | None) -> None:
+def test_error_carries_retry_after(retry_after: str, details: str, seconds: float | None) -> None:
     error = error_from_response(429, b'{"code": 429, "details": %s}' % details.encode(), retry_after=retry_after)
     assert isinstance(error, Unreachable)
     assert (error.retry_after_s, error.phase) == (seconds, "answer")
@@ -90,7 +90,7 @@ def test_an_answer_that_is_no_status_becomes_the_message(body: bytes, message: s
     assert error_from_response(502, body).message == message
 
 
-def test_a_long_page_is_cut() -> None:
+def test_long_error_body_is_truncated() -> None:
     assert len(error_from_response(502, b"x" * 100_000).message) < 600
 
 

@@ -27,7 +27,7 @@ ASSIGNED = Occurrence("Service", "v1", "default", "web", "u-web", "Normal", "IPA
 class TestCorrelator:
     """Queue, memory and limits, without a clock."""
 
-    def test_repeats_that_wait_are_one_event_with_a_count(self) -> None:
+    def test_queued_duplicates_are_merged_with_a_count(self) -> None:
         events = Correlator()
         events.add(ASSIGNED, at=100.0, now=0.0)
         events.add(ASSIGNED, at=107.0, now=7.0, resource_version="9")
@@ -36,7 +36,7 @@ class TestCorrelator:
         assert (due.repeats, due.first_at, due.last_at, due.resource_version, due.stored) == (2, 100.0, 107.0, "9", None)
         assert events.take() is None
 
-    def test_a_repeat_of_what_was_written_counts_on(self) -> None:
+    def test_repeated_event_increments_the_count(self) -> None:
         events = Correlator()
         events.add(ASSIGNED, at=100.0, now=0.0)
         due = events.take()
@@ -53,7 +53,7 @@ class TestCorrelator:
         assert third is not None
         assert third.stored is None
 
-    def test_what_is_said_of_one_object_stays_in_order_and_others_do_not_wait(self) -> None:
+    def test_events_are_ordered_per_object_only(self) -> None:
         events = Correlator()
         for note in "xy":
             events.add(replace(ASSIGNED, note=note), at=1.0, now=1.0)
@@ -73,7 +73,7 @@ class TestCorrelator:
             events.add(replace(ASSIGNED, name=f"s{number}", uid=f"u{number}"), at=1.0, now=1.0)
         assert (len(events), events.dropped, events.muted) == (10_000, 0, 0)
 
-    def test_another_sentence_is_another_event(self) -> None:
+    def test_different_message_creates_a_new_event(self) -> None:
         events = Correlator()
         events.add(ASSIGNED, at=1.0, now=1.0)
         events.add(replace(ASSIGNED, note="other"), at=1.0, now=1.0)
@@ -126,7 +126,7 @@ async def recording(url: str, **options: Any) -> AsyncIterator[EventRecorder]:
             task.cancel()
 
 
-async def test_an_event_looks_like_those_of_a_go_recorder() -> None:
+async def test_event_format_matches_client_go() -> None:
     written: list[tuple[str, str, Any]] = []
 
     async def answer(request: Request, line: Line) -> None:
@@ -185,7 +185,7 @@ async def test_events_of_objects_without_a_namespace_are_kept_in_default_and_lon
     assert len(written[0][1]["message"]) == 1024
 
 
-async def test_an_event_that_expired_is_made_anew() -> None:
+async def test_expired_event_is_recreated() -> None:
     methods: list[str] = []
 
     async def answer(request: Request, line: Line) -> None:
@@ -200,7 +200,7 @@ async def test_an_event_that_expired_is_made_anew() -> None:
     assert methods == ["POST", "PATCH", "POST"]
 
 
-async def test_a_name_that_another_took_in_the_same_moment_is_replaced() -> None:
+async def test_name_collision_picks_a_new_name() -> None:
     names: list[str] = []
 
     async def answer(request: Request, line: Line) -> None:
@@ -234,7 +234,7 @@ async def test_an_event_whose_answer_was_lost_is_not_written_twice() -> None:
     assert json.loads(bodies[2])["count"] == 2
 
 
-async def test_what_cannot_be_written_is_dropped_after_some_tries_and_counted() -> None:
+async def test_event_is_dropped_and_counted_after_the_retry_limit() -> None:
     tries = 0
 
     async def answer(_: Request, line: Line) -> None:
@@ -248,7 +248,7 @@ async def test_what_cannot_be_written_is_dropped_after_some_tries_and_counted() 
     assert tries == 12
 
 
-async def test_what_is_refused_for_a_moment_is_written_after_it() -> None:
+async def test_temporarily_denied_event_is_retried() -> None:
     """An API server that has just started refuses everything."""
     codes = [403, 403, 401, 429, 201]
 

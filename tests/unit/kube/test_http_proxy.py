@@ -37,5 +37,5 @@ PROXIES = {"HTTPS_PROXY": "http://p:1", "http_proxy": "p:2"}
         ("https://[2001:db8::7]:6443", "[2001:db8::7]:1,/24,:6443", "http://p:1"),
     ],
 )
-def test_who_is_reached_through_a_proxy(server: str, exceptions: str, proxy: str) -> None:
+def test_proxy_selection_honours_no_proxy(server: str, exceptions: str, proxy: str) -> None:
     assert proxy_for(server, PROXIES | {"NO_PROXY": exceptions})[1] == proxy

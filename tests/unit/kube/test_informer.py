@@ -93,7 +93,7 @@ async def test_a_list_in_pages_is_watched_from_the_version_of_its_first_page() -
         assert server.requests[0].query["limit"] == "500"
 
 
-async def test_a_list_that_grows_old_between_pages_is_read_whole() -> None:
+async def test_expired_continue_token_falls_back_to_a_full_list() -> None:
     async def answer(request: Request, line: Line) -> None:
         if request.is_watch:
             await forever(request, line)
@@ -108,7 +108,7 @@ async def test_a_list_that_grows_old_between_pages_is_read_whole() -> None:
         await mirror.has("a", "b")
 
 
-async def test_events_change_the_store_and_only_news_set_dirty() -> None:
+async def test_only_relevant_watch_events_set_dirty() -> None:
     steps = asyncio.Queue[tuple[str, dict[str, object]]]()
 
     async def answer(request: Request, line: Line) -> None:
@@ -249,7 +249,7 @@ async def test_an_object_that_cannot_be_read_does_not_stop_the_others() -> None:
         assert "$.spec.ports" in str(mirror.log.lines[0][1]["error"])
 
 
-async def test_rubbish_on_a_watch_is_survived_and_ends_in_a_list() -> None:
+async def test_malformed_watch_data_triggers_a_relist() -> None:
     lists = 0
 
     async def answer(request: Request, line: Line) -> None:
@@ -270,7 +270,7 @@ async def test_rubbish_on_a_watch_is_survived_and_ends_in_a_list() -> None:
         assert limits[:7] == ["500", "watch", "1", "watch", "1", "watch", "500"]
 
 
-async def test_too_many_requests_is_answered_with_the_wait_that_was_asked_for() -> None:
+async def test_status_429_honours_retry_after() -> None:
     times: list[float] = []
 
     async def answer(request: Request, line: Line) -> None:
@@ -323,7 +323,7 @@ async def test_a_kind_that_does_not_exist_yet_is_waited_for() -> None:
 
 
 @pytest.mark.parametrize("follows_crd", [False, True])
-async def test_a_kind_that_goes_between_two_watches_empties_the_store_only_on_request(*, follows_crd: bool) -> None:
+async def test_removed_crd_empties_the_store_only_if_enabled(*, follows_crd: bool) -> None:
     served = True
 
     async def answer(request: Request, line: Line) -> None:
@@ -345,7 +345,7 @@ async def test_a_kind_that_goes_between_two_watches_empties_the_store_only_on_re
         assert not mirror.store.kind_removed
 
 
-async def test_who_waits_for_a_lost_server_is_woken_when_it_answers_another() -> None:
+async def test_any_successful_request_ends_the_backoff() -> None:
     async def answer(_: Request, line: Line) -> None:
         await line.answer(200, listing(1))
 
@@ -368,7 +368,7 @@ async def test_a_list_too_new_for_the_server_is_an_expired_version() -> None:
             await anext(client.watch(SERVICES, resource_version="99999"))
 
 
-async def test_who_may_list_but_not_watch_polls() -> None:
+async def test_polls_without_watch_permission() -> None:
     lists = 0
 
     async def answer(request: Request, line: Line) -> None:
@@ -385,7 +385,7 @@ async def test_who_may_list_but_not_watch_polls() -> None:
         assert mirror.log.events().count("watch_failed") == 1
 
 
-async def test_a_list_can_be_asked_for_while_a_watch_is_under_way() -> None:
+async def test_relist_interrupts_a_watch() -> None:
     watches = lists = 0
 
     async def answer(request: Request, line: Line) -> None:
@@ -432,7 +432,7 @@ async def test_a_list_that_was_begun_too_early_is_followed_by_another_one() -> N
         assert lists == 2
 
 
-async def test_a_store_that_hears_nothing_for_too_long_is_listed_again_and_shows_as_stale(
+async def test_silent_watch_is_marked_stale_and_relisted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("kube.staleness.GRACE_S", 0.2)
@@ -457,7 +457,7 @@ async def test_a_store_that_hears_nothing_for_too_long_is_listed_again_and_shows
         await until(lambda: client.stale_seconds() == {"Service": 0})
 
 
-async def test_a_fingerprint_that_fails_over_one_object_stops_no_other() -> None:
+async def test_fingerprint_error_is_isolated_to_its_object() -> None:
     async def answer(request: Request, line: Line) -> None:
         if not request.is_watch:
             await line.answer(200, listing(1, service("a", 1), service("bad", 1)))

@@ -41,7 +41,7 @@ def test_embedded_certificates_leave_no_file(scratch: Path, tmp_path: Path) -> N
     assert list(scratch.iterdir()) == []
 
 
-def test_what_a_cluster_says_of_tls_and_proxies_is_kept(tmp_path: Path) -> None:
+def test_cluster_tls_and_proxy_settings_are_read(tmp_path: Path) -> None:
     cluster = "server: 'https://a:1', insecure-skip-tls-verify: true, tls-server-name: api, proxy-url: 'http://p:3128'"
     access = read(kubeconfig(tmp_path, user="token: t", cluster=cluster), {})
     assert (access.verify, access.tls_server_name, access.proxy) == (False, "api", "http://p:3128")
@@ -73,13 +73,13 @@ def test_a_kubeconfig_that_does_not_exist_is_named(tmp_path: Path) -> None:
         read(str(tmp_path / "nowhere"), {})
 
 
-def test_no_secret_is_in_the_text_of_an_access(tmp_path: Path) -> None:
+def test_access_repr_hides_secrets(tmp_path: Path) -> None:
     assert "s3cret" not in repr(read(kubeconfig(tmp_path, user="token: s3cret"), {}))
 
 
 @system
 @pytest.mark.needs("kubectl")
-def test_of_several_files_the_first_that_names_something_wins_and_paths_are_its_own(tmp_path: Path) -> None:
+def test_first_file_wins_in_a_merge_and_paths_are_relative_to_it(tmp_path: Path) -> None:
     """The same files in both orders, and what the real kubectl makes of them."""
     for name in ("one", "two"):
         (tmp_path / name).mkdir()
@@ -119,7 +119,7 @@ def test_of_several_files_the_first_that_names_something_wins_and_paths_are_its_
         ),
     ],
 )  # fmt: skip
-def test_whom_to_act_as_is_asked_for_with_every_request(tmp_path: Path, user: str, headers: list[tuple[str, str]]) -> None:
+def test_impersonation_headers_are_set(tmp_path: Path, user: str, headers: list[tuple[str, str]]) -> None:
     assert list(read(kubeconfig(tmp_path, user=user), {}).headers) == headers
 
 
@@ -140,14 +140,14 @@ def test_whom_to_act_as_is_asked_for_with_every_request(tmp_path: Path, user: st
         ("token: 7", "", r"Expected `str`, got `int` - at `\$\.users\[0\]\.user\.token`"),
     ],
 )
-def test_what_cannot_be_done_is_refused_by_its_name(tmp_path: Path, user: str, cluster: str, message: str) -> None:
+def test_unsupported_setting_is_rejected_by_name(tmp_path: Path, user: str, cluster: str, message: str) -> None:
     path = kubeconfig(tmp_path, user=user, cluster=f"server: 'https://a:1', {cluster}")
     with pytest.raises(CredentialsError, match=message) as caught:
         read(path, {"PATH": "/usr/bin:/bin"})
     assert path in str(caught.value)
 
 
-def test_a_plugin_is_told_of_the_cluster_and_may_answer_with_a_certificate(tmp_path: Path) -> None:
+def test_exec_plugin_gets_cluster_info_and_can_return_a_certificate(tmp_path: Path) -> None:
     plugin = tmp_path / "plugin"
     status = '{"clientCertificateData": "CERT", "clientKeyData": "KEY", "expirationTimestamp": "2030-01-01T00:00:00Z"}'
     answer = f'{{"apiVersion": "v1", "kind": "ExecCredential", "status": {status}}}'
@@ -166,6 +166,6 @@ def test_a_plugin_is_told_of_the_cluster_and_may_answer_with_a_certificate(tmp_p
     assert more == "more"
 
 
-def test_a_token_that_is_written_down_makes_the_plugin_superfluous(tmp_path: Path) -> None:
+def test_static_token_overrides_the_exec_plugin(tmp_path: Path) -> None:
     user = "token: t, exec: {command: 'false', apiVersion: v1}"
     assert read(kubeconfig(tmp_path, user=user), {}).authorization == "Bearer t"

@@ -110,7 +110,7 @@ async def test_a_leader_writes_the_lease_and_gives_it_back(tmp_path: Path) -> No
         assert (await spec(client))["leaseTransitions"] == 1
 
 
-async def test_another_one_takes_over_when_a_leader_vanishes_and_not_before(tmp_path: Path) -> None:
+async def test_standby_takes_over_only_after_lease_expiry(tmp_path: Path) -> None:
     async with a_client(tmp_path) as client, asyncio.timeout(PATIENCE_S):
         clock, renewed_rarely = LoopClock(), LeaseTiming(600, 300, 200, 0.05)
         first, second = (an_elector(client, name, renewed_rarely, clock=clock) for name in "ab")
@@ -128,7 +128,7 @@ async def test_another_one_takes_over_when_a_leader_vanishes_and_not_before(tmp_
         assert (await spec(client))["holderIdentity"] == "b"
 
 
-async def test_a_process_that_comes_back_under_its_name_leads_at_once(tmp_path: Path) -> None:
+async def test_restarted_holder_leads_immediately(tmp_path: Path) -> None:
     async with a_client(tmp_path) as client, asyncio.timeout(PATIENCE_S):
         first = an_elector(client, "pod-1", LeaseTiming())
         async with running(first):
@@ -150,7 +150,7 @@ async def test_a_leader_whose_lease_was_taken_stops(tmp_path: Path) -> None:
         assert "leadership_lost" in log.events()
 
 
-async def test_a_leader_that_reaches_nobody_stops_by_itself() -> None:
+async def test_leader_steps_down_without_the_api_server() -> None:
     """The first write is answered; after it the server is silent."""
     lease = {"metadata": {"name": "the-lease", "resourceVersion": "1"}, "spec": {}}
     silent = asyncio.Event()
@@ -194,7 +194,7 @@ async def test_failures_are_survived(code: int) -> None:
     assert "lease_not_reached" in log.events()
 
 
-async def test_without_the_verbs_it_leads_without_a_lease_says_so_and_steps_back_when_it_may_see_who_leads() -> None:
+async def test_leads_without_lease_rbac_until_another_holder_is_visible() -> None:
     granted = asyncio.Event()
 
     async def answer(request: Request, line: Line) -> None:
@@ -236,7 +236,7 @@ async def test_a_server_that_refuses_everything_for_a_moment_makes_no_second_lea
     assert set(asked) == {"the-lease", "ipaddresspools"}
 
 
-async def test_a_lease_that_cannot_be_given_back_is_said() -> None:
+async def test_failed_lease_release_is_logged() -> None:
     """The server has no Lease, accepts its creation, and then fails."""
     codes = iter([404, 201])
 
@@ -252,7 +252,7 @@ async def test_a_lease_that_cannot_be_given_back_is_said() -> None:
     assert "lease_not_released" in log.events()
 
 
-async def test_a_lease_is_given_back_although_the_answer_to_its_last_renewal_never_came(
+async def test_lease_is_released_after_a_lost_renewal_response(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("kube.leader_election.RELEASE_LIMIT_S", PATIENCE_S)
@@ -283,12 +283,12 @@ async def test_a_lease_is_given_back_although_the_answer_to_its_last_renewal_nev
     assert "lease_not_released" not in log.events()
 
 
-def test_a_lease_with_nothing_in_it_is_free() -> None:
+def test_empty_lease_is_free() -> None:
     assert record_of(RawObject(document={})) == LeaseRecord()
     assert record_of(RawObject(document={"spec": {"holderIdentity": None}})).holder == ""
 
 
-def test_the_hasty_clock_makes_the_greatest_step_of_all(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hasty_clock_advances_by_the_largest_step_of_any_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     readings = iter([(0.0, 0.0, 100.0), (1.0, 1.0, 101.0), (2.0, 9.0, 102.0), (3.0, 10.0, 50.0), (4.0, 11.0, 80.0)])
     monkeypatch.setattr(Clocks, "_read", lambda _: next(readings))
     clocks = Clocks()

@@ -49,12 +49,12 @@ class TestTaking:
         made.observed(LeaseRecord("", 1, transitions=4), "7", at(0))
         assert made.next(at(0)) == Put(LeaseRecord("b", 15, transitions=5), "7", acquires=True)
 
-    def test_a_lease_of_our_earlier_life_is_taken_at_once(self) -> None:
+    def test_own_lease_from_before_a_restart_is_taken_at_once(self) -> None:
         made = Candidate("a", TIMING)
         made.observed(LeaseRecord("a", 15, "then", "then", 3), "7", at(0))
         assert made.next(at(0)) == Put(LeaseRecord("a", 15, "then", "then", 3), "7", acquires=True)
 
-    def test_a_lease_that_nobody_renews_is_taken_after_its_duration_from_when_it_was_seen(self) -> None:
+    def test_unrenewed_lease_expires_relative_to_its_observation(self) -> None:
         made = Candidate("b", TIMING)
         now, steps = 100.0, []
         while True:
@@ -69,14 +69,14 @@ class TestTaking:
         assert now == pytest.approx(115.0)
         assert step == Put(LeaseRecord("b", 15, transitions=1), "7", acquires=True)
 
-    def test_a_renewal_starts_the_wait_anew(self) -> None:
+    def test_renewal_resets_the_expiry(self) -> None:
         made = Candidate("b", TIMING)
         for number in range(20):
             made.observed(LeaseRecord("a", 15), str(number), at(number * 5.0))
             assert isinstance(made.next(at(number * 5.0)), Wait)
             made.next(at(number * 5.0 + 2))
 
-    def test_the_duration_that_the_holder_promised_counts(self) -> None:
+    def test_holders_lease_duration_applies(self) -> None:
         made = Candidate("b", LeaseTiming.of(2))
         made.observed(LeaseRecord("a", 60), "7", at(0))
         made.next(at(0))
@@ -92,10 +92,10 @@ def refused(made: Candidate, now: float, *, others_served: bool) -> None:
         made.probed(at(now), served=others_served)
 
 
-class TestWithoutTheVerbs:
+class TestWithoutLeaseRbac:
     """A Role without permission for Leases is distinguished from a starting API server."""
 
-    def test_it_leads_once_something_else_is_served_and_leases_still_are_not(self) -> None:
+    def test_leads_without_a_lease_if_only_leases_are_denied(self) -> None:
         made = Candidate("a", TIMING)
         refused(made, 0, others_served=True)
         assert not made.leads(at(0)), "the server may have learnt our Role between the two requests"
@@ -103,14 +103,14 @@ class TestWithoutTheVerbs:
         assert made.leads(at(0))
         assert made.leads(at(10_000))
 
-    def test_a_server_that_refuses_everything_is_waited_for_but_not_for_ever(self) -> None:
+    def test_wait_on_a_server_that_denies_everything_is_bounded(self) -> None:
         made, now = Candidate("a", TIMING), 0.0
         while not made.leads(at(now)):
             refused(made, now, others_served=False)
             now += TIMING.retry_s
         assert FORBIDDEN_GRACE_S <= now <= FORBIDDEN_GRACE_S + 2 * TIMING.retry_s
 
-    def test_refusals_before_and_after_an_outage_are_two_things(self) -> None:
+    def test_outage_resets_the_denial_period(self) -> None:
         made = Candidate("a", TIMING)
         refused(made, 0, others_served=False)
         made.next(at(2))
@@ -118,7 +118,7 @@ class TestWithoutTheVerbs:
         refused(made, 100, others_served=False)
         assert not made.leads(at(100))
 
-    def test_it_goes_on_asking_and_stops_when_the_lease_names_another(self) -> None:
+    def test_leaseless_leader_polls_and_yields_to_a_holder(self) -> None:
         made = Candidate("a", TIMING)
         refused(made, 0, others_served=True)
         refused(made, 0, others_served=True)
@@ -128,7 +128,7 @@ class TestWithoutTheVerbs:
         made.observed(LeaseRecord("b", 15), "3", at(10))
         assert not made.leads(at(10))
 
-    def test_it_takes_a_free_lease_without_a_break_once_it_may(self) -> None:
+    def test_leaseless_leader_acquires_a_free_lease_without_a_gap(self) -> None:
         made = Candidate("a", TIMING)
         refused(made, 0, others_served=True)
         refused(made, 0, others_served=True)
@@ -141,7 +141,7 @@ class TestWithoutTheVerbs:
         assert made.leads(at(5))
         assert not made.leads(at(15)), "it leads by the Lease now"
 
-    def test_who_was_seen_to_hold_the_lease_is_granted_its_time(self) -> None:
+    def test_observed_holder_keeps_its_lease_duration(self) -> None:
         made = Candidate("a", TIMING)
         made.observed(LeaseRecord("b", 15), "3", at(0))
         made.next(at(0))
@@ -151,7 +151,7 @@ class TestWithoutTheVerbs:
         refused(made, 16, others_served=True)
         assert made.leads(at(16))
 
-    def test_a_leader_that_is_refused_goes_on_until_its_time_is_up(self) -> None:
+    def test_denied_leader_leads_until_the_renew_deadline(self) -> None:
         made = leading()
         assert isinstance(made.next(at(5)), Put)
         made.forbidden(at(5), at(5))
@@ -183,10 +183,10 @@ class TestLeading:
         made.written(LeaseRecord("a", 15), "2", at(5))
         assert not made.leads(at(15))
 
-    def test_it_stops_by_the_hasty_clock(self) -> None:
+    def test_leadership_expires_by_the_fastest_clock(self) -> None:
         assert not leading().leads(ClockReading(1.0, 11.0))
 
-    def test_it_stops_at_once_when_somebody_else_has_written_the_lease(self) -> None:
+    def test_leader_stops_when_the_lease_is_overwritten(self) -> None:
         made = leading()
         made.refused()
         assert not made.leads(at(1))
@@ -194,13 +194,13 @@ class TestLeading:
         made.observed(LeaseRecord("b", 15), "9", at(1))
         assert not made.leads(at(1))
 
-    def test_it_gives_the_lease_back(self) -> None:
+    def test_lease_is_released(self) -> None:
         made = leading()
         assert made.release() == Put(LeaseRecord("", 1), "1", acquires=False)
         assert not made.leads(at(1))
         assert Candidate("a", TIMING).release() is None
 
-    def test_it_gives_back_a_lease_whose_renewal_it_never_heard_of_and_no_other(self) -> None:
+    def test_releases_only_its_own_lease_after_a_lost_renewal_response(self) -> None:
         made = leading()
         made.observed(LeaseRecord("a", 15), "9", at(1))
         assert made.release() == Put(LeaseRecord("", 1), "9", acquires=False)
@@ -220,7 +220,7 @@ class TestLeading:
         (LeaseTiming(retry_s=0), "retry period"),
     ],
 )
-def test_terms_that_promise_nothing_are_refused(timing: LeaseTiming, said: str) -> None:
+def test_unsafe_timings_are_rejected(timing: LeaseTiming, said: str) -> None:
     assert said in timing.problem()
     assert bool(said) == bool(timing.problem())
 

@@ -27,7 +27,7 @@ def asked(request: Request) -> Mapping[str, str]:
     return {key: value for key, value in request.query.items() if key in {"limit", *MEMORY}}
 
 
-async def test_a_list_comes_from_the_watch_cache_and_may_be_compressed() -> None:
+async def test_list_uses_the_watch_cache_and_gzip() -> None:
     async def answer(_: Request, line: Line) -> None:
         await line.answer(200, listing(9, service("a", 1), {"metadata": {"name": "bad", "namespace": "default"}, "spec": 7}))
 
@@ -81,7 +81,7 @@ async def test_an_overloaded_server_is_not_made_to_read_etcd() -> None:
         assert server.paths() == ["GET"] * 2
 
 
-async def test_a_server_that_is_behind_what_is_known_is_not_believed() -> None:
+async def test_stale_cached_list_falls_back_to_a_consistent_list() -> None:
     async def answer(request: Request, line: Line) -> None:
         behind = "resourceVersion" in request.query
         await line.answer(504 if behind else 200, TOO_NEW if behind else listing(9, service("a", 1)))
@@ -91,7 +91,7 @@ async def test_a_server_that_is_behind_what_is_known_is_not_believed() -> None:
         assert [asked(request) for request in server.requests] == [MEMORY, {"limit": "500"}]
 
 
-async def test_a_certain_list_is_read_from_etcd() -> None:
+async def test_consistent_list_is_read_from_etcd() -> None:
     async def answer(_: Request, line: Line) -> None:
         await line.answer(200, listing(9, service("a", 1)))
 

@@ -59,7 +59,7 @@ def test_null_means_the_default() -> None:
     assert service.spec.ports is None
 
 
-def test_a_reduced_kind_keeps_only_what_is_made_of_its_objects() -> None:
+def test_reduced_resource_decodes_to_its_reduced_form() -> None:
     class Seen(NamedTuple):
         key: str
         uid: str
@@ -72,7 +72,7 @@ def test_a_reduced_kind_keeps_only_what_is_made_of_its_objects() -> None:
     assert reduced.path(namespace="d", name="web") == SERVICES.path(namespace="d", name="web")
 
 
-def test_an_object_whose_reading_fails_costs_no_other_of_its_list() -> None:
+def test_decode_failure_is_isolated_to_its_list_item() -> None:
     def fail(one: Service) -> Service:
         if one.metadata.name == "bad":
             raise RuntimeError("our own fault")

@@ -45,7 +45,7 @@ def test_a_complete_list_is_followed_by_a_watch_at_once() -> None:
     assert (following.step, following.wait_s) == (Step.WATCH, 0.0)
 
 
-def test_a_list_does_not_end_a_row_of_failures() -> None:
+def test_list_does_not_reset_the_failure_count() -> None:
     following = next_step(FailureCounts(failures=4), Step.LIST, StepResult(Outcome.LISTED), jitter=0.5)
     assert following.record.failures == 4
 
@@ -65,19 +65,19 @@ def test_a_watch_that_closes_at_once_without_events_is_a_failure() -> None:
     assert (first.wait_s, second.wait_s) == (0.1, 0.2)
 
 
-def test_a_watch_that_closes_at_once_after_events_is_resumed_without_growing_waits() -> None:
+def test_short_watch_with_events_resumes_without_backoff() -> None:
     ended = StepResult(Outcome.ENDED, lasted_s=0.01, opened=True, events=1)
     following = next_step(FailureCounts(failures=3, refused=2), Step.WATCH, ended, jitter=0.0)
     assert (following.step, following.wait_s, following.record) == (Step.WATCH, 0.1, FailureCounts(3, 0))
 
 
 @pytest.mark.parametrize("outcome", [Outcome.EXPIRED, Outcome.NO_SUCH_KIND, Outcome.FORBIDDEN])
-def test_a_version_or_kind_that_is_gone_or_a_watch_that_is_not_allowed_calls_for_a_list(outcome: Outcome) -> None:
+def test_gone_not_found_or_forbidden_watch_triggers_a_relist(outcome: Outcome) -> None:
     assert next_step(START, Step.WATCH, StepResult(outcome), jitter=0.0).step is Step.LIST
 
 
 @pytest.mark.parametrize("outcome", [Outcome.NO_CONNECTION, Outcome.BROKEN, Outcome.UNAUTHORIZED])
-def test_a_server_that_is_away_or_does_not_know_us_does_not_cost_the_resource_version(outcome: Outcome) -> None:
+def test_outage_or_unauthorized_keeps_the_resource_version(outcome: Outcome) -> None:
     record = START
     for _ in range(50):
         following = next_step(record, Step.WATCH, StepResult(outcome), jitter=0.0)
@@ -104,11 +104,11 @@ def test_events_between_refusals_keep_the_watch() -> None:
 
 
 @pytest.mark.parametrize("outcome", FAILURES)
-def test_a_list_that_failed_is_listed_again(outcome: Outcome) -> None:
+def test_failed_list_is_retried(outcome: Outcome) -> None:
     assert next_step(START, Step.LIST, StepResult(outcome), jitter=0.0).step is Step.LIST
 
 
-def test_the_wait_that_the_server_asks_for_is_kept_within_reason() -> None:
+def test_retry_after_is_honoured_within_bounds() -> None:
     asked = next_step(START, Step.WATCH, StepResult(Outcome.BUSY, retry_after_s=7.0), jitter=0.5)
     assert asked.wait_s == pytest.approx(7.05)
     absurd = next_step(START, Step.WATCH, StepResult(Outcome.BUSY, retry_after_s=86400.0), jitter=0.0)
@@ -117,13 +117,13 @@ def test_the_wait_that_the_server_asks_for_is_kept_within_reason() -> None:
     assert small.wait_s == 5.0
 
 
-def test_a_connection_is_tried_more_often_than_a_busy_server() -> None:
+def test_connection_errors_are_retried_faster_than_overload() -> None:
     assert next_step(FailureCounts(unreachable=10_000), Step.WATCH, StepResult(Outcome.NO_CONNECTION), jitter=0.0).wait_s == 2.0
     assert next_step(FailureCounts(failures=10_000), Step.WATCH, StepResult(Outcome.BUSY), jitter=0.0).wait_s == 5.0
 
 
 @pytest.mark.parametrize("outcome", [outcome for outcome in Outcome if outcome is not Outcome.NO_CONNECTION])
-def test_a_long_outage_does_not_slow_down_what_follows_it(outcome: Outcome) -> None:
+def test_backoff_resets_after_an_outage(outcome: Outcome) -> None:
     following = next_step(FailureCounts(unreachable=10_000), Step.WATCH, StepResult(outcome, opened=True), jitter=0.0)
     assert following.wait_s <= 0.1
     assert following.record.unreachable == 0

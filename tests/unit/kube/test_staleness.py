@@ -11,7 +11,7 @@ def test_a_kind_is_stale_a_minute_after_its_watch_should_have_ended() -> None:
     assert stale_seconds([heard], 100.0 + 300.0 + GRACE_S) == {"Service": 360}
 
 
-def test_what_was_never_listed_is_missing_not_stale() -> None:
+def test_unsynced_kind_is_not_stale() -> None:
     assert stale_seconds([Freshness("Secret")], 1e9) == {"Secret": 0}
 
 

@@ -38,7 +38,7 @@ def replacement(there: Mapping[str, Any]) -> Mapping[str, Any]:
     return {**there, "status": 1}
 
 
-async def test_put_comes_first_for_a_while_where_only_that_is_granted() -> None:
+async def test_put_is_preferred_for_a_while_after_patch_is_denied() -> None:
     server, now = Server("GET", "PUT"), 0.0
     async with responding(server.answer) as there, connected(there.url) as client:
         verb = StatusUpdater(client, IP_ADDRESS_POOLS, PatchKind.MERGE, clock=lambda: now)
@@ -58,7 +58,7 @@ async def test_put_comes_first_for_a_while_where_only_that_is_granted() -> None:
 
 
 @pytest.mark.parametrize("first", ["PATCH", "GET PUT"])
-async def test_when_both_verbs_are_refused_nothing_is_concluded(first: str) -> None:
+async def test_denial_of_both_verbs_changes_no_preference(first: str) -> None:
     """An API server that has just started refuses everything; an admission policy refuses single objects."""
     usual = set(first.split())
     server = Server(*usual)

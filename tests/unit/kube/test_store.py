@@ -14,14 +14,14 @@ def a_service(name: str, *, version: int = 1, kind: str = "LoadBalancer", uid: s
 A, B, C = ObjectKey("default/a"), ObjectKey("default/b"), ObjectKey("default/c")
 
 
-def test_an_object_that_came_is_news_once() -> None:
+def test_added_object_is_reported_once() -> None:
     store: Store[Service] = Store()
     assert store.put(a_service("a"), full_fingerprint)
     assert store.take_changed() == {A}
     assert store.take_changed() == frozenset()
 
 
-def test_a_new_edition_that_matters_to_nobody_is_kept_without_news() -> None:
+def test_irrelevant_update_is_stored_but_not_reported() -> None:
     store: Store[Service] = Store()
     store.put(a_service("a"), full_fingerprint)
     store.take_changed()
@@ -31,7 +31,7 @@ def test_a_new_edition_that_matters_to_nobody_is_kept_without_news() -> None:
     assert store.take_changed() == frozenset()
 
 
-def test_a_new_object_under_an_old_name_is_news_whatever_the_fingerprint() -> None:
+def test_new_uid_is_always_a_change() -> None:
     store: Store[Service] = Store()
     store.put(a_service("a"), full_fingerprint)
     assert store.put(a_service("a", version=2, uid="other"), lambda _: None)
@@ -44,7 +44,7 @@ def test_of_custom_resources_only_a_new_generation_counts() -> None:
     assert store.put(a_service("a", version=3, at=2), generation_fingerprint)
 
 
-def test_a_deleted_object_is_news_only_if_it_was_there() -> None:
+def test_deleting_an_unknown_object_is_no_change() -> None:
     store: Store[Service] = Store()
     assert not store.delete(A)
     store.put(a_service("a"), full_fingerprint)
@@ -54,7 +54,7 @@ def test_a_deleted_object_is_news_only_if_it_was_there() -> None:
     assert store.get(A) is None
 
 
-def test_a_list_brings_what_came_what_changed_and_what_went() -> None:
+def test_replace_reports_additions_updates_and_deletions() -> None:
     store: Store[Service] = Store()
     store.replace([a_service("a"), a_service("b"), a_service("same")], full_fingerprint)
     store.take_changed()
@@ -63,7 +63,7 @@ def test_a_list_brings_what_came_what_changed_and_what_went() -> None:
     assert not store.replace([a_service("b", version=3, kind="ClusterIP"), a_service("c"), a_service("same")], full_fingerprint)
 
 
-def test_the_first_list_is_news_even_if_it_is_empty() -> None:
+def test_empty_first_list_is_a_change() -> None:
     store: Store[Service] = Store()
     assert not store.synced
     assert store.replace([], full_fingerprint)
@@ -71,14 +71,14 @@ def test_the_first_list_is_news_even_if_it_is_empty() -> None:
     assert not store.replace([], full_fingerprint)
 
 
-def test_the_last_readable_edition_of_an_unreadable_object_stays() -> None:
+def test_undecodable_object_keeps_its_last_version() -> None:
     store: Store[Service] = Store()
     store.replace([a_service("a")], full_fingerprint)
     store.replace([], full_fingerprint, keep=[A, B])
     assert set(store.snapshot()) == {A}
 
 
-def test_a_snapshot_does_not_change_and_costs_nothing_when_asked_again() -> None:
+def test_snapshot_is_immutable_and_cached() -> None:
     store: Store[Service] = Store()
     store.put(a_service("a"), full_fingerprint)
     before = store.snapshot()
@@ -93,7 +93,7 @@ def test_a_snapshot_does_not_change_and_costs_nothing_when_asked_again() -> None
         before[C] = a_service("c")  # type: ignore[index]  # that it cannot be done is the point
 
 
-def test_a_follower_is_told_of_an_object_that_its_fingerprint_fails_over() -> None:
+def test_follower_is_notified_even_if_the_fingerprint_raises() -> None:
     def fingerprint(_: Service) -> object:
         raise RuntimeError("our own fault")
 
@@ -107,7 +107,7 @@ def test_a_follower_is_told_of_an_object_that_its_fingerprint_fails_over() -> No
     assert store.take_changed() == {"a"}
 
 
-def test_a_store_that_was_never_asked_for_changes_keeps_no_deleted_keys() -> None:
+def test_deleted_keys_are_not_tracked_before_the_first_take() -> None:
     store: Store[Service] = Store()
     store.replace(map(a_service, "abc"), full_fingerprint)
     store.delete(A)

@@ -29,7 +29,7 @@ PAGE = b"HTTP/1.1 500 X\r\nContent-Length: 4\r\n\r\noops"
 @pytest.mark.parametrize(
     "begins", [b"", b"HTTP/1.1 200 OK\r\nCont", b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{", CHUNKED, CHUNKED + PAGE]
 )
-async def test_an_answer_that_does_not_end_is_given_up(begins: bytes) -> None:
+async def test_endless_response_times_out(begins: bytes) -> None:
     async def answer(_: responder.Request, line: Line) -> None:
         await line.raw(begins)
         await asyncio.Event().wait()
@@ -44,7 +44,7 @@ async def test_an_answer_that_does_not_end_is_given_up(begins: bytes) -> None:
     assert caught.value.phase == "exchange"
 
 
-async def test_a_server_that_does_not_even_refuse_is_noticed_by_the_kernel(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unresponsive_server_is_detected_by_the_kernel(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kube.transport.CONNECT_LIMIT_S", 3600.0)
     with socket.socket() as deaf, socket.socket() as first:
         deaf.bind(("127.0.0.1", 0))
@@ -60,7 +60,7 @@ async def test_a_server_that_does_not_even_refuse_is_noticed_by_the_kernel(monke
     assert caught.value.phase == "connect"
 
 
-async def test_a_watch_that_falls_silent_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_silent_watch_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kube.client.WATCH_GRACE_S", 0.2)
     with pytest.raises(Unreachable, match="timed out"):
         await watch_until_it_fails(b"", timeout_s=0.2)
@@ -124,9 +124,7 @@ async def test_after_one_timeout_no_other_dead_connection_is_tried(whose: str) -
         ("GET", "403", 1),
     ],
 )
-async def test_a_request_is_repeated_after_a_temporary_error_unless_it_may_have_written(
-    method: str, failure: str, requests: int
-) -> None:
+async def test_temporary_errors_are_retried_only_if_safe(method: str, failure: str, requests: int) -> None:
     async def answer(_: responder.Request, line: Line) -> None:
         if len(server.requests) > 1:
             await line.answer(200, {})

@@ -72,7 +72,7 @@ def a_service(name: str) -> dict[str, object]:
     return {"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec}
 
 
-async def test_an_object_lives_and_dies(tmp_path: Path) -> None:
+async def test_object_lifecycle(tmp_path: Path) -> None:
     async with running_server(tmp_path) as server, client_of(server) as client:
         made = await client.create(SERVICES, a_service("web"), namespace="default")
         assert (made.key, made.spec.type) == ("default/web", "LoadBalancer")
@@ -130,7 +130,7 @@ async def test_a_store_follows_the_server(tmp_path: Path) -> None:
         await until(lambda: store.get(ObjectKey("default/web")) is None)
 
 
-async def test_a_watch_goes_on_without_gaps_when_the_server_was_away(tmp_path: Path) -> None:
+async def test_watch_resumes_without_gaps_after_an_outage(tmp_path: Path) -> None:
     async with running_server(tmp_path) as server, client_of(server) as client:
         await client.create(SERVICES, a_service("before"), namespace="default")
         await server.disconnect()
@@ -148,7 +148,7 @@ async def test_a_watch_goes_on_without_gaps_when_the_server_was_away(tmp_path: P
             assert set(store.snapshot()) == {"default/before", "default/after", "default/kubernetes"}
 
 
-async def test_a_server_that_is_back_is_noticed_by_any_answer_however_long_the_pause(tmp_path: Path) -> None:
+async def test_any_response_ends_a_long_backoff(tmp_path: Path) -> None:
     hours = Backoff(base_s=3600.0, unreachable_cap_s=3600.0)
     async with running_server(tmp_path) as server, client_of(server) as client:
         await server.disconnect()
@@ -208,7 +208,7 @@ async def test_events_are_found_by_their_reason(tmp_path: Path) -> None:
         assert event.document["reportingInstance"] == "speaker-n1"
 
 
-async def test_a_service_account_that_may_read_the_metrics_is_let_in(tmp_path: Path) -> None:
+async def test_authorized_service_account_can_read_metrics(tmp_path: Path) -> None:
     async with running_server(tmp_path) as server, client_of(server) as client:
         await client.create(SERVICE_ACCOUNTS, {"metadata": {"name": "prom"}}, namespace="default")
         answer = await client.post(

@@ -31,7 +31,7 @@ async def working(
         task.cancel()
 
 
-async def test_a_fault_in_our_own_code_costs_one_key_and_is_logged() -> None:
+async def test_internal_error_is_logged_and_isolated_to_its_key() -> None:
     done: list[str] = []
 
     async def attempt(key: str) -> None:
@@ -49,7 +49,7 @@ async def test_a_fault_in_our_own_code_costs_one_key_and_is_logged() -> None:
         assert log.events()[:2] == ["request_not_made", "not_done"]
 
 
-async def test_what_failed_is_tried_again_by_a_timer() -> None:
+async def test_failed_item_is_retried_by_timer() -> None:
     done: list[str] = []
 
     async def attempt(key: str) -> None:
@@ -64,7 +64,7 @@ async def test_what_failed_is_tried_again_by_a_timer() -> None:
         assert worker.pending() == {}
 
 
-async def test_a_worker_that_is_started_again_does_what_the_last_one_had_begun() -> None:
+async def test_restarted_worker_resumes_unfinished_items() -> None:
     begun = 0
     hangs = asyncio.Event()
 
@@ -90,7 +90,7 @@ async def test_a_worker_that_is_started_again_does_what_the_last_one_had_begun()
     assert begun == 2
 
 
-async def test_what_waits_for_a_server_that_is_away_is_done_when_it_is_back() -> None:
+async def test_pending_items_complete_after_an_outage() -> None:
     async def answer(_: Request, line: Line) -> None:
         await line.answer(200, {"metadata": {"name": "web"}})
 

@@ -25,7 +25,7 @@ def taken(work: WorkQueue[str], now: float) -> list[str]:
     return list(iter(lambda: work.take(now), None))
 
 
-def test_keys_are_taken_in_order_as_many_as_may_be_and_each_once_at_a_time() -> None:
+def test_keys_are_fifo_deduplicated_and_limited_in_concurrency() -> None:
     work: WorkQueue[str] = WorkQueue(QueueLimits(concurrent=2))
     for key in "abca":
         work.request(key, 0)
@@ -42,7 +42,7 @@ def test_keys_are_taken_in_order_as_many_as_may_be_and_each_once_at_a_time() -> 
     assert work.pending() == {}
 
 
-def test_many_requests_become_one_and_a_key_rests_after_it() -> None:
+def test_requests_are_coalesced_and_rate_limited_per_key() -> None:
     work: WorkQueue[str] = WorkQueue(QUIET)
     work.request("a", 0)
     work.request("a", 0.05)
@@ -59,7 +59,7 @@ def test_many_requests_become_one_and_a_key_rests_after_it() -> None:
     assert (work.wake_at(), work._items) == (None, {}), "nothing is left of a key that has rested"
 
 
-def test_a_refusal_concerns_one_key_which_waits_longer_each_time() -> None:
+def test_rejection_backs_off_only_its_key() -> None:
     work: WorkQueue[str] = WorkQueue(QUIET)
     work.request("a", 0)
     now, pauses = 0.1, []
@@ -76,7 +76,7 @@ def test_a_refusal_concerns_one_key_which_waits_longer_each_time() -> None:
     assert work.failed("b", NO, 1.1, 0.5) == 1.5, "chance spreads them"
 
 
-def test_what_is_asked_for_anew_does_not_wait_for_the_last_failure() -> None:
+def test_requeue_skips_the_backoff() -> None:
     work: WorkQueue[str] = WorkQueue(QueueLimits(first_retry_s=4.0))
     work.request("a", 0)
     assert taken(work, 0) == ["a"]
@@ -90,7 +90,7 @@ def test_what_is_asked_for_anew_does_not_wait_for_the_last_failure() -> None:
     assert work.failed("a", NO, 5, 0.0) == 16.0
 
 
-def test_after_a_conflict_it_is_tried_at_once_but_not_for_ever() -> None:
+def test_immediate_conflict_retries_are_limited() -> None:
     work: WorkQueue[str] = WorkQueue(QueueLimits())
     work.request("a", 0)
     pauses = []
@@ -101,7 +101,7 @@ def test_after_a_conflict_it_is_tried_at_once_but_not_for_ever() -> None:
     assert work.is_idle
 
 
-def test_a_server_that_is_away_holds_everybody_up_but_not_for_long() -> None:
+def test_outage_pauses_the_queue_with_capped_backoff() -> None:
     work: WorkQueue[str] = WorkQueue(QueueLimits(concurrent=2))
     for key in "abc":
         work.request(key, 0)
@@ -122,7 +122,7 @@ def test_a_server_that_is_away_holds_everybody_up_but_not_for_long() -> None:
 
 
 @pytest.mark.parametrize(("asked_s", "pause_s"), [(5.0, 5.0), (3600.0, RETRY_AFTER_LONGEST_S), (0.0, 0.1)])
-def test_the_wait_that_the_server_asks_for_is_kept(asked_s: float, pause_s: float) -> None:
+def test_retry_after_is_honoured(asked_s: float, pause_s: float) -> None:
     busy = Unreachable("too many requests", phase="answer", status=429, retry_after_s=asked_s)
     work: WorkQueue[str] = WorkQueue(QueueLimits(concurrent=2))
     work.request("a", 0)
@@ -145,7 +145,7 @@ def errors(rng: random.Random) -> Iterator[KubeError | None]:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_whatever_fails_everything_is_done_in_the_end(seed: int) -> None:
+def test_all_keys_complete_despite_failures(seed: int) -> None:
     """Each key's last request is followed by a successful attempt that began after it; the bound always holds."""
     rng = random.Random(seed)  # noqa: S311 - a simulation
     work: WorkQueue[int] = WorkQueue(QueueLimits(concurrent=3, delay_s=rng.choice([0, 0.1]), between_s=rng.choice([0, 0.5])))
@@ -177,7 +177,7 @@ def test_whatever_fails_everything_is_done_in_the_end(seed: int) -> None:
     assert all(begun[key] >= at for key, at in asked.items() if at >= 0)
 
 
-def test_a_contested_key_rests_twice_as_long_each_time_until_the_other_writer_stops() -> None:
+def test_contested_key_backs_off_exponentially() -> None:
     work: WorkQueue[str] = WorkQueue(QueueLimits())
     now, rests = 0.0, []
     work.request("a", now)

@@ -7,7 +7,7 @@ from lab.agnhost import host_port, udp_answer
     ("question", "answer"),
     [("hostname\n", "p1"), ("clientIP", "192.0.2.1:5"), ("echo a b", "a b"), ("exit", ""), ("", "")],
 )
-def test_a_datagram_is_answered_by_its_first_word(question: str, answer: str) -> None:
+def test_udp_commands(question: str, answer: str) -> None:
     assert udp_answer(question, hostname="p1", client="192.0.2.1:5") == answer
 
 

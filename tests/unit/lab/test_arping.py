@@ -6,7 +6,7 @@ from lab.network import topology
 from lab.observation.frames import Arp, read
 
 
-def test_a_question_is_one_for_a_reader_that_knows_nothing_of_it() -> None:
+def test_arp_request_decodes_with_an_independent_parser() -> None:
     client = topology.plan("labx").client
     read_back = read(arp_request(client, IPv4Address("192.0.2.20"), IPv4Address("198.18.0.7")), at=0.0)
     assert isinstance(read_back, Arp)
@@ -14,7 +14,7 @@ def test_a_question_is_one_for_a_reader_that_knows_nothing_of_it() -> None:
     assert (read_back.from_mac, read_back.to_mac, read_back.gratuitous) == (client.mac, "ff:ff:ff:ff:ff:ff", False)
 
 
-def test_every_asker_is_another_one() -> None:
+def test_requesters_are_distinct() -> None:
     found = list(islice(sender_ips(), 1000))
     assert len(set(found)) == 1000
     assert all(one in IPv4Network("198.18.0.0/15") for one in found)

@@ -149,7 +149,7 @@ def test_a_cluster_and_a_platform_without_pins_take_the_distributions_etcd(chann
     assert origins(install(programs=API_SERVER, channel=unpinned))["etcd"] == "distribution v3.4.23"
 
 
-def test_a_version_without_a_pin_comes_from_the_index_and_then_from_the_cache(site: Site, channel: Channel, capsys) -> None:
+def test_unpinned_version_is_downloaded_then_cached(site: Site, channel: Channel, capsys) -> None:
     assert origins(install("1.30.2", channel=channel))["kubelet"] == "downloaded v1.30.2"
     assert "kubernetes-node 1.30.2 has no pin" in capsys.readouterr().err
     site.asked.clear()
@@ -184,7 +184,7 @@ def test_a_cache_that_cannot_be_written_names_the_remedy(channel: Channel) -> No
         install(channel=channel)
 
 
-def test_those_who_wait_for_a_download_that_is_killed_make_one_more(site: Site, channel: Channel) -> None:
+def test_waiters_retry_a_killed_download_once(site: Site, channel: Channel) -> None:
     site.may_finish.clear()
     script = (
         f"from pathlib import *; from lab.cluster.conda import *; {channel!r}.programs('kubernetes-server', '{KUBERNETES}', ())"
@@ -209,7 +209,7 @@ def test_a_named_directory_with_every_program_needs_no_cache(channel: Channel, t
 
 
 @pytest.mark.parametrize(("own", "downloaded"), [("1.30.0", "1.30.10"), ("1.99.0", KUBERNETES)])
-def test_what_setup_envtest_lacks_is_never_newer_than_its_api_server(
+def test_binaries_added_to_envtest_are_not_newer_than_its_api_server(
     channel: Channel, tmp_path: Path, monkeypatch, own: str, downloaded: str
 ) -> None:
     envtest = (*API_SERVER, "kubectl")
@@ -218,9 +218,7 @@ def test_what_setup_envtest_lacks_is_never_newer_than_its_api_server(
     assert origins(install(programs=LAB, channel=channel)) == expected
 
 
-def test_a_version_that_is_asked_for_beats_a_named_directory_with_another(
-    channel: Channel, tmp_path: Path, monkeypatch
-) -> None:
+def test_requested_version_overrides_a_mismatched_directory(channel: Channel, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setenv(ASSETS_ENV, str(folder_of(tmp_path / "own", "1.31.0", *CLUSTER)))
     assert origins(install("1.30.2", channel=channel))["kube-apiserver"] == "downloaded v1.30.2"
     assert install("1.31.0", channel=channel) == tmp_path / "own"

@@ -24,13 +24,13 @@ ADDRESS = "192.168.20.20"
 # Plans
 
 
-def test_a_seed_is_a_plan_and_a_longer_one_begins_as_a_shorter() -> None:
+def test_plan_is_deterministic_and_extends_a_shorter_one() -> None:
     assert plan(7, 3, NODES) == plan(7, 3, NODES)
     assert plan(7, 5, NODES)[:3] == plan(7, 3, NODES)
     assert plan(7, 3, NODES) != plan(8, 3, NODES)
 
 
-def test_every_kind_of_fault_comes_up() -> None:
+def test_every_fault_kind_is_generated() -> None:
     kinds = {type(step.action).__name__ for steps in plan(1, 60, NODES) for step in steps}
     assert kinds >= {
         "Kill",
@@ -52,7 +52,7 @@ def test_every_kind_of_fault_comes_up() -> None:
 
 
 @given(st.integers(), st.integers(min_value=3, max_value=9))
-def test_a_plan_can_be_done_and_leaves_a_majority_alone(seed: int, nodes: int) -> None:
+def test_plan_is_feasible_and_spares_a_majority(seed: int, nodes: int) -> None:
     topology = a_lab("lab123456", nodes=nodes)
     for steps in plan(seed, 2, [node.name for node in topology.nodes]):
         assert [step.at_s for step in steps] == sorted(step.at_s for step in steps)
@@ -103,27 +103,27 @@ def judged(*frames: Frame, calm: tuple[float, float] = (10.0, 20.0)) -> list[str
     return verdicts.wrong_owners(claimed, [calm], MACS, {ADDRESS: MACS[ONE]})
 
 
-def test_one_owner_in_the_calm_is_well_whatever_was_before() -> None:
+def test_single_owner_after_faults_end_passes() -> None:
     assert judged(answer(9.0, TWO), answer(11.0, ONE), answer(12.0, ONE), answer(21.0, TWO)) == []
 
 
-def test_two_owners_a_wrong_one_and_none_are_found() -> None:
+def test_duplicate_wrong_and_missing_owners_are_detected() -> None:
     assert judged(answer(11.0, ONE), answer(12.0, TWO)) == [f"calm 1: n1, n2 claim {ADDRESS}"]
     assert judged(answer(11.0, TWO)) == [f"calm 1: {ADDRESS} is with n2, and belongs to n1"]
     assert judged(answer(9.9, ONE)) == [f"calm 1: nobody answers for {ADDRESS}"]
 
 
-def test_the_owner_is_the_one_that_metallb_documents() -> None:
+def test_expected_owner_matches_metallb() -> None:
     assert verdicts.documented_owner("10.0.0.1", ["node-a", "node-b", "node-c"]) == "node-b"
     assert verdicts.documented_owner("10.20.30.1", ["iris1", "iris2"]) == "iris2"
 
 
-def test_a_question_of_the_client_and_gossip_claim_nothing_of_ours() -> None:
+def test_client_arp_and_gossip_are_not_ip_claims() -> None:
     gossip = Gossip(at=11.0, source="a", destination="b", transport="UDP", size=1)
     assert judged(answer(11.0, ONE), gossip, answer(12.0, TWO, "192.168.20.3")) == []
 
 
-def test_a_stranger_and_an_address_of_nobody_are_found_at_any_time() -> None:
+def test_foreign_claims_and_unowned_ips_are_detected() -> None:
     frames = [answer(1.0, "02:00:00:00:00:09"), answer(2.0, ONE, "192.168.20.21")]
     claimed = verdicts.claims(frames, frozenset({ADDRESS}))
     assert verdicts.foreign_claims(claimed, MACS) == [f"02:00:00:00:00:09, which is not a node, claims {ADDRESS}"]
@@ -155,7 +155,7 @@ def samples(name: str = "speaker", pid: int = 1, *, rss: float = 0, descriptors:
     ]
 
 
-def test_what_grows_is_found_and_what_is_steady_or_was_born_again_is_not() -> None:
+def test_growth_check_ignores_steady_and_restarted_processes() -> None:
     allowed = GrowthLimits(rss_kib=1000, descriptors=5)
     assert verdicts.growth(samples(), allowed) == []
     assert verdicts.growth(samples(rss=200), allowed) == ["speaker (process 1): rss_kib grew from 91800 to 93400"]

@@ -34,11 +34,11 @@ async def printed(where: Path, script: str, **members: Any) -> str:
     return (where / "log").read_text()
 
 
-async def test_a_program_is_the_first_of_its_own_process_tree(tmp_path: Path) -> None:
+async def test_program_is_pid_1(tmp_path: Path) -> None:
     assert await printed(tmp_path, "echo $$; cat /proc/1/comm") == "1\nsh\n"
 
 
-async def test_volumes_are_where_the_manifest_says_and_the_host_is_untouched(tmp_path: Path) -> None:
+async def test_volumes_are_mounted_only_inside_the_container(tmp_path: Path) -> None:
     for name in ("key", "run"):
         (tmp_path / name).mkdir()
     (tmp_path / "key" / "secret").write_text("psst")
@@ -88,13 +88,13 @@ async def test_a_volume_that_has_no_place_is_refused(tmp_path: Path) -> None:
     assert "the lab mounts only below directories that exist on the host" in (tmp_path / "log").read_text()
 
 
-async def test_only_the_capabilities_that_were_asked_for_are_left(tmp_path: Path) -> None:
+async def test_only_requested_capabilities_remain(tmp_path: Path) -> None:
     said = await printed(tmp_path, "grep -E 'CapEff|CapBnd|NoNewPrivs' /proc/self/status", capabilities=["NET_RAW"])
     assert {int(line.split()[1], 16) for line in said.splitlines()[:2]} == {1 << CAPABILITIES.index("NET_RAW")}
     assert said.splitlines()[2].split() == ["NoNewPrivs:", "1"]
 
 
-async def test_a_program_that_cannot_be_started_says_so(tmp_path: Path) -> None:
+async def test_missing_program_exits_127_with_a_message(tmp_path: Path) -> None:
     running = await processes.start(a_program(tmp_path, "/no/such/program"))
     assert await running.wait() == 127
     assert "cannot start /no/such/program: No such file or directory" in (tmp_path / "log").read_text()
@@ -113,7 +113,7 @@ async def test_the_exit_status_is_the_programs(tmp_path: Path, script: str, stat
         assert await running.wait() == 128 + signal.SIGKILL
 
 
-async def test_stop_is_polite_first(tmp_path: Path) -> None:
+async def test_stop_sends_sigterm_first(tmp_path: Path) -> None:
     script = "trap 'echo bye; exit 3' TERM; echo up; while :; do sleep 0.01; done"
     running = await started(tmp_path, script)
     assert await running.stop(grace_s=10) == 3
@@ -131,7 +131,7 @@ async def started(where: Path, script: str) -> Running:
     return running
 
 
-async def test_everything_dies_with_the_one_who_started_it(tmp_path: Path) -> None:
+async def test_processes_die_with_their_parent(tmp_path: Path) -> None:
     starter = f"""
 import asyncio
 from pathlib import Path
@@ -232,7 +232,7 @@ async def test_a_program_that_acted_as_another_user_is_killed_too(tmp_path: Path
     await until(lambda: not Path(f"/proc/{pid}").exists())
 
 
-async def test_hidden_directories_show_only_what_is_kept(tmp_path: Path) -> None:
+async def test_hidden_directories_expose_only_kept_paths(tmp_path: Path) -> None:
     for name in ("mine", "other"):
         (tmp_path / "state" / name).mkdir(parents=True)
         (tmp_path / "state" / name / "token").write_text(f"token of {name}")
@@ -244,7 +244,7 @@ async def test_hidden_directories_show_only_what_is_kept(tmp_path: Path) -> None
     assert "Permission denied" in said
 
 
-async def test_where_the_way_is_closed_to_the_user_it_is_opened_to_what_is_kept_alone(tmp_path: Path) -> None:
+async def test_inaccessible_parent_exposes_only_kept_paths(tmp_path: Path) -> None:
     clone = tmp_path / "home" / "clone"
     clone.mkdir(parents=True)
     (clone.parent / "secret").write_text("psst")
@@ -264,7 +264,7 @@ async def test_a_read_only_root_leaves_only_volumes_to_write_to(tmp_path: Path) 
     assert (tmp_path / "volume" / "x").exists()
 
 
-async def test_a_command_beside_a_program_has_its_files_its_user_and_its_capabilities(tmp_path: Path) -> None:
+async def test_exec_inherits_files_user_and_capabilities(tmp_path: Path) -> None:
     (tmp_path / "volume").mkdir(mode=0o777)
     (tmp_path / "volume").chmod(0o777)
     mounts = [Mount(source=str(tmp_path / "volume"), target="/run/lab-test", read_only=False)]
@@ -284,7 +284,7 @@ async def test_a_command_beside_a_program_has_its_files_its_user_and_its_capabil
         await processes.exec_in(running, program, ["true"])
 
 
-async def test_a_command_beside_a_program_that_takes_too_long_does_not_keep_the_program_from_ending(tmp_path: Path) -> None:
+async def test_timed_out_exec_does_not_block_container_exit(tmp_path: Path) -> None:
     program = a_program(tmp_path, "sleep", "1000")
     running = await processes.start(program)
     await until(lambda: running.pid)
@@ -298,7 +298,7 @@ async def test_a_command_beside_a_program_that_takes_too_long_does_not_keep_the_
 
 
 @pytest.mark.parametrize("turns", range(1, 13))
-async def test_a_command_beside_a_program_that_is_given_up_while_it_starts_never_runs(tmp_path: Path, turns: int) -> None:
+async def test_exec_cancelled_during_startup_never_runs(tmp_path: Path, turns: int) -> None:
     program = a_program(tmp_path, "sleep", "1000")
     running = await processes.start(program)
     await until(lambda: running.pid)
@@ -314,7 +314,7 @@ async def test_a_command_beside_a_program_that_is_given_up_while_it_starts_never
     await running.wait()
 
 
-async def test_a_command_beside_a_program_that_was_stopped_can_be_given_up(tmp_path: Path) -> None:
+async def test_exec_in_a_stopped_container_can_be_cancelled(tmp_path: Path) -> None:
     program = a_program(tmp_path, "sleep", "1000")
     running = await processes.start(program)
     pid = await until(lambda: running.pid)

@@ -21,7 +21,7 @@ def speaker_status(node: str, *announced: str, **changed: Any) -> dict[str, Any]
     return {"component": "speaker", "node": node, "gossip": {"members": members}, "plan": plan}
 
 
-def test_speakers_are_at_rest_when_every_service_has_one_owner() -> None:
+def test_settled_when_every_service_has_one_owner() -> None:
     found = [{"component": "controller"}, speaker_status("n1", "a"), speaker_status("n2", "b")]
     assert converged(found, NODES)
     assert (settled_owner(found, "a", NODES), settled_owner(found, "c", NODES)) == ("n1", None)
@@ -39,7 +39,7 @@ def test_speakers_are_at_rest_when_every_service_has_one_owner() -> None:
     ],
     ids=["no owner", "two owners", "a member is missing", "still deciding", "still handing over", "another node's"],
 )
-def test_speakers_that_disagree_or_are_busy_are_not(second: dict[str, Any]) -> None:
+def test_not_settled_while_speakers_disagree_or_are_busy(second: dict[str, Any]) -> None:
     assert not converged([speaker_status("n1", "a"), second], NODES)
 
 

@@ -41,7 +41,7 @@ EVERY_KIND: list[tuple[AnyFault, str]] = [
 
 
 @pytest.mark.parametrize(("fault", "name"), EVERY_KIND, ids=[name for _, name in EVERY_KIND])
-def test_a_fault_is_called_what_the_user_typed_and_survives_the_way_to_the_supervisor(fault: AnyFault, name: str) -> None:
+def test_fault_name_and_json_round_trip(fault: AnyFault, name: str) -> None:
     fault.check(LAB)
     assert str(fault) == name
     assert msgspec.json.decode(msgspec.json.encode(fault), type=AnyFault) == fault
@@ -65,24 +65,24 @@ def test_a_fault_is_called_what_the_user_typed_and_survives_the_way_to_the_super
         (Delay(5, "n9"), "unknown host 'n9'"),
     ],
 )
-def test_a_fault_that_cannot_be_is_refused_with_the_word_that_is_wrong(fault: AnyFault, why: str) -> None:
+def test_invalid_fault_error_names_the_argument(fault: AnyFault, why: str) -> None:
     with pytest.raises((FaultError, TopologyError), match=why):
         fault.check(LAB)
 
 
 @pytest.mark.parametrize("words", [["n1,n2 | n3"], ["n1,n2", "n3"], ["n1, n2|n3"], ["n1,n2", "|", "n3"]])
-def test_groups_are_read_with_a_bar_or_as_words(words: list[str]) -> None:
+def test_partition_groups_parse_with_or_without_a_bar(words: list[str]) -> None:
     assert groups(words) == (("n1", "n2"), ("n3",))
 
 
-def test_later_losses_and_delays_of_one_machine_take_the_place_of_earlier_ones() -> None:
+def test_loss_and_delay_replace_earlier_values_per_host() -> None:
     assert Loss(1, "n1").key == Loss(2, "n1").key
     assert len({Loss(1).key, Loss(1, "n1").key, Delay(1).key, Delay(1, "n1").key, LinkDown("n1").key}) == 5
     assert Kill("n1").key == Freeze("n1").key != LinkDown("n1").key
     assert Partition((("n1",), ("n2",))).key != Partition((("n1",), ("n3",))).key
 
 
-def test_a_partition_cuts_all_groups_from_each_other_both_ways_and_nobody_else() -> None:
+def test_partition_blocks_all_pairs_across_groups() -> None:
     parts = (("n1", "cp"), ("n2",), ("n3",))
     found = cuts([Partition(parts), OneWay("client", "n1")])
     assert found == {
@@ -97,7 +97,7 @@ def test_a_node_that_does_not_get_through_to_the_api_server_is_silent() -> None:
     assert silent([OneWay("cp", "n1"), Partition((("n2",), ("cp", "n3")))]) == {"n1", "n2"}
 
 
-def test_the_rules_drop_what_is_cut_or_lost_on_plain_and_on_delayed_cables() -> None:
+def test_drop_rules_cover_plain_and_delayed_links() -> None:
     assert rules([OneWay("n1", "n2"), Loss(2.5), Loss(10, "n3"), Kill("n1")]) == (
         "table bridge lab_faults\n"
         "delete table bridge lab_faults\n"
@@ -119,7 +119,7 @@ def test_without_a_fault_on_the_switch_its_table_is_taken_away() -> None:
     assert rules([Kill("n1"), Delay(5)]) == "table bridge lab_faults\ndelete table bridge lab_faults\n"
 
 
-def test_a_delay_of_the_switch_counts_once_and_one_of_a_machine_both_ways() -> None:
+def test_switch_delay_applies_once_and_host_delay_per_direction() -> None:
     assert delays([], LAB) == {}
     assert delays([Delay(20, "n1")], LAB) == {"n1": (0.02, 0.02)}
     assert delays([Delay(10), Delay(20, "n1")], LAB) == {

@@ -44,14 +44,14 @@ def test_an_arp_answer_claims_an_address_for_its_sender() -> None:
 
 
 @pytest.mark.parametrize("operation", [1, 2])
-def test_a_gratuitous_arp_is_one_in_both_forms(operation: int) -> None:
+def test_both_gratuitous_arp_forms_are_recognized(operation: int) -> None:
     frame = seen(Ether(src=MINE, dst=EVERYBODY) / ARP(op=operation, hwsrc=MINE, psrc="192.0.2.1", pdst="192.0.2.1"))
     assert isinstance(frame, Arp)
     assert frame.gratuitous
     assert str(frame) == f"gratuitous ARP: 192.0.2.1 is at {MINE}"
 
 
-def test_a_question_claims_the_askers_address_and_a_probe_none() -> None:
+def test_arp_request_claims_the_sender_ip_but_a_probe_does_not() -> None:
     question = seen(Ether(src=THEIRS, dst=EVERYBODY) / ARP(op=1, hwsrc=THEIRS, psrc="192.0.2.3", pdst="192.0.2.1"))
     probe = seen(Ether(src=THEIRS, dst=EVERYBODY) / ARP(op=1, hwsrc=THEIRS, psrc="0.0.0.0", pdst="192.0.2.1"))
     assert isinstance(question, Arp)
@@ -75,7 +75,7 @@ def test_an_unsolicited_advertisement_claims_the_target_with_its_option() -> Non
     assert str(frame) == f"unsolicited neighbour advertisement: 2001:db8::1 is at {MINE}, override"
 
 
-def test_a_solicitation_asks_and_its_answer_is_solicited() -> None:
+def test_neighbor_solicitation_and_advertisement_are_parsed() -> None:
     asked = seen(
         Ether(src=THEIRS, dst="33:33:ff:00:00:01")
         / IPv6(src="2001:db8::3", dst="ff02::1:ff00:1", hlim=255)
@@ -114,11 +114,11 @@ def test_gossip_is_known_by_its_port(network: Packet) -> None:
         Ether(type=0x88CC) / Raw(b"x" * 60),
     ],
 )
-def test_other_frames_are_nothing(packet: Packet) -> None:
+def test_other_frames_are_ignored(packet: Packet) -> None:
     assert seen(packet) is None
 
 
-def test_a_frame_cut_short_anywhere_is_nothing_or_says_less() -> None:
+def test_truncated_frames_do_not_raise() -> None:
     whole = bytes(
         Ether(src=MINE)
         / IPv6(src="fe80::1", dst="ff02::1", hlim=255)

@@ -30,16 +30,16 @@ def test_an_announcement_of_another_node_is_a_move() -> None:
     assert owner_history(frames, VIP, A) == OwnerHistory(owner=A, moves=moves)
 
 
-def test_two_answer_until_the_former_owner_is_silent() -> None:
+def test_overlap_lasts_until_the_old_owner_stops_replying() -> None:
     frames = [announced(2.0, B), answer(2.25, A), answer(2.5, A), answer(2.75, B)]
     assert owner_history(frames, VIP, A) == OwnerHistory(owner=B, moves=(Handover(at=2.0, was=A, now=B, both_s=0.5),))
 
 
-def test_an_answer_of_somebody_who_never_announced_is_told() -> None:
+def test_reply_without_an_announcement_is_reported() -> None:
     assert owner_history([answer(1.0, B)], VIP, A) == OwnerHistory(owner=A, unannounced=((1.0, B),))
 
 
-def test_other_addresses_are_another_story() -> None:
+def test_other_ips_are_ignored() -> None:
     frames: list[Frame] = [arp(1.0, 1, B, "192.0.2.21", "192.0.2.21"), question(1.5)]
     assert owner_history(frames, VIP, A) == OwnerHistory(owner=A)
 
@@ -59,7 +59,7 @@ def test_neighbour_advertisements_count_as_announcements() -> None:
     assert owner_history([said], "2001:db8::1", A).moves == (Handover(at=1.0, was=A, now=B),)
 
 
-def test_a_question_counts_as_answered_when_its_asker_gets_the_answer() -> None:
+def test_arp_reply_must_reach_the_requester() -> None:
     frames = [
         question(1.0, "198.18.0.1"),
         question(1.1, "198.18.0.2"),
@@ -70,11 +70,11 @@ def test_a_question_counts_as_answered_when_its_asker_gets_the_answer() -> None:
     assert len(arp_requests(frames, VIP)) == 3
 
 
-def test_who_asks_again_had_no_answer() -> None:
+def test_repeated_arp_request_counts_as_unanswered() -> None:
     frames: list[Frame] = [question(1.0), question(2.0), answer(2.1, A)]
     assert [one.at for one in unanswered(frames, VIP, until=5.0)] == [1.0]
 
 
-def test_announcements_and_questions_to_one_machine_are_no_questions() -> None:
+def test_gratuitous_and_unicast_arp_are_not_counted_as_requests() -> None:
     frames: list[Frame] = [announced(1.0, A), arp(1.1, 1, CLIENT, "198.18.0.1", VIP, to=A)]
     assert arp_requests(frames, VIP) == []

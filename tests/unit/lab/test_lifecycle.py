@@ -27,9 +27,7 @@ def where(tmp_path: Path) -> Paths:
     return Paths(tmp_path / "lab")
 
 
-def test_the_state_directory_is_the_given_one_or_the_variables_or_the_clones(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+def test_state_directory_precedence(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv(paths.STATE_ENV, str(tmp_path / "b"))
     assert paths.paths(str(tmp_path / "a")).root == tmp_path / "a"
     assert paths.paths(None).root == tmp_path / "b"
@@ -49,7 +47,7 @@ def test_one_directory_has_one_lab(where: Paths) -> None:
         pass
 
 
-def test_what_a_supervisor_left_is_read_back_and_garbage_is_not(where: Paths) -> None:
+def test_state_file_is_read_and_garbage_is_ignored(where: Paths) -> None:
     where.root.mkdir()
     assert where.read_state() is None
     where.state.write_bytes(b"{")
@@ -58,9 +56,7 @@ def test_what_a_supervisor_left_is_read_back_and_garbage_is_not(where: Paths) ->
     assert where.read_state() == State(lab_id="labx", pid=42, guardian=41, nodes=3, network="192.168.20.0/24")
 
 
-def test_without_root_a_lab_says_what_to_do(
-    monkeypatch: pytest.MonkeyPatch, where: Paths, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_up_without_root_exits_2(monkeypatch: pytest.MonkeyPatch, where: Paths, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     assert main(["--state", str(where.root), "up"]) == 2
     assert (
@@ -87,13 +83,13 @@ def test_a_kernel_without_connection_tracking_is_named(monkeypatch: pytest.Monke
 
 
 @pytest.mark.parametrize("words", [["status"], ["kubeconfig"], ["kill", "n1"], ["exec", "n1", "--", "true"], ["api", "stop"]])
-def test_verbs_that_need_a_lab_say_how_to_get_one(where: Paths, words: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_subcommands_report_a_missing_lab(where: Paths, words: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     where.root.mkdir()
     assert main(["--state", str(where.root), *words]) == 1
     assert "no lab is up" in capsys.readouterr().err
 
 
-def test_a_command_line_nobody_understands_is_refused(where: Paths, capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_command_line_is_rejected(where: Paths, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         main(["up", "--net", "192.168.20.1/24"])
     assert "has host bits set; expected a CIDR such as 192.168.20.0/24" in capsys.readouterr().err
@@ -123,7 +119,7 @@ async def test_requests_are_answered_and_refusals_arrive(where: Paths) -> None:
         assert await ask("no") == b'{"error":"not to n1"}\n'
 
 
-def test_results_are_sentences() -> None:
+def test_result_string_format() -> None:
     death = NodeDeath(
         run=1,
         service="x/web",

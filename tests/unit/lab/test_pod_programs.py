@@ -61,7 +61,7 @@ def test_images_with_one_program_start_that() -> None:
     assert starter.argv == (sys.executable, "-m", "speaker.starter", "/run")
 
 
-def test_the_ingress_image_takes_the_real_ones_command_line() -> None:
+def test_ingress_image_accepts_ingress_nginx_flags() -> None:
     command = run("registry.k8s.io/ingress-nginx/controller:v1", args=("/nginx-ingress-controller", "--ingress-class=nginx"))
     assert command.argv[1:] == ("-m", "lab.ingress", f"--lab-directory={HERE}", "--ingress-class=nginx")
 
@@ -74,12 +74,12 @@ def test_the_ingress_image_takes_the_real_ones_command_line() -> None:
         ("quay.io/metallb-py/speaker", ("/bin/speaker",), "image has metallb-py"),
     ],
 )
-def test_what_the_lab_does_not_have_is_refused_with_what_it_has(image: str, command: tuple[str, ...], words: str) -> None:
+def test_unknown_image_error_lists_alternatives(image: str, command: tuple[str, ...], words: str) -> None:
     with pytest.raises(images.ImageError, match=words):
         run(image, command=command)
 
 
-def test_capabilities_are_the_runtimes_less_dropped_plus_added() -> None:
+def test_capabilities_are_defaults_minus_dropped_plus_added() -> None:
     speaker = run("quay.io/metallb-py/speaker")
     assert images.capabilities(speaker, add=["NET_RAW"], drop=["ALL"]) == ("NET_RAW",)
     assert "CHOWN" not in (images.capabilities(speaker, add=[], drop=["CAP_CHOWN"]) or ())
@@ -107,7 +107,7 @@ def test_the_downward_api_fills_the_environment() -> None:
     assert list(found.values()) == ["1", "p", "x", "n1", "192.168.20.11", "198.18.1.2", "web"]
 
 
-def test_later_variables_see_earlier_ones() -> None:
+def test_env_variables_expand_earlier_variables() -> None:
     env = [{"name": "A", "value": "a"}, {"name": "B", "value": "$(A)-$(C)-$$(A)"}]
     assert podspec.environment(a_container(env=env), {}, lambda *_: None, {})["B"] == "a-$(C)-$(A)"
     assert podspec.expand("--x=$(A)/y", {"A": "1"}) == "--x=1/y"
@@ -210,7 +210,7 @@ def test_probes_find_their_port_by_number_or_name() -> None:
         ({"runAsNonRoot": True}, {"runAsNonRoot": False}, (0, (0,))),
     ],
 )
-def test_a_container_is_who_its_own_context_says_or_else_the_pods(
+def test_container_security_context_overrides_the_pods(
     every: dict[str, Any], own: dict[str, Any], identity: tuple[int, tuple[int, ...]]
 ) -> None:
     assert podspec.identity(a_pod(securityContext=every), a_container(securityContext=own)) == podspec.Identity(*identity)

@@ -53,7 +53,7 @@ FROM_N2 = ReceivedRoute(
 FROM_N1 = ReceivedRoute(neighbor="n1", next_hop="192.0.2.10", local_pref=200)
 
 
-def test_the_answers_of_all_three_read_alike() -> None:
+def test_output_of_all_three_routers_parses_alike() -> None:
     assert frr.routes(ROUTER, FRR_ROUTES) == {"203.0.113.1/32": [FROM_N1, FROM_N2]}
     assert gobgp.routes(ROUTER, GOBGP_ROUTES, "{}") == {"203.0.113.1/32": [FROM_N1, FROM_N2]}
     first, second = bird.routes(ROUTER, BIRD_ROUTES)["203.0.113.1/32"]
@@ -83,7 +83,7 @@ def test_bfd_is_known_by_the_names_of_the_neighbours_that_have_it() -> None:
     assert frr.bfd_sessions(ROUTER, '[{"peer": "192.0.2.11", "status": "up"}]') == {"n2": True}
 
 
-def test_every_router_is_told_the_same_in_its_own_words() -> None:
+def test_config_is_rendered_for_each_router() -> None:
     text = frr.configuration(ROUTER)
     for line in (
         "neighbor 192.0.2.10 password s3cret",
@@ -112,7 +112,7 @@ def test_every_router_is_told_the_same_in_its_own_words() -> None:
         (replace(ROUTER, kind=Kind.GOBGP), "GoBGP has no BFD"),
     ],
 )
-def test_what_a_router_cannot_be_told_is_refused_with_the_field_and_the_remedy(router: Router, words: str) -> None:
+def test_unsupported_router_setting_names_field_and_remedy(router: Router, words: str) -> None:
     with pytest.raises(RouterError, match=words):
         check(router)
 

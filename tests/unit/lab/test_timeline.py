@@ -34,7 +34,7 @@ def logs(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_what_everybody_logged_is_in_one_order_and_says_where(logs: Path) -> None:
+def test_logs_are_merged_by_time_with_their_source(logs: Path) -> None:
     found = timeline.merged(*timeline.logs(logs))
     assert [(moment.at, moment.where, moment.kind, moment.what) for moment in found] == [
         (9.0, "speaker-abcde", "log", "early"),
@@ -50,7 +50,7 @@ def test_what_everybody_logged_is_in_one_order_and_says_where(logs: Path) -> Non
     ]
 
 
-def test_frames_of_a_capture_are_told_by_who_sent_them(tmp_path: Path) -> None:
+def test_captured_frames_are_attributed_to_their_sender(tmp_path: Path) -> None:
     announcement = Ether(src=N1.mac, dst="ff:ff:ff:ff:ff:ff") / ARP(
         op=2, hwsrc=N1.mac, psrc="192.168.20.20", pdst="192.168.20.20"
     )

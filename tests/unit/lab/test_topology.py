@@ -42,12 +42,12 @@ def test_a_bigger_network_keeps_its_first_256_addresses_free_of_nodes() -> None:
         (3, "10.0.0.0/8", "uses for Services"),
     ],
 )
-def test_a_lab_that_cannot_be_is_refused_with_a_remedy(nodes: int, network: str | None, words: str) -> None:
+def test_invalid_topology_is_rejected_with_a_remedy(nodes: int, network: str | None, words: str) -> None:
     with pytest.raises(TopologyError, match=words):
         topology.plan("labx", nodes=nodes, network=IPv4Network(network) if network else None)
 
 
-def test_an_unknown_name_is_answered_with_the_known_ones() -> None:
+def test_unknown_node_error_lists_known_nodes() -> None:
     lab = topology.plan("labx", nodes=2)
     with pytest.raises(TopologyError, match="the nodes are n1, n2"):
         lab.node("n3")

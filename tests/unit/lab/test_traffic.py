@@ -32,14 +32,14 @@ def test_lost_answers_after_the_takeover_do_not_count_as_the_outage() -> None:
     assert gap.first_good == 3.0
 
 
-def test_a_gap_before_the_moment_in_question_is_none_of_it() -> None:
+def test_gap_before_the_start_time_is_ignored() -> None:
     good = [0.0, 5.0, 6.0, 6.5]
     gap = longest_gap([an_attempt(t, good=True) for t in good], after=6.2)
     assert gap is not None
     assert gap.last_good == 6.0
 
 
-def test_without_two_good_answers_there_is_no_outage_to_report() -> None:
+def test_outage_needs_two_successful_attempts() -> None:
     assert longest_gap([an_attempt(0.0, good=True), an_attempt(1.0, good=False)], after=0.0) is None
 
 
@@ -77,12 +77,12 @@ def test_a_gratuitous_frame_names_the_same_address_twice() -> None:
     assert not asked.gratuitous
 
 
-def test_what_is_not_arp_for_ipv4_is_not_reported() -> None:
+def test_non_ipv4_arp_frames_are_ignored() -> None:
     assert read_arp(b"\0" * 20, at=0.0) is None
     assert read_arp(an_arp_frame(operation=1, sender="1.1.1.1", target="1.1.1.1", kind=0x0800), at=0.0) is None
 
 
-async def test_a_page_that_comes_late_is_told_from_a_lost_request() -> None:
+async def test_late_response_is_distinguished_from_a_lost_request() -> None:
     asked, over = asyncio.Event(), asyncio.Event()
 
     async def busy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -102,10 +102,10 @@ async def test_a_page_that_comes_late_is_told_from_a_lost_request() -> None:
     assert (refused.good, refused.late) == (False, False)
 
 
-def test_no_port_comes_again_before_all_others_had_their_turn() -> None:
+def test_source_ports_are_used_round_robin() -> None:
     ports = traffic.source_ports(lambda: 0.0)
     assert len({next(ports) for _ in traffic.PORTS}) == len(traffic.PORTS) > 120 * traffic.PORTS_PER_S
 
 
-def test_who_comes_later_takes_later_ports() -> None:
+def test_first_source_port_advances_with_time() -> None:
     assert next(traffic.source_ports(lambda: 1.0)) - next(traffic.source_ports(lambda: 0.0)) == traffic.PORTS_PER_S

@@ -41,7 +41,7 @@ def test_only_the_named_errors_are_retried(wait: Wait) -> None:
         wait(giving(ConnectionRefusedError(), KeyError(), True), retry=OSError)
 
 
-def test_a_timeout_names_what_was_awaited_and_the_last_error(wait: Wait) -> None:
+def test_timeout_names_the_condition_and_the_last_error(wait: Wait) -> None:
     def refused() -> None:
         raise OSError("refused")
 
@@ -57,7 +57,7 @@ def test_a_timeout_without_a_description_names_the_condition(wait: Wait) -> None
         wait(never, timeout_s=0)
 
 
-async def test_an_awaitable_is_judged_by_its_result_while_other_tasks_run() -> None:
+async def test_until_awaits_an_async_condition() -> None:
     found: list[str] = []
 
     async def look() -> list[str]:

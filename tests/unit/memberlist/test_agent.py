@@ -79,7 +79,7 @@ async def running(*names: str, key: bytes | None = KEY, config: Config = FAST) -
 
 
 @pytest.mark.parametrize("key", [None, KEY])
-async def test_members_join_probe_and_bury_each_other_over_real_sockets(key: bytes | None) -> None:
+async def test_join_and_failure_detection_over_real_sockets(key: bytes | None) -> None:
     async with running("a", "b", "c", key=key) as (a, b, c):
         assert await b.agent.join([a.address]) == 1
         assert await c.agent.join([a.address, b.address]) == 2
@@ -95,7 +95,7 @@ async def test_members_join_probe_and_bury_each_other_over_real_sockets(key: byt
         assert c.names() == []
 
 
-async def test_who_leaves_is_no_failure() -> None:
+async def test_leave_is_not_reported_as_failure() -> None:
     async with running("a", "b") as (a, b):
         await b.agent.join([a.address])
         await b.agent.leave(timeout_s=5.0)
@@ -104,7 +104,7 @@ async def test_who_leaves_is_no_failure() -> None:
         assert [event.cause for event in a.events if isinstance(event, Left)] == [Cause.LEFT]
 
 
-async def test_a_leave_without_company_returns_at_once() -> None:
+async def test_lone_member_leaves_immediately() -> None:
     async with running("a") as (a,):
         async with asyncio.timeout(PATIENCE_S):
             await a.agent.leave(timeout_s=60.0)
@@ -135,7 +135,7 @@ async def test_only_seeds_that_answer_count() -> None:
         assert foreign.agent.rejections() == {"AuthError": 1}
 
 
-async def test_seeds_may_be_named_and_a_member_does_not_join_itself() -> None:
+async def test_join_resolves_host_names_and_skips_self() -> None:
     async with running("a", "b") as (a, b):
         assert await a.agent.join([a.address]) == 0
         assert await a.agent.join([]) == 0
@@ -143,7 +143,7 @@ async def test_seeds_may_be_named_and_a_member_does_not_join_itself() -> None:
 
 
 @beyond_loopback
-async def test_a_member_that_cannot_reach_anything_goes_on() -> None:
+async def test_unreachable_seeds_are_not_fatal() -> None:
     """Errors of the operating system at sending are the network's, not the member's."""
     async with running("a", "b", config=replace(FAST, stream_timeout_s=0.2)) as (a, b):
         await b.agent.join([a.address])
@@ -187,7 +187,7 @@ async def test_run_starts_and_returns_when_the_member_is_stopped() -> None:
     await agent.leave(timeout_s=1.0)
 
 
-async def test_a_fault_of_the_application_stops_the_member_and_is_raised_where_it_runs(
+async def test_callback_exception_stops_the_agent_and_propagates(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     def broken(event: MemberEvent) -> None:
@@ -217,7 +217,7 @@ async def test_a_join_that_is_waiting_ends_when_the_member_stops() -> None:
                 assert await joining == 0
 
 
-async def test_bytes_from_strangers_are_counted_and_a_ping_is_answered() -> None:
+async def test_unknown_sender_gets_an_ack_and_its_garbage_is_counted() -> None:
     async with running("a", key=None) as (a,):
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger:
             stranger.setblocking(False)
@@ -241,7 +241,7 @@ async def test_many_members_join_at_once() -> None:
         assert {type(event) for ours in ring for event in ours.events} == {Joined}
 
 
-async def test_a_ring_of_the_fast_profile_finds_a_crash_out_over_real_sockets() -> None:
+async def test_fast_profile_detects_a_crash_over_real_sockets() -> None:
     """No time is asserted: the machine may be busy. The kernel of the stopped member refuses, and two agree on it."""
     async with running("a", "b", "c", config=configured("subsecond", "any", "127.0.0.1", 0)) as (a, b, c):
         await b.agent.join([a.address])
@@ -255,7 +255,7 @@ async def test_a_ring_of_the_fast_profile_finds_a_crash_out_over_real_sockets() 
     assert (c.agent.profile, c.agent.isolated, c.agent.counters()) == ("", False, {})
 
 
-async def test_a_foreign_member_is_seen_to_slow_the_ring_down() -> None:
+async def test_foreign_member_triggers_a_profile_fallback() -> None:
     async with running("a", config=configured("ring", "any", "127.0.0.1", 0)) as (a,), running("go") as (foreign,):
         await foreign.agent.join([a.address])
         await until(lambda: a.agent.profile == "balanced")
@@ -264,7 +264,7 @@ async def test_a_foreign_member_is_seen_to_slow_the_ring_down() -> None:
         assert [event.profile for event in a.saw(ProfileChanged) if isinstance(event, ProfileChanged)] == ["balanced", "ring"]
 
 
-async def test_the_application_talks_over_all_three_ways() -> None:
+async def test_application_data_is_delivered_over_all_three_channels() -> None:
     async with running("a", "b") as (a, b):
         await b.agent.join([a.address])
         to_a = Endpoint.of(*a.address)
@@ -290,7 +290,7 @@ async def test_too_much_metadata_is_refused() -> None:
 
 
 @beyond_loopback
-async def test_kernels_answer_refuse_or_are_silent() -> None:
+async def test_host_check_outcomes() -> None:
     reported: list[object] = []
     transport = Transport(reported.append)
     transport.open(FAST.bind_address, 0)
@@ -316,7 +316,7 @@ async def test_kernels_answer_refuse_or_are_silent() -> None:
     assert len(reported) == 5
 
 
-async def test_what_has_arrived_can_be_read_before_anybody_is_judged() -> None:
+async def test_queued_packets_can_be_drained_on_demand() -> None:
     reported: list[object] = []
     transport = Transport(reported.append)
     transport.read_waiting()
@@ -329,7 +329,7 @@ async def test_what_has_arrived_can_be_read_before_anybody_is_judged() -> None:
     transport.close()
 
 
-async def test_a_closed_transport_takes_everything_and_does_nothing() -> None:
+async def test_closed_transport_ignores_calls() -> None:
     reported: list[object] = []
     transport = Transport(reported.append)
     transport.close()
@@ -340,7 +340,7 @@ async def test_a_closed_transport_takes_everything_and_does_nothing() -> None:
 
 
 @beyond_loopback
-async def test_what_the_system_will_not_send_is_reported_and_not_raised() -> None:
+async def test_send_errors_are_reported_as_events() -> None:
     reported: list[object] = []
     transport = Transport(reported.append)
     transport.open(FAST.bind_address, 0)

@@ -28,7 +28,7 @@ def test_the_old_modules_can_be_the_first_import_of_a_program() -> None:
 
 
 @pytest.mark.parametrize("preset", [lan, wan, local, lambda *args, **settings: configured("fast", *args, **settings)])
-def test_a_config_takes_and_shows_measures(preset) -> None:
+def test_config_accepts_the_measures_alias(preset) -> None:
     config = preset("a", "192.0.2.1", measures=SYNCHRONIZED)
     assert config.measures is config.extensions is SYNCHRONIZED
     assert config.measures.in_company is config.extensions.sync_probes is True
@@ -41,7 +41,7 @@ def test_dataclasses_replace_takes_the_old_fields() -> None:
     assert Profile("own", 1.0, 0.5, 4, 0.2, measures=SYNCHRONIZED).applied(lan("a", "192.0.2.1")).measures is SYNCHRONIZED
 
 
-def test_the_old_functions_answer() -> None:
+def test_old_function_names_work() -> None:
     assert hearsay_patience_s(configured("fast", "a", "192.0.2.1")) == 0.2
     assert pace.in_effect("fast", foreign="go", lossy=False)[0] == pace.CAREFUL
 

@@ -12,7 +12,7 @@ def test_the_score_stays_within_its_bounds() -> None:
     assert scores == [0, 0, 0, 1, 0, 7, 6, 5, 4, 3, 2, 1, 0, 0]
 
 
-def test_probes_take_as_many_intervals_as_the_score_and_one() -> None:
+def test_interval_scales_by_score_plus_one() -> None:
     awareness = Awareness(8)
     assert awareness.scaled(1.0) == 1.0
     awareness.adjust(99)

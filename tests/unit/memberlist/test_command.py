@@ -42,7 +42,7 @@ async def line_with(process: asyncio.subprocess.Process, what: str) -> dict[str,
     raise AssertionError(f"the program ended without {what!r}")
 
 
-async def test_two_commands_see_each_other_come_and_go(tmp_path: Path) -> None:
+async def test_two_processes_report_join_and_leave(tmp_path: Path) -> None:
     key = tmp_path / "secretkey"
     key.write_bytes(b"AAECAwQFBgcICQoLDA0ODw")
     common = ("--key-file", str(key), "-o", "json", "--bind", "127.0.0.1:0")
@@ -59,7 +59,7 @@ async def test_two_commands_see_each_other_come_and_go(tmp_path: Path) -> None:
         assert (left["name"], left["cause"], left["by"]) == ("b", "left", "b")
 
 
-async def test_a_seed_that_does_not_answer_is_said_in_one_sentence() -> None:
+async def test_unreachable_seed_exits_1_with_one_line() -> None:
     async with command("--bind", "127.0.0.1:0", "--name", "a", "--seed", "127.0.0.1:1") as process:
         async with asyncio.timeout(PATIENCE_S):
             output, errors = await process.communicate()
@@ -89,7 +89,7 @@ def test_wrong_arguments_are_named(arguments: list[str], text: str, capsys: pyte
     assert text in capsys.readouterr().err
 
 
-async def test_the_example_ends_with_the_crash_found_out() -> None:
+async def test_example_detects_the_crash() -> None:
     process = await asyncio.create_subprocess_exec(sys.executable, "-m", "memberlist.example", stdout=asyncio.subprocess.PIPE)
     try:
         async with asyncio.timeout(PATIENCE_S):

@@ -94,7 +94,7 @@ def test_the_version_bytes_are_the_protocols_and_the_applications() -> None:
         ({"gossip_interval_s": float("nan")}, "gossip_interval_s is nan"),
     ],
 )
-def test_a_setting_that_cannot_work_is_named(changes: dict[str, Any], text: str) -> None:
+def test_invalid_setting_is_rejected_by_name(changes: dict[str, Any], text: str) -> None:
     with pytest.raises(ConfigError, match=text):
         replace(LAN, **changes)
 
@@ -102,11 +102,11 @@ def test_a_setting_that_cannot_work_is_named(changes: dict[str, Any], text: str)
 @pytest.mark.parametrize(
     ("n", "seconds"), [(1, 4.0), (2, 4.0), (10, 4.0), (30, 5.908), (50, 6.792), (100, 8.0), (500, 10.792), (1000, 12.0)]
 )
-def test_the_least_suspicion_grows_with_the_logarithm_of_the_ring(n: int, seconds: float) -> None:
+def test_minimum_suspicion_grows_with_log_cluster_size(n: int, seconds: float) -> None:
     assert suspicion_min_s(LAN, n) == pytest.approx(seconds)
 
 
-def test_no_confirmations_are_waited_for_in_a_ring_too_small_to_give_them() -> None:
+def test_small_cluster_needs_no_confirmations() -> None:
     assert [confirmations_needed(LAN, living) for living in range(1, 7)] == [0, 0, 0, 2, 2, 2]
     assert [confirmations_needed(replace(LAN, suspicion_mult=6), living) for living in range(4, 8)] == [0, 0, 4, 4]
     assert confirmations_needed(replace(LAN, suspicion_mult=1), 10) == 0

@@ -75,7 +75,7 @@ def test_three_pings_in_one_packet_get_three_acks(ring: dict[str, Any]) -> None:
     assert [machine.sent(effect) for effect in effects] == [(X, [Ack(1)]), (X, [Ack(2)]), (X, [Ack(3)])]
 
 
-def test_gossip_rides_on_an_ack_after_the_ack() -> None:
+def test_gossip_is_piggybacked_after_the_ack() -> None:
     machine = Machine(keyring=Keyring(KEY))
     (effect,) = machine.packet(Ping(1, "me"))
     _, messages = machine.sent(effect)
@@ -87,7 +87,7 @@ def test_a_ping_for_another_name_gets_nothing() -> None:
 
 
 @pytest.mark.parametrize("source", [bytes([203, 0, 113, 9]), b"", bytes(5)])
-def test_a_plain_ring_answers_only_to_members_or_to_whence_the_ping_came(source: bytes) -> None:
+def test_unencrypted_ack_is_sent_only_to_a_member_or_the_source(source: bytes) -> None:
     machine = Machine().knows("x")
     (effect,) = machine.packet(Ping(1, "me", source, 9999), source=STRANGER)
     assert machine.sent(effect)[0] == STRANGER
@@ -95,13 +95,13 @@ def test_a_plain_ring_answers_only_to_members_or_to_whence_the_ping_came(source:
     assert machine.sent(effect)[0] == X
 
 
-def test_an_encrypted_ring_answers_to_where_the_ping_says() -> None:
+def test_encrypted_ping_is_acked_to_its_stated_address() -> None:
     machine = Machine(keyring=Keyring(KEY))
     (effect,) = machine.packet(Ping(1, "me", bytes([203, 0, 113, 9]), 9999))
     assert machine.sent(effect)[0] == Endpoint.of("203.0.113.9", 9999)
 
 
-def test_an_indirect_ping_is_relayed_and_its_ack_comes_back_under_the_askers_number() -> None:
+def test_relayed_ack_has_the_requesters_sequence_number() -> None:
     machine = Machine().knows("x", "y")
     (effect,) = machine.packet(IndirectPing(300, Y.address.packed, 7946, "y", nack=True), source=X)
     to, (ping,) = machine.sent(effect)
@@ -119,7 +119,7 @@ def test_an_indirect_ping_to_a_dead_target_is_nacked() -> None:
     assert machine.sent(effect) == (X, [Nack(300)])
 
 
-def test_a_plain_ring_pings_nobody_that_it_does_not_know() -> None:
+def test_unencrypted_relay_rejects_unknown_targets() -> None:
     request = IndirectPing(300, bytes([203, 0, 113, 9]), 53, "victim", nack=True)
     assert Machine().packet(request) == []
     assert len(Machine(keyring=Keyring(KEY)).packet(request)) == 1
@@ -137,14 +137,14 @@ def test_gossip_reaches_the_member_table() -> None:
     assert machine.packet(UserMessage(b"serf's"), Nack(1)) == [Notify(MessageReceived(X, b"serf's"))]
 
 
-def test_a_member_that_names_no_port_is_on_this_members_own() -> None:
+def test_port_zero_means_the_local_port() -> None:
     machine = Machine(bind_port=7999)
     machine.packet(Alive(1, "x", X.address.packed, 0, b"", VSN))
     assert machine.core.members.usable()[1].port == 7999
 
 
 @pytest.mark.parametrize("data", [b"", b"\x63abc", b"\x0c" + bytes(8), b"\x07", b"\x00\x81"])
-def test_bytes_that_are_no_message_are_counted_and_reported_once_in_ten_seconds(data: bytes) -> None:
+def test_malformed_packets_are_counted_and_reports_throttled(data: bytes) -> None:
     machine = Machine()
     for now, reports in ((1.0, 1), (2.0, 0), (10.9, 0), (11.1, 1)):
         assert [type(event) for event in told(machine.raw(data, source=STRANGER, now=now))] == [Rejected] * reports
@@ -173,7 +173,7 @@ def test_a_packet_under_another_key_is_dropped() -> None:
 # periodic
 
 
-def test_gossip_goes_to_a_few_members_and_stops_when_all_is_told() -> None:
+def test_gossip_stops_when_the_queue_is_empty() -> None:
     machine = Machine(gossip_interval_s=0.2).knows("x", "y")
     machine.packet(alive("z", 9))
     receivers: list[Endpoint] = []
@@ -186,7 +186,7 @@ def test_gossip_goes_to_a_few_members_and_stops_when_all_is_told() -> None:
     assert set(receivers) <= {X, Y, Endpoint.of("192.0.2.9", 7946)}
 
 
-def test_the_dead_hear_gossip_for_a_while_and_the_departed_do_not() -> None:
+def test_gossip_reaches_recently_dead_but_not_left_members() -> None:
     for message, now, hears in (
         (Dead(1, "x", "y"), 20.0, True),
         (Dead(1, "x", "y"), 31.1, False),
@@ -198,7 +198,7 @@ def test_the_dead_hear_gossip_for_a_while_and_the_departed_do_not() -> None:
         assert bool(machine.core.tick(now)) == hears
 
 
-def test_gossip_carries_a_checksum_only_for_those_who_read_it() -> None:
+def test_checksum_depends_on_the_receivers_protocol_version() -> None:
     for versions, first in ((VSN, 12), (bytes([1, 4, 2, 0, 0, 0]), 7)):
         machine = Machine(gossip_interval_s=0.2)
         machine.packet(Alive(1, "x", X.address.packed, 7946, b"", versions))
@@ -207,7 +207,7 @@ def test_gossip_carries_a_checksum_only_for_those_who_read_it() -> None:
         assert effect.data[0] == first
 
 
-def test_packets_stay_within_their_size_whatever_is_to_be_told() -> None:
+def test_packets_respect_the_size_limit() -> None:
     machine = Machine(keyring=Keyring(KEY), label=b"blue", gossip_interval_s=0.2)
     for number in range(200):
         machine.packet(Alive(1, f"member-{number}" + "x" * (number % 50), bytes([10, 0, number, 1]), 7946, bytes(number), VSN))
@@ -218,7 +218,7 @@ def test_packets_stay_within_their_size_whatever_is_to_be_told() -> None:
     assert all(1300 < len(effect.data) <= 1405 for effect in packets)
 
 
-def test_a_packet_has_no_more_parts_than_its_count_can_say() -> None:
+def test_compound_packet_has_at_most_255_parts() -> None:
     machine = Machine(packet_bytes_max=60_000, members_max=1000)
     for number in range(400):
         machine.packet(Alive(1, f"m{number}", bytes([10, 0, number // 250, number % 250]), 7946, b"", VSN), source=M0)
@@ -230,7 +230,7 @@ def test_a_packet_has_no_more_parts_than_its_count_can_say() -> None:
     assert len(packet.split_compound(effect.data).parts) == 255
 
 
-def test_tables_are_exchanged_now_and_then_with_somebody_alive() -> None:
+def test_periodic_push_pull_picks_an_alive_member() -> None:
     machine = Machine(push_pull_interval_s=30.0)
     machine.packet(alive("x", 7))
     first = machine.core.wake_at()
@@ -247,7 +247,7 @@ def test_tables_are_exchanged_now_and_then_with_somebody_alive() -> None:
     assert [type(event) for event in told(effects)] == [Joined]
 
 
-def test_everything_runs_from_the_phases_chosen_at_start() -> None:
+def test_timers_keep_their_initial_phases() -> None:
     machine = Machine(periodic=True)
     machine.packet(alive("x", 7), now=0.0)
     kinds: set[type] = set()
@@ -260,7 +260,7 @@ def test_everything_runs_from_the_phases_chosen_at_start() -> None:
 
 
 @pytest.mark.parametrize("ring", RINGS)
-def test_a_join_exchanges_tables_and_says_so(ring: dict[str, Any]) -> None:
+def test_join_exchanges_state_and_reports_success(ring: dict[str, Any]) -> None:
     machine = Machine(**ring)
     stream, message = machine.dialled(machine.take(Join(77, X)))
     assert isinstance(message, PushPull)
@@ -274,7 +274,7 @@ def test_a_join_exchanges_tables_and_says_so(ring: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("ring", RINGS)
-def test_a_peer_that_joins_gets_this_members_table_as_it_was_before(ring: dict[str, Any]) -> None:
+def test_join_reply_has_the_state_before_the_merge(ring: dict[str, Any]) -> None:
     machine = Machine(**ring)
     row = NodeState("x", X.address.packed, 7946, b"", 1, State.ALIVE, VSN)
     effects = machine.dial(PushPull((row,), join=True))
@@ -295,7 +295,7 @@ def test_a_peer_that_joins_gets_this_members_table_as_it_was_before(ring: dict[s
         (StreamReceived(-1, wire.encode(Ack(1))), "'Ack'"),
     ],
 )
-def test_a_join_that_is_not_answered_says_why(event: Input, reason: str) -> None:
+def test_failed_join_reports_the_reason(event: Input, reason: str) -> None:
     machine = Machine()
     machine.take(Join(77, X))
     (failed,) = [effect for effect in machine.take(event) if isinstance(effect, JoinFailed)]
@@ -304,7 +304,7 @@ def test_a_join_that_is_not_answered_says_why(event: Input, reason: str) -> None
     assert machine.take(event) == []
 
 
-def test_a_seed_that_says_nothing_is_given_up_after_its_time() -> None:
+def test_silent_seed_times_out() -> None:
     machine = Machine()
     machine.take(Join(77, X), now=1.0)
     assert machine.take(StreamConnected(-1)) == []
@@ -313,7 +313,7 @@ def test_a_seed_that_says_nothing_is_given_up_after_its_time() -> None:
     assert machine.core.tick(11.0) == [CloseStream(-1), JoinFailed(77, "timed out")]
 
 
-def test_tables_that_cannot_work_together_are_not_merged() -> None:
+def test_incompatible_versions_are_not_merged() -> None:
     serf = NodeState("serf", X.address.packed, 7946, b"", 1, State.ALIVE, bytes([1, 5, 2, 2, 5, 5]))
     machine = Machine()
     stream, _ = machine.dialled(machine.take(Join(77, X)))
@@ -343,7 +343,7 @@ def test_a_ping_over_a_stream_is_answered_when_it_is_meant_for_this_member() -> 
     assert said == [CloseStream(3), Notify(MessageReceived(X, b"serf's"))]
 
 
-def test_a_peer_is_told_when_its_layers_cannot_be_taken_off_and_only_then() -> None:
+def test_error_reply_only_for_undecodable_stream_layers() -> None:
     machine = Machine(keyring=Keyring(KEY))
     machine.take(StreamAccepted(1, X))
     effects = machine.take(StreamReceived(1, wire.encode(Ping(1, "me"))))
@@ -353,7 +353,7 @@ def test_a_peer_is_told_when_its_layers_cannot_be_taken_off_and_only_then() -> N
     assert machine.take(StreamReceived(2, b"\xf4\x03red"))[0] == CloseStream(2)
 
 
-def test_a_stalled_peer_is_let_go_after_its_time() -> None:
+def test_stalled_stream_times_out() -> None:
     machine = Machine()
     machine.take(StreamAccepted(1, X), now=5.0)
     machine.take(StreamReceived(1, b"\x00"), now=14.0)
@@ -395,7 +395,7 @@ def test_a_member_that_answers_only_streams_is_not_suspected(answered: bool) -> 
     assert [type(event) for event in told(effects)] == ([] if answered else [Suspected])
 
 
-def test_a_refused_stream_and_a_silent_one_leave_the_suspicion() -> None:
+def test_refused_or_silent_tcp_ping_still_suspects() -> None:
     for end in (StreamEnded(-1, Failure.REFUSED), None):
         machine = Machine(probe_interval_s=1.0)
         machine.packet(alive("x", 7), now=0.0)
@@ -407,7 +407,7 @@ def test_a_refused_stream_and_a_silent_one_leave_the_suspicion() -> None:
         assert Suspected in [type(event) for event in told(machine.core.tick(current.deadline))]
 
 
-def test_a_packet_that_could_not_be_sent_hastens_the_probe() -> None:
+def test_send_failure_escalates_the_probe() -> None:
     machine = Machine(probe_interval_s=1.0)
     machine.packet(alive("x", 7), now=0.0)
     start = machine.core.wake_at()
@@ -420,11 +420,11 @@ def test_a_packet_that_could_not_be_sent_hastens_the_probe() -> None:
 # leaving
 
 
-def test_a_leave_alone_is_spread_at_once() -> None:
+def test_lone_leave_completes_immediately() -> None:
     assert Machine().take(Leave()) == [LeaveSpread()]
 
 
-def test_a_leave_is_spread_when_it_was_sent_often_enough_and_pings_are_answered_meanwhile() -> None:
+def test_leave_completes_after_retransmits_and_pings_are_still_acked() -> None:
     machine = Machine(gossip_interval_s=0.2).knows("x", "y")
     assert machine.take(Leave()) == []
     (effect,) = machine.packet(Ping(1, "me"))
@@ -438,7 +438,7 @@ def test_a_leave_is_spread_when_it_was_sent_often_enough_and_pings_are_answered_
     assert machine.take(Leave()) == [LeaveSpread()]
 
 
-def test_a_leave_is_over_when_the_last_who_could_hear_it_is_gone() -> None:
+def test_leave_completes_when_no_peer_remains() -> None:
     machine = Machine(gossip_interval_s=0.2).knows("x")
     assert machine.take(Leave()) == []
     assert machine.packet(Dead(1, "x", "x"))[-1] == LeaveSpread()
@@ -451,7 +451,7 @@ def test_new_metadata_is_gossiped() -> None:
     assert machine.sent(effect)[1][1] == Alive(2, "me", bytes([192, 0, 2, 1]), 7946, b"synced", VSN)
 
 
-def test_with_sync_probes_a_member_takes_its_turn_with_the_answer_to_a_ping_that_comes_late_in_the_interval() -> None:
+def test_sync_probes_sends_a_nearly_due_ping_with_the_ack() -> None:
     def ping(me: Machine, sequence: int, now: float) -> list[object]:
         return [(to, [type(one) for one in said]) for to, said in map(me.sent, me.packet(Ping(sequence, "me"), now=now))]
 
@@ -469,7 +469,7 @@ def test_with_sync_probes_a_member_takes_its_turn_with_the_answer_to_a_ping_that
     assert ping(Machine(periodic=True, probe_interval_s=1.0).knows("x"), 1, 1.0) == [(X, [Ack])]
 
 
-def test_a_member_that_knows_no_other_sleeps_until_it_hears_of_one() -> None:
+def test_lone_member_has_no_timers() -> None:
     me = Machine(periodic=True)
     assert me.core.wake_at() is None
     me.packet(Alive(1, "x", X.address.packed, 7946, b"", VSN), now=1000.0)
@@ -478,7 +478,7 @@ def test_a_member_that_knows_no_other_sleeps_until_it_hears_of_one() -> None:
     assert due <= 1000.0
 
 
-def test_who_answers_a_ping_and_pings_another_member_sends_two_packets() -> None:
+def test_ack_and_ping_to_different_members_use_two_packets() -> None:
     me = Machine(periodic=True, probe_interval_s=1.0, extensions=Extensions(sync_probes=True)).knows("x", "y")
     seen = set()
     for turn in range(4):

@@ -23,7 +23,7 @@ def no_descriptors() -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-async def test_a_join_without_descriptors_is_an_attempt_that_failed() -> None:
+async def test_join_fails_cleanly_without_file_descriptors() -> None:
     one, other = (Agent(lan(name, "127.0.0.1", 0), on_event=lambda _: None) for name in ("one", "other"))
     await one.start()
     await other.start()

@@ -21,7 +21,7 @@ from memberlist.watch import successors
 
 
 @given(st.sampled_from(PROFILE_NAMES), st.binary(max_size=100) | st.sampled_from([b"any key;x", b"one key;x"]))
-def test_a_mark_can_be_read_back(profile: str, meta: bytes) -> None:
+def test_marker_round_trip(profile: str, meta: bytes) -> None:
     for any_key in (False, True):
         whole = marked(profile, meta, any_key=any_key)
         assert read_mark(whole) == (profile, meta)
@@ -37,14 +37,14 @@ def test_metadata_of_others_has_no_mark(meta: bytes) -> None:
     assert marked("", meta) == meta
 
 
-def test_a_profile_of_the_future_is_a_mark_too() -> None:
+def test_marker_with_an_unknown_profile_is_accepted() -> None:
     assert read_mark(b"mlpy1 warp;x") == ("warp", b"x")
 
 
 # the round trip time
 
 
-def test_a_steady_round_trip_waits_no_less_than_twenty_milliseconds() -> None:
+def test_adaptive_timeout_is_at_least_20_ms() -> None:
     trip = RoundTrip(0.0005)
     for _ in range(50):
         trip.add(0.0005)
@@ -52,7 +52,7 @@ def test_a_steady_round_trip_waits_no_less_than_twenty_milliseconds() -> None:
     assert trip.smoothed_s == pytest.approx(0.0005)
 
 
-def test_an_unsteady_one_waits_longer() -> None:
+def test_jitter_raises_the_adaptive_timeout() -> None:
     trip = RoundTrip(0.01)
     for sample in (0.01, 0.03) * 20:
         trip.add(sample)
@@ -62,7 +62,7 @@ def test_an_unsteady_one_waits_longer() -> None:
 # stalls of this process
 
 
-def test_what_is_served_in_time_is_no_stall() -> None:
+def test_punctual_timer_is_no_stall() -> None:
     guard = LagGuard()
     guard.served(1.0, 1.005, interval_s=0.1, worth_noting_s=0.01)
     guard.served(None, 9.0, interval_s=0.1, worth_noting_s=0.01)
@@ -70,7 +70,7 @@ def test_what_is_served_in_time_is_no_stall() -> None:
     assert guard.judging_from == 0.0
 
 
-def test_a_stall_voids_what_it_overlapped_and_nothing_later() -> None:
+def test_stall_affects_only_overlapping_probes() -> None:
     guard = LagGuard()
     guard.served(1.0, 1.05, interval_s=0.1, worth_noting_s=0.01)
     assert guard.stalled(0.9, 0.02)
@@ -81,20 +81,20 @@ def test_a_stall_voids_what_it_overlapped_and_nothing_later() -> None:
     assert guard.longest_s == pytest.approx(0.05)
 
 
-def test_after_a_long_stall_nothing_is_judged_for_two_intervals() -> None:
+def test_long_stall_suspends_verdicts_for_two_intervals() -> None:
     guard = LagGuard()
     guard.served(1.0, 1.5, interval_s=0.1, worth_noting_s=0.01)
     assert guard.judging_from == pytest.approx(1.7)
 
 
-def test_stalls_of_long_ago_are_forgotten() -> None:
+def test_old_stalls_expire() -> None:
     guard = LagGuard()
     guard.served(1.0, 1.5, interval_s=0.1, worth_noting_s=0.01)
     guard.served(40.0, 40.5, interval_s=0.1, worth_noting_s=0.01)
     assert len(guard._stalls) == 1
 
 
-def test_time_never_falls_and_a_jump_back_suspends_judging() -> None:
+def test_backward_clock_jump_is_clamped_and_suspends_verdicts() -> None:
     guard = LagGuard()
     assert guard.clamped(5.0, 0.1) == 5.0
     assert guard.clamped(3.0, 0.1) == 5.0
@@ -117,9 +117,7 @@ def pings(meter: LossMeter, start: float, seconds: float, *, lost_in_a_hundred: 
 
 
 @pytest.mark.parametrize(("lost", "lossy"), [(0, False), (10, False), (20, True), (50, True)])
-def test_a_network_is_lossy_once_far_more_than_twelve_percent_went_unanswered_over_thirty_seconds(
-    lost: int, *, lossy: bool
-) -> None:
+def test_heavy_loss_is_detected_in_thirty_seconds(lost: int, *, lossy: bool) -> None:
     meter = LossMeter()
     changed = pings(meter, 100.0, 40.0, lost_in_a_hundred=lost)
     assert meter.lossy is lossy
@@ -127,7 +125,7 @@ def test_a_network_is_lossy_once_far_more_than_twelve_percent_went_unanswered_ov
         assert 130.0 <= changed <= 131.0
 
 
-def test_a_slight_excess_over_twelve_percent_takes_minutes_to_be_believed() -> None:
+def test_slight_loss_is_detected_after_minutes() -> None:
     meter = LossMeter()
     changed = pings(meter, 0.0, 400.0, lost_in_a_hundred=14)
     assert meter.lossy
@@ -135,14 +133,14 @@ def test_a_slight_excess_over_twelve_percent_takes_minutes_to_be_believed() -> N
     assert pings(LossMeter(), 0.0, 900.0, lost_in_a_hundred=11) == 900.0
 
 
-def test_five_percent_of_packets_lost_is_borne_whatever_chance_makes_of_it() -> None:
+def test_five_percent_packet_loss_is_tolerated() -> None:
     meter, chance = LossMeter(), random.Random(3)  # noqa: S311  (repeatable on purpose)
     for number in range(10 * 3600 * 3):
         meter.note(number / 10, answered=chance.random() >= 0.0975)
         assert not meter.lossy
 
 
-def test_it_is_clean_again_below_eight_percent_over_two_minutes() -> None:
+def test_lossy_state_clears_below_eight_percent() -> None:
     meter = LossMeter()
     now = pings(meter, 0.0, 60.0, lost_in_a_hundred=20)
     assert meter.lossy
@@ -153,7 +151,7 @@ def test_it_is_clean_again_below_eight_percent_over_two_minutes() -> None:
     assert changed - clean_since <= 120.0
 
 
-def test_a_handful_of_pings_proves_nothing() -> None:
+def test_loss_estimate_needs_enough_samples() -> None:
     meter = LossMeter()
     for number in range(19):
         meter.note(2.0 * number, answered=False)
@@ -161,7 +159,7 @@ def test_a_handful_of_pings_proves_nothing() -> None:
     assert meter.share() is None
 
 
-def test_a_clean_spell_within_the_window_is_needed_for_the_whole_time() -> None:
+def test_recovery_needs_a_full_clean_window() -> None:
     meter = LossMeter()
     now = pings(meter, 0.0, 60.0, lost_in_a_hundred=30)
     pings(meter, now, 119.0, lost_in_a_hundred=0, rate=2)
@@ -180,20 +178,20 @@ def lose(isolation: Isolation, of: int, count: int, *, gap_s: float = 0.1) -> li
 
 
 @pytest.mark.parametrize(("of", "lost"), [(3, 2), (4, 3), (5, 3), (10, 6), (11, 6)])
-def test_who_loses_more_than_half_itself_counted_is_isolated(of: int, lost: int) -> None:
+def test_losing_the_majority_means_isolation(of: int, lost: int) -> None:
     assert lose(Isolation(), of, lost - 1) == []
     assert lose(Isolation(), of, lost) == [Isolated(lost, of)]
 
 
-def test_two_never_call_themselves_isolated() -> None:
+def test_no_isolation_with_two_members() -> None:
     assert lose(Isolation(), 2, 1) == []
 
 
-def test_losses_that_are_further_apart_than_a_detection_takes_are_not_isolation() -> None:
+def test_widely_spaced_failures_are_not_isolation() -> None:
     assert lose(Isolation(), 10, 6, gap_s=3.0) == []
 
 
-def test_isolation_is_said_once_and_ends_when_more_than_half_are_back() -> None:
+def test_isolation_is_reported_once_and_ends_with_a_majority() -> None:
     isolation = Isolation()
     assert lose(isolation, 5, 4) == [Isolated(3, 5)]
     assert isolation.active
@@ -207,7 +205,7 @@ def test_isolation_is_said_once_and_ends_when_more_than_half_are_back() -> None:
 
 
 @given(st.sets(st.text(min_size=1, max_size=5), min_size=1, max_size=30), st.integers(1, 3))
-def test_everybody_has_as_many_watchers_as_it_watches(names: set[str], count: int) -> None:
+def test_watchers_are_evenly_distributed(names: set[str], count: int) -> None:
     watched = [watch for name in names for watch in successors(name, names, count)]
     expected = min(count, len(names) - 1)
     assert {name: watched.count(name) for name in names} == dict.fromkeys(names, expected)
@@ -218,7 +216,7 @@ def test_in_a_ring_of_four_all_watch_all() -> None:
     assert all(set(successors(name, names, 3)) == names - {name} for name in names)
 
 
-def test_nobody_is_watched_alone() -> None:
+def test_lone_member_has_no_successors() -> None:
     assert successors("a", ["a"], 3) == ()
 
 
@@ -229,7 +227,7 @@ def source(number: int) -> IPAddress:
     return Endpoint.of((number + 1).to_bytes(4, "big"), 1).address
 
 
-def test_a_stranger_may_burst_and_then_send_at_a_steady_rate() -> None:
+def test_source_limit_allows_a_burst_then_a_steady_rate() -> None:
     limit, sent = SourceLimit(), 0
     for _ in range(1000):
         if not limit.exhausted(source(1), 5.0):

@@ -22,7 +22,7 @@ def sealed(key: bytes, text: bytes = b"hello") -> bytes:
         (b"", bytes.fromhex("e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855")),
     ],
 )
-def test_metallbs_key_is_the_secret_and_then_the_hash_of_nothing(secret: bytes, key: bytes) -> None:
+def test_metallb_key_is_the_secret_plus_the_empty_hash(secret: bytes, key: bytes) -> None:
     assert metallb_key(secret) == key
 
 
@@ -32,7 +32,7 @@ def test_a_key_of_another_length_is_refused(length: int) -> None:
         Keyring(bytes(length))
 
 
-def test_keys_change_without_an_outage_add_use_remove() -> None:
+def test_key_rotation() -> None:
     keyring = Keyring(OLD)
     keyring.add(NEW)
     keyring.add(NEW)
@@ -48,7 +48,7 @@ def test_keys_change_without_an_outage_add_use_remove() -> None:
         keyring.decrypt(sealed(OLD), associated=b"aad")
 
 
-def test_the_key_in_use_stays_and_an_unknown_one_is_not_used() -> None:
+def test_removing_the_primary_or_using_an_unknown_key_fails() -> None:
     keyring = Keyring(OLD, [NEW])
     with pytest.raises(ConfigError, match="in use"):
         keyring.remove(OLD)
@@ -56,7 +56,7 @@ def test_the_key_in_use_stays_and_an_unknown_one_is_not_used() -> None:
         keyring.use(b"x" * 16)
 
 
-def test_what_is_authenticated_must_match() -> None:
+def test_authenticated_data_must_match() -> None:
     assert len(sealed(OLD)) == len(b"hello") + OVERHEAD
     with pytest.raises(AuthError):
         Keyring(OLD).decrypt(sealed(OLD), associated=b"other")
@@ -71,12 +71,12 @@ def test_what_is_authenticated_must_match() -> None:
         (b"\x02" + bytes(60), UnsupportedError),
     ],
 )
-def test_what_cannot_be_an_encrypted_message_is_refused(data: bytes, error: type[Exception]) -> None:
+def test_malformed_ciphertext_is_rejected(data: bytes, error: type[Exception]) -> None:
     with pytest.raises(error):
         Keyring(OLD).decrypt(data, associated=b"")
 
 
-def test_an_encrypted_nothing_is_refused() -> None:
+def test_empty_plaintext_is_rejected() -> None:
     with pytest.raises(DecodeError, match="empty"):
         Keyring(OLD).decrypt(sealed(OLD, b""), associated=b"aad")
     with pytest.raises(DecodeError, match="empty"):
@@ -86,23 +86,23 @@ def test_an_encrypted_nothing_is_refused() -> None:
 @pytest.mark.parametrize(
     "padded", [b"x" * 15 + b"\x00", b"x" * 15 + b"\x11", b"x" * 14 + b"\x01\x02", b"x" * 31 + b"\x20", b"x" * 16 + b"\x01"]
 )
-def test_a_padding_that_is_none_is_refused(padded: bytes) -> None:
+def test_invalid_padding_is_rejected(padded: bytes) -> None:
     data = b"\x00" + Keyring(OLD).encrypt(padded, nonce=NONCE, associated=b"")[1:]
     with pytest.raises(DecodeError, match="padding"):
         Keyring(OLD).decrypt(data, associated=b"")
 
 
 @pytest.mark.parametrize("length", range(1, 40))
-def test_padding_is_taken_off_again_at_any_length(length: int) -> None:
+def test_padding_round_trip_at_any_length(length: int) -> None:
     data = Keyring(OLD).encrypt_padded(bytes(length), nonce=NONCE, associated=b"l")
     assert Keyring(OLD).decrypt(data, associated=b"l") == bytes(length)
 
 
-def test_no_key_shows_in_the_text_form() -> None:
+def test_repr_hides_keys() -> None:
     assert repr(Keyring(OLD, [NEW])) == "Keyring(2 keys)"
 
 
-def test_metallbs_keys_of_both_times_open_and_none_is_shown() -> None:
+def test_both_metallb_key_derivations_decrypt_and_stay_hidden() -> None:
     ring = metallb_keyring(b"AAECAwQFBgcICQoLDA0ODw")
     since_0_16_2 = bytes.fromhex("5d2611d5a4dd2b40b277dfdb5ecf5b49819150d7d5c62f4eef960cb0c24db20c")
     assert ring.keys == (metallb_key(b"AAECAwQFBgcICQoLDA0ODw"), since_0_16_2)

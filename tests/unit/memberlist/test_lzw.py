@@ -19,7 +19,7 @@ def test_the_hand_packed_example_reads_as_one_byte() -> None:
     assert lzw.decompress(pack(256, 8, 257), limit=1) == b"\x08"
 
 
-def test_a_code_may_name_the_entry_it_defines() -> None:
+def test_self_referencing_code_is_decoded() -> None:
     assert lzw.decompress(pack(65, 258, 259, 257), limit=10) == b"A" + b"AA" + b"AAA"
 
 
@@ -32,7 +32,7 @@ def test_bytes_after_the_end_code_are_ignored() -> None:
 
 
 @pytest.mark.parametrize("codes", [(258,), (256, 300), (65, 259), (65, 66, 256, 258)])
-def test_a_code_that_nothing_defined_is_refused(codes: tuple[int, ...]) -> None:
+def test_undefined_code_is_rejected(codes: tuple[int, ...]) -> None:
     with pytest.raises(DecodeError, match="not defined"):
         lzw.decompress(pack(*codes, 257), limit=100)
 
@@ -43,7 +43,7 @@ def test_a_stream_that_ends_before_its_end_code_is_refused(data: bytes) -> None:
         lzw.decompress(data, limit=100)
 
 
-def test_no_more_than_the_limit_is_given_out() -> None:
+def test_output_size_is_limited() -> None:
     bomb = lzw.compress(bytes(100_000))
     assert len(bomb) < 1000
     assert len(lzw.decompress(bomb, limit=100_000)) == 100_000
@@ -79,7 +79,7 @@ def test_a_table_that_fills_up_is_cleared_as_gos_encoder_clears_it() -> None:
 
 
 @pytest.mark.parametrize("around", [254, 766, 1790, 3837, 7674])
-def test_data_comes_back_whatever_the_table_looks_like_when_it_ends(around: int) -> None:
+def test_round_trip_at_any_final_table_size(around: int) -> None:
     """Pairs that never repeat make one code a byte, so the end falls on every side of a change of width or a clear."""
     data = bytes(byte for first in range(256) for second in range(first + 1, 256, 17) for byte in (first, second))
     for length in range(around - 4, around + 5):

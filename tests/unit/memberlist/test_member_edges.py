@@ -54,7 +54,7 @@ def statements(members: Members) -> list[object]:
 
 
 @pytest.mark.parametrize(("others", "at_once"), [(0, True), (97, True), (98, True), (99, False)])
-def test_up_to_a_hundred_members_are_told_directly_and_more_are_not(others: int, at_once: bool) -> None:  # noqa: FBT001  (a case)
+def test_direct_sends_stop_above_100_members(others: int, at_once: bool) -> None:  # noqa: FBT001  (a case)
     members = table(others=others)
     assert len(members) == others + 2
     accusation, verdict = Suspect(1, "x", "me"), Dead(1, "x", "me")
@@ -65,15 +65,13 @@ def test_up_to_a_hundred_members_are_told_directly_and_more_are_not(others: int,
 
 
 @pytest.mark.parametrize(("others", "told"), [(98, [None]), (99, [Endpoint.of("10.1.0.0", 7946)])])
-def test_a_refutation_goes_to_all_up_to_a_hundred_members_and_to_the_accuser_above(
-    others: int, told: list[Endpoint | None]
-) -> None:
+def test_refutation_is_sent_only_to_the_accuser_above_100_members(others: int, told: list[Endpoint | None]) -> None:
     members = table(others=others)
     members.suspect(Suspect(1, "me", "o0"), 1.0)
     assert [urgent.to for urgent in members.take_urgent()] == told
 
 
-def test_the_plain_algorithm_tells_nothing_at_once() -> None:
+def test_no_urgent_messages_without_direct_sends() -> None:
     members = plain()
     members.suspect(Suspect(1, "me", "x"), 1.0)
     members.suspect(Suspect(1, "me", "x"), 2.0)
@@ -92,7 +90,7 @@ def test_an_accusation_is_sent_at_once_only_when_it_is_new() -> None:
     assert statements(members) == []
 
 
-def test_what_others_found_out_is_told_by_gossip_only() -> None:
+def test_second_hand_messages_are_only_gossiped() -> None:
     members = table(others=3)
     members.suspect(Suspect(1, "x", "o0"), 1.0)
     members.suspect(Suspect(1, "x", "o1"), 1.1)
@@ -100,7 +98,7 @@ def test_what_others_found_out_is_told_by_gossip_only() -> None:
     assert len(members._queue) == 1
 
 
-def test_who_is_gone_is_not_accused_anew() -> None:
+def test_dead_member_is_not_accused() -> None:
     members = table()
     members.dead(Dead(1, "x", "a"), 1.0)
     assert members.accuse(record(members), 2.0) == []
@@ -111,7 +109,7 @@ def test_who_is_gone_is_not_accused_anew() -> None:
 
 
 @pytest.mark.parametrize(("after_s", "direct"), [(GAP_S / 2, False), (GAP_S, True), (GAP_S * 2, True), (1.0, True)])
-def test_refutations_go_to_everybody_at_most_twenty_times_a_second(after_s: float, direct: bool) -> None:  # noqa: FBT001  (a case)
+def test_urgent_refutations_are_rate_limited(after_s: float, direct: bool) -> None:  # noqa: FBT001  (a case)
     members = table(others=2)
     members.suspect(Suspect(1, "me", "x"), 8.0)
     assert len(members.take_urgent()) == 1
@@ -123,7 +121,7 @@ def test_refutations_go_to_everybody_at_most_twenty_times_a_second(after_s: floa
 
 @pytest.mark.parametrize(("after_s", "again"), [(GAP_S / 2, False), (GAP_S, True), (1.0, True)])
 @pytest.mark.parametrize("kind", [Suspect, Dead])
-def test_who_repeats_an_old_accusation_is_told_again_at_most_twenty_times_a_second(
+def test_repeated_refutations_are_rate_limited(
     kind: type[Suspect] | type[Dead],
     after_s: float,
     again: bool,  # noqa: FBT001  (a case)
@@ -142,7 +140,7 @@ def test_who_repeats_an_old_accusation_is_told_again_at_most_twenty_times_a_seco
     assert members.own.incarnation == 2
 
 
-def test_the_accusers_that_were_told_are_forgotten_again() -> None:
+def test_accuser_rate_limit_entries_expire() -> None:
     members = table(others=60)
     members.suspect(Suspect(1, "me", "x"), 1.0)
     for number in range(60):
@@ -154,7 +152,7 @@ def test_the_accusers_that_were_told_are_forgotten_again() -> None:
 
 
 @pytest.mark.parametrize("accuser", ["nobody", "me"])
-def test_an_accuser_that_is_unknown_or_this_member_itself_is_told_nothing(accuser: str) -> None:
+def test_no_direct_refutation_to_self_or_unknown_accuser(accuser: str) -> None:
     members = table()
     members.suspect(Suspect(1, "me", "x"), 1.0)
     members.take_urgent()
@@ -162,7 +160,7 @@ def test_an_accuser_that_is_unknown_or_this_member_itself_is_told_nothing(accuse
     assert members.take_urgent() == []
 
 
-def test_an_old_accusation_of_another_member_is_no_business_of_ours() -> None:
+def test_stale_accusation_of_another_member_is_ignored() -> None:
     members = table()
     members.alive(alive(incarnation=5), 1.0)
     members.take_urgent()
@@ -172,7 +170,7 @@ def test_an_old_accusation_of_another_member_is_no_business_of_ours() -> None:
 
 
 @pytest.mark.parametrize("incarnation", [0, 1, 2])
-def test_who_leaves_answers_no_accusation(incarnation: int) -> None:
+def test_leaving_member_does_not_refute(incarnation: int) -> None:
     members = table()
     members.own.incarnation = 1
     members.leave(1.0)
@@ -184,7 +182,7 @@ def test_who_leaves_answers_no_accusation(incarnation: int) -> None:
     members.check_invariants()
 
 
-def test_a_second_leave_says_nothing_new() -> None:
+def test_leave_is_idempotent() -> None:
     members = table()
     members.leave(1.0)
     queued, since, changes = members._leave_id, members.own.since, members.changes
@@ -193,7 +191,7 @@ def test_a_second_leave_says_nothing_new() -> None:
 
 
 @pytest.mark.parametrize("accused", [1, 7])
-def test_a_refutation_is_one_above_what_is_known_and_what_was_said_and_costs_health(accused: int) -> None:
+def test_refutation_raises_incarnation_and_health_score(accused: int) -> None:
     members = table()
     members.own.incarnation = 3
     members.suspect(Suspect(max(3, accused), "me", "x"), 1.0)
@@ -221,7 +219,7 @@ def test_metadata_up_to_4096_bytes_is_accepted(length: int, taken: bool) -> None
         (bytes([1, 5, 2, 0, 0, 0, 0]), False),
     ],
 )
-def test_the_version_range_begins_above_nought_and_does_not_end_before_it_begins(versions: bytes, taken: bool) -> None:  # noqa: FBT001
+def test_protocol_range_must_be_positive_and_ordered(versions: bytes, taken: bool) -> None:  # noqa: FBT001
     assert bool(table().alive(alive("new", versions=versions, address=b"\x0a\0\0\1"), 1.0)) is taken
 
 
@@ -239,14 +237,14 @@ def test_addresses_have_four_or_sixteen_bytes(fields: dict[str, Any], taken: boo
     assert bool(table().alive(alive("new", **fields), 1.0)) is taken
 
 
-def test_incarnation_nought_and_no_name_are_refused_and_counted() -> None:
+def test_zero_incarnation_and_empty_name_are_rejected() -> None:
     members = table()
     assert members.alive(alive("new", 0), 1.0) == []
     assert members.alive(alive("", 1), 1.0) == []
     assert members.refused["malformed"] == 2
 
 
-def test_a_full_table_takes_no_newcomer_and_still_hears_of_its_members() -> None:
+def test_full_table_rejects_new_members_but_applies_updates() -> None:
     members = table(members_max=2)
     assert members.alive(alive("new", address=b"\x0a\0\0\1"), 1.0) == []
     assert members.refused["too many members"] == 1
@@ -268,7 +266,7 @@ def test_a_veto_does_not_concern_this_member_itself() -> None:
     ("reclaim_s", "at", "free"),
     [(0.0, 1000.0, False), (0.5, 100.5, False), (0.5, 100.6, True), (10.0, 110.0, False), (10.0, 110.1, True)],
 )
-def test_the_name_of_the_dead_is_free_after_the_reclaim_time_and_not_at_it(reclaim_s: float, at: float, free: bool) -> None:  # noqa: FBT001
+def test_reclaim_time_boundary_is_exclusive(reclaim_s: float, at: float, free: bool) -> None:  # noqa: FBT001
     members = table(dead_reclaim_s=reclaim_s)
     members.dead(Dead(1, "x", "a"), 100.0)
     (effect,) = members.alive(alive(address=b"\x0a\0\0\x63"), at)
@@ -277,7 +275,7 @@ def test_the_name_of_the_dead_is_free_after_the_reclaim_time_and_not_at_it(recla
 
 
 @pytest.mark.parametrize(("at", "forgotten"), [(10.0, False), (30.0, False), (30.1, True)])
-def test_the_dead_are_forgotten_after_their_time_and_not_at_it(at: float, forgotten: bool) -> None:  # noqa: FBT001  (a case)
+def test_reap_time_boundary_is_exclusive(at: float, forgotten: bool) -> None:  # noqa: FBT001  (a case)
     members = table()
     members.dead(Dead(1, "x", "a"), 0.0)
     changes, generation = members.changes, members.generation
@@ -289,7 +287,7 @@ def test_the_dead_are_forgotten_after_their_time_and_not_at_it(at: float, forgot
 # States and times.
 
 
-def test_a_state_is_as_old_as_its_last_change() -> None:
+def test_since_is_the_time_of_the_last_state_change() -> None:
     members = table()
     assert record(members).since == 0.0
     members.alive(alive(incarnation=2), 1.0)
@@ -304,7 +302,7 @@ def test_a_state_is_as_old_as_its_last_change() -> None:
     assert (record(members).since, record(members).state) == (5.0, State.ALIVE)
 
 
-def test_the_table_counts_what_others_must_react_to() -> None:
+def test_change_counter_counts_only_visible_changes() -> None:
     members = table()
 
     def counted(happens: Callable[[], object]) -> int:
@@ -323,7 +321,7 @@ def test_the_table_counts_what_others_must_react_to() -> None:
     assert counted(lambda: members.leave(1.0)) == 1
 
 
-def test_a_departed_member_that_moves_is_found_at_its_new_place() -> None:
+def test_moved_member_is_indexed_at_its_new_endpoint() -> None:
     members = table()
     members.dead(Dead(1, "x", "x"), 1.0)
     members.alive(alive(address=b"\x0a\0\0\x63", port=99), 2.0)
@@ -332,7 +330,7 @@ def test_a_departed_member_that_moves_is_found_at_its_new_place() -> None:
     assert not members.knows(Endpoint.of("192.0.2.7", 7946))
 
 
-def test_only_who_asked_itself_knows_at_first_hand() -> None:
+def test_own_accusation_is_first_hand() -> None:
     members = table(others=3)
     members.suspect(Suspect(1, "x", "o0"), 1.0)
     suspicion = record(members).suspicion
@@ -345,7 +343,7 @@ def test_only_who_asked_itself_knows_at_first_hand() -> None:
 
 
 @pytest.mark.parametrize(("others", "quorum"), [(0, 1), (1, 2), (3, 2)])
-def test_in_a_ring_of_two_one_accuser_is_all_there_can_be(others: int, quorum: int) -> None:
+def test_quorum_is_one_with_two_members(others: int, quorum: int) -> None:
     members = table(others=others)
     members.accuse(record(members), 1.0)
     suspicion = record(members).suspicion
@@ -353,7 +351,7 @@ def test_in_a_ring_of_two_one_accuser_is_all_there_can_be(others: int, quorum: i
     assert suspicion.agreed is (quorum == 1)
 
 
-def test_an_accusation_is_reported_with_the_accuser_and_a_death_with_who_said_it() -> None:
+def test_suspect_and_dead_events_name_the_accuser() -> None:
     members = table()
     (suspected,) = members.suspect(Suspect(1, "x", "a"), 1.0)
     assert isinstance(suspected, Notify)
@@ -366,13 +364,13 @@ def test_an_accusation_is_reported_with_the_accuser_and_a_death_with_who_said_it
 
 
 @pytest.mark.parametrize("accuser", ["a", "w", "y", "z"])
-def test_only_the_member_itself_can_say_that_it_leaves(accuser: str) -> None:
+def test_dead_message_from_another_member_is_no_leave(accuser: str) -> None:
     members = table()
     members.dead(Dead(1, "x", accuser), 1.0)
     assert record(members).state is State.DEAD
 
 
-def test_a_statement_to_be_sent_at_once_cannot_be_changed_on_its_way() -> None:
+def test_urgent_message_is_immutable() -> None:
     urgent = Urgent(Suspect(1, "x", "me"))
     with pytest.raises(AttributeError):
         urgent.to = None  # type: ignore[misc]  # that is the point
@@ -387,7 +385,7 @@ def clock(**settings: Any) -> Suspicion:
     return Suspicion("a", **({"needed": 2, "minimum_s": 1.0, "maximum_s": 6.0, "now": 10.0} | settings))
 
 
-def test_a_suspicion_begins_at_its_longest_and_ends_at_its_shortest() -> None:
+def test_timeout_shrinks_from_maximum_to_minimum() -> None:
     suspicion = clock()
     assert (suspicion.since, suspicion.deadline, suspicion.confirmations) == (10.0, 16.0, 0)
     assert suspicion.confirm("b", 11.0)
@@ -399,7 +397,7 @@ def test_a_suspicion_begins_at_its_longest_and_ends_at_its_shortest() -> None:
     assert suspicion.confirmations == 2
 
 
-def test_with_a_window_the_suspect_has_that_long_once_the_last_needed_accuser_agreed() -> None:
+def test_refutation_window_starts_at_the_last_confirmation() -> None:
     suspicion = clock(window_s=0.15)
     suspicion.confirm("b", 11.0)
     assert suspicion.deadline > 12.0
@@ -411,20 +409,20 @@ def test_with_a_window_the_suspect_has_that_long_once_the_last_needed_accuser_ag
     ("quorum", "accusers", "agreed"),
     [(1, "", True), (2, "", False), (2, "a", False), (2, "b", True), (3, "b", False), (3, "bc", True)],
 )
-def test_a_quorum_is_of_different_accusers_the_first_counted(quorum: int, accusers: str, agreed: bool) -> None:  # noqa: FBT001
+def test_quorum_counts_distinct_accusers_including_the_first(quorum: int, accusers: str, agreed: bool) -> None:  # noqa: FBT001
     suspicion = clock(quorum=quorum)
     for accuser in accusers:
         suspicion.confirm(accuser, 10.0)
     assert suspicion.agreed is agreed
 
 
-def test_a_quorum_counts_accusers_that_no_confirmation_needs() -> None:
+def test_quorum_counts_accusers_beyond_the_needed_confirmations() -> None:
     suspicion = clock(needed=0)
     assert not suspicion.confirm("b", 10.0)
     assert suspicion.agreed
 
 
-def test_made_up_accusers_are_not_collected() -> None:
+def test_accuser_sets_are_bounded() -> None:
     suspicion = clock()
     for number in range(1000):
         suspicion.confirm(f"made up {number}", 10.0)
@@ -432,7 +430,7 @@ def test_made_up_accusers_are_not_collected() -> None:
     assert len(suspicion._timer_accusers) == 3
 
 
-def test_evidence_of_life_puts_off_the_end_within_the_slow_limit_and_never_brings_it_nearer() -> None:
+def test_hold_only_extends_the_deadline_up_to_the_slow_limit() -> None:
     suspicion = clock(needed=0)
     assert suspicion.deadline == 11.0
     suspicion.process_gone = True
@@ -456,7 +454,7 @@ def test_a_record_knows_the_profile_in_its_mark() -> None:
 
 
 @pytest.mark.parametrize("accuser", ["a", "z"])
-def test_the_word_of_another_is_not_first_hand(accuser: str) -> None:
+def test_foreign_accusation_is_not_first_hand(accuser: str) -> None:
     members = table(others=3)
     members.suspect(Suspect(1, "x", accuser), 1.0)
     suspicion = record(members).suspicion
@@ -476,7 +474,7 @@ def test_any_other_metadata_is_an_update(meta: bytes) -> None:
     assert members.changes == changes + 1
 
 
-def test_the_first_refutation_is_direct_and_so_is_one_exactly_at_the_end_of_the_gap() -> None:
+def test_refutation_is_urgent_exactly_at_the_rate_limit() -> None:
     members = table(others=2)
     for number, at in enumerate((0.0, GAP_S), start=1):
         members.suspect(Suspect(number, "me", "x"), at)
@@ -508,7 +506,7 @@ def test_only_suspects_are_declared(state: State) -> None:
         members.declare(record(members), 2.0)
 
 
-def test_the_invariants_can_be_broken() -> None:
+def test_invariant_check_detects_corruption() -> None:
     members = table()
     members.check_invariants()
     for attribute, wrong in (
@@ -528,7 +526,7 @@ def test_the_invariants_can_be_broken() -> None:
         members.check_invariants()
 
 
-def test_a_suspicion_wants_confirmations_until_it_has_those_it_needs() -> None:
+def test_suspicion_wants_confirmations_until_enough() -> None:
     suspicion = clock()
     for accuser, wanted in (("b", True), ("c", False)):
         assert suspicion.wants_confirmation
@@ -538,20 +536,20 @@ def test_a_suspicion_wants_confirmations_until_it_has_those_it_needs() -> None:
 
 
 @pytest.mark.parametrize("meta", [b"a", b"z"])
-def test_any_other_metadata_said_of_this_member_is_refuted(meta: bytes) -> None:
+def test_wrong_own_metadata_is_refuted(meta: bytes) -> None:
     members = plain(meta=b"m")
     members.alive(alive("me", 1, address=b"\xc0\0\2\1", meta=meta), 1.0)
     assert members.own.incarnation == 2
 
 
-def test_who_died_late_is_kept_as_long_as_who_died_early() -> None:
+def test_reap_delay_counts_from_the_time_of_death() -> None:
     members = table()
     members.dead(Dead(1, "x", "a"), 100.0)
     members.forget_the_dead(129.0)
     assert members.get("x") is not None
 
 
-def test_a_new_name_is_a_new_generation_and_news_of_an_old_one_is_not() -> None:
+def test_only_a_new_member_increments_the_generation() -> None:
     members = table()
     generation = members.generation
     members.alive(alive("new", address=b"\x0a\0\0\1"), 1.0)
@@ -560,14 +558,14 @@ def test_a_new_name_is_a_new_generation_and_news_of_an_old_one_is_not() -> None:
     assert members.generation == generation + 1
 
 
-def test_members_may_live_in_the_allowed_networks_only() -> None:
+def test_members_outside_allowed_networks_are_rejected() -> None:
     members = plain(allowed_networks=(ip_network("192.0.2.0/24"), ip_network("10.0.0.0/30")))
     assert members.alive(alive("in", address=b"\x0a\0\0\1"), 1.0)
     assert members.alive(alive("out", address=b"\x0a\0\0\x09"), 1.0) == []
     assert members.refused["network"] == 1
 
 
-def test_accusers_are_told_again_and_forgotten_whatever_multiple_of_the_first_time_it_is() -> None:
+def test_accuser_rate_limit_depends_only_on_elapsed_time() -> None:
     members = table(others=3)
     members.suspect(Suspect(1, "me", "x"), 0.5)
     members.take_urgent()
@@ -578,7 +576,7 @@ def test_accusers_are_told_again_and_forgotten_whatever_multiple_of_the_first_ti
 
 
 @pytest.mark.parametrize("name", ["a", "z"])
-def test_who_leaves_still_hears_of_others(name: str) -> None:
+def test_leaving_member_still_applies_alive_messages(name: str) -> None:
     members = table()
     members.leave(1.0)
     assert members.alive(alive(name, address=b"\x0a\0\0\1"), 2.0)

@@ -28,14 +28,14 @@ def x(incarnation: int, state: State, meta: bytes = b"") -> Member:
 # alive
 
 
-def test_a_new_member_joins_and_is_passed_on() -> None:
+def test_new_member_is_reported_and_gossiped() -> None:
     table = Table()
     assert table.hear(alive(1)) == [Joined(x(1, State.ALIVE))]
     assert table.told() == [alive(1)]
     assert [member.name for member in table.members.usable()] == ["me", "x"]
 
 
-def test_hearing_the_same_again_changes_nothing() -> None:
+def test_duplicate_alive_is_ignored() -> None:
     table = Table().with_x()
     for incarnation in (5, 4):
         assert table.hear(alive(incarnation, meta=b"new")) == []
@@ -50,7 +50,7 @@ def test_new_metadata_under_a_new_incarnation_is_an_update() -> None:
     assert table.state() == (7, State.ALIVE)
 
 
-def test_a_suspect_that_shows_a_higher_incarnation_is_no_suspect() -> None:
+def test_higher_incarnation_clears_a_suspicion() -> None:
     table = Table().with_x(State.SUSPECT)
     assert table.hear(alive(5)) == []
     assert table.state() == (5, State.SUSPECT)
@@ -59,7 +59,7 @@ def test_a_suspect_that_shows_a_higher_incarnation_is_no_suspect() -> None:
 
 
 @pytest.mark.parametrize("gone", [State.DEAD, State.LEFT])
-def test_the_gone_come_back_only_with_a_higher_incarnation(gone: State) -> None:
+def test_rejoin_needs_a_higher_incarnation(gone: State) -> None:
     table = Table().with_x(gone)
     assert table.hear(alive(5)) == []
     assert table.state() == (5, gone)
@@ -82,14 +82,14 @@ def test_the_gone_come_back_only_with_a_higher_incarnation(gone: State) -> None:
         alive(1, meta=bytes(4097)),
     ],
 )
-def test_a_statement_no_member_would_make_is_neither_believed_nor_passed_on(wrong: Alive) -> None:
+def test_malformed_alive_is_not_applied_or_gossiped(wrong: Alive) -> None:
     table = Table()
     assert table.hear(wrong) == []
     assert table.told() == []
     assert len(table.members) == 1
 
 
-def test_a_table_has_a_last_place() -> None:
+def test_table_size_is_limited() -> None:
     table = Table(members_max=2)
     table.hear(alive(1))
     assert table.hear(alive(1, name="y")) == []
@@ -102,7 +102,7 @@ def test_a_table_has_a_last_place() -> None:
 @pytest.mark.parametrize(
     "claim", [alive(9, address=ELSEWHERE), alive(9, port=1), alive(9, address=bytes(10) + b"\xff\xff" + X)]
 )
-def test_a_name_stays_with_its_address_even_written_otherwise(state: State, claim: Alive) -> None:
+def test_different_address_or_encoding_is_a_name_conflict(state: State, claim: Alive) -> None:
     table = Table().with_x(state)
     (conflict,) = table.hear(claim)
     assert conflict == Conflicted(x(5, state), Endpoint.of(claim.address, claim.port))
@@ -110,12 +110,12 @@ def test_a_name_stays_with_its_address_even_written_otherwise(state: State, clai
     assert table.told() == []
 
 
-def test_the_name_of_a_departed_member_is_free_at_once_whatever_the_incarnation() -> None:
+def test_name_is_reclaimable_immediately_after_a_leave() -> None:
     table = Table().with_x(State.LEFT)
     assert table.hear(alive(1, address=ELSEWHERE)) == [Joined(Member("x", ip_address("192.0.2.99"), 7946, b"", State.ALIVE, 1))]
 
 
-def test_the_name_of_a_dead_member_is_free_after_the_reclaim_time_if_there_is_one() -> None:
+def test_dead_name_is_reclaimable_after_the_reclaim_time() -> None:
     for reclaim_s, now, free in ((0.0, 1e6, False), (10.0, 10.0, False), (10.0, 10.1, True)):
         table = Table(dead_reclaim_s=reclaim_s).with_x(State.DEAD)
         (event,) = table.hear(alive(6, address=ELSEWHERE), now)
@@ -125,7 +125,7 @@ def test_the_name_of_a_dead_member_is_free_after_the_reclaim_time_if_there_is_on
 # alive, about this member
 
 
-def test_this_member_says_once_that_it_is_there() -> None:
+def test_announce_queues_one_alive_message() -> None:
     table = Table(meta=b"m")
     table.members.announce()
     assert table.told() == [alive(1, name="me", address=bytes([192, 0, 2, 1]), meta=b"m")]
@@ -136,7 +136,7 @@ def own_alive(incarnation: int, meta: bytes = b"") -> Alive:
 
 
 @pytest.mark.parametrize("heard", [own_alive(1), own_alive(0), own_alive(0, b"other")])
-def test_what_is_true_of_this_member_or_old_needs_no_answer(heard: Alive) -> None:
+def test_correct_or_stale_message_about_self_is_ignored(heard: Alive) -> None:
     table = Table()
     assert table.hear(heard) == []
     assert table.told() == []
@@ -146,14 +146,14 @@ def test_what_is_true_of_this_member_or_old_needs_no_answer(heard: Alive) -> Non
     ("heard", "answer"),
     [(own_alive(1, b"wrong"), own_alive(2)), (own_alive(7), own_alive(8)), (own_alive(7, b"wrong"), own_alive(8))],
 )
-def test_what_is_wrong_about_this_member_is_refuted(heard: Alive, answer: Alive) -> None:
+def test_wrong_message_about_self_is_refuted(heard: Alive, answer: Alive) -> None:
     table = Table()
     assert table.hear(heard) == []
     assert table.told() == [answer]
     assert table.awareness.score == 1
 
 
-def test_somebody_else_with_this_members_name_is_a_conflict() -> None:
+def test_own_name_at_another_address_is_a_conflict() -> None:
     (event,) = Table().hear(alive(9, name="me", address=ELSEWHERE))
     assert isinstance(event, Conflicted)
     assert event.claimed == Endpoint.of(ELSEWHERE, 7946)
@@ -162,7 +162,7 @@ def test_somebody_else_with_this_members_name_is_a_conflict() -> None:
 # suspect
 
 
-def test_an_accusation_is_believed_and_passed_on_under_its_own_name() -> None:
+def test_suspect_is_applied_and_gossiped_with_its_accuser() -> None:
     table = Table().with_x()
     assert table.hear(Suspect(5, "x", "accuser"), 10.0) == [Suspected(x(5, State.SUSPECT), "accuser")]
     assert table.told() == [Suspect(5, "x", "accuser")]
@@ -186,13 +186,13 @@ def test_old_or_unknown_accusations_are_ignored() -> None:
 
 
 @pytest.mark.parametrize("gone", [State.DEAD, State.LEFT])
-def test_the_gone_cannot_be_suspected(gone: State) -> None:
+def test_dead_or_left_member_cannot_be_suspected(gone: State) -> None:
     table = Table().with_x(gone)
     assert table.hear(Suspect(9, "x", "accuser")) == []
     assert table.state() == (5, gone)
 
 
-def test_confirmations_hasten_the_end_and_only_those_that_count_are_passed_on() -> None:
+def test_confirmations_shorten_the_timer_and_are_gossiped_if_needed() -> None:
     table = Table().with_x()
     for name in ("a", "b", "c"):
         table.hear(alive(1, name=name, address=b"\x0a\0\0" + name.encode()))
@@ -211,7 +211,7 @@ def test_confirmations_hasten_the_end_and_only_those_that_count_are_passed_on() 
     assert table.told() == []
 
 
-def test_who_does_not_refute_in_time_is_declared_dead_by_this_member() -> None:
+def test_unrefuted_suspect_is_declared_dead() -> None:
     table = Table().with_x()
     table.hear(Suspect(5, "x", "accuser"), 10.0)
     table.told()
@@ -221,7 +221,7 @@ def test_who_does_not_refute_in_time_is_declared_dead_by_this_member() -> None:
     assert table.resolver.wake_at() is None
 
 
-def test_the_departed_are_not_waited_for_to_confirm() -> None:
+def test_departed_members_do_not_count_for_confirmations() -> None:
     table = Table().with_x()
     for name in ("a", "b"):
         table.hear(alive(1, name=name, address=b"\x0a\0\0" + name.encode()))
@@ -252,19 +252,19 @@ def test_this_member_accuses_under_its_own_name() -> None:
 
 @pytest.mark.parametrize("state", [State.ALIVE, State.SUSPECT])
 @pytest.mark.parametrize("incarnation", [5, 6])
-def test_a_death_is_believed_at_once_from_anybody(state: State, incarnation: int) -> None:
+def test_dead_message_applies_immediately(state: State, incarnation: int) -> None:
     table = Table().with_x(state)
     assert table.hear(Dead(incarnation, "x", "accuser")) == [Left(x(incarnation, State.DEAD), Cause.FAILED, "accuser")]
     assert table.told() == [Dead(incarnation, "x", "accuser")]
     assert [member.name for member in table.members.usable()] == ["me"]
 
 
-def test_who_says_it_of_itself_leaves() -> None:
+def test_dead_message_from_its_subject_is_a_leave() -> None:
     table = Table().with_x()
     assert table.hear(Dead(5, "x", "x")) == [Left(x(5, State.LEFT), Cause.LEFT, "x")]
 
 
-def test_old_unknown_and_second_deaths_are_ignored_and_the_dead_never_leave() -> None:
+def test_stale_unknown_and_duplicate_dead_messages_are_ignored() -> None:
     table = Table().with_x()
     assert table.hear(Dead(4, "x", "accuser")) == []
     assert table.hear(Dead(5, "nobody", "accuser")) == []
@@ -284,7 +284,7 @@ def test_a_death_of_this_member_is_refuted() -> None:
 # leaving, metadata, forgetting
 
 
-def test_a_leave_is_a_death_that_this_member_declares_of_itself() -> None:
+def test_leave_gossips_a_dead_message_about_self() -> None:
     table = Table().with_x()
     assert not table.members.leave_is_spread()
     table.members.leave(3.0)
@@ -298,7 +298,7 @@ def test_a_leave_is_a_death_that_this_member_declares_of_itself() -> None:
 
 
 @pytest.mark.parametrize("heard", [own_alive(9), Suspect(9, "me", "a"), Dead(9, "me", "a")])
-def test_who_leaves_refutes_nothing(heard: Alive | Suspect | Dead) -> None:
+def test_leaving_member_does_not_refute(heard: Alive | Suspect | Dead) -> None:
     table = Table()
     table.members.leave(0.0)
     table.told()
@@ -306,13 +306,13 @@ def test_who_leaves_refutes_nothing(heard: Alive | Suspect | Dead) -> None:
     assert table.told() == []
 
 
-def test_new_metadata_of_this_member_goes_out_under_a_new_incarnation() -> None:
+def test_metadata_update_increments_the_incarnation() -> None:
     table = Table()
     table.members.set_meta(b"synced")
     assert table.told() == [own_alive(2, b"synced")]
 
 
-def test_the_gone_are_forgotten_after_their_time_and_this_member_never() -> None:
+def test_dead_members_are_reaped_but_never_self() -> None:
     table = Table().with_x(State.DEAD)
     table.members.leave(0.0)
     generation = table.members.generation
@@ -325,7 +325,7 @@ def test_the_gone_are_forgotten_after_their_time_and_this_member_never() -> None
     assert table.hear(alive(1)) == [Joined(x(1, State.ALIVE))]
 
 
-def test_a_member_is_alone_when_everybody_else_is_gone() -> None:
+def test_alone_when_all_peers_are_gone() -> None:
     table = Table()
     assert table.members.alone()
     table.with_x(State.SUSPECT)
@@ -334,12 +334,12 @@ def test_a_member_is_alone_when_everybody_else_is_gone() -> None:
     assert table.members.alone()
 
 
-def test_an_endpoint_reads_as_one_types_it_and_a_mapped_address_is_ipv4() -> None:
+def test_endpoint_format_and_ipv4_mapped_addresses() -> None:
     assert str(Endpoint.of(bytes(10) + b"\xff\xff" + X, 7946)) == "192.0.2.7:7946"
     assert str(Endpoint.of("2001:db8::1", 7946)) == "[2001:db8::1]:7946"
 
 
-def test_an_address_is_known_when_a_member_lives_there() -> None:
+def test_knows_matches_address_and_port() -> None:
     table = Table().with_x()
     assert table.members.knows(Endpoint.of(X, 7946))
     assert not table.members.knows(Endpoint.of(X, 7947))

@@ -22,13 +22,13 @@ def compound(*parts: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("label", [b"", b"foo", b"x" * 255])
-def test_a_label_comes_off_as_it_was_put_on(label: bytes) -> None:
+def test_label_round_trip(label: bytes) -> None:
     labelled = packet.add_label(MESSAGE, label)
     assert len(labelled) == len(MESSAGE) + (2 + len(label) if label else 0)
     assert packet.remove_label(labelled, label) == MESSAGE
 
 
-def test_a_label_of_256_bytes_is_a_mistake_in_the_settings() -> None:
+def test_label_of_256_bytes_is_a_config_error() -> None:
     with pytest.raises(ConfigError, match="256 bytes"):
         Envelope(b"x" * 256)
 
@@ -53,7 +53,7 @@ def test_a_checksum_that_does_not_match_is_refused() -> None:
         packet.remove_crc(bytes(data))
 
 
-def test_a_checksum_message_too_short_for_one_is_left_to_be_refused_by_type() -> None:
+def test_truncated_checksum_header_is_passed_to_the_decoder() -> None:
     assert packet.open_packet(b"\x0c\x00", Envelope()).messages == (b"\x0c\x00",)
 
 
@@ -71,7 +71,7 @@ def test_a_cut_compound_delivers_the_parts_before_the_cut() -> None:
     assert "2 parts are lost" in str(opened.problems[0])
 
 
-def test_an_empty_compound_is_nothing() -> None:
+def test_empty_compound_has_no_messages() -> None:
     assert packet.open_packet(b"\x07\x00", Envelope()) == Opened(())
 
 
@@ -82,7 +82,7 @@ def test_a_compound_without_its_lengths_is_refused(data: bytes) -> None:
     assert isinstance(opened.problems[0], DecodeError)
 
 
-def test_layers_may_be_nested_and_messages_keep_their_order() -> None:
+def test_nested_layers_keep_message_order() -> None:
     first, second, third = (wire.encode(Nack(number)) for number in (1, 2, 3))
     inner = wire.encode_compressed(lzw.compress(compound(first, second)))
     assert packet.open_packet(compound(inner, third), Envelope()) == Opened((first, second, third))
@@ -98,7 +98,7 @@ def test_nesting_stops_at_four_layers_and_the_rest_is_delivered() -> None:
     assert "nested" in str(opened.problems[0])
 
 
-def test_a_packet_that_expands_without_measure_is_stopped() -> None:
+def test_decompression_bomb_is_rejected() -> None:
     bomb = wire.encode_compressed(lzw.compress(bytes(200_000)))
     assert len(bomb) < 1400
     opened = packet.open_packet(compound(bomb, MESSAGE), Envelope())
@@ -106,7 +106,7 @@ def test_a_packet_that_expands_without_measure_is_stopped() -> None:
     assert "exceeds" in str(opened.problems[0])
 
 
-def test_many_small_bombs_are_one_big_one() -> None:
+def test_decompression_limit_is_shared_by_all_parts() -> None:
     small = wire.encode_compressed(lzw.compress(bytes(30_000)))
     opened = packet.open_packet(compound(*[small] * 5), Envelope())
     assert sum(map(len, opened.messages)) <= packet.EXPANDED_MAX
@@ -115,11 +115,11 @@ def test_many_small_bombs_are_one_big_one() -> None:
     assert len(packet.open_packet(nested, Envelope()).problems) == 1
 
 
-def test_an_empty_part_is_left_to_be_refused_as_a_message() -> None:
+def test_empty_part_is_passed_to_the_decoder() -> None:
     assert packet.open_packet(compound(b"", MESSAGE), Envelope()).messages == (b"", MESSAGE)
 
 
-def test_a_plain_packet_is_refused_where_a_key_is_demanded_and_read_where_it_is_not() -> None:
+def test_plaintext_is_rejected_only_with_verify_incoming() -> None:
     with pytest.raises(WireError):
         packet.open_packet(MESSAGE, Envelope(keyring=Keyring(KEY)))
     transition = Envelope(keyring=Keyring(KEY), verify_incoming=False, encrypt_outgoing=False)
@@ -141,6 +141,6 @@ def test_compression_is_used_only_where_it_helps() -> None:
 @pytest.mark.parametrize(
     ("envelope", "overhead"), [(Envelope(), 0), (Envelope(b"blue"), 6), (Envelope(b"blue", Keyring(KEY)), 35)]
 )
-def test_the_overhead_is_what_the_layers_add(envelope: Envelope, overhead: int) -> None:
+def test_overhead_matches_the_sealed_size(envelope: Envelope, overhead: int) -> None:
     assert envelope.overhead == overhead
     assert len(packet.seal_packet(MESSAGE, envelope, nonce, checksum=False)) == len(MESSAGE) + overhead

@@ -59,7 +59,7 @@ class Probing:
         return now, ping
 
 
-def test_the_first_probe_comes_at_a_random_phase_and_then_one_every_interval() -> None:
+def test_probes_start_at_a_random_phase_and_repeat_each_interval() -> None:
     probing = Probing(1)
     times = []
     for _ in range(4):
@@ -71,7 +71,7 @@ def test_the_first_probe_comes_at_a_random_phase_and_then_one_every_interval() -
     assert probing.prober.answered == 4
 
 
-def test_a_ping_names_its_target_and_where_the_ack_goes() -> None:
+def test_ping_has_target_name_and_reply_address() -> None:
     probing = Probing(1)
     _, ping = probing.pinged()
     assert (ping.node, ping.source_address, ping.source_port, ping.source_node) == ("m1", ME, 7946, "me")
@@ -79,7 +79,7 @@ def test_a_ping_names_its_target_and_where_the_ack_goes() -> None:
     assert probing.prober.round.endpoint == where(1)
 
 
-def test_after_the_timeout_others_are_asked_and_a_stream_is_tried_under_the_same_number() -> None:
+def test_timeout_sends_indirect_and_tcp_pings_with_the_same_sequence() -> None:
     probing = Probing(5)
     start, ping = probing.pinged()
     now, effects = probing.due()
@@ -104,7 +104,7 @@ def test_after_the_timeout_others_are_asked_and_a_stream_is_tried_under_the_same
     assert stream.deadline == pytest.approx(start + 1.0)
 
 
-def test_nobody_got_through_so_the_target_is_suspected_after_one_interval() -> None:
+def test_unanswered_probe_suspects_after_one_interval() -> None:
     probing = Probing(1)
     start, ping = probing.pinged()
     probing.due()
@@ -129,7 +129,7 @@ def test_an_ack_within_the_interval_is_success_direct_or_relayed(late_s: float) 
     assert probing.prober.tick(start + 0.99) == []
 
 
-def test_an_ack_of_another_number_is_nobodys() -> None:
+def test_ack_with_an_unknown_sequence_is_ignored() -> None:
     probing = Probing(1)
     _, ping = probing.pinged()
     assert probing.prober.acked(ping.sequence + 1, 0.0) == []
@@ -181,7 +181,7 @@ def test_nacks_are_expected_only_from_members_that_send_them() -> None:
 
 
 @pytest.mark.parametrize(("nacks", "score"), [(0, 3), (1, 2), (3, 0)])
-def test_missing_nacks_are_held_against_this_member_itself(nacks: int, score: int) -> None:
+def test_missing_nacks_lower_local_health(nacks: int, score: int) -> None:
     probing = Probing(5)
     start, ping = probing.pinged()
     probing.due()
@@ -192,7 +192,7 @@ def test_missing_nacks_are_held_against_this_member_itself(nacks: int, score: in
     assert probing.awareness.score == score
 
 
-def test_a_member_in_bad_health_takes_longer_and_drops_the_ticks_it_missed() -> None:
+def test_poor_health_lengthens_probes_and_skips_ticks() -> None:
     probing = Probing(1)
     probing.awareness.adjust(2)
     start, ping = probing.pinged()
@@ -212,7 +212,7 @@ def test_a_member_in_bad_health_takes_longer_and_drops_the_ticks_it_missed() -> 
     assert later == pytest.approx(again + 3.0)
 
 
-def test_a_ping_that_cannot_be_sent_is_not_waited_for() -> None:
+def test_send_failure_escalates_immediately() -> None:
     probing = Probing(2)
     start, ping = probing.pinged()
     assert probing.prober.round is not None
@@ -226,7 +226,7 @@ def test_a_ping_that_cannot_be_sent_is_not_waited_for() -> None:
     assert probing.prober.wake_at() == pytest.approx(start + 1.0)
 
 
-def test_a_suspect_hears_with_the_ping_that_it_is_suspected() -> None:
+def test_ping_to_a_suspect_carries_the_suspect_message() -> None:
     probing = Probing(1)
     probing.members.suspect(Suspect(1, "m1", "m2"), 0.0)
     _, effects = probing.due()
@@ -245,7 +245,7 @@ def test_a_target_that_is_gone_meanwhile_is_left_alone() -> None:
     assert probing.prober.tick(start + 1.0) == []
 
 
-def test_alone_there_is_nobody_to_probe() -> None:
+def test_lone_member_does_not_probe() -> None:
     probing = Probing(0)
     assert probing.due()[1] == []
     assert probing.prober.round is None
@@ -256,7 +256,7 @@ def test_probing_can_be_off() -> None:
     assert probing.prober.wake_at() is None
 
 
-def test_every_member_is_probed_once_in_a_round_and_nobody_who_is_gone() -> None:
+def test_each_living_member_is_probed_once_per_pass() -> None:
     probing = Probing(5)
     probing.members.dead(Dead(1, "m2", "x"), 0.0)
     probing.members.dead(Dead(1, "m4", "m4"), 0.0)
@@ -266,14 +266,14 @@ def test_every_member_is_probed_once_in_a_round_and_nobody_who_is_gone() -> None
         assert sorted(turn) == ["m1", "m3", "m5"]
 
 
-def test_every_round_has_its_own_order() -> None:
+def test_each_pass_is_reshuffled() -> None:
     probing = Probing(8)
     rotation = Rotation(probing.members, seeded(1))
     rounds = [tuple(record.name for record in (rotation.next(0.0) for _ in range(8)) if record is not None) for _ in range(4)]
     assert len(set(rounds)) == 4
 
 
-def test_a_new_member_takes_a_place_in_the_running_round_without_disturbing_it() -> None:
+def test_new_member_is_inserted_into_the_current_pass() -> None:
     for seed in range(20):
         probing = Probing(6)
         rotation = Rotation(probing.members, seeded(seed))
@@ -284,7 +284,7 @@ def test_a_new_member_takes_a_place_in_the_running_round_without_disturbing_it()
         assert len(set(names)) == 6
 
 
-def test_the_dead_are_forgotten_at_the_end_of_a_round() -> None:
+def test_dead_members_are_reaped_after_a_pass() -> None:
     probing = Probing(2)
     rotation = Rotation(probing.members, seeded(1))
     probing.members.dead(Dead(1, "m1", "x"), 0.0)
@@ -294,7 +294,7 @@ def test_the_dead_are_forgotten_at_the_end_of_a_round() -> None:
     assert rotation.next(100.0) is probing.members.get("m2")
 
 
-def test_helpers_are_different_wanted_and_never_more_than_there_are() -> None:
+def test_pick_returns_distinct_matching_members() -> None:
     probing = Probing(4)
     chosen = pick(seeded(1), probing.members, 10, lambda record: record.name != "me")
     assert sorted(record.name for record in chosen) == ["m1", "m2", "m3", "m4"]
@@ -304,7 +304,7 @@ def test_helpers_are_different_wanted_and_never_more_than_there_are() -> None:
 # the other side
 
 
-def test_a_ping_is_answered_by_whom_it_is_meant_for() -> None:
+def test_ping_for_another_name_is_not_acked() -> None:
     prober = Probing(0).prober
     assert prober.pinged(Ping(7, "me"), where(1)) == [Transmit(where(1), (Ack(7),))]
     assert prober.pinged(Ping(7, ""), where(1)) == [Transmit(where(1), (Ack(7),))]
@@ -320,7 +320,7 @@ def ask(probing: Probing, *, nack: bool = True, port: int = 7946) -> Ping:
     return ping
 
 
-def test_a_relay_pings_under_its_own_number_and_passes_the_ack_on_under_the_askers() -> None:
+def test_relay_translates_sequence_numbers() -> None:
     probing = Probing(2, start=False)
     ping = ask(probing, port=0)
     assert ping.sequence != 300
@@ -330,7 +330,7 @@ def test_a_relay_pings_under_its_own_number_and_passes_the_ack_on_under_the_aske
     assert probing.prober.wake_at() is None
 
 
-def test_a_relay_says_in_time_that_it_got_no_answer_and_still_passes_a_late_one_on() -> None:
+def test_relay_nacks_in_time_and_forwards_a_late_ack() -> None:
     probing = Probing(2, start=False)
     ping = ask(probing)
     now, effects = probing.due()
@@ -339,7 +339,7 @@ def test_a_relay_says_in_time_that_it_got_no_answer_and_still_passes_a_late_one_
     assert probing.prober.acked(ping.sequence, 0.0) == [Transmit(where(1), (Ack(300),))]
 
 
-def test_a_relay_that_is_not_asked_for_a_nack_sends_none_and_forgets() -> None:
+def test_relay_without_nack_request_expires_silently() -> None:
     probing = Probing(2, start=False)
     ping = ask(probing, nack=False)
     now, effects = probing.due()

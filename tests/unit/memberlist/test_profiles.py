@@ -22,20 +22,20 @@ from memberlist.profiles import PROFILES, configured, slower
         ("ring", (1.0, 0.45, 4, 0.05)),
     ],
 )
-def test_a_profile_is_its_numbers(name: str, numbers: tuple[float, ...]) -> None:
+def test_profile_timings(name: str, numbers: tuple[float, ...]) -> None:
     config = configured(name, "a", "192.0.2.1")
     assert (config.probe_interval_s, config.probe_timeout_s, config.suspicion_mult, config.gossip_interval_s) == numbers
     assert config.profile == name
     assert config.extensions == PROFILES[name].extensions
 
 
-def test_timeouts_leave_the_relays_as_long_again() -> None:
+def test_timeouts_leave_time_for_indirect_pings() -> None:
     for profile in PROFILES.values():
         assert profile.probe_timeout_s <= 0.45 * profile.probe_interval_s
         assert profile.relay_patience * profile.probe_timeout_s < profile.probe_interval_s - profile.probe_timeout_s
 
 
-def test_extensions_only_add_up_from_compat_to_subsecond() -> None:
+def test_faster_profiles_only_add_extensions() -> None:
     switches = [
         {
             name
@@ -56,7 +56,7 @@ def test_every_faster_profile_has_a_lower_bound(n: int) -> None:
     assert bounds == sorted(bounds, reverse=True)
 
 
-def test_the_ring_profile_is_bound_below_half_a_second_whatever_its_size() -> None:
+def test_ring_profile_detects_within_half_a_second_at_any_size() -> None:
     assert [PROFILES["ring"].detection_time_max_s(n) for n in (3, 10, 100)] == pytest.approx([0.44] * 3)
     assert lone_detection_time_max_s(configured("ring", "a", "192.0.2.1"), 10) > 1.0
 
@@ -67,7 +67,7 @@ def test_the_flat_scale_grows_only_beyond_a_hundred() -> None:
     assert suspicion_min_s(config, 1000) == pytest.approx(0.8)
 
 
-def test_fields_given_by_name_win() -> None:
+def test_keyword_arguments_override_the_profile() -> None:
     assert configured("ring", "a", "192.0.2.1", gossip_interval_s=1.5, meta=b"x").gossip_interval_s == 1.5
 
 
@@ -87,13 +87,13 @@ def test_the_slower_of_two() -> None:
 
 
 @pytest.mark.parametrize("given", PROFILE_NAMES)
-def test_near_foreign_members_and_on_lossy_networks_nobody_is_faster_than_balanced(given: str) -> None:
+def test_foreign_members_or_loss_fall_back_to_balanced(given: str) -> None:
     at_most = slower(given, "balanced")
     assert in_effect(given, foreign="go", lossy=False)[0] == at_most
     assert in_effect(given, foreign="", lossy=True)[0] == at_most
     assert in_effect(given, foreign="", lossy=False)[0] == given
 
 
-def test_the_reason_names_who_slows_the_ring_down() -> None:
+def test_fallback_reason_names_the_cause() -> None:
     assert in_effect("ring", foreign="go-1", lossy=True)[1] == "go-1 runs another memberlist implementation"
     assert "12 %" in in_effect("ring", foreign="", lossy=True)[1]

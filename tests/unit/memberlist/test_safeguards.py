@@ -28,7 +28,7 @@ def test_a_refused_connection_delays_the_death_until_the_restart_limit() -> None
     assert dead_at - killed_at >= RESTART_LIMIT_S
 
 
-def test_a_death_that_only_its_sender_has_seen_is_refuted_and_not_believed() -> None:
+def test_unconfirmed_death_is_doubted_and_refuted() -> None:
     ring = a_ring("subsecond")
     members = ring["n1"].core.members
     members.tell_now(Dead(members.get("n2").incarnation, "n2", "n1"), ring["n3"].endpoint)
@@ -58,7 +58,7 @@ def test_a_slow_link_is_no_death_and_ends_the_fast_profile() -> None:
     assert ring["n2"].core.profile == "patient"
 
 
-def test_a_checker_that_finds_a_slow_link_asks_all_for_patience_until_it_is_over() -> None:
+def test_slow_link_requests_patience_temporarily() -> None:
     ring = a_ring("subsecond", 8)
     links = [pair for other in ring.nodes.keys() - {"n5"} for pair in (("n5", other), (other, "n5"))]
     for pair in links:
@@ -71,7 +71,7 @@ def test_a_checker_that_finds_a_slow_link_asks_all_for_patience_until_it_is_over
     assert not any(node.core.members.asking_patience() for node in ring.nodes.values())
 
 
-def test_a_member_that_hears_nobody_is_isolated_from_its_first_verdict() -> None:
+def test_total_silence_means_isolation_at_the_first_death() -> None:
     ring = a_ring("patient", 5)
     cut_off(ring, "n1", 20)
     ring.run(1)

@@ -33,7 +33,7 @@ def header(nodes: int, user_state: int) -> bytes:
     return b"\x06" + packed
 
 
-def test_nothing_is_not_yet_a_message() -> None:
+def test_empty_input_is_incomplete() -> None:
     assert reader().feed(b"") is None
     assert StreamReader(Envelope(), from_dialer=False, bytes_max=10, nodes_max=1).feed(b"") is None
 
@@ -73,30 +73,30 @@ def test_a_foreign_label_is_refused_in_silence() -> None:
         assert not reading.owes_error
 
 
-def test_an_empty_label_header_is_refused_and_half_a_one_is_waited_for() -> None:
+def test_empty_label_is_rejected_and_partial_label_is_incomplete() -> None:
     assert isinstance(refused(reader(), b"\xf4\x00"), DecodeError)
     reading = reader(Envelope(b"blue"))
     assert [reading.feed(bytes([byte])) for byte in b"\xf4\x04blue"] == [None] * 6
     assert reading.feed(PING) == Ping(1, "n")
 
 
-def test_a_plain_stream_is_told_that_the_ring_is_encrypted() -> None:
+def test_plaintext_stream_gets_an_error_reply_when_encrypted() -> None:
     reading = reader(Envelope(keyring=Keyring(KEY)))
     assert isinstance(refused(reading, PING), AuthError)
     assert reading.owes_error
 
 
-def test_a_plain_stream_is_read_while_encryption_is_brought_in() -> None:
+def test_plaintext_is_accepted_during_encryption_rollout() -> None:
     assert reader(Envelope(keyring=Keyring(KEY), verify_incoming=False)).feed(PING) == Ping(1, "n")
 
 
-def test_an_encrypted_stream_needs_a_key_and_the_right_one() -> None:
+def test_encrypted_stream_needs_the_matching_key() -> None:
     data = streams.frame(PING, Envelope(keyring=Keyring(KEY)), nonce)
     assert isinstance(refused(reader(), data), AuthError)
     assert isinstance(refused(reader(Envelope(keyring=Keyring(b"x" * 16))), data), AuthError)
 
 
-def test_encryption_can_be_off_for_what_is_sent() -> None:
+def test_outgoing_encryption_can_be_disabled() -> None:
     assert streams.frame(PING, Envelope(keyring=Keyring(KEY), encrypt_outgoing=False), nonce) == PING
 
 
@@ -118,7 +118,7 @@ def test_an_encrypted_message_that_is_cut_inside_is_refused() -> None:
 
 
 @pytest.mark.parametrize("encrypted", [Envelope(), Envelope(keyring=Keyring(KEY))])
-def test_compression_is_taken_off_once_and_holds_something(encrypted: Envelope) -> None:
+def test_nested_empty_or_oversized_compression_is_rejected(encrypted: Envelope) -> None:
     def framed(data: bytes) -> bytes:
         return streams.frame(wire.encode_compressed(lzw.compress(data)), encrypted, nonce)
 

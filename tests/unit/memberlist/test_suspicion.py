@@ -15,11 +15,11 @@ def test_each_confirmation_shortens_the_wait(confirmations: int, elapsed_s: floa
 @pytest.mark.parametrize(
     ("minimum_s", "ladder"), [(4.0, (24.0, 11.381, 4.0)), (8.0, (48.0, 22.762, 8.0)), (12.0, (72.0, 34.144, 12.0))]
 )
-def test_the_ladders_of_the_lan_preset(minimum_s: float, ladder: tuple[float, ...]) -> None:
+def test_lan_preset_timeouts_by_confirmations(minimum_s: float, ladder: tuple[float, ...]) -> None:
     assert [timeout_s(c, 2, minimum_s, 6 * minimum_s) for c in range(3)] == pytest.approx(list(ladder), abs=0.0011)
 
 
-def test_the_ladder_of_four_accusers() -> None:
+def test_timeouts_with_four_accusers() -> None:
     assert [timeout_s(c, 3, 0.5, 2.0) for c in range(4)] == pytest.approx([2.0, 1.25, 0.81, 0.5], abs=0.0011)
 
 
@@ -34,7 +34,7 @@ def test_without_confirmations_to_wait_for_the_minimum_applies() -> None:
     assert not suspicion.confirm("b", 100)
 
 
-def test_an_accuser_counts_once_the_first_not_at_all_and_no_more_than_needed() -> None:
+def test_confirmations_are_distinct_capped_and_exclude_the_first_accuser() -> None:
     suspicion = Suspicion("a", needed=2, minimum_s=4, maximum_s=24, now=100)
     assert suspicion.deadline == 124
     assert not suspicion.confirm("a", 100)

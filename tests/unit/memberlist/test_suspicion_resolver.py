@@ -56,7 +56,7 @@ def left(effects: list[Effect]) -> Left:
     return effect.event
 
 
-def test_a_silent_kernel_costs_no_time_since_it_is_asked_before() -> None:
+def test_silent_host_check_adds_no_delay() -> None:
     me = Suspecting()
     me.accuse("me", "m1", "m2")
     at, check = me.check()
@@ -68,7 +68,7 @@ def test_a_silent_kernel_costs_no_time_since_it_is_asked_before() -> None:
     assert me.resolver.wake_at() is None
 
 
-def test_a_kernel_that_answers_for_a_stopped_process_is_asked_again_until_the_slow_limit() -> None:
+def test_stopped_process_is_rechecked_until_the_slow_limit() -> None:
     me = Suspecting()
     me.accuse("me", "m1", "m2")
     questions = 0
@@ -83,7 +83,7 @@ def test_a_kernel_that_answers_for_a_stopped_process_is_asked_again_until_the_sl
     assert 30 <= questions <= 60
 
 
-def test_a_large_ring_asks_a_stopped_processs_kernel_less_often() -> None:
+def test_host_checks_are_rarer_in_a_large_cluster() -> None:
     me = Suspecting(99)
     me.accuse("me", "m1", "m2")
     questions = 0
@@ -106,7 +106,7 @@ def test_a_process_that_is_gone_is_declared_at_once_when_two_agree() -> None:
     assert at <= 10.3
 
 
-def test_one_accuser_suffices_where_there_is_no_second() -> None:
+def test_one_accuser_suffices_with_two_members() -> None:
     me = Suspecting(1)
     me.accuse("me")
     at, check = me.check()
@@ -114,7 +114,7 @@ def test_one_accuser_suffices_where_there_is_no_second() -> None:
     left(me.resolver.checked(check, Liveness.REFUSED, at + 0.001))
 
 
-def test_an_outcome_that_never_comes_is_silence() -> None:
+def test_missing_check_result_counts_as_silence() -> None:
     me = Suspecting()
     me.accuse("me", "m1", "m2")
     asked, _ = me.check()
@@ -123,7 +123,7 @@ def test_an_outcome_that_never_comes_is_silence() -> None:
     assert at == pytest.approx(asked + 0.1)
 
 
-def test_what_was_asked_during_a_stall_is_asked_again() -> None:
+def test_check_during_a_stall_is_repeated() -> None:
     me = Suspecting()
     me.accuse("me", "m1", "m2")
     at, check = me.check()
@@ -134,7 +134,7 @@ def test_what_was_asked_during_a_stall_is_asked_again() -> None:
     left(me.resolver.checked(second, Liveness.SILENT, again + 0.05))
 
 
-def test_nothing_is_declared_while_judging_is_suspended() -> None:
+def test_no_deaths_while_verdicts_are_suspended() -> None:
     me = Suspecting()
     me.accuse("me", "m1", "m2")
     me.lag.judging_from = 12.0
@@ -151,7 +151,7 @@ def test_a_second_hand_suspicion_leaves_the_verdict_to_the_accusers() -> None:
     assert at == pytest.approx(10.45)
 
 
-def test_a_suspect_that_was_heard_is_not_declared_before_it_was_asked_once_more() -> None:
+def test_packet_from_a_suspect_delays_its_death_by_one_probe() -> None:
     me = Suspecting()
     me.accuse("me", "m1", "m2")
     suspicion = me.members.suspects()[0].suspicion
@@ -175,7 +175,7 @@ def test_a_refuted_suspicions_check_is_forgotten() -> None:
     assert me.resolver.checked(check, Liveness.REFUSED, 30.1) == []
 
 
-def test_without_the_check_time_alone_decides() -> None:
+def test_timeout_alone_decides_without_kernel_check() -> None:
     me = Suspecting(profile="balanced")
     me.accuse("me", "m1", "m2")
     at, effects = me.until(20.0)
@@ -183,7 +183,7 @@ def test_without_the_check_time_alone_decides() -> None:
     left(effects)
 
 
-def test_in_the_ring_profile_two_watchers_open_the_time_to_refute() -> None:
+def test_two_watchers_start_the_refutation_window() -> None:
     me = Suspecting(profile="ring")
     me.accuse("me")
     me.accuse("m1", at=10.06)

@@ -72,7 +72,7 @@ def test_a_key_has_16_24_or_32_bytes(length: int, good: bool) -> None:  # noqa: 
         Keyring(bytes(length))
 
 
-def test_a_key_that_is_primary_and_in_the_list_is_there_once() -> None:
+def test_duplicate_primary_key_is_stored_once() -> None:
     assert len(Keyring(KEY, [KEY, OTHER_KEY])) == 2
 
 
@@ -89,7 +89,7 @@ async def test_members_join_under_the_unique_address_of_each() -> None:
         assert await b.agent.join([a.seed, a.seed, a.seed]) == 1
 
 
-async def test_a_member_that_leaves_is_left_and_one_that_stops_is_failed() -> None:
+async def test_leave_and_failure_have_different_causes() -> None:
     async with running(Member("a"), Member("b"), Member("c")) as (a, b, c):
         assert await b.agent.join([a.seed]) == 1
         assert await c.agent.join([a.seed]) == 1
@@ -169,14 +169,14 @@ async def test_members_outside_of_the_allowed_networks_stay_out() -> None:
         assert Config(name="x", bind_address=ip_address("127.0.0.1")).allows(ip_address("192.0.2.1"))
 
 
-async def test_a_second_member_of_a_name_is_a_conflict() -> None:
+async def test_duplicate_name_is_a_conflict() -> None:
     async with running(Member("a"), Member("b"), Member("b")) as (a, b, again):
         assert await b.agent.join([a.seed]) == 1
         assert await again.agent.join([a.seed]) == 1
         await until(lambda: a.saw(Conflicted))
 
 
-async def test_an_application_that_wants_to_hears_the_round_trip_of_pings_and_what_came_with_the_ack() -> None:
+async def test_ping_reports_include_rtt_and_ack_payload() -> None:
     async with running(Member("a", report_pings=True), Member("b")) as (a, b):
         b.agent.set_user_state(b"", ack_payload=b"whatever")
         assert await b.agent.join([a.seed]) == 1
@@ -223,7 +223,7 @@ async def test_a_member_is_reached_where_it_advertises_itself() -> None:
 
 
 @pytest.mark.parametrize("address", ["0.0.0.0", "::"])
-def test_a_member_that_binds_everywhere_must_say_where_it_is(address: str) -> None:
+def test_wildcard_bind_needs_an_advertise_address(address: str) -> None:
     with pytest.raises(ConfigError, match="advertise_address"):
         lan("a", address)
 
@@ -267,7 +267,7 @@ def test_seeds_are_read_with_and_without_a_port_and_a_name_in_both_families(text
         ("2001:db8::1:99999", r"\[ADDRESS\]:PORT"),
     ],
 )
-def test_a_seed_that_is_none_is_refused_by_name(text: str, why: str) -> None:
+def test_invalid_seed_is_rejected_by_name(text: str, why: str) -> None:
     with pytest.raises(ConfigError, match=why):
         parse(text)
 
@@ -285,6 +285,6 @@ def test_a_member_is_bound_to_an_address_with_or_without_a_port_in_both_families
     assert _endpoint(text) == endpoint
 
 
-async def test_a_seed_is_looked_up_by_its_host_name() -> None:
+async def test_seed_host_name_is_resolved() -> None:
     async with running(Member("a"), Member("b")) as (a, b):
         assert await b.agent.join([f"localhost:{a.agent.endpoint.port}"]) == 1

@@ -19,11 +19,11 @@ def nonce() -> bytes:
     return bytes(12)
 
 
-def test_a_compound_is_as_long_as_its_parts_two_for_each_and_two_more() -> None:
+def test_compound_overhead() -> None:
     assert len(packet.make_compound(PARTS)) == sum(map(len, PARTS)) + 2 * 3 + 2
 
 
-def test_three_parts_come_back_from_a_compound() -> None:
+def test_compound_round_trip() -> None:
     assert packet.split_compound(packet.make_compound(PARTS)) == packet.Parts(tuple(PARTS))
 
 
@@ -36,7 +36,7 @@ def test_a_compound_of_the_single_byte_0x80_is_an_error() -> None:
         packet.split_compound(bytes([Type.COMPOUND, 0x80]))
 
 
-def test_what_is_compressed_decompresses() -> None:
+def test_compression_round_trip() -> None:
     assert lzw.decompress(lzw.compress(b"testing"), limit=7) == b"testing"
 
 
@@ -46,7 +46,7 @@ def test_an_unknown_compression_algorithm_is_refused() -> None:
         wire.decode_compressed(body[1:])
 
 
-def test_data_that_decompresses_to_more_than_the_limit_is_refused_and_the_limit_itself_is_not() -> None:
+def test_decompression_limit_is_inclusive() -> None:
     """Go stops at 40 MiB. The limit is a setting here, 4 MiB unless changed."""
     assert lan("me", "192.0.2.1").stream_bytes_max == 4 * 1024 * 1024
     packed = lzw.compress(bytes(50_000))
@@ -96,7 +96,7 @@ def test_a_packet_with_a_flipped_byte_under_its_checksum_is_dropped() -> None:
 
 
 @pytest.mark.parametrize("label", [b"", b"foo", b"x" * 255])
-def test_a_label_goes_onto_a_packet_and_comes_off(label: bytes) -> None:
+def test_packet_label_round_trip(label: bytes) -> None:
     added = packet.add_label(b"\x02rest", label)
     assert len(added) - 5 == (2 + len(label) if label else 0) == Envelope(label).overhead
     assert packet.remove_label(added, label) == b"\x02rest"
@@ -108,13 +108,13 @@ def test_a_label_of_256_bytes_is_refused() -> None:
 
 
 @pytest.mark.parametrize("data", [b"\xf4", b"\xf4\x03fo", b"\xf4\x00abc"])
-def test_a_label_header_that_is_cut_or_of_length_nought_is_refused(data: bytes) -> None:
+def test_truncated_or_empty_label_header_is_rejected(data: bytes) -> None:
     with pytest.raises(WireError):
         packet.remove_label(data, b"foo")
 
 
 @pytest.mark.parametrize("label", [b"", b"foo", b"x" * 255])
-def test_a_label_goes_onto_a_stream_and_comes_off(label: bytes) -> None:
+def test_stream_label_round_trip(label: bytes) -> None:
     envelope = Envelope(label)
     reader = streams.StreamReader(envelope, from_dialer=True, bytes_max=1000, nodes_max=10)
     assert reader.feed(streams.dial(wire.encode(Ping(1, "n")), envelope, nonce)) == Ping(1, "n")
@@ -134,7 +134,7 @@ def test_a_stream_with_a_label_where_none_is_expected_is_refused() -> None:
 
 
 @pytest.mark.parametrize("length", [1, 15, 16, 17, 31, 32, 255])
-def test_padding_of_version_nought_comes_off_at_any_length(length: int) -> None:
+def test_version_0_padding_round_trip(length: int) -> None:
     keyring = Keyring(KEYS[0])
     sealed = keyring.encrypt_padded(bytes(length), nonce=nonce(), associated=b"aad")
     assert keyring.decrypt(sealed, associated=b"aad") == bytes(length)
@@ -142,7 +142,7 @@ def test_padding_of_version_nought_comes_off_at_any_length(length: int) -> None:
 
 @pytest.mark.parametrize("key", KEYS)
 @pytest.mark.parametrize("padded", [False, True])
-def test_both_versions_of_encryption_open_with_the_associated_data_and_only_with_it(key: bytes, padded: bool) -> None:  # noqa: FBT001
+def test_both_encryption_versions_need_the_associated_data(key: bytes, padded: bool) -> None:  # noqa: FBT001
     keyring = Keyring(key)
     encrypt = keyring.encrypt_padded if padded else keyring.encrypt
     sealed = encrypt(b"this is a plain text message", nonce=nonce(), associated=b"aad")
@@ -152,7 +152,7 @@ def test_both_versions_of_encryption_open_with_the_associated_data_and_only_with
 
 
 @pytest.mark.parametrize("length", range(1, 40))
-def test_the_length_of_an_encrypted_message_is_known_before(length: int) -> None:
+def test_encrypted_length_is_predictable(length: int) -> None:
     keyring = Keyring(KEYS[0])
     padding = 16 - length % 16
     assert len(keyring.encrypt(bytes(length), nonce=nonce(), associated=b"")) == length + OVERHEAD
@@ -165,7 +165,7 @@ def test_a_ring_without_a_key_sends_plain_text() -> None:
     assert wire.decode(effect.data) == Ack(7)  # type: ignore[union-attr]  # a packet was asked for
 
 
-def test_a_keyring_has_its_first_key_in_use_and_takes_use_and_removal_of_others() -> None:
+def test_keyring_primary_use_and_remove() -> None:
     keyring = Keyring(KEYS[0])
     assert len(keyring) == 1
     keyring.add(KEYS[1])
@@ -184,7 +184,7 @@ def test_the_key_in_use_cannot_be_removed() -> None:
         keyring.remove(KEYS[0])
 
 
-def test_a_message_under_a_secondary_key_opens_until_that_key_is_removed() -> None:
+def test_secondary_key_decrypts_until_removed() -> None:
     keyring = Keyring(KEYS[0], [KEYS[1]])
     sealed = Keyring(KEYS[1]).encrypt(b"hello", nonce=nonce(), associated=b"")
     assert keyring.decrypt(sealed, associated=b"") == b"hello"
@@ -193,7 +193,7 @@ def test_a_message_under_a_secondary_key_opens_until_that_key_is_removed() -> No
         keyring.decrypt(sealed, associated=b"")
 
 
-def test_a_key_added_while_a_member_runs_opens_the_next_packet() -> None:
+def test_key_added_at_runtime_decrypts_the_next_packet() -> None:
     """Go adds keys under a lock while packets are opened; here one loop does both, in turns."""
     keyring = Keyring(KEYS[0])
     machine = Machine(keyring=keyring)
@@ -223,7 +223,7 @@ def test_a_user_message_of_thirty_megabytes_is_refused_by_its_header() -> None:
     assert machine.core.rejections.total() == 1
 
 
-def test_a_table_comes_back_from_its_bytes_with_the_user_state() -> None:
+def test_push_pull_round_trip_with_user_state() -> None:
     table = PushPull((), join=True, user_state=b"state")
     reader = streams.StreamReader(Envelope(), from_dialer=True, bytes_max=1000, nodes_max=10)
     assert reader.feed(streams.dial(streams.encode(table), Envelope(), nonce)) == table

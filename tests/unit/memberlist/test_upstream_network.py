@@ -59,13 +59,13 @@ def test_a_compound_of_three_pings_gets_three_acks() -> None:
     assert acks == [[Ack(1)], [Ack(2)], [Ack(3)]]
 
 
-def test_a_ping_is_answered_under_its_own_number_and_one_for_another_name_is_not() -> None:
+def test_ack_echoes_the_sequence_and_wrong_name_is_ignored() -> None:
     machine = Machine().knows("x")
     assert [machine.sent(effect) for effect in machine.packet(Ping(42, "me"))] == [(X, [Ack(42)])]
     assert machine.packet(Ping(42, "me-bad")) == []
 
 
-def test_an_indirect_ping_is_relayed_and_the_ack_comes_back_under_the_original_number() -> None:
+def test_relayed_ack_has_the_original_sequence_number() -> None:
     machine = Machine().knows("x", "y")
     (ping,) = machine.packet(IndirectPing(100, Y.address.packed, Y.port, "y", nack=True))
     to, (sent,) = machine.sent(ping)
@@ -75,7 +75,7 @@ def test_an_indirect_ping_is_relayed_and_the_ack_comes_back_under_the_original_n
     assert [machine.sent(effect) for effect in machine.packet(Ack(sent.sequence), source=Y)] == [(X, [Ack(100)])]
 
 
-def test_an_indirect_ping_that_goes_unanswered_is_nacked_under_the_original_number() -> None:
+def test_nack_has_the_original_sequence_number() -> None:
     machine = Machine(probe_timeout_s=0.5).knows("x", "y")
     machine.packet(IndirectPing(100, Y.address.packed, Y.port, "y", nack=True))
     assert [machine.sent(effect) for effect in machine.core.tick(2.0)] == [(X, [Nack(100)])]
@@ -90,7 +90,7 @@ def test_a_ping_over_a_stream_succeeds() -> None:
 
 
 @pytest.mark.parametrize("answer", [Ack(0), Ping(1, "me"), UserMessage(b"x")])
-def test_a_ping_over_a_stream_that_is_answered_under_another_number_or_with_another_message_is_no_contact(
+def test_tcp_ping_fails_on_wrong_sequence_or_message_type(
     answer: Message,
 ) -> None:
     machine, _, stream = probing()
@@ -101,7 +101,7 @@ def test_a_ping_over_a_stream_that_is_answered_under_another_number_or_with_anot
 
 
 @pytest.mark.parametrize("end", [StreamEnded(0, Failure.REFUSED), StreamEnded(0, Failure.TIMED_OUT), StreamEnded(0), None])
-def test_a_ping_over_a_stream_that_is_refused_or_runs_out_of_time_is_no_contact_and_no_error(end: StreamEnded | None) -> None:
+def test_refused_or_timed_out_tcp_ping_fails_without_an_error(end: StreamEnded | None) -> None:
     machine, _, stream = probing()
     if end is not None:
         machine.take(StreamEnded(stream, end.failure), 10.7)
@@ -110,7 +110,7 @@ def test_a_ping_over_a_stream_that_is_refused_or_runs_out_of_time_is_no_contact_
     assert machine.core.rejections.total() == 0
 
 
-def test_only_a_packet_that_cannot_be_sent_and_a_stream_that_fails_are_faults_of_the_other_side() -> None:
+def test_send_and_stream_errors_alone_do_not_suspect_a_member() -> None:
     """Go's failedRemote: dialling, reading and writing of streams, and writing of packets."""
     faults: list[Input] = [PacketRefused(X), *(StreamEnded(99, failure) for failure in Failure)]
     machine = Machine().knows("x")
@@ -119,7 +119,7 @@ def test_only_a_packet_that_cannot_be_sent_and_a_stream_that_fails_are_faults_of
     assert state_of_x(machine) is State.ALIVE
 
 
-def test_a_table_sent_over_a_stream_is_answered_with_this_members_own_and_the_user_state() -> None:
+def test_push_pull_reply_has_local_and_user_state() -> None:
     machine = Machine().knows("x")
     machine.take(SetUserState(b"something"))
     states = (NodeState("y", Y.address.packed, Y.port, b"", 1, int(State.ALIVE), VSN),)
@@ -133,7 +133,7 @@ def test_a_table_sent_over_a_stream_is_answered_with_this_members_own_and_the_us
     assert Notify(UserStateReceived(X, b"theirs", join=False)) in effects
 
 
-def test_a_queued_statement_rides_on_an_ack_which_comes_first() -> None:
+def test_broadcast_is_piggybacked_after_the_ack() -> None:
     machine = Machine().knows("x")
     machine.packet(Alive(1, "new", b"\x0a\0\0\1", 7946, b"", VSN))
     (effect,) = machine.packet(Ping(42, "me"))
@@ -156,7 +156,7 @@ def test_a_user_message_in_a_packet_and_over_a_stream_reaches_the_application() 
     assert Notify(MessageReceived(X, b"by stream")) in machine.dial(UserMessage(b"by stream"))
 
 
-def test_a_join_is_answered_when_the_seeds_table_is_taken_in() -> None:
+def test_join_completes_after_the_merge() -> None:
     machine = Machine()
     stream, sent = machine.dialled(machine.take(Join(3, X)))
     assert isinstance(sent, PushPull)
@@ -167,7 +167,7 @@ def test_a_join_is_answered_when_the_seeds_table_is_taken_in() -> None:
     assert CloseStream(stream) in effects
 
 
-def test_bytes_of_a_stranger_are_not_answered_at_an_address_that_he_names() -> None:
+def test_reply_address_from_an_unknown_sender_is_ignored() -> None:
     """Not in Go: a ring without a key would otherwise send its answers to anybody's victim."""
     machine = Machine().knows("x")
     victim = Endpoint.of("198.51.100.1", 53)
@@ -175,7 +175,7 @@ def test_bytes_of_a_stranger_are_not_answered_at_an_address_that_he_names() -> N
     assert [machine.sent(effect)[0] for effect in effects] == [STRANGER]
 
 
-async def test_a_listener_without_file_descriptors_pauses_and_accepts_when_there_are_some() -> None:
+async def test_listener_recovers_from_file_descriptor_exhaustion() -> None:
     accepted: list[Input] = []
     transport = Transport(accepted.append)
     transport.open(Endpoint.of("127.0.0.1", 1).address, 0)

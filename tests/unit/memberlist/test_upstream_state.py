@@ -102,7 +102,7 @@ def test_a_probe_that_is_answered_keeps_its_target_alive() -> None:
     assert state_of_x(probing) is State.ALIVE
 
 
-def test_a_probe_that_nobody_answers_makes_its_target_a_suspect() -> None:
+def test_unanswered_probe_suspects_the_target() -> None:
     probing = Probing()
     probing.to_the_end(probing.until_probe_of_x())
     assert state_of_x(probing) is State.SUSPECT
@@ -112,7 +112,7 @@ def test_a_probe_that_nobody_answers_makes_its_target_a_suspect() -> None:
     ("n", "confirmations", "milliseconds"),
     [(2, 0, 500), (3, 0, 500), (4, 0, 500), (5, 0, 1000), (6, 0, 1000), (6, 1, 750), (6, 2, 604), (6, 3, 500), (6, 4, 500)],
 )
-def test_dogpile_a_suspect_dies_sooner_the_more_confirm(n: int, confirmations: int, milliseconds: int) -> None:
+def test_dogpile_confirmations_shorten_the_suspicion(n: int, confirmations: int, milliseconds: int) -> None:
     config = lan("me", "192.0.2.1", suspicion_mult=5, suspicion_max_mult=2, probe_interval_s=0.1, probe_timeout_s=0.04)
     minimum_s = suspicion_min_s(config, n)
     needed = confirmations_needed(config, n)
@@ -120,7 +120,7 @@ def test_dogpile_a_suspect_dies_sooner_the_more_confirm(n: int, confirmations: i
     assert 1000 * waited_s == pytest.approx(milliseconds, abs=1.0)  # Go's own test rounds up what its code cuts off.
 
 
-def test_a_member_in_bad_health_whose_relays_all_nack_stays_as_it_is_and_takes_two_intervals() -> None:
+def test_degraded_health_is_unchanged_if_all_relays_nack() -> None:
     probing = Probing()
     probing.machine.core._awareness.adjust(1)
     while probing.score != 1:
@@ -133,7 +133,7 @@ def test_a_member_in_bad_health_whose_relays_all_nack_stays_as_it_is_and_takes_t
     assert probing.score == 1
 
 
-def test_a_probe_that_succeeds_betters_the_health() -> None:
+def test_successful_probe_improves_health() -> None:
     probing = Probing()
     sequence = probing.until_probe_of_x()
     probing.machine.core._awareness.adjust(2)
@@ -154,7 +154,7 @@ def test_with_relays_too_old_for_nacks_a_failed_probe_worsens_the_health_by_one(
     assert probing.score == 1
 
 
-def test_a_suspect_that_is_probed_hears_of_it_and_queues_a_refutation() -> None:
+def test_probed_suspect_queues_a_refutation() -> None:
     """The buddy system: the ping to a suspect carries the suspicion."""
     prober = Probing()
     prober.to_the_end(prober.until_probe_of_x())
@@ -167,7 +167,7 @@ def test_a_suspect_that_is_probed_hears_of_it_and_queues_a_refutation() -> None:
     assert b"\xabIncarnation\x02" in refutation
 
 
-def test_an_ack_or_the_timeout_ends_waiting_for_a_number_and_a_nack_does_not() -> None:
+def test_probe_ends_on_ack_or_timeout_but_not_on_nack() -> None:
     probing = Probing()
     sequence = probing.until_probe_of_x()
     probing.machine.packet(Nack(sequence), now=probing.now + 0.1)
@@ -180,7 +180,7 @@ def test_an_ack_or_the_timeout_ends_waiting_for_a_number_and_a_nack_does_not() -
     assert probing.machine.core.probes_answered >= 1
 
 
-def test_random_members_are_never_oneself_honour_the_filter_and_are_all_there_are_when_few() -> None:
+def test_random_members_exclude_self_and_honour_the_filter() -> None:
     table = Table()
     table.hear(*(alive(f"n{number}", address=bytes([10, 0, 0, number])) for number in range(1, 6)))
     chance, own = random.Random(1), table.table.own  # noqa: S311  (repeatable on purpose)
@@ -201,13 +201,13 @@ def test_random_members_are_never_oneself_honour_the_filter_and_are_all_there_ar
 # Alive.
 
 
-def test_a_new_member_is_a_join_and_is_told_on() -> None:
+def test_new_member_is_reported_and_gossiped() -> None:
     table = Table()
     assert table.hear(alive()) == [Joined]
     assert len(table.queue) == 1
 
 
-def test_an_alive_statement_heard_again_changes_nothing() -> None:
+def test_duplicate_alive_is_ignored() -> None:
     table = Table()
     table.hear(alive())
     assert table.hear(alive(), alive()) == []
@@ -248,7 +248,7 @@ def test_a_member_of_the_same_name_elsewhere_is_a_conflict_for_the_application()
     ("gone", "reclaim_s", "after_s", "taken"),
     [("x", 0.0, 0.0, True), ("a", 0.0, 99.0, False), ("a", 10.0, 9.0, False), ("a", 10.0, 11.0, True)],
 )
-def test_a_name_is_reclaimed_at_once_after_a_leave_and_after_a_death_with_a_reclaim_time_only(
+def test_name_reclaim_after_leave_or_death(
     gone: str,
     reclaim_s: float,
     after_s: float,
@@ -261,7 +261,7 @@ def test_a_name_is_reclaimed_at_once_after_a_leave_and_after_a_death_with_a_recl
 
 
 @pytest.mark.parametrize("vsn", [b"", bytes(3), bytes(6), bytes([5, 1, 2, 0, 0, 0])])
-def test_an_alive_statement_with_versions_that_cannot_be_is_ignored(vsn: bytes) -> None:
+def test_alive_with_invalid_versions_is_ignored(vsn: bytes) -> None:
     table = Table()
     assert table.hear(alive(vsn=vsn)) == []
     assert table.table.get("x") is None
@@ -321,7 +321,7 @@ def test_a_death_in_an_old_incarnation_is_ignored() -> None:
     assert table.state() == (State.ALIVE, 10)
 
 
-def test_a_death_that_the_member_says_of_itself_is_a_leave() -> None:
+def test_dead_message_from_its_subject_is_a_leave() -> None:
     table = Table()
     table.hear(alive())
     (effect,) = table.table.dead(Dead(1, "x", "x"), 0.0)
@@ -331,7 +331,7 @@ def test_a_death_that_the_member_says_of_itself_is_a_leave() -> None:
     assert table.state() == (State.LEFT, 1)
 
 
-def test_an_alive_statement_heard_again_after_a_death_does_not_raise_the_dead() -> None:
+def test_stale_alive_does_not_revive_a_dead_member() -> None:
     table = Table()
     table.hear(alive(incarnation=10), Dead(10, "x", "a"))
     assert table.hear(alive(incarnation=10)) == []
@@ -351,7 +351,7 @@ def row(name: str, incarnation: int, state: State) -> NodeState:
     return NodeState(name, b"\x0a\0\0" + name.encode(), 7946, b"", incarnation, int(state), VSN)
 
 
-def test_merging_a_table_takes_newer_lives_makes_suspects_of_suspects_and_of_the_dead_and_joins_the_unknown() -> None:
+def test_merge_applies_remote_states_and_only_suspects_the_dead() -> None:
     table = Table()
     table.hear(*(alive(name, address=b"\x0a\0\0" + name.encode()) for name in "abc"), Suspect(1, "a", "b"))
     rows = (row("a", 2, State.ALIVE), row("b", 1, State.SUSPECT), row("c", 1, State.DEAD), row("d", 1, State.ALIVE))
@@ -361,7 +361,7 @@ def test_merging_a_table_takes_newer_lives_makes_suspects_of_suspects_and_of_the
     assert table.state("d") == (State.ALIVE, 1)
 
 
-def test_a_leave_in_a_table_is_believed_at_once() -> None:
+def test_merge_applies_a_leave_immediately() -> None:
     table = Table()
     table.hear(alive("a", address=b"\x0a\0\0a"))
     push_pull.merge(table.table, PushPull((row("a", 1, State.LEFT),)), lambda port: port, 0.0)
@@ -369,7 +369,7 @@ def test_a_leave_in_a_table_is_believed_at_once() -> None:
 
 
 @pytest.mark.parametrize("accuser", ["a", "x"])
-def test_the_dead_and_the_departed_are_kept_for_their_time_and_then_forgotten(accuser: str) -> None:
+def test_dead_and_left_members_are_reaped_after_the_delay(accuser: str) -> None:
     table = Table()
     table.hear(alive(), Dead(1, "x", accuser))
     table.table.forget_the_dead(30.0)
@@ -393,7 +393,7 @@ def versions(low: int, high: int, spoken: int) -> bytes:
     ],
     ids=["identical", "wider", "outside", "outside of a third", "mixed"],
 )
-def test_protocol_ranges_agree_when_all_can_read_what_each_speaks(
+def test_protocol_version_compatibility(
     ours: list[tuple[int, int, int]],
     theirs: list[tuple[int, int, int]],
     agree: bool,  # noqa: FBT001  (a case)

@@ -15,9 +15,7 @@ MINIMUM_S, MAXIMUM_S, NEEDED = 2.0, 30.0, 3
     ("confirmations", "elapsed_s", "remaining_s"),
     [(0, 0.0, 30.0), (1, 2.0, 14.0), (2, 3.0, 4.81), (3, 4.0, -2.0), (4, 5.0, -3.0), (5, 10.0, -8.0)],
 )
-def test_what_remains_of_a_suspicion_shrinks_with_confirmations(
-    confirmations: int, elapsed_s: float, remaining_s: float
-) -> None:
+def test_remaining_suspicion_time_shrinks_with_confirmations(confirmations: int, elapsed_s: float, remaining_s: float) -> None:
     total_s = timeout_s(min(confirmations, NEEDED), NEEDED, MINIMUM_S, MAXIMUM_S)
     assert total_s - elapsed_s == pytest.approx(remaining_s, abs=0.002)
 
@@ -34,9 +32,7 @@ def test_what_remains_of_a_suspicion_shrinks_with_confirmations(
         (["me", "foo", "bar", "baz", "zoo"], 0.5),
     ],
 )
-def test_a_suspicion_ends_after_its_time_counting_each_accuser_once_and_the_first_not(
-    accusers: list[str], total_s: float
-) -> None:
+def test_suspicion_timer_counts_distinct_confirmations(accusers: list[str], total_s: float) -> None:
     suspicion = Suspicion("me", needed=3, minimum_s=0.5, maximum_s=2.0, now=0.0)
     for accuser in accusers:
         suspicion.confirm(accuser, 0.0)
@@ -54,7 +50,7 @@ def test_a_confirmation_after_the_minimum_ends_a_suspicion_at_once() -> None:
     assert suspicion.deadline <= 0.2
 
 
-def test_the_health_ladder_stays_within_its_bounds_and_scales_the_interval() -> None:
+def test_health_score_is_bounded_and_scales_the_interval() -> None:
     awareness = Awareness(8)
     ladder = [(0, 0, 1.0), (-1, 0, 1.0), (-10, 0, 1.0), (1, 1, 2.0), (-1, 0, 1.0), (10, 7, 8.0), (-1, 6, 7.0), (-1, 5, 6.0)]
     ladder += [(-1, 4, 5.0), (-1, 3, 4.0), (-1, 2, 3.0), (-1, 1, 2.0), (-1, 0, 1.0), (-1, 0, 1.0)]
@@ -65,16 +61,16 @@ def test_the_health_ladder_stays_within_its_bounds_and_scales_the_interval() -> 
 
 
 @pytest.mark.parametrize(("n", "seconds"), [(5, 1.0), (10, 1.0), (50, 1.698), (100, 2.0), (500, 2.698), (1000, 3.0)])
-def test_a_suspicion_grows_with_the_logarithm_of_the_ring(n: int, seconds: float) -> None:
+def test_suspicion_timeout_grows_with_log_cluster_size(n: int, seconds: float) -> None:
     assert suspicion_min_s(lan("me", "192.0.2.1", suspicion_mult=1), n) == pytest.approx(seconds, abs=1e-9)
 
 
 @pytest.mark.parametrize(("n", "limit"), [(0, 0), (1, 3), (99, 6)])
-def test_a_statement_is_sent_three_times_the_logarithm_of_the_ring(n: int, limit: int) -> None:
+def test_retransmit_limit_grows_with_log_cluster_size(n: int, limit: int) -> None:
     assert transmit_limit(3, n) == limit
 
 
-def test_tables_are_exchanged_as_often_up_to_32_members_and_then_less_often_with_each_doubling() -> None:
+def test_push_pull_interval_scales_above_32_members() -> None:
     factors = {n: push_pull.interval_s(1.0, n) for n in range(129)}
     assert {factors[n] for n in range(33)} == {1.0}
     assert {factors[n] for n in range(33, 65)} == {2.0}
@@ -88,7 +84,7 @@ def queue_of(*names: str, length: int = 18) -> BroadcastQueue:
     return queue
 
 
-def test_a_newer_statement_takes_the_place_of_the_older_about_the_same_member() -> None:
+def test_newer_broadcast_replaces_the_older_for_a_member() -> None:
     queue = queue_of("test", "foo", "bar")
     assert len(queue) == 3
     queue.enqueue("test", b"newer")
@@ -99,14 +95,12 @@ def test_a_newer_statement_takes_the_place_of_the_older_about_the_same_member() 
 
 
 @pytest.mark.parametrize(("overhead", "count"), [(2, 4), (3, 3)])
-def test_a_packet_of_80_bytes_takes_four_statements_of_18_with_overhead_two_and_three_with_three(
-    overhead: int, count: int
-) -> None:
+def test_broadcast_packing_includes_overhead(overhead: int, count: int) -> None:
     queue = queue_of("test", "foo", "bar", "baz")
     assert len(queue.take(part_overhead=overhead, limit=80, transmits_max=9)) == count
 
 
-def test_with_two_transmissions_each_four_statements_fill_packets_of_three_three_two_and_none() -> None:
+def test_broadcasts_drain_at_the_retransmit_limit() -> None:
     queue = queue_of("test", "foo", "bar", "baz")
     counts = [len(queue.take(part_overhead=3, limit=80, transmits_max=2)) for _ in range(4)]
     assert counts == [3, 3, 2, 0]
@@ -122,7 +116,7 @@ def test_pruning_keeps_the_newest() -> None:
     ]
 
 
-def test_a_statement_can_be_asked_for_until_it_was_sent_often_enough() -> None:
+def test_broadcast_stays_queued_until_the_retransmit_limit() -> None:
     """Go tells whoever queued it that it is done; a leave waits for this."""
     queue = BroadcastQueue(bytes_max=100)
     number = queue.enqueue("x", b"statement")

@@ -111,7 +111,7 @@ def test_a_message_is_written_as_go_writes_it_and_read_back(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", PACKETS)
-def test_the_layers_of_a_packet_are_gos(name: str) -> None:
+def test_packet_layers_match_go(name: str) -> None:
     envelope, messages = PACKETS[name]
     sealed = packet.seal_packet(packet.make_compound(messages), envelope, fixed_nonce, checksum="crc" in name)
     assert sealed == VECTORS[name]
@@ -119,13 +119,13 @@ def test_the_layers_of_a_packet_are_gos(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", LZW)
-def test_a_compress_message_is_gos(name: str) -> None:
+def test_compress_message_matches_go(name: str) -> None:
     assert wire.encode_compressed(lzw.compress(LZW[name])) == VECTORS[name]
     assert lzw.decompress(wire.decode_compressed(VECTORS[name][1:]), limit=100) == LZW[name]
 
 
 @pytest.mark.parametrize("size", FILE["lzw_crc32"]["cases"])
-def test_compression_around_every_change_of_code_width_is_gos(size: str) -> None:
+def test_lzw_code_width_changes_match_go(size: str) -> None:
     data = bytes(((i * i * 7 + i * 3) >> 3) & 255 for i in range(int(size)))
     length, checksum = FILE["lzw_crc32"]["cases"][size]
     compressed = lzw.compress(data)
@@ -136,7 +136,7 @@ def test_compression_around_every_change_of_code_width_is_gos(size: str) -> None
 
 @pytest.mark.parametrize("name", STREAMS)
 @pytest.mark.parametrize("piece", [1, 7, 10_000])
-def test_a_stream_is_gos_however_its_bytes_are_cut(name: str, piece: int) -> None:
+def test_go_stream_decodes_with_any_chunking(name: str, piece: int) -> None:
     envelope, message = STREAMS[name]
     data = VECTORS[name]
     assert streams.frame(streams.encode(message), envelope, fixed_nonce) == data
@@ -219,7 +219,7 @@ def test_a_stream_of_a_live_go_member_is_read() -> None:
         "0683a44a6f696ec2a54e6f646573ccc8ac5573657253746174654c656e01",
     ],
 )
-def test_a_table_header_is_read_in_the_integers_of_either_generation_of_gos_codec(header: str) -> None:
+def test_push_pull_header_decodes_from_both_go_codec_versions(header: str) -> None:
     rows = b"".join(wire.encode_body(row) for row in TABLE.states)
     message = streams.StreamReader(Envelope(), from_dialer=True, bytes_max=1 << 20, nodes_max=200).feed(
         bytes.fromhex(header) + rows * 100 + b"!"
@@ -227,12 +227,12 @@ def test_a_table_header_is_read_in_the_integers_of_either_generation_of_gos_code
     assert message == PushPull(TABLE.states * 100, join=False, user_state=b"!")
 
 
-def test_a_body_may_be_positional_or_nothing() -> None:
+def test_positional_and_empty_bodies_decode() -> None:
     assert wire.decode(bytes.fromhex("009201a16e")) == PING
     assert wire.decode(bytes.fromhex("00c0")) == wire.decode(bytes.fromhex("0080")) == Ping(0, "")
 
 
-def test_the_types_are_those_of_the_first_bytes() -> None:
+def test_first_byte_is_the_message_type() -> None:
     names: dict[str, Any] = {
         "ping_min": Type.PING,
         "suspect": Type.SUSPECT,

@@ -36,12 +36,12 @@ def test_new_string_types_and_wide_integers_are_read() -> None:
     assert wire.decode(b"\x00\x81\xa5SeqNo\xd3" + (7).to_bytes(8, "big")) == Ping(7, "")
 
 
-def test_byte_fields_may_be_binary_or_an_array_of_small_numbers() -> None:
+def test_byte_fields_decode_from_binary_or_arrays() -> None:
     array: bytes = msgpack.packb({"Node": "a", "Addr": list(ADDRESS), "Meta": [], "Port": 1, "Incarnation": 1})
     assert wire.decode(b"\x04" + array) == Alive(1, "a", ADDRESS, 1)
 
 
-def test_flags_may_be_numbers_and_nil_is_zero() -> None:
+def test_numeric_flags_and_nil_values_decode() -> None:
     assert wire.decode(b"\x01\x81\xa4Nack\x01") == IndirectPing(0, b"", 0, "", nack=True)
     nothing: bytes = msgpack.packb({"Nack": None, "Node": None, "Port": None, "Target": None})
     assert wire.decode(b"\x01" + nothing) == IndirectPing(0, b"", 0, "")
@@ -61,7 +61,7 @@ def test_a_value_of_another_kind_is_refused(field: str, value: object) -> None:
         wire.decode(ping(**{field: value}))
 
 
-def test_a_flag_is_no_other_number() -> None:
+def test_flag_rejects_other_numbers() -> None:
     with pytest.raises(DecodeError, match="Nack"):
         wire.decode(b"\x01\x81\xa4Nack\x02")
 
@@ -74,7 +74,7 @@ def test_a_name_that_is_not_utf8_is_refused() -> None:
 @pytest.mark.parametrize(
     "body", [b"", b"\x81", b"\x82\xa5SeqNo\x01", b"\x81\xa4Node\xa5ab", b"\xc1", b"\x01", b"\xa1n", b"\x81\x81\x01\x01\x01"]
 )
-def test_what_is_not_one_whole_map_is_refused(body: bytes) -> None:
+def test_body_must_be_one_complete_map(body: bytes) -> None:
     with pytest.raises(DecodeError):
         wire.decode(b"\x00" + body)
 
@@ -92,7 +92,7 @@ def test_nesting_does_not_exhaust_the_stack(depth: int, layer: bytes) -> None:
             wire.decode(b"\x00\x81" + key + layer * depth + b"\x01")
 
 
-def test_nothing_is_no_message() -> None:
+def test_empty_input_is_rejected() -> None:
     with pytest.raises(DecodeError, match="empty"):
         wire.decode(b"")
 
@@ -113,12 +113,12 @@ def test_another_compression_is_refused() -> None:
         wire.decode_compressed(msgpack.packb({"Algo": 1, "Buf": b""}, use_bin_type=False))
 
 
-def test_a_body_takes_no_more_bytes_than_it_may() -> None:
+def test_body_size_is_limited() -> None:
     with pytest.raises(DecodeError, match="exceeds the 10 bytes"):
         wire.Body(bytes(11), bytes_max=10)
 
 
-def test_text_is_never_written_in_the_families_that_old_go_members_drop() -> None:
+def test_strings_avoid_msgpack_types_that_old_go_members_reject() -> None:
     encoded = wire.encode(Ping(1, "n" * 200))
     assert b"\xda\x00\xc8nnn" in encoded
     assert b"\xd9\xc8" not in encoded

@@ -91,7 +91,7 @@ async def until_closed(reader: asyncio.StreamReader) -> None:
 
 
 @pytest.mark.parametrize("silent", [True, False], ids=["from the start", "after the handshake"])
-async def test_hundreds_of_silent_connections_keep_nobody_out_and_do_not_pile_up(*, silent: bool) -> None:
+async def test_idle_connections_are_bounded_and_block_no_client(*, silent: bool) -> None:
     async with a_port() as port, AsyncExitStack() as crowd:
         readers = []
         for _ in range(CROWD):
@@ -104,7 +104,7 @@ async def test_hundreds_of_silent_connections_keep_nobody_out_and_do_not_pile_up
         await asyncio.gather(*(until_closed(reader) for reader in readers[: CROWD - http_listener.MAX_CONNECTIONS]))
 
 
-async def test_those_who_have_been_answered_make_room_as_well(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_idle_keep_alive_connections_are_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_listener, "MAX_CONNECTIONS", 3)
     async with a_port(plain=True) as port, AsyncExitStack() as crowd:
         for _ in range(2 * http_listener.MAX_CONNECTIONS):
@@ -126,7 +126,7 @@ async def test_those_who_have_been_answered_make_room_as_well(monkeypatch: pytes
     ],
     ids=["silent", "headers", "body", "idle", "headers of the second request"],
 )
-async def test_who_keeps_us_waiting_is_closed(monkeypatch: pytest.MonkeyPatch, limit: str, said: bytes) -> None:
+async def test_slow_sender_is_disconnected(monkeypatch: pytest.MonkeyPatch, limit: str, said: bytes) -> None:
     monkeypatch.setattr(http_listener, limit, 0.2)
     async with a_port() as port:
         with contextlib.suppress(ConnectionResetError):  # On a slow machine it is closed during the handshake.
@@ -138,7 +138,7 @@ async def test_who_keeps_us_waiting_is_closed(monkeypatch: pytest.MonkeyPatch, l
 
 @pytest.mark.parametrize("header", [b"Connection: close\r\n", b""], ids=["last", "kept open"])
 @pytest.mark.parametrize("plain", [True, False], ids=["plain", "TLS"])
-async def test_who_does_not_read_the_answer_is_closed(monkeypatch: pytest.MonkeyPatch, header: bytes, *, plain: bool) -> None:
+async def test_slow_reader_is_disconnected(monkeypatch: pytest.MonkeyPatch, header: bytes, *, plain: bool) -> None:
     monkeypatch.setattr(http_listener, "IDLE_S", 0.2)
     async with a_port(plain=plain, answer=lambda: bytes(20_000_000)) as port:
         before = open_descriptors()
@@ -150,7 +150,7 @@ async def test_who_does_not_read_the_answer_is_closed(monkeypatch: pytest.Monkey
         writer.transport.abort()
 
 
-async def test_what_is_no_http_is_refused_and_fills_no_log(caplog: pytest.LogCaptureFixture) -> None:
+async def test_invalid_http_gets_400_without_logging(caplog: pytest.LogCaptureFixture) -> None:
     def fail() -> object:
         raise KeyError("a fault of ours")
 
@@ -172,7 +172,7 @@ async def test_a_body_that_is_too_large_is_refused() -> None:
         assert port.bodies == [1000]
 
 
-async def test_large_bodies_go_when_there_are_too_many_and_small_ones_are_heard(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_excess_large_bodies_are_dropped_and_small_requests_served(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_listener, "MAX_BUFFERED_BYTES", 5_000)
     async with a_port(largest=1000) as port, AsyncExitStack() as crowd:
         readers = []

@@ -76,7 +76,7 @@ def test_an_exception_brings_its_traceback() -> None:
     assert "test_log.py" in first["traceback"]
 
 
-def test_what_libraries_log_is_in_the_same_stream() -> None:
+def test_library_logs_use_the_same_stream() -> None:
     stream = io.BytesIO()
     configure("info", component="c", stream=stream)
     logging.getLogger("aiohttp.client").warning("lost %s", "connection")
@@ -90,7 +90,7 @@ def test_what_libraries_log_is_in_the_same_stream() -> None:
     assert (second["level"], second["error"]) == ("error", "FileNotFoundError: [Errno 2] No such file or directory: '/nowhere'")
 
 
-def test_warnings_of_python_are_lines_too() -> None:
+def test_python_warnings_are_logged() -> None:
     stream = io.BytesIO()
     with warnings.catch_warnings():
         warnings.simplefilter("always")
@@ -100,7 +100,7 @@ def test_warnings_of_python_are_lines_too() -> None:
     assert "old thing" in lines(stream)[0]["msg"]
 
 
-def test_a_part_may_name_another_component() -> None:
+def test_logger_can_override_the_component() -> None:
     stream = io.BytesIO()
     configure("info", component="speaker", stream=stream)
     get_logger("gossip").bind(component="Memberlist").info("joined")
@@ -108,13 +108,13 @@ def test_a_part_may_name_another_component() -> None:
 
 
 @pytest.mark.parametrize("key", ["password", "token", "Authorization", "secret", "secret_key", "client-key-data", "passwd"])
-def test_a_fact_with_the_name_of_a_secret_is_blanked(key: str) -> None:
+def test_secret_fields_are_redacted(key: str) -> None:
     assert redact(key, "s3cret") == REDACTED
     assert redact(key, {"inner": "s3cret"}) == REDACTED
     assert redact(key, "") == ""
 
 
-def test_secrets_inside_of_documents_and_texts_are_blanked() -> None:
+def test_nested_secrets_are_redacted() -> None:
     document = {"spec": {"password": "p", "peers": [{"token": "t", "address": "192.0.2.1"}]}, "raw": b"k", "key": "ns/name"}
     assert redact("document", document) == {
         "spec": {"password": REDACTED, "peers": [{"token": REDACTED, "address": "192.0.2.1"}]},
@@ -124,12 +124,12 @@ def test_secrets_inside_of_documents_and_texts_are_blanked() -> None:
     assert redact("error", "sent Authorization: Bearer eyJhbGciOi") == f"sent Authorization: {REDACTED}"
 
 
-def test_names_of_objects_are_no_secrets() -> None:
+def test_object_names_are_not_redacted() -> None:
     assert redact("ml_secret_name", "metallb-memberlist") == "metallb-memberlist"
     assert redact("service", "default/token-server") == "default/token-server"
 
 
-def test_a_reader_that_went_away_does_not_stop_the_process() -> None:
+def test_broken_pipe_is_not_fatal() -> None:
     stream = io.BytesIO()
     configure("info", component="c", stream=stream)
     stream.close()
@@ -137,7 +137,7 @@ def test_a_reader_that_went_away_does_not_stop_the_process() -> None:
     get_logger("x").info("second")
 
 
-def test_texts_of_users_pass_through_what_makes_them_plain() -> None:
+def test_user_text_is_sanitized() -> None:
     stream = io.BytesIO()
     configure("info", component="c", stream=stream, plain=partial(sanitize, longest=10))
     error = ValueError("\x9b31m\ud800" + "9" * 100_000)

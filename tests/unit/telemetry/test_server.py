@@ -82,7 +82,7 @@ async def serving(tmp_path: Path, *, ask: ProbeHandler | None = None, **changes:
         running.cancel()
 
 
-async def test_metrics_need_a_token_that_may_read_them(tmp_path: Path) -> None:
+async def test_metrics_need_an_authorized_token(tmp_path: Path) -> None:
     async with serving(tmp_path) as site:
         assert (await site.get("/metrics"))[0] == 401
         assert (await site.get("/metrics", "wrong"))[0] == 401
@@ -94,7 +94,7 @@ async def test_metrics_need_a_token_that_may_read_them(tmp_path: Path) -> None:
         assert 'metallb_speaker_announced{service="default/web"} 1.0' in text
 
 
-async def test_a_token_that_is_no_utf_8_is_nobodys(tmp_path: Path) -> None:
+async def test_non_utf_8_token_is_rejected(tmp_path: Path) -> None:
     async with serving(tmp_path) as site:
         reader, writer = await asyncio.open_connection("127.0.0.1", site.listeners.metrics_port, ssl=trusting())
         writer.write(b"GET /metrics HTTP/1.1\r\nHost: here\r\nAuthorization: Bearer \xff\xfe\r\n\r\n")
@@ -102,7 +102,7 @@ async def test_a_token_that_is_no_utf_8_is_nobodys(tmp_path: Path) -> None:
         writer.close()
 
 
-async def test_metrics_and_probes_are_answered_while_hundreds_say_nothing_at_both_ports(tmp_path: Path) -> None:
+async def test_metrics_and_probes_work_despite_idle_connections(tmp_path: Path) -> None:
     async with serving(tmp_path) as site, AsyncExitStack() as crowd:
         for port in (site.listeners.metrics_port, site.listeners.health_port):
             for _ in range(300):
@@ -122,7 +122,7 @@ async def test_status_is_behind_the_same_check(tmp_path: Path) -> None:
         assert json.loads(text) == {"component": "speaker", "owned": ["192.0.2.1"], "plan": {"a": 1}}
 
 
-async def test_questions_about_the_network_need_a_right_of_their_own(tmp_path: Path) -> None:
+async def test_network_probes_need_a_separate_permission(tmp_path: Path) -> None:
     async def ask(body: bytes) -> tuple[HTTPStatus, object]:
         await asyncio.sleep(0)
         return HTTPStatus.OK, {"asked": body.decode()}
@@ -137,7 +137,7 @@ async def test_questions_about_the_network_need_a_right_of_their_own(tmp_path: P
         assert (await site.get("/ask", "asker", method="POST"))[0] == 404
 
 
-async def test_there_is_nothing_else_and_nothing_to_write(tmp_path: Path) -> None:
+async def test_unknown_paths_and_write_methods_are_rejected(tmp_path: Path) -> None:
     async with serving(tmp_path) as site:
         assert (await site.get("/", "good"))[0] == 404
         assert (await site.get("/healthz", "good"))[0] == 404
@@ -145,7 +145,7 @@ async def test_there_is_nothing_else_and_nothing_to_write(tmp_path: Path) -> Non
         assert (await site.get("/metrics", "good", method="HEAD")) == (200, "")
 
 
-async def test_plain_http_on_the_metrics_port_is_told_to_use_https(tmp_path: Path) -> None:
+async def test_plain_http_gets_an_https_hint(tmp_path: Path) -> None:
     async with serving(tmp_path) as site:
         url = f"http://127.0.0.1:{site.listeners.metrics_port}/metrics"
         async with site.session.get(url, headers={"Authorization": "Bearer good"}) as response:
@@ -153,7 +153,7 @@ async def test_plain_http_on_the_metrics_port_is_told_to_use_https(tmp_path: Pat
             assert "https" in await response.text()
 
 
-async def test_a_connection_that_closes_without_a_word_harms_nobody(tmp_path: Path) -> None:
+async def test_empty_connection_is_tolerated(tmp_path: Path) -> None:
     async with serving(tmp_path) as site:
         _, writer = await asyncio.open_connection("127.0.0.1", site.listeners.metrics_port)
         writer.close()
@@ -185,7 +185,7 @@ async def test_health_is_a_plain_ping(tmp_path: Path, path: str) -> None:
             assert response.status == 404
 
 
-async def test_health_is_bound_only_where_it_is_asked_to(tmp_path: Path) -> None:
+async def test_health_binds_only_the_configured_address(tmp_path: Path) -> None:
     async with serving(tmp_path) as site:
         with pytest.raises(ConnectionRefusedError):
             await asyncio.open_connection("127.0.0.2", site.listeners.health_port)
@@ -197,7 +197,7 @@ async def test_health_is_bound_only_where_it_is_asked_to(tmp_path: Path) -> None
                 assert response.status == 200
 
 
-async def test_the_local_socket_is_for_its_owner_only_and_goes_with_the_process(tmp_path: Path) -> None:
+async def test_unix_socket_is_private_and_removed_on_exit(tmp_path: Path) -> None:
     path = tmp_path / "run" / "s.sock"
     async with serving(tmp_path):
         assert stat.S_IMODE(path.stat().st_mode) == 0o600
@@ -242,9 +242,7 @@ async def test_a_socket_whose_process_is_stopped_is_taken_and_not_waited_for(
             assert b"status_socket_taken" in capsysbinary.readouterr().out
 
 
-async def test_a_socket_that_cannot_be_made_is_said_and_the_rest_works(
-    tmp_path: Path, capsysbinary: pytest.CaptureFixture[bytes]
-) -> None:
+async def test_unix_socket_failure_is_logged_and_not_fatal(tmp_path: Path, capsysbinary: pytest.CaptureFixture[bytes]) -> None:
     log.configure("info", component="speaker")
     (tmp_path / "file").write_text("")
     async with serving(tmp_path, socket_path=tmp_path / "file" / "s.sock") as site:
@@ -279,13 +277,13 @@ async def test_a_certificate_from_a_directory_is_used(tmp_path: Path) -> None:
             assert response.status == 401
 
 
-async def test_what_tls_options_cannot_do_is_said_once(tmp_path: Path, capsysbinary: pytest.CaptureFixture[bytes]) -> None:
+async def test_unsupported_tls_option_is_logged_once(tmp_path: Path, capsysbinary: pytest.CaptureFixture[bytes]) -> None:
     log.configure("info", component="speaker")
     async with serving(tmp_path, tls=TlsOptions(notes=("no list of groups",))):
         assert capsysbinary.readouterr().out.count(b"no list of groups") == 1
 
 
-async def test_a_plain_client_that_does_not_hang_up_is_hung_up_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_lingering_plain_http_client_is_disconnected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_listener, "LINGER_S", 0.01)
     async with serving(tmp_path) as site:
         reader, writer = await asyncio.open_connection("127.0.0.1", site.listeners.metrics_port)
@@ -294,7 +292,7 @@ async def test_a_plain_client_that_does_not_hang_up_is_hung_up_on(tmp_path: Path
         writer.close()
 
 
-async def test_a_certificate_that_cannot_be_reloaded_is_said_once_and_the_old_one_serves(
+async def test_failed_reload_is_logged_once_and_keeps_the_certificate(
     tmp_path: Path, capsysbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     log.configure("info", component="speaker")

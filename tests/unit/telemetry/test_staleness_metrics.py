@@ -7,7 +7,7 @@ from prometheus_client import CollectorRegistry
 from telemetry.staleness_metrics import StaleViews
 
 
-def test_a_kind_of_which_nothing_was_heard_for_too_long_is_1() -> None:
+def test_stale_kind_sets_the_gauge() -> None:
     registry = CollectorRegistry()
     registry.register(StaleViews(lambda: {"Service": 431, "Node": 0}))
     name = "metallb_k8s_client_view_stale_bool"

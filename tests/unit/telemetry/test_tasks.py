@@ -20,7 +20,7 @@ def test_waits_double_up_to_a_cap() -> None:
     assert restart_wait_s(10**9, 0.5, backoff) == 45.0
 
 
-async def test_a_part_that_raises_is_started_again_and_counted(capsysbinary: pytest.CaptureFixture[bytes]) -> None:
+async def test_failed_task_is_restarted_and_counted(capsysbinary: pytest.CaptureFixture[bytes]) -> None:
     log.configure("info", component="speaker")
     registry = CollectorRegistry()
     starts = 0
@@ -39,7 +39,7 @@ async def test_a_part_that_raises_is_started_again_and_counted(capsysbinary: pyt
     assert capsysbinary.readouterr().out.count(b'ConnectionError: lost",') == 2
 
 
-async def test_a_part_that_ran_long_enough_starts_a_new_row_of_restarts() -> None:
+async def test_long_run_resets_the_restart_backoff() -> None:
     log.configure("none", component="speaker")
     starts = 0
 
@@ -69,7 +69,7 @@ async def test_cancellation_is_no_failure() -> None:
     assert task.cancelled()
 
 
-async def test_timeouts_work_in_a_part_that_is_started_again_after_its_group_failed() -> None:
+async def test_timeouts_work_after_a_task_group_restart() -> None:
     log.configure("none", component="speaker")
     outcomes: list[str] = []
 
@@ -92,7 +92,7 @@ async def test_timeouts_work_in_a_part_that_is_started_again_after_its_group_fai
     assert outcomes == ["failed", "timed out"]
 
 
-async def test_a_part_that_fails_while_it_is_cancelled_is_not_started_again() -> None:
+async def test_failure_during_cancellation_is_not_restarted() -> None:
     begun = asyncio.Event()
 
     async def part() -> None:
@@ -109,7 +109,7 @@ async def test_a_part_that_fails_while_it_is_cancelled_is_not_started_again() ->
     assert task.cancelled()
 
 
-def test_a_turn_of_the_loop_that_took_too_long_is_reported_with_its_length() -> None:
+def test_slow_loop_iteration_is_reported() -> None:
     slow: list[float] = []
 
     async def main() -> str:

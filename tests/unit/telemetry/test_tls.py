@@ -16,7 +16,7 @@ def test_tls_1_3_is_the_default() -> None:
 
 
 @pytest.mark.parity("TLS options > 1.2 with cipher suites")
-def test_suites_are_translated_and_those_of_tls_1_3_need_no_translation() -> None:
+def test_cipher_suites_map_to_openssl_names_except_tls_1_3() -> None:
     names = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256, TLS_AES_128_GCM_SHA256,TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305"
     options = parse_tls_options("VersionTLS12", names, "")
     assert options.ciphers == "ECDHE-RSA-AES128-GCM-SHA256:ECDHE-ECDSA-CHACHA20-POLY1305"
@@ -29,7 +29,7 @@ def test_one_curve_is_offered_alone_and_blanks_do_not_matter() -> None:
     assert parse_tls_options("", "", "24,").curve == "secp384r1"
 
 
-def test_what_python_cannot_set_is_noted() -> None:
+def test_unsupported_options_are_noted() -> None:
     options = parse_tls_options("", "", "23, 24")
     assert options.curve == ""
     assert "23, 24" in options.notes[0]
@@ -61,7 +61,7 @@ def test_a_group_that_this_openssl_lacks_is_noted(monkeypatch: pytest.MonkeyPatc
     "TLS options > an unknown cipher suite",
     "TLS options > curves > not a number, zero, negative, out of range or twice",
 )
-def test_what_cannot_be_meant_is_named(version: str, suites: str, curves: str, message: str) -> None:
+def test_invalid_options_are_rejected(version: str, suites: str, curves: str, message: str) -> None:
     with pytest.raises(TlsError, match=message):
         parse_tls_options(version, suites, curves)
 
@@ -80,7 +80,7 @@ def write_pair(folder: Path, stamp: int) -> None:
         os.utime(folder / name, (stamp, stamp))
 
 
-def test_a_replaced_certificate_is_used_after_the_next_look(tmp_path: Path) -> None:
+def test_replaced_certificate_is_reloaded(tmp_path: Path) -> None:
     write_pair(tmp_path, 1)
     clock = Clock()
     certificate = ServerCertificate(TlsOptions(curve="prime256v1"), tmp_path, clock=clock)
@@ -94,7 +94,7 @@ def test_a_replaced_certificate_is_used_after_the_next_look(tmp_path: Path) -> N
     assert certificate.context() is second
 
 
-def test_a_broken_replacement_keeps_the_old_certificate_until_it_is_mended(tmp_path: Path) -> None:
+def test_invalid_replacement_keeps_the_old_certificate(tmp_path: Path) -> None:
     write_pair(tmp_path, 1)
     clock = Clock()
     certificate = ServerCertificate(TlsOptions(), tmp_path, clock=clock)

@@ -74,14 +74,14 @@ class Harness:
         ({"gateway.envoyproxy.io/owning-gateway-name": "web"}, [], ""),
     ],
 )
-def test_a_service_is_told_by_its_labels_or_its_owner(
+def test_gateway_is_found_by_labels_or_owner_reference(
     labels: dict[str, str], owners: list[tuple[str, str]], gateway: str
 ) -> None:
     references = tuple(OwnerReference(api_version=version, kind=kind, name="owner", uid="u") for version, kind in owners)
     assert gateway_of(ObjectMeta(name="web-istio", namespace="shop", labels=labels, owner_references=references)) == gateway
 
 
-def test_the_service_of_a_gateway_asks_for_its_addresses_and_keeps_them() -> None:
+def test_gateway_service_requests_and_retains_its_addresses() -> None:
     harness = Harness(a_gateway("2001:db8::9", "192.0.2.9"))
     assert harness.put(of(WEB, a_service("web")), a_service("other")) == {"web"}
     assert (harness.asked(), harness.asked("other")) == ("192.0.2.9 2001:db8::9", "")
@@ -90,7 +90,7 @@ def test_the_service_of_a_gateway_asks_for_its_addresses_and_keeps_them() -> Non
     assert harness.put(of(WEB, a_service("web", version="2"))) == set()
 
 
-def test_what_stands_on_the_service_itself_comes_first() -> None:
+def test_service_settings_override_the_gateway() -> None:
     harness = Harness(a_gateway("192.0.2.9"))
     harness.put(of(WEB, a_service(wants="192.0.2.1")))
     assert harness.asked() == "192.0.2.1"
@@ -108,7 +108,7 @@ def test_what_stands_on_the_service_itself_comes_first() -> None:
     )
 
 
-def test_a_gateway_that_changes_its_mind_or_ends_changes_the_wish_of_its_service() -> None:
+def test_gateway_update_or_deletion_changes_the_request() -> None:
     harness = Harness(a_gateway("192.0.2.9"))
     harness.put(of(WEB, a_service()))
     for gateway, asked in (
@@ -123,7 +123,7 @@ def test_a_gateway_that_changes_its_mind_or_ends_changes_the_wish_of_its_service
     assert not harness.requests.gateway_ips
 
 
-def test_of_several_services_the_one_with_the_addresses_asks_else_the_oldest_of_our_class() -> None:
+def test_request_applies_to_the_holder_or_else_the_oldest_service() -> None:
     harness = Harness(a_gateway("192.0.2.9"), lb_class="ours")
     harness.put(
         of(WEB, a_service("inside", load_balancer=False, lb_class="ours")),
@@ -138,7 +138,7 @@ def test_of_several_services_the_one_with_the_addresses_asks_else_the_oldest_of_
     assert harness.asked("old") == "192.0.2.9"
 
 
-def test_only_ip_addresses_that_a_service_can_have_are_asked_for() -> None:
+def test_only_assignable_ip_addresses_are_requested() -> None:
     inside = {"value": "10.96.0.9", "routability": "Cluster"}
     hostname = {"type": "Hostname", "value": "web.example.org"}
     assert not a_gateway(inside, hostname).requests_ip
@@ -163,7 +163,7 @@ def refused(message: str, service: Service) -> Service:
     )
 
 
-def test_a_gateway_is_told_whether_its_service_has_the_addresses_or_why_not() -> None:
+def test_gateway_condition_reports_assignment_or_reason() -> None:
     harness = Harness(a_gateway("192.0.2.9"))
     harness.put()
     nobody = harness.condition()
@@ -182,7 +182,7 @@ def test_a_gateway_is_told_whether_its_service_has_the_addresses_or_why_not() ->
     )
 
 
-def test_a_gateway_without_a_certain_address_is_told_which_one_it_has() -> None:
+def test_gateway_without_a_static_ip_reports_its_assigned_ip() -> None:
     harness = Harness(a_gateway({}))
     harness.put(of(WEB, refused("none free", a_service())))
     lacks = harness.condition()
@@ -194,7 +194,7 @@ def test_a_gateway_without_a_certain_address_is_told_which_one_it_has() -> None:
     assert has.message == "Service default/web has 192.0.2.7"
 
 
-def test_conditions_are_left_alone_where_another_load_balancer_serves_or_the_gateway_ends() -> None:
+def test_foreign_or_deleted_gateway_gets_no_condition_update() -> None:
     said = {"type": CONDITION, "status": "True", "reason": "r", "message": "m", "observedGeneration": 1}
     document = {"metadata": {"name": "web", "namespace": "default"}, "spec": {"addresses": [{"value": "192.0.2.9"}]}}
     gateway = REDUCED_GATEWAYS.from_mapping({**document, "status": {"conditions": [{"type": "Accepted"}, said]}})
@@ -207,7 +207,7 @@ def test_conditions_are_left_alone_where_another_load_balancer_serves_or_the_gat
     assert condition_for(msgspec.structs.replace(gateway, requests_ip=False), [], "") is None
 
 
-def test_whoever_begins_to_lead_looks_at_every_gateway_once_more() -> None:
+def test_new_leader_resyncs_all_gateways() -> None:
     harness = Harness(a_gateway("192.0.2.9"))
     harness.put(of(WEB, a_service()))
     assert harness.requests.take_touched() == {WEB}

@@ -47,7 +47,7 @@ def test_the_next_pool_serves_when_one_is_full() -> None:
     assert got(ask(config, held="10.0.0.0")) == ("10.0.1.0", "b")
 
 
-def test_pools_that_must_be_asked_for_give_nothing_by_themselves() -> None:
+def test_pool_without_auto_assign_needs_a_request() -> None:
     config = a_config(a_pool("a", "10.0.0.0/24", auto_assign=False))
     assert refused(ask(config)) == (Reason.NO_SUITABLE_POOL, 'no available IPs: pool "a" has autoAssign disabled')
     assert got(ask(config, pool="a")) == ("10.0.0.0", "a")
@@ -76,7 +76,7 @@ def test_pinned_pools_are_tried_by_priority_before_the_others() -> None:
     assert got(ask(config, held="10.0.5.0")) == ("10.0.8.0", "p8")
 
 
-def test_an_exhausted_pinned_pool_falls_back_to_pools_for_all() -> None:
+def test_exhausted_pinned_pool_falls_back_to_unpinned_pools() -> None:
     config = a_config(a_pool("free", "10.0.0.0/24"), a_pool("pinned", "10.0.5.0/32", namespaces=["team-a"]))
     assert got(ask(config, held="10.0.5.0")) == ("10.0.0.0", "free")
 
@@ -87,7 +87,7 @@ def test_a_pool_pinned_by_namespace_and_label_needs_both(labels: dict[str, str],
     assert got(ask(config, labels=labels))[1] == pool
 
 
-def test_a_pool_whose_namespace_selectors_match_nothing_is_for_nobody() -> None:
+def test_unmatched_namespace_selector_allows_no_service() -> None:
     config = a_config(a_pool("nobody", "10.0.0.0/24", namespaces=[]))
     assert refused(ask(config, pool="nobody")) == (
         Reason.POOL_NOT_FOR_SERVICE,
@@ -96,7 +96,7 @@ def test_a_pool_whose_namespace_selectors_match_nothing_is_for_nobody() -> None:
     assert refused(ask(config, wants="10.0.0.1"))[0] is Reason.POOL_NOT_FOR_SERVICE
 
 
-def test_a_refusal_says_what_every_pool_said() -> None:
+def test_refusal_lists_the_reason_for_each_pool() -> None:
     config = a_config(
         a_pool("a", "10.0.0.0/31"),
         a_pool("b", "fc00::/124"),
@@ -129,7 +129,7 @@ def test_a_refusal_names_at_most_six_pools() -> None:
         ("b", "", Reason.POOL_NOT_FOR_SERVICE, 'pool "b" does not allow namespace "team-a"'),
     ],
 )
-def test_a_pool_that_cannot_serve_the_request_says_why(pool: str, held: str, reason: Reason, said: str) -> None:
+def test_unsuitable_requested_pool_is_refused_with_a_reason(pool: str, held: str, reason: Reason, said: str) -> None:
     config = a_config(a_pool("a", "10.0.0.0/32"), a_pool("b", "10.1.0.0/24", namespaces=["x"]), broken=["broken"])
     found = refused(ask(config, held=held, pool=pool))
     assert found[0] is reason
@@ -146,7 +146,7 @@ def test_a_pool_that_cannot_serve_the_request_says_why(pool: str, held: str, rea
         ("10.0.0.5", None, Reason.ADDRESS_IN_USE, "address also in use by others/0"),
     ],
 )
-def test_a_requested_address_that_cannot_be_had_says_why(wants: str, pool: str | None, reason: Reason, said: str) -> None:
+def test_unavailable_requested_ip_is_refused_with_a_reason(wants: str, pool: str | None, reason: Reason, said: str) -> None:
     config = a_config(a_pool("a", "10.0.0.0/24,fc00::/124"), a_pool("b", "10.1.0.0/24"))
     found = refused(ask(config, held="10.0.0.5", wants=wants, pool=pool))
     assert found[0] is reason
@@ -157,17 +157,17 @@ def test_a_requested_address_in_the_requested_pool_is_given() -> None:
     assert got(ask(a_config(a_pool("a", "10.0.0.0/24")), wants="10.0.0.77", pool="a")) == ("10.0.0.77", "a")
 
 
-def test_an_unknown_address_hints_at_pools_that_must_be_repaired() -> None:
+def test_ip_outside_pools_mentions_invalid_pools() -> None:
     found = ask(a_config(a_pool("a", "10.0.0.0/24"), broken=["x", "w"]), wants="192.0.2.1")
     assert 'invalid pools: "w", "x"' in refused(found)[1]
 
 
 class TestDualStack:
-    def test_both_addresses_come_from_one_pool_ipv4_first(self) -> None:
+    def test_pair_is_from_one_pool_with_ipv4_first(self) -> None:
         config = a_config(a_pool("a", "10.0.0.0/24"), a_pool("b", "10.1.0.0/24,fc00::/124"), a_pool("c", "fc01::/124"))
         assert got(ask(config, family=Family.DUAL)) == ("10.1.0.0 fc00::", "b")
 
-    def test_without_a_pair_there_is_a_refusal(self) -> None:
+    def test_refused_if_no_pool_has_a_pair(self) -> None:
         config = a_config(a_pool("a", "10.0.0.0/24"), a_pool("b", "10.1.0.0/32,fc00::/124"))
         found = refused(ask(config, family=Family.DUAL, held="10.1.0.0"))
         assert found == (
@@ -175,7 +175,7 @@ class TestDualStack:
             'no available IPs: pool "a" has no IPv6 addresses; pool "b" has no free IPv4 address (all 1 in use)',
         )
 
-    def test_one_address_of_the_primary_family_does_if_a_pair_is_only_preferred(self) -> None:
+    def test_prefer_dual_stack_falls_back_to_the_primary_family(self) -> None:
         config = a_config(a_pool("a", "10.0.0.0/24"), a_pool("b", "fc00::/124"))
         assert got(ask(config, family=Family.DUAL, fallback_versions=(4, 6))) == ("10.0.0.0", "a")
         assert got(ask(config, family=Family.DUAL, fallback_versions=(6, 4))) == ("fc00::", "b")
@@ -186,7 +186,7 @@ class TestDualStack:
         assert got(ask(config, family=Family.DUAL, fallback_versions=(4, 6))) == ("10.1.0.0", "pinned")
         assert got(ask(config, family=Family.DUAL)) == ("10.0.0.0 fc00::", "pair")
 
-    def test_a_named_pool_gives_what_it_has(self) -> None:
+    def test_requested_pool_falls_back_to_one_family_if_allowed(self) -> None:
         config = a_config(a_pool("a", "10.0.0.0/24"), a_pool("b", "fc00::/124"))
         assert got(ask(config, family=Family.DUAL, fallback_versions=(4, 6), pool="b")) == ("fc00::", "b")
         assert refused(ask(config, family=Family.DUAL, pool="b"))[1] == 'no available IPs: pool "b" has no IPv4 addresses'

@@ -24,13 +24,13 @@ def with_conflicts(service: Service) -> tuple[Planner, Decision]:
     return made, made.decisions[service.key]
 
 
-def test_a_service_whose_address_a_stranger_has_gets_the_next_one() -> None:
+def test_ip_conflict_moves_the_service_to_the_next_ip() -> None:
     _, web = with_conflicts(a_service(holds="192.0.2.10", pool="main"))
     assert web.recorded.addresses == addresses("192.0.2.12")
     assert "192.0.2.10 cannot be assigned: a host outside the cluster uses it" in web.events[0].note
 
 
-def test_who_wants_that_very_address_waits_until_it_is_free() -> None:
+def test_request_for_a_conflicting_ip_waits_until_it_is_free() -> None:
     made, web = with_conflicts(a_service(holds="192.0.2.10", pool="main", wants="192.0.2.10"))
     assert (web.recorded.addresses, web.reason) == ((), Reason.ADDRESS_TAKEN)
     made.handle(Change(nodes=Nodes()))
@@ -42,7 +42,7 @@ def test_others_keep_their_addresses() -> None:
     assert web.recorded.addresses == addresses("192.0.2.15")
 
 
-def test_a_node_with_that_address_is_named_as_before() -> None:
+def test_node_ip_reason_takes_precedence_over_a_conflict() -> None:
     made = Planner()
     nodes = msgspec.structs.replace(TAKEN, addresses=frozenset(addresses("192.0.2.10")))
     made.handle(Change(services={WEB: a_service(wants="192.0.2.10")}, config=CONFIG, nodes=nodes))

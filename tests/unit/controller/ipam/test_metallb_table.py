@@ -84,7 +84,7 @@ def test_avoided_addresses_are_not_given_on_request() -> None:
 
 
 @parity("Allocator > the only user may change its sharing key and its back ends")
-def test_who_is_alone_on_an_address_may_change_how_it_shares() -> None:
+def test_sole_holder_can_change_its_sharing() -> None:
     book = Harness(TEST)
     uses: list[dict[str, Any]] = [
         {"sharing_key": "k"},
@@ -116,14 +116,14 @@ def test_who_is_alone_on_an_address_may_change_how_it_shares() -> None:
         ),
     ],
 )  # fmt: skip
-def test_who_may_join_a_shared_address(sharing: dict[str, Any], joins: str) -> None:
+def test_sharing_compatibility(sharing: dict[str, Any], joins: str) -> None:
     book = Harness(TEST)
     book.ask("a", wants="198.51.100.1", sharing_key="k")
     assert book.ask("b", wants="198.51.100.1", **sharing) == joins
 
 
 @parity("Allocator > a sharer may change its ports, not its key or back ends while others are there")
-def test_a_sharer_may_change_its_ports_only() -> None:
+def test_sharing_service_can_change_only_its_ports() -> None:
     book = Harness(TEST)
     book.ask("a", wants="198.51.100.1", sharing_key="k")
     wish: dict[str, Any] = {"wants": "198.51.100.1", "sharing_key": "k", "ports": "TCP/81"}
@@ -161,7 +161,9 @@ LABEL = Selector((Requirement("team", "In", frozenset({"metal"})),))
         ),
     ],
 )  # fmt: skip
-def test_whom_a_pinned_pool_serves(pinned: dict[str, Any], fits: list[dict[str, Any]], unfit: list[dict[str, Any]]) -> None:
+def test_pinned_pool_serves_only_matching_services(
+    pinned: dict[str, Any], fits: list[dict[str, Any]], unfit: list[dict[str, Any]]
+) -> None:
     requests: list[dict[str, Any]] = [{}, {"wants": "198.51.100.1"}, {"wants_pool": "test"}]
     for wishes in requests:
         for number, whose in enumerate([*fits, *unfit]):
@@ -186,7 +188,7 @@ def test_whom_a_pinned_pool_serves(pinned: dict[str, Any], fits: list[dict[str, 
         ),
     ],
 )  # fmt: skip
-def test_four_addresses_serve_four_or_those_who_share(pools: list[Any], wish: dict[str, Any]) -> None:
+def test_full_pool_serves_only_sharing_services(pools: list[Any], wish: dict[str, Any]) -> None:
     book = Harness(*pools)
     assert len({book.ask(name, sharing_key=name, **wish) for name in "abcd"}) == 4
     assert book.ask("e", sharing_key="e", **wish) == ""
@@ -208,7 +210,7 @@ def test_a_service_that_changes_its_family_gives_its_address_up_first() -> None:
 
 
 @parity("Allocator > PreferDualStack gets two addresses while both families are free, one when one is left")
-def test_who_prefers_two_addresses_takes_one_when_that_is_left() -> None:
+def test_prefer_dual_stack_falls_back_to_one_ip() -> None:
     book = Harness(a_pool("test", "198.51.100.0/30,2001:db8::/127"))
     prefers = {**PAIR, "policy": FamilyPolicy.PREFER_DUAL}
     assert [book.ask(name, **prefers) for name in "abc"] == [
@@ -220,7 +222,7 @@ def test_who_prefers_two_addresses_takes_one_when_that_is_left() -> None:
 
 @parity("Allocator > an unknown pool name is an error")
 @parity("Allocator > autoAssign=false is never chosen automatically and works by name")
-def test_a_pool_without_auto_assign_serves_who_names_it() -> None:
+def test_pool_without_auto_assign_serves_explicit_requests() -> None:
     book = Harness(a_pool("test", "198.51.100.0/30", auto_assign=False))
     assert (book.ask("a"), book.ask("b", wants_pool="none"), book.ask("c", wants_pool="test")) == ("", "", "198.51.100.0")
     problem_event = book.decision("b").problem_event
@@ -229,7 +231,7 @@ def test_a_pool_without_auto_assign_serves_who_names_it() -> None:
 
 
 @parity("Allocator > avoidBuggyIPs leaves one usable address in x.0/31 and in x.254/31")
-def test_avoiding_leaves_one_address_at_each_end() -> None:
+def test_avoid_buggy_ips_excludes_the_range_ends() -> None:
     book = Harness(a_pool("test", "198.51.100.0/31,198.51.100.254/31", avoid_buggy_ips=True))
     assert [book.ask(name) for name in "abc"] == ["198.51.100.1", "198.51.100.254", ""]
 
@@ -247,7 +249,7 @@ def test_avoiding_leaves_one_address_at_each_end() -> None:
         pytest.param([a_pool("test", "198.51.100.0/30,2001:db8::/126", avoid_buggy_ips=True)], "198.51.100.1 2001:db8::", "test", marks=parity("Allocator > reloaded pools > avoidBuggyIPs turned on")),
     ],
 )  # fmt: skip
-def test_who_keeps_an_address_when_pools_change(after: list[Any], expected: str, pool: str) -> None:
+def test_pool_change_keeps_or_clears_ips(after: list[Any], expected: str, pool: str) -> None:
     book = Harness(TEST)
     assert book.ask("w", **PAIR) == "198.51.100.0 2001:db8::"
     before = book.has("w")
@@ -257,7 +259,7 @@ def test_who_keeps_an_address_when_pools_change(after: list[Any], expected: str,
 
 
 @parity("Allocator > neither setting pools nor allocating changes the configuration objects")
-def test_configuration_is_read_and_not_written() -> None:
+def test_config_is_not_mutated() -> None:
     document = a_pool_document("test", ["198.51.100.0/30"], serviceAllocation={"namespaces": ["default"], "priority": 3})
     before = copy.deepcopy(document)
     book = Harness(compile_config([document], {}, {}).config)

@@ -47,7 +47,7 @@ def planned(service: Service, config: Config, nodes: Nodes = LAN) -> Decision:
     return plan(replace(a_world(service, config=config), nodes=nodes))[service.key]
 
 
-def test_the_edges_of_the_nodes_networks_are_passed_over() -> None:
+def test_network_and_broadcast_addresses_are_skipped() -> None:
     found = limits(announced("192.168.20.0/24"), LAN)
     assert {str(one): why for one, why in found.unusable.items()} == {
         "192.168.20.0": Reason.NETWORK_ADDRESS,
@@ -56,7 +56,7 @@ def test_the_edges_of_the_nodes_networks_are_passed_over() -> None:
     assert planned(a_service(), announced("192.168.20.0/24")).recorded.addresses == addresses("192.168.20.1")
 
 
-def test_a_pool_that_is_nothing_but_a_broadcast_address_says_so() -> None:
+def test_pool_with_only_a_broadcast_address_is_refused() -> None:
     decision = planned(a_service(), announced("192.168.20.255/32"))
     assert decision.outcome is Outcome.REFUSED
     assert "192.168.20.255: it is the broadcast address of the nodes' subnet" in decision.detail
@@ -64,11 +64,11 @@ def test_a_pool_that_is_nothing_but_a_broadcast_address_says_so() -> None:
     assert asked.reason is Reason.BROADCAST_ADDRESS
 
 
-def test_pools_that_only_bgp_announces_are_not_concerned() -> None:
+def test_bgp_only_pools_ignore_subnet_edges() -> None:
     assert limits(announced("192.168.20.0/24", "10.0.0.0/24", bgp=True, layer2=False), LAN) == ALL_USABLE
 
 
-def test_an_address_that_is_like_any_other_in_one_of_the_networks_is_given_out() -> None:
+def test_edge_that_is_a_host_address_in_another_subnet_is_usable() -> None:
     assert limits(announced("192.168.20.255/32"), on("eth0=192.168.20.0/24", "eth1=192.168.0.0/16")) == ALL_USABLE
     assert limits(announced("192.0.2.0/31"), on("eth0=192.0.2.0/31")) == ALL_USABLE
 
@@ -93,7 +93,7 @@ def test_a_pool_without_an_l2_advertisement_gets_no_warning_because_of_another_p
     assert limits(config, LAN) == ALL_USABLE
 
 
-def test_what_no_network_of_the_nodes_has_is_given_out_with_a_warning_that_names_no_node() -> None:
+def test_ip_outside_node_subnets_is_assigned_with_a_warning() -> None:
     config = announced("192.168.20.250-192.168.21.4", "198.51.100.0/24", "2001:db8::/120")
     found = limits(config, LAN)
     assert [(str(one.first), str(one.last)) for one in found.outside] == [
@@ -110,11 +110,11 @@ def test_what_no_network_of_the_nodes_has_is_given_out_with_a_warning_that_names
     assert planned(a_service(holds="192.168.20.251", pool="main"), config).condition is None
 
 
-def test_routers_that_hear_of_a_pool_by_bgp_reach_it_anywhere() -> None:
+def test_bgp_pool_needs_no_node_subnet() -> None:
     assert limits(announced("198.51.100.0/24", bgp=True), LAN) == ALL_USABLE
 
 
-def test_as_long_as_a_speaker_tells_nothing_no_address_counts_as_outside() -> None:
+def test_no_subnet_warning_until_all_speakers_report() -> None:
     config = announced("198.51.100.0/24", "192.168.20.255/32")
     assert limits(config, on("eth0=192.168.20.0/24", networks_complete=False)).outside == ()
     assert limits(config, Nodes()) == ALL_USABLE
@@ -125,7 +125,7 @@ def test_a_pool_has_one_warning_for_each_kind_of_address() -> None:
     assert codes == ["network-address", "broadcast-address", "outside-networks"]
 
 
-def test_a_new_advertisement_takes_effect_and_one_that_changes_nothing_for_addresses_costs_no_decision() -> None:
+def test_only_relevant_advertisement_changes_trigger_a_replan() -> None:
     made, web = Planner(), a_service()
     made.handle(Change(services={web.key: web}, config=announced("192.168.20.255/32", layer2=False), nodes=LAN))
     assert made.decisions[web.key].recorded.addresses == addresses("192.168.20.255")
@@ -136,7 +136,7 @@ def test_a_new_advertisement_takes_effect_and_one_that_changes_nothing_for_addre
     assert made.handle(Change(config=announced("192.168.20.255/32", interfaces="eth0"))) == []
 
 
-def test_thousands_of_networks_are_no_burden() -> None:
+def test_scales_to_thousands_of_subnets() -> None:
     """Each node has its own subnet: a pairwise comparison would take minutes."""
     nodes = on(*(f"br0=10.{number >> 8}.{number & 255}.0/24" for number in range(5000)))
     found = limits(announced("10.0.0.0/8"), nodes)

@@ -57,7 +57,7 @@ def test_the_lowest_free_address_is_found() -> None:
     assert one.lowest(used) is None
 
 
-def test_an_address_given_back_is_found_again_lowest_first() -> None:
+def test_released_ips_are_reused_lowest_first() -> None:
     one = free("10.0.0.0-10.0.0.9")
     used = {number(f"10.0.0.{last}") for last in range(10)}
     assert one.lowest(used) is None
@@ -94,7 +94,7 @@ def test_ranges_are_emptied_in_the_order_they_were_written() -> None:
     assert space.lowest(used) == number("10.0.9.1")
 
 
-def test_a_huge_range_costs_nothing() -> None:
+def test_huge_range_is_not_enumerated() -> None:
     space = PoolSpace((parse_range("fc00::/64"),), avoid_buggy=False)
     assert space.usable == 2**64
     assert space.lowest({number("fc00::")}) == number("fc00::1")

@@ -8,7 +8,7 @@ WEB, API = ServiceKey("default/web"), ServiceKey("default/api")
 ONE, TWO = addresses("10.0.0.1"), addresses("10.0.0.2")
 
 
-def test_what_a_service_holds_has_no_end_until_it_is_deleted() -> None:
+def test_retention_period_starts_at_deletion() -> None:
     memory = RetentionTable()
     memory.hold(WEB, ONE, 60.0)
     assert (memory.wake_at(), memory.retained_for(WEB), list(memory.deleted())) == (None, (), [])
@@ -17,7 +17,7 @@ def test_what_a_service_holds_has_no_end_until_it_is_deleted() -> None:
     assert (memory.wake_at(), memory.retained_for(WEB)) == (160.0, ONE)
 
 
-def test_it_is_forgotten_at_its_end_and_not_before() -> None:
+def test_entry_expires_on_time() -> None:
     memory = RetentionTable()
     for key, had, keep_for_s in ((WEB, ONE, 60.0), (API, TWO, 30.0)):
         memory.hold(key, had, keep_for_s)
@@ -29,7 +29,7 @@ def test_it_is_forgotten_at_its_end_and_not_before() -> None:
     assert (memory.wake_at(), dict(memory.entries)) == (None, {})
 
 
-def test_an_end_does_not_outlive_the_return_of_the_service() -> None:
+def test_recreation_cancels_the_expiry() -> None:
     memory = RetentionTable()
     memory.hold(WEB, ONE, 60.0)
     memory.mark_deleted(WEB, 0.0)
@@ -50,7 +50,7 @@ def test_a_second_deletion_and_an_unknown_service_change_nothing() -> None:
     assert memory.take_changed() == {WEB}
 
 
-def test_an_ended_entry_in_the_way_is_skipped_when_it_has_returned_and_was_deleted_again() -> None:
+def test_stale_expiry_is_skipped_after_a_second_deletion() -> None:
     memory = RetentionTable()
     memory.hold(WEB, ONE, 60.0)
     memory.mark_deleted(WEB, 0.0)
@@ -60,7 +60,7 @@ def test_an_ended_entry_in_the_way_is_skipped_when_it_has_returned_and_was_delet
     assert memory.wake_at() == 110.0
 
 
-def test_changes_are_told_once_and_only_real_ones() -> None:
+def test_only_real_changes_are_reported_once() -> None:
     memory = RetentionTable()
     memory.hold(WEB, ONE, 60.0)
     assert memory.take_changed() == {WEB}
@@ -71,7 +71,7 @@ def test_changes_are_told_once_and_only_real_ones() -> None:
     assert memory.take_changed() == {WEB}
 
 
-def test_what_an_earlier_process_noted_of_a_service_that_is_gone_ends_from_now_on() -> None:
+def test_restored_entry_of_a_deleted_service_starts_its_period_now() -> None:
     memory = RetentionTable()
     memory.restore(WEB, RetentionEntry(ONE, 60.0), 100.0)
     memory.restore(API, RetentionEntry(TWO, 60.0, 120.0), 100.0)

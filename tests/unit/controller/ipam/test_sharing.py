@@ -32,7 +32,7 @@ def test_two_services_share_if_keys_and_backends_are_equal_and_ports_differ(mine
     assert (said in str(found)) if said else found is None
 
 
-def test_the_holders_in_the_way_are_named_in_order_and_one_self_is_not() -> None:
+def test_conflict_lists_the_other_holders_in_order() -> None:
     found = conflict(B, a_use("l"), ADDRESS, [(C, a_use("k", ports="TCP/1")), (B, a_use("k")), (A, a_use("k", ports="TCP/2"))])
     assert str(found).startswith('can\'t change sharing key for "ns/b", address also in use by ns/a, other/c (')
 
@@ -74,7 +74,7 @@ def test_a_shared_address_counts_once_until_its_last_user_leaves() -> None:
     assert ledger.usage(DEFAULT, 4) == Usage(4, 0)
 
 
-def test_the_only_user_may_change_how_it_shares_and_one_of_several_may_not() -> None:
+def test_only_a_sole_holder_can_change_its_sharing() -> None:
     ledger = a_ledger()
     claim(ledger, "ns/a", "10.0.0.8", a_use("k"))
     claim(ledger, "ns/a", "10.0.0.8", a_use("l", "a=b"))
@@ -94,7 +94,7 @@ def test_a_port_given_up_on_a_shared_address_counts_as_freed() -> None:
     assert ledger.has_freed
 
 
-def test_an_address_of_no_pool_can_be_shared_but_is_given_to_nobody() -> None:
+def test_shared_ip_outside_pools_is_not_auto_assigned() -> None:
     ledger = a_ledger()
     claim(ledger, "ns/a", "192.0.2.1", a_use("k", ports="TCP/80"))
     claim(ledger, "ns/b", "192.0.2.1", a_use("k", ports="TCP/81"))

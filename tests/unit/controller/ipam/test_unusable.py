@@ -29,12 +29,12 @@ def ips(decision: Decision) -> str:
     return " ".join(map(str, decision.recorded.addresses))
 
 
-def test_the_addresses_of_nodes_are_passed_over() -> None:
+def test_node_ips_are_skipped() -> None:
     made = planned(a_service("a"), a_service("b", created=1))
     assert (ips(made["a"]), ips(made["b"])) == ("192.168.20.10", "192.168.20.14")
 
 
-def test_who_asks_for_the_address_of_a_node_is_told_why_not() -> None:
+def test_request_for_a_node_ip_is_refused() -> None:
     web = planned(a_service(wants="192.168.20.11"))["web"]
     assert (web.outcome, web.reason) == (Outcome.REFUSED, Reason.ADDRESS_OF_NODE)
     assert web.detail == "192.168.20.11 cannot be assigned: it is the address of a Node"
@@ -42,7 +42,7 @@ def test_who_asks_for_the_address_of_a_node_is_told_why_not() -> None:
     assert web.detail in web.problem_event.note
 
 
-def test_who_has_the_address_of_a_node_keeps_it_with_a_warning_that_is_written_once() -> None:
+def test_assigned_node_ip_is_kept_with_one_warning() -> None:
     web = a_service(holds="192.168.20.11", pool="main")
     first = planned(web)["web"]
     assert (first.outcome, ips(first)) == (Outcome.KEPT, "192.168.20.11")
@@ -56,14 +56,14 @@ def test_who_has_the_address_of_a_node_keeps_it_with_a_warning_that_is_written_o
     assert made.pending(web.key) is None
 
 
-def test_an_entry_that_is_exactly_the_address_of_a_node_is_meant_so() -> None:
+def test_single_ip_entry_allows_a_node_ip() -> None:
     config = a_config(a_pool("main", "192.168.20.11/32,192.168.20.12-192.168.20.12,fd00::1/128"))
     made = planned(a_service("a"), a_service("b", created=1), a_service("c", cluster_ips="fd00::9"), config=config)
     assert [ips(made[name]) for name in "abc"] == ["192.168.20.11", "192.168.20.12", "fd00::1"]
     assert all(one.problem_event is None for one in made.values())
 
 
-def test_a_node_that_joins_takes_no_address_from_a_service_and_one_that_leaves_serves_those_who_wait() -> None:
+def test_node_join_keeps_ips_and_node_removal_frees_its_ip() -> None:
     config = a_config(a_pool("main", "10.0.0.0/31"))
     made = Planner()
     services = [a_service(name, created=age) for age, name in enumerate("ab")]
@@ -78,14 +78,14 @@ def test_a_node_that_joins_takes_no_address_from_a_service_and_one_that_leaves_s
     assert ips(made.decisions[ServiceKey("default/b")]) == "10.0.0.1"
 
 
-def test_nodes_without_an_address_in_a_pool_cost_no_decision() -> None:
+def test_node_ips_outside_pools_trigger_no_replan() -> None:
     made = Planner()
     made.handle(Change(services={ServiceKey("default/web"): a_service()}, config=CONFIG, nodes=NODES))
     more = Nodes(NODES.addresses | frozenset(addresses("10.9.0.1")))
     assert made.handle(Change(nodes=more)) == []
 
 
-def test_the_counters_of_a_pool_leave_out_what_nobody_gets_unless_somebody_has_it() -> None:
+def test_usage_counts_unusable_ips_only_while_assigned() -> None:
     ledger = Ledger(CONFIG, find_unusable(CONFIG, NODES))
     (main,) = CONFIG.pools
     assert ledger.usage(main, 4) == Usage(43, 0)
@@ -97,7 +97,7 @@ def test_the_counters_of_a_pool_leave_out_what_nobody_gets_unless_somebody_has_i
     assert Ledger(avoided, find_unusable(avoided, Nodes(frozenset(addresses("10.0.0.0"))))).usage(main, 4) == Usage(3, 0)
 
 
-def test_large_pools_with_nodes_in_them_are_searched_no_longer() -> None:
+def test_large_pool_with_node_ips_is_not_enumerated() -> None:
     """A search that walked over the range would not end."""
     nodes = Nodes(frozenset(first + offset for first in addresses("10.0.0.0 fd00::") for offset in range(1000)))
     config = a_config(a_pool("main", "10.0.0.0/8,fd00::/64"))
@@ -105,7 +105,7 @@ def test_large_pools_with_nodes_in_them_are_searched_no_longer() -> None:
     assert ips(made["web"]) == "10.0.3.232 fd00::3e8"
 
 
-def test_a_pool_with_such_addresses_has_one_warning_however_many_there_are() -> None:
+def test_one_warning_per_pool_for_many_unusable_ips() -> None:
     (one,) = problems(find_unusable(CONFIG, NODES), NAMESPACE)
     assert (str(one.object), one.severity, one.code) == (
         "IPAddressPool metallb-system/main",
@@ -130,7 +130,7 @@ def test_a_gateway_is_not_assigned_automatically_nor_restored_nor_as_the_only_ip
 
 
 @pytest.mark.parametrize("web", [a_service(wants="192.168.20.10"), a_service(holds="192.168.20.10", pool="main")])
-def test_who_has_or_requests_a_gateway_gets_a_warning(web: Service) -> None:
+def test_held_or_requested_gateway_ip_gets_a_warning(web: Service) -> None:
     decision = planned(web, nodes=ROUTED)["web"]
     assert (ips(decision), [why for why, _ in decision.warnings]) == ("192.168.20.10", [Reason.ADDRESS_OF_GATEWAY])
     assert decision.problem_event is not None

@@ -32,7 +32,7 @@ def test_a_certificate_without_names_has_none(tmp_path: Path) -> None:
     assert pem_of(a_secret(tls_crt=pair.certificate.read_bytes(), tls_key=pair.key.read_bytes()))[1] == ()
 
 
-def test_what_is_no_certificate_with_its_key_is_refused_with_the_reason(tmp_path: Path) -> None:
+def test_invalid_tls_secret_is_rejected_with_a_reason(tmp_path: Path) -> None:
     authority = CertificateAuthority(tmp_path)
     one, other = authority.issue("a", "a"), authority.issue("b", "b")
     crt = one.certificate.read_bytes()
@@ -46,5 +46,5 @@ def test_what_is_no_certificate_with_its_key_is_refused_with_the_reason(tmp_path
         pem_of(a_secret(tls_crt=crt, tls_key=other.key.read_bytes()))
 
 
-def test_the_certificate_that_nobody_trusts_says_so() -> None:
+def test_default_certificate_is_named_as_fake() -> None:
     assert FAKE_NAME in x509.load_pem_x509_certificate(fake_pem()).subject.rfc4514_string()

@@ -158,7 +158,7 @@ def test_an_asterisk_stands_for_one_label() -> None:
         ("ok.example", "no-slash", "Prefix"),
     ],
 )
-def test_what_could_break_out_of_the_configuration_is_left_out_with_a_message(host: str, path: str, kind: str) -> None:
+def test_config_injection_is_rejected(host: str, path: str, kind: str) -> None:
     found, problems = servers([an_ingress((path, kind, "coffee"), host=host)], {}, default=None)
     assert [each.locations for each in found if each.locations] == []
     assert len(problems) == 1
@@ -176,7 +176,7 @@ def test_a_rewrite_makes_all_paths_of_its_host_regular_expressions() -> None:
     assert 'location "/coffee/"' not in text
 
 
-def test_the_redirect_to_https_is_for_hosts_with_tls_unless_an_annotation_says_otherwise() -> None:
+def test_tls_hosts_redirect_to_https_unless_disabled() -> None:
     tls = [{"hosts": ["cafe.example"], "secretName": "cert"}]
     redirect = "if ($scheme = http) { return 308 https://$host$request_uri; }"
     secure, open_ = an_ingress(("/", "Prefix", "tea"), tls=tls), an_ingress(("/", "Prefix", "tea"))
@@ -187,7 +187,7 @@ def test_the_redirect_to_https_is_for_hosts_with_tls_unless_an_annotation_says_o
     assert redirect not in written(secure, config={"ssl-redirect": "false"})
 
 
-def test_annotations_become_directives_and_wrong_ones_are_named() -> None:
+def test_annotations_become_directives_or_errors() -> None:
     ingress = with_annotations(
         an_ingress(("/", "Prefix", "tea")), proxy_body_size="8m", allowlist_source_range="10.0.0.0/8,::1"
     )
@@ -232,7 +232,7 @@ def test_a_host_shows_the_certificate_that_was_meant_for_it(tls: list[dict[str, 
 # The ConfigMap
 
 
-def test_settings_have_defaults_and_wrong_ones_keep_them() -> None:
+def test_invalid_settings_keep_their_defaults() -> None:
     chosen, problems = parse_settings(
         {"server-tokens": "yes", "unheard-of": "1", "keep-alive": "7"}, CONFIG, of="ConfigMap x/y"
     )
@@ -304,7 +304,7 @@ def test_an_ingress_is_ours_by_its_class_or_by_the_old_annotation() -> None:
     assert mine(old)
 
 
-def test_only_ready_endpoints_of_the_right_port_are_asked() -> None:
+def test_only_ready_endpoints_of_the_matching_port_are_used() -> None:
     service = Service(
         metadata=ObjectMeta(name="tea", namespace="x"),
         spec=ServiceSpec(ports=(ServicePort(name="http", port=80), ServicePort(name="metrics", port=9))),
@@ -327,7 +327,7 @@ def test_only_ready_endpoints_of_the_right_port_are_asked() -> None:
     assert addresses(TEA, services, [slice_], protocol="UDP") == []
 
 
-def test_endpoints_are_those_of_the_services_first_family() -> None:
+def test_endpoints_use_the_primary_ip_family() -> None:
     service = Service(
         metadata=ObjectMeta(name="tea", namespace="x"),
         spec=ServiceSpec(ports=(ServicePort(name="http", port=80),), ip_families=("IPv6", "IPv4")),
