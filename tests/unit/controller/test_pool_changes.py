@@ -69,6 +69,12 @@ def test_nothing_is_written_until_a_removal_is_confirmed(after: Config, then: st
     assert ips(moved) == then
 
 
+def test_unrelated_warning_does_not_report_an_unconfirmed_removal() -> None:
+    kept = decided(replace(WEB, retention_problem="invalid period"), Doubt(unconfirmed=True))
+    assert kept.problem_event is not None
+    assert (kept.reason, kept.condition) == (Reason.AWAITS_POOL, None)
+
+
 def decided(service: Service, doubt: Doubt = ONLY_B, **more: object) -> Decision:
     return plan(replace(a_world(service, config=a_config(B)), doubt=doubt, **more))[service.key]
 
