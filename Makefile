@@ -163,8 +163,8 @@ bench: set-up-tests  ## timings, for a quiet machine; the first table has MetalL
 	@$(PYTHON) -m bench.bfd
 	@$(PYTHON) -m bench.bgp
 
-compare: set-up-cluster-tests  ## the README's comparison with MetalLB, on an idle machine; needs Go or METALLB_BIN
-	@$(PYTHON) -m bench.comparison
+compare: set-up-cluster-tests  ## the README's comparison with MetalLB, on an idle machine; needs Go or METALLB_BIN; MODE=layer2 or bgp for one half
+	@$(PYTHON) -m bench.comparison $(if $(MODE),--modes $(MODE))
 
 generate: set-up-python  ## regenerate the CRDs, the chart's files and the reference pages
 	@$(PYTHON) -m cli generate

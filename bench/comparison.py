@@ -12,60 +12,151 @@ import os
 import shutil
 import sys
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from statistics import median_high
-from typing import Final
+from typing import Final, NamedTuple
 
 from bench.host_load import HostLoad
 from bench.isolation import leave_host_network
 from bench.outage import report, runs
 from bench.outage.measurement import Result
+from bench.outage.routed import HOLD_TIME_S
 from lab.cluster import downloads, metallb
+from lab.cluster.testbed import BFD_MS, DNS
+from lab.paths import LabError
 
-COLUMNS: Final = {"default": "default", "recommended": "recommended install", "metallb": "MetalLB"}
-ROWS: Final = {
-    "the announcing node loses power, `externalTrafficPolicy: Local`": ("power", "l2-local"),
-    "the same with `Cluster`": ("power", "l2-cluster"),
-    "the same behind an ingress controller": ("power", "ingress"),
-    "it is silent for 1.5 s": ("silence-1.5", "l2-cluster"),
-    "a planned move and its return": ("maintenance", "l2-cluster"),
-}
-SCENARIOS: Final = ("maintenance", "silence-1.5", "power")
-"""The mildest comes first, so that none suffers from the one before."""
+PRODUCTS: Final = ("default", "recommended", "metallb")
 PROXY_MODE: Final = "iptables"
 IDLE_PERCENT: Final = 15
 IDLE_WAIT_S: Final = 120
 
 
+class Row(NamedTuple):
+    """A row of the tables: a scenario of bench.outage, as the clients of one Service see it."""
+
+    title: str
+    scenario: str
+    target: str
+
+
+@dataclass(frozen=True, slots=True)
+class Mode:
+    """One half of the comparison. `columns` has a heading for each of the PRODUCTS."""
+
+    introduction: str
+    columns: tuple[str, str, str]
+    rows: tuple[Row, ...]
+    scenarios: tuple[str, ...]
+    """The mildest comes first, so that none suffers from the one before."""
+    default_runs: int
+    results_file: str
+
+    def runs_of(self, results: Sequence[Result], product: str, scenario: str) -> list[Result]:
+        """Return one result for each run of a scenario."""
+        runs_by_row = [report.runs(results, product, scenario, row.target) for row in self.rows]
+        return max(runs_by_row, key=len)
+
+
+LAYER2: Final = Mode(
+    introduction="## Layer 2\n\nA DNS request is one datagram to UDP port 53 from a new source port. It is not repeated.",
+    columns=("default", "recommended install", "MetalLB"),
+    rows=(
+        Row("the announcing node loses power, `externalTrafficPolicy: Local`", "power", "l2-local"),
+        Row("the same with `Cluster`", "power", "l2-cluster"),
+        Row("the same behind an ingress controller", "power", "ingress"),
+        Row("the same for DNS requests, with `Local`", "power", DNS),
+        Row("it is silent for 1.5 s", "silence-1.5", "l2-cluster"),
+        Row("a planned move and its return", "maintenance", "l2-cluster"),
+    ),
+    scenarios=("maintenance", "silence-1.5", "power"),
+    default_runs=3,
+    results_file="results.jsonl",
+)
+BGP: Final = Mode(
+    introduction=(
+        "## BGP\n\n"
+        f"All columns have the same router, FRR with ECMP, and a hold time of {HOLD_TIME_S} s.\n"
+        f"The second is the recommended install with BFD at 3 x {BFD_MS} ms, graceful restart and direct server return.\n"
+        "MetalLB's FRR modes also have BFD and graceful restart. They were not measured."
+    ),
+    columns=("default", "BFD, graceful restart, direct server return", "MetalLB, native mode"),
+    rows=(
+        Row("a rolling update of the Pods, `Local`", "bgp-update", "routed-local"),
+        Row("a rolling update of the Pods, `Cluster`", "bgp-update", "routed-cluster"),
+        Row("a node's maintenance and its return, `Local`", "bgp-maintenance", "routed-local"),
+        Row("a node's maintenance and its return, `Cluster`", "bgp-maintenance", "routed-cluster"),
+        Row("a speaker rollout, `Local`", "bgp-rollout", "routed-local"),
+        Row("a speaker rollout, `Cluster`", "bgp-rollout", "routed-cluster"),
+        Row("a node loses power, `Local`", "bgp-power", "routed-local"),
+    ),
+    scenarios=("bgp-maintenance", "bgp-update", "bgp-rollout", "bgp-power"),
+    default_runs=2,
+    results_file="results-bgp.jsonl",
+)
+MODES: Final = {"layer2": LAYER2, "bgp": BGP}
+
+
 def main() -> int:
     """Exit status 1 means that a run could not be made; --resume makes up for it."""
     parser = argparse.ArgumentParser(prog="python -m bench.comparison", description=__doc__)
-    parser.add_argument("--runs", type=int, default=3, help="for each product; default: %(default)s")
+    parser.add_argument("--modes", nargs="+", choices=MODES, default=list(MODES), help="the other mode's results are kept")
+    parser.add_argument(
+        "--runs", type=int, help=f"for each product; default: {LAYER2.default_runs} for layer 2, {BGP.default_runs} for BGP"
+    )
     parser.add_argument("--resume", action="store_true", help="keep the runs that are in the output directory")
     parser.add_argument("--output", type=Path, default=Path("build/comparison"))
     options = parser.parse_args()
-    programs, saved = _metallb_programs(), options.output / "results.jsonl"
+    programs = _metallb_programs()
     leave_host_network(downloads.for_cluster)
     options.output.mkdir(parents=True, exist_ok=True)
-    saved.open("a" if options.resume else "w").close()
-    complete, targets = True, {target for _, target in ROWS.values()}
-    for number, product in turns(options.runs):
-        done = runs.read(saved, PROXY_MODE)
-        if missing := [name for name in SCENARIOS if len(report.runs(done, product, name, "l2-cluster")) <= number]:
-            _wait_until_idle()
-            complete &= runs.make(product, missing, targets, proxy_mode=PROXY_MODE, programs=programs, saved=saved)
-    results = runs.read(saved, PROXY_MODE)
-    print(text := tables(results))
-    (options.output / "comparison.md").write_text(text, encoding="utf-8")
-    (options.output / "outage.svg").write_text(report.chart(results), encoding="utf-8")
+    for name, mode in MODES.items():
+        start_over = name in options.modes and not options.resume
+        (options.output / mode.results_file).open("w" if start_over else "a").close()
+
+    complete = True
+    for name in options.modes:
+        mode = MODES[name]
+        saved = options.output / mode.results_file
+        count = mode.default_runs if options.runs is None else options.runs
+        for number, product in turns(count):
+            complete &= _take_turn(mode, product, number, programs, saved)
+        print(tables(mode, runs.read(saved, PROXY_MODE)), flush=True)
+        _write_report(options.output)
     return 0 if complete else 1
 
 
 def turns(count: int) -> Iterator[tuple[int, str]]:
     """Yield the round and the product. Each round begins with another product."""
-    products = list(COLUMNS)
-    return ((number, products[(number + place) % len(products)]) for number in range(count) for place in range(len(products)))
+    for number in range(count):
+        for place in range(len(PRODUCTS)):
+            yield number, PRODUCTS[(number + place) % len(PRODUCTS)]
+
+
+def _take_turn(mode: Mode, product: str, number: int, programs: Path, saved: Path) -> bool:
+    """Run the scenarios that a product lacks in this round; return whether that succeeded."""
+    done = runs.read(saved, PROXY_MODE)
+    missing = [scenario for scenario in mode.scenarios if len(mode.runs_of(done, product, scenario)) <= number]
+    if not missing:
+        return True
+    _wait_until_idle()
+    targets = {row.target for row in mode.rows}
+    try:
+        return runs.make(product, missing, targets, proxy_mode=PROXY_MODE, programs=programs, saved=saved)
+    except LabError as error:
+        print(f"{product}: the cluster could not be set up: {error}", file=sys.stderr)
+        return False
+
+
+def _write_report(output: Path) -> None:
+    sections = []
+    for mode in MODES.values():
+        results = runs.read(output / mode.results_file, PROXY_MODE)
+        sections.append(tables(mode, results))
+        if mode is LAYER2:
+            (output / "outage.svg").write_text(report.chart(results), encoding="utf-8")
+    (output / "comparison.md").write_text("\n".join(sections), encoding="utf-8")
 
 
 def _metallb_programs() -> Path:
@@ -86,30 +177,54 @@ def _wait_until_idle() -> None:
     sys.exit(f"Other programs use {used} % of the CPU time. Stop them, and run `python -m bench.comparison --resume`.")
 
 
-def tables(results: Sequence[Result]) -> str:
+def tables(mode: Mode, results: Sequence[Result]) -> str:
     """Return tables of the harm to clients and of the host's load, with medians and ranges."""
-    rows = {title: [report.runs(results, product, *key) for product in COLUMNS] for title, key in ROWS.items()}
-    lost = {
-        title: [_spread((run.lost_s if run.recovered else math.inf for run in cell), " s") for cell in row]
-        for title, row in rows.items()
-    }
-    broken = {title: [_spread(run.broken for run in cell) for cell in row] for title, row in rows.items()}
-    waits = {
-        title: [_spread((round(run.longest_wait_s or 0, 1) for run in cell), " s") for cell in row]
-        for title, row in rows.items()
-    }
-    cells = [[run for name in SCENARIOS for run in report.runs(results, product, name, "l2-cluster")] for product in COLUMNS]
-    load = {
-        "faults measured": [str(len(cell)) for cell in cells],
-        "load average": [_spread(run.load for run in cell) for cell in cells],
-        "CPU time used": [_spread((run.cpu_percents[0] for run in cell), " %") for cell in cells],
-        "CPU time stolen by the hypervisor": [_spread((run.cpu_percents[1] for run in cell), " %") for cell in cells],
-    }
-    lines = []
-    for heading, table in {"seconds lost": lost, "connections broken": broken, "longest wait": waits, "the host": load}.items():
-        every = {heading: list(COLUMNS.values()), "---": ["---"] * len(COLUMNS), **table}
-        lines += [*(f"| {title} | {' | '.join(texts)} |" for title, texts in every.items()), ""]
-    return "\n".join(lines)
+    lost = _table_head("seconds lost", mode)
+    broken = _table_head("connections broken", mode)
+    waits = _table_head("longest wait", mode)
+    for row in mode.rows:
+        cells = [report.runs(results, product, row.scenario, row.target) for product in PRODUCTS]
+        lost += _figures(row.title, cells, _lost_s, " s")
+        if row.target != DNS:  # It has no open connections.
+            broken += _figures(row.title, cells, lambda run: run.broken)
+            waits += _figures(row.title, cells, _longest_wait_s, " s")
+    return "\n".join((mode.introduction, "", lost, broken, waits, _load_table(mode, results)))
+
+
+def _load_table(mode: Mode, results: Sequence[Result]) -> str:
+    cells = []
+    for product in PRODUCTS:
+        cell = []
+        for scenario in mode.scenarios:
+            cell += mode.runs_of(results, product, scenario)
+        cells.append(cell)
+    table = _table_head("the host", mode)
+    table += _line("faults measured", [str(len(cell)) for cell in cells])
+    table += _figures("load average", cells, lambda run: run.load)
+    table += _figures("CPU time used", cells, lambda run: run.cpu_percents[0], " %")
+    table += _figures("CPU time stolen by the hypervisor", cells, lambda run: run.cpu_percents[1], " %")
+    return table
+
+
+def _lost_s(run: Result) -> float:
+    return run.lost_s if run.recovered else math.inf
+
+
+def _longest_wait_s(run: Result) -> float:
+    return round(run.longest_wait_s or 0, 1)
+
+
+def _table_head(heading: str, mode: Mode) -> str:
+    return _line(heading, mode.columns) + _line("---", ["---"] * len(mode.columns))
+
+
+def _figures(title: str, cells: list[list[Result]], figure: Callable[[Result], float], unit: str = "") -> str:
+    """Return a line of a table. Each cell holds the runs of one product."""
+    return _line(title, [_spread(map(figure, cell), unit) for cell in cells])
+
+
+def _line(title: str, texts: Sequence[str]) -> str:
+    return f"| {title} | {' | '.join(texts)} |\n"
 
 
 def _spread(figures: Iterable[float], unit: str = "") -> str:

@@ -34,6 +34,7 @@ PORTS_PER_S: Final = 300
 """Above the connection rate, so each connection gets a port that has been unused for minutes. A node that loses an IP never
 sees its connections close, and its stale conntrack entries would send a reused port to a backend that may be gone.
 """
+DNS_PORT: Final = 53
 ETH_P_ARP: Final = 0x0806
 _LINGER_ZERO: Final = struct.pack(
     "ii", 1, 0
@@ -52,6 +53,8 @@ class StartRequests(msgspec.Struct, frozen=True, kw_only=True, tag="ask"):
     good: int = 0
     every_s: float = EVERY_S
     limit_s: float = LIMIT_S
+    dns_servers: tuple[str, ...] = ()
+    """Further IPv4 addresses, which get a datagram instead of an HTTP request."""
 
 
 class StopRequests(msgspec.Struct, frozen=True, kw_only=True, tag="rest"):
@@ -59,7 +62,7 @@ class StopRequests(msgspec.Struct, frozen=True, kw_only=True, tag="rest"):
 
 
 class Attempt(msgspec.Struct, frozen=True, kw_only=True, tag="attempt"):
-    """One HTTP request on its own connection. `detail` is the reason for a failure."""
+    """One HTTP request on its own connection, or one datagram. `detail` is the reason for a failure."""
 
     address: str
     port: int = 0
@@ -191,6 +194,23 @@ async def request_once(address: str, port: int, limit_s: float) -> Attempt:
     return Attempt(address=address, port=own_port, start=start, end=time.monotonic(), good=not detail, detail=detail, late=late)
 
 
+async def _datagram_once(address: str, limit_s: float) -> Attempt:
+    """Send a datagram to the DNS port from a new source port, as a resolver does, and wait for any answer."""
+    start = time.monotonic()
+    detail = ""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as connection:
+        with contextlib.suppress(OSError):  # If the port is in use, the kernel chooses one.
+            connection.bind(("", next(_ports)))
+        try:
+            connection.connect((address, DNS_PORT))
+            connection.send(b"?")
+            async with asyncio.timeout(limit_s):
+                await asyncio.get_running_loop().sock_recv(connection, 512)
+        except OSError as error:
+            detail = error.strerror or f"no answer within {limit_s:g} s"
+    return Attempt(address=address, start=start, end=time.monotonic(), good=not detail, detail=detail)
+
+
 async def _send_requests(command: StartRequests) -> None:
     """Start requests on a fixed schedule, regardless of responses."""
     loop = asyncio.get_running_loop()
@@ -199,7 +219,10 @@ async def _send_requests(command: StartRequests) -> None:
 
     async def one(address: str) -> None:
         nonlocal good
-        attempt = await request_once(address, command.port, command.limit_s)
+        if address in command.dns_servers:
+            attempt = await _datagram_once(address, command.limit_s)
+        else:
+            attempt = await request_once(address, command.port, command.limit_s)
         _emit(attempt)
         good += attempt.good
         if command.good and good >= command.good:
@@ -208,7 +231,7 @@ async def _send_requests(command: StartRequests) -> None:
     async with asyncio.TaskGroup() as group:
         due = loop.time()
         while not done.is_set():
-            for address in command.addresses:
+            for address in command.addresses + command.dns_servers:
                 group.create_task(one(address), name="attempt")
             due += command.every_s
             with contextlib.suppress(TimeoutError):

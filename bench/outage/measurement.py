@@ -14,7 +14,7 @@ from bench.outage.testbed import UDP_SOURCES, Testbed
 from lab.clients.open_connections import OpenConnections
 from lab.clients.traffic_runner import Traffic, clean_for_s
 from lab.clients.udp_flows import UdpFlows
-from lab.cluster.testbed import RATE, UDP
+from lab.cluster.testbed import DNS, RATE, UDP
 from lab.network.topology import CLIENT
 from lab.waiting import wait_for
 
@@ -60,7 +60,7 @@ def measure(bed: Testbed, product: str, name: str, proxy_mode: str) -> list[Resu
     netns = bed.cluster.topology.netns(CLIENT)
     with (
         bed.traffic(targets, clean_s=STEADY_S, timeout_s=scenario.timeout_s) as traffic,
-        OpenConnections(netns, {name: bed.ips[name] for name in targets}, scenario.timeout_s) as held,
+        OpenConnections(netns, {name: bed.ips[name] for name in targets if name != DNS}, scenario.timeout_s) as held,
         UdpFlows(netns, {name: bed.ips[name + UDP] for name in targets if name + UDP in bed.ips}, UDP_SOURCES) as udp,
     ):
         wait_for(lambda: held.all_answered(since=0) and udp.all_answered(since=0), "the open connections and UDP flows")

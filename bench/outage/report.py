@@ -19,8 +19,9 @@ ROWS: Final = {
     "on that node, ingress controller": ("ingress",),
     "on that node, direct server return": ("direct-l2-local",),
     "on that node, direct server return, ingress controller": ("direct-ingress",),
-    "BGP, `Local`": ("bgp-local",),
-    "BGP": ("bgp-cluster",),
+    "on that node, DNS, `Local`": ("dns",),
+    "BGP, `Local`": ("bgp-local", "routed-local"),
+    "BGP": ("bgp-cluster", "routed-cluster"),
 }
 """The rows of a fault. Of several targets, the worst in each run counts."""
 TOLERANCE_S: Final = 0.5

@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 
 from bench.outage.measurement import Result, measure
+from bench.outage.routed import RoutedTestbed
 from bench.outage.scenarios import LAYOUTS, SCENARIOS
 from bench.outage.testbed import Testbed
 from lab.clients.kubectl import CommandError
@@ -41,7 +42,7 @@ def make(product: str, scenarios: list[str], targets: Collection[str], *, proxy_
             else:
                 install(cluster, *COMPONENTS[product])
             cluster.deploy_web()
-            bed = Testbed(cluster, sorted(targets))
+            bed = RoutedTestbed(cluster, targets, product) if layout == "routed" else Testbed(cluster, sorted(targets))
             try:
                 while scenarios:
                     _record(bed, product, scenarios.pop(0), proxy_mode, saved)

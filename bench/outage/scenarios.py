@@ -13,7 +13,7 @@ from typing import Final
 from bench.outage.testbed import Testbed
 from lab.clients.kubectl import CommandError
 from lab.cluster.handle import NAMESPACE
-from lab.cluster.testbed import TIMEOUT_S
+from lab.cluster.testbed import DNS, TIMEOUT_S
 from lab.faults import model as faults
 from lab.network.topology import CONTROL_PLANE, SWITCH
 from lab.waiting import wait_for
@@ -24,11 +24,17 @@ PRODUCTS: Final = {
     "recommended": "metallb-py, recommended install",
     "metallb": "MetalLB",
 }
-LAYOUTS: Final[dict[str, dict[str, int]]] = {"standard": {}, "stacked": {"stacked": True}, "two-nodes": {"nodes": 2}}
-"""The options for lab.cluster.handle.up()."""
+LAYOUTS: Final[dict[str, dict[str, int]]] = {
+    "standard": {},
+    "stacked": {"stacked": True},
+    "two-nodes": {"nodes": 2},
+    "routed": {},
+}
+"""The options for lab.cluster.handle.up(). The layout `routed` gets the testbed of bench.outage.routed."""
 EACH_NODE: Final = ("l2-cluster", "l2-elsewhere", "l2-third")
 EACH_SERVICE_NIC: Final = ("nic-cluster", "nic-elsewhere", "nic-third")
 BGP: Final = ("bgp-local", "bgp-cluster")
+ROUTED: Final = ("routed-local", "routed-cluster")
 DIRECT_RETURN: Final = ("direct-l2-local", "direct-ingress")
 SILENCES_S: Final = (0.5, 1, 1.5, 2)
 FLAP_S: Final = 1
@@ -128,6 +134,13 @@ def _speaker_killed(bed: Testbed) -> Iterator[None]:
 
 
 @contextmanager
+def _rolling_update(bed: Testbed) -> Iterator[None]:
+    bed.cluster.kubectl("rollout", "restart", "daemonset/graceful-web")
+    bed.cluster.wait_installed("default")
+    yield
+
+
+@contextmanager
 def _speaker_rollout(bed: Testbed) -> Iterator[None]:
     bed.cluster.kubectl("rollout", "restart", "daemonset/speaker", "-n", NAMESPACE)
     bed.cluster.wait_installed()
@@ -138,7 +151,7 @@ def _speaker_rollout(bed: Testbed) -> Iterator[None]:
 def _maintenance(bed: Testbed) -> Iterator[None]:
     """Set the label that `lbctl maintenance` sets and MetalLB respects, and remove it soon after the IP has moved."""
     bed.cluster.kubectl("label", "node", bed.victim, f"{_EXCLUDE}=")
-    wait_for(lambda: {bed.victim} not in bed.entry_nodes().values(), "the IPs to move")
+    wait_for(lambda: all(bed.victim not in nodes for nodes in bed.entry_nodes().values()), "the IPs to move")
     time.sleep(MAINTENANCE_S)
     bed.cluster.kubectl("label", "node", bed.victim, f"{_EXCLUDE}-")
     yield
@@ -176,9 +189,12 @@ def _reboot(seconds: int, products: tuple[str, ...]) -> Scenario:
 
 _lasting: Final = partial(Scenario, lasting=True, watch_s=8, limit_s=20)
 _recommended: Final = partial(_lasting, watch_s=15, limit_s=70, products=("recommended",))
+_routed: Final = partial(Scenario, targets=ROUTED, layout="routed", products=("default", "recommended", "metallb"))
 
 SCENARIOS: Final = {
-    "power": _lasting("a node loses power", _power_cut, ("l2-local", *EACH_NODE, "ingress", *DIRECT_RETURN, *BGP), limit_s=70),
+    "power": _lasting(
+        "a node loses power", _power_cut, ("l2-local", *EACH_NODE, "ingress", DNS, *DIRECT_RETURN, *BGP), limit_s=70
+    ),
     "kube-proxy": _lasting("kube-proxy hangs, then the Pods are replaced", _kube_proxy_hangs, EACH_NODE),
     "forwarding": _lasting("a node stops forwarding", _no_forwarding, ("l2-local", *EACH_NODE, *BGP)),
     "carrier": _lasting("a service NIC loses carrier", partial(_service_port, "down"), EACH_SERVICE_NIC),
@@ -204,4 +220,9 @@ SCENARIOS: Final = {
     ),
     "reboot-20": _reboot(20, ("default", "recommended", "metallb")),
     "reboot-135": _reboot(135, ("default", "metallb")),
+    "bgp-update": _routed("behind FRR: rolling update of the Pods", _rolling_update),
+    "bgp-maintenance": _routed("behind FRR: a node's maintenance and its return", _maintenance),
+    "bgp-rollout": _routed("behind FRR: rolling restart of the speakers", _speaker_rollout),
+    # With Cluster, a power cut would measure how long Kubernetes keeps the dead node's endpoints, as `power` does.
+    "bgp-power": _routed("behind FRR: a node loses power", _power_cut, targets=("routed-local",), lasting=True, watch_s=8),
 }

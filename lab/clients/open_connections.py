@@ -96,7 +96,11 @@ class OpenConnections:
                 async with asyncio.timeout(self._timeout_s) as limit:
                     await loop.sock_connect(connection, (self._ips[name], 80))
                     while True:
-                        if not await self._ask(connection, name, index):  # An ingress controller's error page is an answer too.
+                        answer = await self._ask(connection, name, index)
+                        if not answer:  # An ingress controller's error page is an answer too.
+                            break
+                        if b"Connection: close" in answer:  # The server ends it in good order, which is no break.
+                            self._answered_at.pop((name, index), None)
                             break
                         self._answered_at[name, index] = time.monotonic()
                         limit.reschedule(loop.time() + SILENCE_S)

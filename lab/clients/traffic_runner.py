@@ -6,7 +6,7 @@ import subprocess
 import sys
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Self, TypeVar
 
 import msgspec
@@ -49,9 +49,24 @@ class TrafficClient:
         for observations in (self.attempts, self.by_address, self.frames):
             observations.clear()
 
-    def start(self, *addresses: str, port: int = 80, good: int = 0, every_s: float = EVERY_S, limit_s: float = LIMIT_S) -> None:
-        """Send an HTTP request to each address every `every_s` seconds until `good` have succeeded (0: until stop())."""
-        self._send(StartRequests(addresses=addresses, port=port, good=good, every_s=every_s, limit_s=limit_s))
+    def start(
+        self,
+        *addresses: str,
+        port: int = 80,
+        good: int = 0,
+        every_s: float = EVERY_S,
+        limit_s: float = LIMIT_S,
+        dns_servers: Sequence[str] = (),
+    ) -> None:
+        """Send an HTTP request to each address every `every_s` seconds until `good` have succeeded (0: until stop()).
+
+        Each of the `dns_servers` gets a datagram instead.
+        """
+        self._send(
+            StartRequests(
+                addresses=addresses, port=port, good=good, every_s=every_s, limit_s=limit_s, dns_servers=tuple(dns_servers)
+            )
+        )
 
     def stop(self) -> None:
         """Stop the requests."""

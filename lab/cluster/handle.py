@@ -35,6 +35,8 @@ NAMESPACE: Final = "metallb-system"
 MANIFESTS: Final = REPO_ROOT / "manifests"
 WEB_MANIFEST: Final = Path(__file__).with_name("web.yaml")
 INGRESS_MANIFEST: Final = Path(__file__).with_name("ingress.yaml")
+_FIVE_TUPLE: Final = 0x37
+"""The bits of fib_multipath_hash_fields for both addresses, the protocol and both ports."""
 
 
 def up(
@@ -221,10 +223,17 @@ class Cluster(Handle):
         """Run BIRD on r1 as the client's only gateway. `options` are those of fabric.configurations()."""
         routers = fabric.configurations(self.topology, kinds=[Kind.BIRD], bfd=Bfd(bfd_ms) if bfd_ms else None, **options)
         self.set_routers(routers)
+        self.route_through_first_router()
+        return fabric.running(self.topology)["r1"]
+
+    def route_through_first_router(self) -> None:
+        """Make r1 the client's only gateway, and let it choose next hops by addresses, protocol and ports, as a real router does."""
         router = self.topology.routers[0]
         for gateway in (router.ip, router.ip6):
             self.run(CLIENT, "ip", f"-{gateway.version}", "route", "replace", "default", "via", str(gateway))
-        return fabric.running(self.topology)[router.name]
+            # Policy 1 would reuse the hash of the client's socket, which crosses a veth and changes with each retransmission.
+            sysctl = f"/proc/sys/net/ipv{gateway.version}/fib_multipath_hash"
+            self.run(router.name, "sh", "-ec", f"echo {_FIVE_TUPLE} > {sysctl}_fields; echo 3 > {sysctl}_policy")
 
     def stop_bird(self) -> None:
         """Stop the router, if it runs."""

@@ -1,6 +1,6 @@
 """Prepares a cluster for measuring outages: a load balancer, and one Service for each path that traffic can take.
 
-The Services share the Pods of lab/cluster/web.yaml, except those for the ingress controller and for UDP. The node that fails,
+The Services share the Pods of lab/cluster/web.yaml, unless their Target names another app. The node that fails,
 the victim, is the one that runs the load balancer's controller, or in a stacked cluster the one that leads kube-controller-manager.
 """
 
@@ -27,6 +27,7 @@ from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster
 from lab.network.setns import inside
 from lab.network.topology import CLIENT
 from lab.routers.fabric import ROUTER_AS, SPEAKER_AS
+from lab.traffic import DNS_PORT
 from lab.waiting import wait_for
 from release.files import File
 from release.product import product
@@ -42,6 +43,8 @@ DIRECT: Final = "direct-"
 """The prefix of a target's twin that has direct server return."""
 UDP: Final = "-udp"
 """The suffix of a target's twin that leads to the Pods of udp_echo.yaml."""
+DNS: Final = "dns"
+"""The target that is asked like a DNS server: each request is one datagram to port 53, from a new source port."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +67,9 @@ _PLAIN: Final = {
     "nic-third": Target("nic", "Cluster", node=2),
     "bgp-local": Target("bgp", "Local"),
     "bgp-cluster": Target("bgp", "Cluster"),
+    "routed-local": Target("bgp", "Local", app="graceful-web"),
+    "routed-cluster": Target("bgp", "Cluster", app="graceful-web"),
+    DNS: Target("default", "Local", app="udp-echo"),
     "ingress": Target("default", "Local", app="ingress"),
     "files": Target("default", "Local", app="files"),
 }
@@ -182,7 +188,9 @@ class Testbed:
         self.wait_ready()
         with TrafficClient(self.cluster.topology) as client:
             traffic, since = {name: client.by_address[self.ips[name]] for name in targets}, time.monotonic()
-            client.start(*(self.ips[name] for name in targets), every_s=1 / RATE, limit_s=timeout_s)
+            web_servers = [self.ips[name] for name in targets if name != DNS]
+            dns_servers = [self.ips[name] for name in targets if name == DNS]
+            client.start(*web_servers, dns_servers=dns_servers, every_s=1 / RATE, limit_s=timeout_s)
 
             def settled() -> bool:
                 nonlocal since
@@ -230,13 +238,10 @@ class Testbed:
 
     def _add_router(self) -> None:
         self.cluster.start_bird(bfd_ms=BFD_MS)
-        router = str(self.cluster.topology.routers[0].ip)
         self.cluster.apply(
             address_pool("bgp"),
-            custom_resource("BFDProfile", "bgp", receiveInterval=BFD_MS, transmitInterval=BFD_MS, detectMultiplier=3),
-            custom_resource(
-                "BGPPeer", "bgp", "v1beta2", myASN=SPEAKER_AS, peerASN=ROUTER_AS, peerAddress=router, bfdProfile="bgp"
-            ),
+            bfd_profile(),
+            bgp_peer(self.cluster, bfdProfile="bgp"),
             custom_resource("BGPAdvertisement", "bgp", ipAddressPools=["bgp"]),
         )
 
@@ -250,6 +255,25 @@ def address_pool(name: str) -> dict[str, Any]:
     return custom_resource("IPAddressPool", name, addresses=[f"{NETWORKS[name]}.50-{NETWORKS[name]}.99"], autoAssign=False)
 
 
+def bfd_profile() -> dict[str, Any]:
+    """Return the BFDProfile `bgp`."""
+    return custom_resource("BFDProfile", "bgp", receiveInterval=BFD_MS, transmitInterval=BFD_MS, detectMultiplier=3)
+
+
+def bgp_peer(cluster: Cluster, **spec: str) -> dict[str, Any]:
+    """Return a BGPPeer for the first router."""
+    router = str(cluster.topology.routers[0].ip)
+    return custom_resource("BGPPeer", "bgp", "v1beta2", myASN=SPEAKER_AS, peerASN=ROUTER_AS, peerAddress=router, **spec)
+
+
+def _port(name: str) -> dict[str, Any]:
+    if name == DNS:
+        return {"port": DNS_PORT, "targetPort": UDP_PORT, "protocol": "UDP"}
+    if name.endswith(UDP):
+        return {"port": UDP_PORT, "protocol": "UDP"}
+    return {"port": 80}
+
+
 def _service(name: str, ip: str) -> dict[str, Any]:
     direct = {"lb.metallb-py.io/direct-server-return": "true"} if name.startswith(DIRECT) else {}
     metadata = {"name": name, "annotations": {"metallb.io/loadBalancerIPs": ip, **direct}}
@@ -257,6 +281,6 @@ def _service(name: str, ip: str) -> dict[str, Any]:
         "type": "LoadBalancer",
         "externalTrafficPolicy": TARGETS[name].policy,
         "selector": {"app": TARGETS[name].app},
-        "ports": [{"port": UDP_PORT, "protocol": "UDP"} if name.endswith(UDP) else {"port": 80}],
+        "ports": [_port(name)],
     }
     return {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec}

@@ -2,6 +2,7 @@
 
 from bench import comparison
 from bench.outage.measurement import Result
+from bench.outage.scenarios import SCENARIOS
 
 
 def power_cut(product, failures, *, recovered=True):
@@ -11,11 +12,24 @@ def power_cut(product, failures, *, recovered=True):
 def test_each_product_runs_once_in_a_round_and_takes_each_place():
     order = [product for _, product in comparison.turns(3)]
     for number in range(3):
-        assert set(order[3 * number : 3 * number + 3]) == set(order[number::3]) == set(comparison.COLUMNS)
+        assert set(order[3 * number : 3 * number + 3]) == set(order[number::3]) == set(comparison.PRODUCTS)
 
 
 def test_the_tables_have_medians_ranges_and_the_load_of_each_product():
     results = [*(power_cut("default", failures) for failures in (60, 10, 20)), power_cut("metallb", 5, recovered=False)]
-    lines = comparison.tables(results).splitlines()
+    lines = comparison.tables(comparison.LAYER2, results).splitlines()
     assert "| the same with `Cluster` | 1 s (0.5 to 3) | not run | no recovery |" in lines
     assert "| CPU time used | 20 % (10 to 60) | not run | 5 % |" in lines
+
+
+def test_every_row_is_measured():
+    for mode in comparison.MODES.values():
+        assert {row.scenario for row in mode.rows} == set(mode.scenarios)
+        assert all(row.target in SCENARIOS[row.scenario].targets for row in mode.rows)
+
+
+def test_dns_has_no_rows_about_connections():
+    result = Result("metallb", "power", "dns", 1.5, recovered=True, moved_s=None, broken=0, failed_at=[0.0] * 20)
+    lines = comparison.tables(comparison.LAYER2, [result]).splitlines()
+    dns_rows = [line for line in lines if "for DNS" in line]
+    assert dns_rows == ["| the same for DNS requests, with `Local` | not run | not run | 1 s |"]
