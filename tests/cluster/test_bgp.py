@@ -1,52 +1,23 @@
 """The manual's recommended BGPPeer with the manual's router configurations, under real kubelets."""
 
-import asyncio
 import os
-import re
 import signal
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from lab.clients.kubectl import CommandError, custom_resource
+from lab.clients.kubectl import custom_resource
 from lab.cluster.handle import NAMESPACE, Cluster
-from lab.cluster.images import Release
-from lab.cluster.testbed import apply_manifests
-from lab.paths import REPO_ROOT
 from lab.routers import fabric
 from lab.routers.model import Kind, Neighbor, Router
-from lab.routers.process import Daemon
-from lab.routers.watch import watching
 from lab.waiting import until, wait_for
+from tests.cluster.recommended_peer import assert_no_route_changes, follow_the_manual
 from tests.cluster.service_vlan import ROUTER_IP, annotate, service_vlan
 from tests.cluster.services import create_service
-from tests.marks import long, recommended, upgrade
+from tests.marks import long, recommended
 
 pytestmark = pytest.mark.needs("vtysh", "bird")
-
-
-def follow_the_manual(cluster: Cluster, kind: Kind) -> Daemon:
-    """Return the router once it has a Cluster Service and a Local Service from every node."""
-    example = (REPO_ROOT / f"docs/examples/routers/{kind}.conf").read_text()
-    cluster.set_routers([Router(kind=kind, asn=0, router_id="", more=example)])
-    resources = re.findall(r"```yaml\n(.*?)```", (REPO_ROOT / "docs/how-to/bgp.md").read_text(), re.DOTALL)[0]
-    wait_for(lambda: cluster.apply(resources) or True, "the webhook", retry=CommandError)
-    for policy in ("Cluster", "Local"):
-        create_service(cluster, policy.lower(), "routed", externalTrafficPolicy=policy)
-    router = fabric.running(cluster.topology)["r1"]
-    wait_for(lambda: [len(hops) for hops in router.kernel().values()] == [len(cluster.nodes)] * 2, "all routes")
-    return router
-
-
-async def assert_no_route_changes(cluster: Cluster, router: Daemon, roll_out: Callable[[], object]) -> None:
-    before = router.kernel()
-    async with watching(router.namespace) as table:
-        await asyncio.to_thread(roll_out)
-        await asyncio.to_thread(cluster.wait_installed)
-        await asyncio.sleep(3)  # The last speaker's End-of-RIB makes the router drop stale routes.
-    assert [change for change in table.changes if sorted(change.hops) != before[change.prefix]] == []
 
 
 def with_descendants(pid: int) -> list[int]:
@@ -79,17 +50,6 @@ async def test_rollout_keeps_routes_and_shutdown_withdraws_them(cluster: Cluster
     took_s = time.monotonic() - began
     print(f"{kind} dropped the routes after {took_s:.2f} s")  # noqa: T201
     assert took_s < 2
-
-
-@upgrade
-@pytest.mark.installs
-async def test_upgrade_keeps_routes(previous_release: Release, empty_cluster: Cluster) -> None:
-    cluster = empty_cluster
-    apply_manifests(cluster, manifests=previous_release.source / "manifests", tag=previous_release.image.partition(":")[2])
-    cluster.wait_installed()
-    cluster.deploy_web()
-    router = follow_the_manual(cluster, Kind.FRR)
-    await assert_no_route_changes(cluster, router, cluster.install)
 
 
 @long

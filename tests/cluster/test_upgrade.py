@@ -3,6 +3,7 @@
 import json
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any
@@ -18,11 +19,13 @@ from lab.cluster.testbed import Testbed, apply_manifests
 from lab.faults import model as faults
 from lab.network.topology import CLIENT
 from lab.paths import REPO_ROOT
+from lab.routers.model import Kind
 from lab.waiting import wait_for
 from release.product import product
 from speaker.decide import buckets
 from speaker.decide.shares import DIRECT_RETURN
 from tests.cluster import steering
+from tests.cluster.recommended_peer import assert_no_route_changes, follow_the_manual
 from tests.cluster.service_vlan import annotate, expose_in_vlan, service_vlan, vlan_owner
 from tests.cluster.services import unbroken_connections
 from tests.cluster.speakers import marked
@@ -57,6 +60,10 @@ def helm(cluster: Cluster, verb: str, *arguments: str | Path) -> None:
 
 def pods(cluster: Cluster) -> list[Any]:
     return cluster.items(f"/api/v1/namespaces/{NAMESPACE}/pods?fieldSelector=status.phase=Running")
+
+
+def running_images(cluster: Cluster) -> set[str]:
+    return {container["image"] for pod in pods(cluster) for container in pod["spec"]["containers"]}
 
 
 def permissions(cluster: Cluster) -> dict[str, Any]:
@@ -98,7 +105,7 @@ def recommended(request: pytest.FixtureRequest, empty_cluster: Cluster, shared_c
 
 
 @pytest.mark.parametrize("tool", ["manifests", "helm"])
-def test_upgrade_and_rollback_keep_every_ip_the_connections_and_the_permissions(
+def test_upgrade_and_rollback_keep_ips_connections_and_permissions(
     previous_release: Release,
     empty_cluster: Cluster,
     record_testsuite_property: Callable[[str, object], None],
@@ -158,7 +165,7 @@ def test_upgrade_and_rollback_keep_every_ip_the_connections_and_the_permissions(
         result = f"{len(failed)} of {len(attempts)} failed, {broken} broken"
         record_testsuite_property(f"{step}, {tool}, {'recommended' if recommended else 'default'}", result)
 
-        assert {one["image"] for pod in pods(cluster) for one in pod["spec"]["containers"]} == {image}
+        assert running_images(cluster) == {image}
         assert {name: cluster.external_ip(name) for name in ips} == ips
         assert len(set(ips.values())) == len(ips)
         assert cluster.get("secret/memberlist", "-n", NAMESPACE)["data"] == key
@@ -168,8 +175,28 @@ def test_upgrade_and_rollback_keep_every_ip_the_connections_and_the_permissions(
         assert (failed, broken) == ([], 0)
 
 
+@pytest.mark.needs("vtysh")
+async def test_upgrade_and_rollback_with_bgp_keep_ips_routes_and_connections(
+    previous_release: Release, empty_cluster: Cluster, *, recommended: bool
+) -> None:
+    cluster = empty_cluster
+    install(cluster, previous_release.source, previous_release.image, recommended=recommended)
+    cluster.deploy_web()
+    router = follow_the_manual(cluster, Kind.FRR)
+    cluster.route_through_first_router()
+    ips = {name: cluster.external_ip(name) for name in ("cluster", "local")}
+    wait_for(lambda: all(map(cluster.curl, [*ips.values()] * 20)), "every kube-proxy to serve both Services")
+
+    for source, image in ((REPO_ROOT, product().image), (previous_release.source, previous_release.image)):
+        roll_out = partial(install, cluster, source, image, recommended=recommended)
+        with unbroken_connections(cluster, ips["cluster"]), unbroken_connections(cluster, ips["local"]):
+            await assert_no_route_changes(cluster, router, roll_out)
+        assert running_images(cluster) == {image}
+        assert {name: cluster.external_ip(name) for name in ips} == ips
+
+
 @pytest.mark.parametrize("recommended", [True], indirect=True, ids=["recommended"])
-def test_upgrade_and_rollback_keep_the_connections_of_direct_server_return(
+def test_upgrade_and_rollback_with_direct_server_return(
     previous_release: Release, empty_cluster: Cluster, *, recommended: bool
 ) -> None:
     cluster, previous = empty_cluster, previous_release
@@ -208,7 +235,7 @@ def test_upgrade_and_rollback_keep_the_connections_of_direct_server_return(
             assert not held.broken()
 
 
-def test_old_and_new_speakers_agree_on_members_and_owners_and_take_over_from_each_other(
+def test_mixed_versions_agree_on_owners_and_fail_over(
     previous_release: Release, empty_cluster: Cluster, *, recommended: bool
 ) -> None:
     cluster = empty_cluster
@@ -255,9 +282,7 @@ def test_old_and_new_speakers_agree_on_members_and_owners_and_take_over_from_eac
 
 
 @pytest.mark.parametrize("recommended", [True], indirect=True, ids=["recommended"])
-def test_upgrade_and_rollback_keep_the_connections_through_a_gateway_and_leave_no_rule_behind(
-    empty_cluster: Cluster, *, recommended: bool
-) -> None:
+def test_upgrade_and_rollback_replace_gateway_rules_of_0_6(empty_cluster: Cluster, *, recommended: bool) -> None:
     cluster = empty_cluster
     with host_network():
         previous = released("6623d3ac")  # The only release whose packet marks have the mask 0x7f.

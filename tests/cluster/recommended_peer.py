@@ -1,0 +1,37 @@
+"""Sets up the manual's recommended BGPPeer and router, and watches the router during a rollout."""
+
+import asyncio
+import re
+from collections.abc import Callable
+
+from lab.clients.kubectl import CommandError
+from lab.cluster.handle import Cluster
+from lab.paths import REPO_ROOT
+from lab.routers import fabric
+from lab.routers.model import Kind, Router
+from lab.routers.process import Daemon
+from lab.routers.watch import watching
+from lab.waiting import wait_for
+from tests.cluster.services import create_service
+
+
+def follow_the_manual(cluster: Cluster, kind: Kind) -> Daemon:
+    """Return the router once it has a Cluster Service and a Local Service from every node."""
+    example = (REPO_ROOT / f"docs/examples/routers/{kind}.conf").read_text()
+    cluster.set_routers([Router(kind=kind, asn=0, router_id="", more=example)])
+    resources = re.findall(r"```yaml\n(.*?)```", (REPO_ROOT / "docs/how-to/bgp.md").read_text(), re.DOTALL)[0]
+    wait_for(lambda: cluster.apply(resources) or True, "the webhook", retry=CommandError)
+    for policy in ("Cluster", "Local"):
+        create_service(cluster, policy.lower(), "routed", externalTrafficPolicy=policy)
+    router = fabric.running(cluster.topology)["r1"]
+    wait_for(lambda: [len(hops) for hops in router.kernel().values()] == [len(cluster.nodes)] * 2, "all routes")
+    return router
+
+
+async def assert_no_route_changes(cluster: Cluster, router: Daemon, roll_out: Callable[[], object]) -> None:
+    before = router.kernel()
+    async with watching(router.namespace) as table:
+        await asyncio.to_thread(roll_out)
+        await asyncio.to_thread(cluster.wait_installed)
+        await asyncio.sleep(3)  # The last speaker's End-of-RIB makes the router drop stale routes.
+    assert [change for change in table.changes if sorted(change.hops) != before[change.prefix]] == []
