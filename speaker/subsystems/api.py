@@ -30,15 +30,25 @@ from speaker.reporting.status import BGP_STATUS, L2_STATUS, StatusKind, StatusRe
 from speaker.subsystems.context import Context, Tasks
 
 HEARTBEAT_KINDS: Final = frozenset({"Service", "EndpointSlice"})
-"""The kinds with short watches, which reveal a hung API server. For all kinds that would be too many requests in a large cluster."""
+"""The kinds whose watches have a short timeout. A watch that overruns it reveals a hung API server.
+
+Short watches for all kinds would cause too many requests in a large cluster.
+"""
 
 
 class ApiSubsystem:
-    """Fills `stores`, from which `observer` builds the World, and holds everything that writes to the API server."""
+    """Reads from and writes to the API server.
+
+    Watches fill the caches in `stores`. From those, `observer` builds the World, the snapshot that
+    decisions are based on. The other attributes write Events and status objects.
+    """
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        client, me, log, settings = context.client, context.me, context.log, context.settings
+        client = context.client
+        me = context.me
+        log = context.log
+        settings = context.settings
         self.stores = Stores()
         self.observer = Observer(
             self.stores,
@@ -82,25 +92,35 @@ class ApiSubsystem:
 
     def reflectors(self) -> dict[str, Reflector[Any]]:
         """Return the watches by task name."""
-        stores, watch, own = self.stores, self.watch, self._context.namespace
-        steering = self._context.settings.traffic_steering
-        slices = cache_transform.ENDPOINT_SLICES_WITH_ADDRESSES if steering else cache_transform.ENDPOINT_SLICES
+        stores = self.stores
+        if self._context.settings.traffic_steering:
+            # Only traffic steering needs the Pods' IPs. Otherwise the cache drops them, to save memory.
+            slices = cache_transform.ENDPOINT_SLICES_WITH_ADDRESSES
+        else:
+            slices = cache_transform.ENDPOINT_SLICES
         watches = {
-            "services": watch(cache_transform.SERVICES, stores.services, service_fingerprint, batched=True),
-            "endpointslices": watch(slices, stores.slices, slice_fingerprint, batched=True),
-            "nodes": watch(cache_transform.NODES, stores.nodes, node_fingerprint),
-            "namespaces": watch(cache_transform.NAMESPACES, stores.namespaces, namespace_fingerprint),
-            "ipaddresspools": watch(resources.IP_ADDRESS_POOLS, stores.pools, config_fingerprint, namespace=own),
-            "l2advertisements": watch(resources.L2_ADVERTISEMENTS, stores.advertisements, config_fingerprint, namespace=own),
+            "services": self.watch(cache_transform.SERVICES, stores.services, service_fingerprint, batched=True),
+            "endpointslices": self.watch(slices, stores.slices, slice_fingerprint, batched=True),
+            "nodes": self.watch(cache_transform.NODES, stores.nodes, node_fingerprint),
+            "namespaces": self.watch(cache_transform.NAMESPACES, stores.namespaces, namespace_fingerprint),
+            "ipaddresspools": self._watch_config(resources.IP_ADDRESS_POOLS, stores.pools),
+            "l2advertisements": self._watch_config(resources.L2_ADVERTISEMENTS, stores.advertisements),
             "servicel2statuses": self._watch_statuses(self.l2_status),
             "servicebgpstatuses": self._watch_statuses(self.bgp_status),
         }
         for kind, store in stores.bgp.items():
             resource = resources.resource_of(kind)
-            watches[resource.plural] = watch(resource, store, config_fingerprint, namespace=own)
-        secrets = resources.SECRETS.reduced(node_facts.secret_view)
-        watches["secrets"] = watch(secrets, stores.secrets, node_facts.secret_fingerprint, namespace=own)
+            watches[resource.plural] = self._watch_config(resource, store)
+        watches["secrets"] = self.watch(
+            resources.SECRETS.reduced(node_facts.secret_view),
+            stores.secrets,
+            node_facts.secret_fingerprint,
+            namespace=self._context.namespace,
+        )
         return watches
+
+    def _watch_config(self, resource: Resource[Any], store: Store[Any]) -> Reflector[Any]:
+        return self.watch(resource, store, config_fingerprint, namespace=self._context.namespace)
 
     def _watch_statuses(self, reporter: StatusReporter) -> Reflector[Any]:
         return self.watch(
@@ -123,7 +143,11 @@ class ApiSubsystem:
         dirty: asyncio.Event | None = None,
         batched: bool = False,
     ) -> Reflector[Any]:
-        """Return a reflector that fills `store`. A change sets `dirty`, by default that of the reconcile loop."""
+        """Return a reflector that fills `store`.
+
+        `fingerprint` extracts the fields of an object that matter. When they change, the reflector
+        sets the event `dirty`, by default the one that wakes the reconcile loop.
+        """
         return Reflector(
             self._context.client,
             resource,

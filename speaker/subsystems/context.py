@@ -21,7 +21,7 @@ Tasks: TypeAlias = dict[str, Callable[[], Awaitable[object]]]
 
 
 class Context:
-    """The settings, clients and state that several subsystems need. Setting `dirty` wakes the reconcile loop."""
+    """The settings, clients and state that several subsystems need."""
 
     def __init__(self, settings: Settings, client: KubeClient, namespace: str) -> None:
         self.settings = settings
@@ -32,6 +32,10 @@ class Context:
         self.registry = CollectorRegistry()
         self.metrics = Metrics(self.registry, self.me)
         self.failures = Failures(self.log)
+        """Records the objects whose processing raised an exception."""
         self.dirty = asyncio.Event()
+        """Set this after any change, to wake the reconcile loop."""
         self.links = LinkWatch(self.dirty, self.log)
+        """Follows this node's network interfaces and their addresses."""
         self.plan = Plan()
+        """The layer 2 decisions in effect."""

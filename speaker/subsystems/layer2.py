@@ -12,6 +12,7 @@ from speaker.admission.proxy_gate import ProxyGate
 from speaker.admission.runner import Admission
 from speaker.admission.split_brain import SplitBrainGuard
 from speaker.decide.health import NodeHealth
+from speaker.decide.world import World
 from speaker.inputs.stores import internal_ips
 from speaker.layer2.host import bound_ips, networks, strict_arp
 from speaker.layer2.ownership import Ownership
@@ -29,18 +30,31 @@ from speaker.subsystems.membership import MembershipSubsystem
 
 
 class Layer2Subsystem:
-    """The reconcile loop drives `admission`, `ownership` and `direct_return`; the telemetry server calls `probe_api`."""
+    """Builds the layer 2 components.
+
+    Attributes:
+        request_sampler: Notes which IPs clients ask for, so that a failover announces those first.
+        proxy_gate: Finds out whether this node's kube-proxy serves a Service yet.
+        admission: Decides whether this node may answer now for an IP that it has won.
+        ownership: Announces the admitted IPs, replies for them, and hands them over.
+        direct_return: Spreads an IP's connections over several nodes (direct server return).
+        return_paths: Routes replies back through the VLAN that their requests came from.
+        probe_api: Runs the network probes that lbctl requests.
+    """
 
     def __init__(self, context: Context, api: ApiSubsystem, membership: MembershipSubsystem, steering: Steering | None) -> None:
         self._context = context
         self._api = api
-        source, links, log = membership.source, context.links, context.log
+        self._speaker_source = membership.source
+        log = context.log
         self.request_sampler = RequestSampler(self._config)
+
+        # The checks that an IP must pass before this node answers for it.
         make_prober = partial(
             Prober,
             log=log,
-            macs=lambda: {link.name: link.mac for link in links.links},
-            ignored=lambda: source.speakers.joined_macs() | {link.mac for link in links.links},
+            macs=self._macs_by_interface,
+            ignored=self._cluster_macs,
             open_socket=PacketSocket,
         )
         self._conflicts = ConflictDetector(
@@ -58,9 +72,10 @@ class Layer2Subsystem:
         if steering is not None:
             self.admission.wait_for_rules_until = steering.held_until
             self.admission.is_steering_starting = steering.is_starting
+
         self.ownership = Ownership(
             context.plan,
-            source,
+            membership.source,
             membership.sticky_table,
             context.metrics,
             log,
@@ -75,47 +90,76 @@ class Layer2Subsystem:
             context.plan, self.proxy_gate.ask, api.l2_status.warn, context.metrics.steering.shares
         )
         self.return_paths = ReturnPaths(
-            lambda: api.observer.world,
+            self._world,
             context.settings.return_path,
             self._return_path_failed,
             self._ips_on,
             membership.health.follow_gateways,
         )
         if membership.memberlist is not None:
+            # Joining wins IPs, so wait until their replies can be routed.
             membership.memberlist.prerequisites.append(self.return_paths.settled)
         self.probe_api = ProbeApi(
-            api.stores.services, links, self.ownership, lambda: api.observer.world, lambda: source.speakers, log
+            api.stores.services,
+            context.links,
+            self.ownership,
+            self._world,
+            lambda: self._speaker_source.speakers,
+            log,
         )
 
+    def _world(self) -> World:
+        return self._api.observer.world
+
+    def _macs_by_interface(self) -> dict[InterfaceName, bytes]:
+        return {link.name: link.mac for link in self._context.links.links}
+
+    def _cluster_macs(self) -> set[bytes]:
+        """Return the MAC addresses of this node and the joined speakers. Their replies are no IP conflict."""
+        own_macs = {link.mac for link in self._context.links.links}
+        return own_macs | self._speaker_source.speakers.joined_macs()
+
     def _recheck(self, address: IPAddress) -> None:
+        """Pass on a check's callback. The checks are built before `admission` exists."""
         self.admission.recheck(address)
 
     def _return_path_failed(self, advertisement: str, text: str) -> None:
         self._context.log.warning("return_path_unavailable", advertisement=advertisement, detail=text)
         ref = ObjectRef("L2Advertisement", self._context.namespace, advertisement)
-        if (raw := self._api.stores.configuration_object(ref)) is not None:
-            self._api.l2_status.about(ref, raw, "ReturnPathUnavailable", text)
+        resource = self._api.stores.configuration_object(ref)
+        if resource is not None:
+            self._api.l2_status.about(ref, resource, "ReturnPathUnavailable", text)
 
     def _ips_on(self, interface: InterfaceName) -> Iterator[IPAddress]:
-        yield from (own.ip for own in self._context.links.addresses.get(interface, ()))
+        """Yield an interface's own IPs, and then the external IPs that are announced on it."""
+        for address in self._context.links.addresses.get(interface, ()):
+            yield address.ip
         yield from self.ownership.announced_on(interface)
 
     def _own_ips(self) -> list[IPAddress]:
         """Return the Node's InternalIPs, and then its address in each of its subnets."""
-        health = self._api.observer.world.cluster.health.get(self._context.me, NodeHealth())
-        return [*internal_ips(self._api.stores.nodes, self._context.me), *(one.ip for one in health.addresses)]
+        me = self._context.me
+        health = self._world().cluster.health.get(me, NodeHealth())
+        subnet_ips = [address.ip for address in health.addresses]
+        return [*internal_ips(self._api.stores.nodes, me), *subnet_ips]
 
     def _config(self) -> Config:
-        return self._api.observer.world.cluster.config
+        return self._world().cluster.config
 
     def find_bound_ips(self) -> list[bound_ips.BoundIP]:
         """Return the layer 2 IPs that the kernel of this node replies for, because an interface has them."""
-        context, world = self._context, self._api.observer.world
-        return bound_ips.find(context.links.addresses, world, context.plan, any_interface=strict_arp.kernel_replies())
+        return bound_ips.find(
+            self._context.links.addresses,
+            self._world(),
+            self._context.plan,
+            any_interface=strict_arp.kernel_replies(),
+        )
 
     def tasks(self) -> Tasks:
         """Return the tasks. The responder needs none: it runs in socket and timer callbacks."""
-        context, api = self._context, self._api
+        context = self._context
+        api = self._api
+        warn_on_node = partial(node_events.warn, api.recorder, context.me)
         return {
             "networks": partial(networks.run, context.links, api.state, context.settings.excluded),
             "kube-proxy-gate": self.proxy_gate.run,
@@ -125,8 +169,8 @@ class Layer2Subsystem:
             "strict-arp": partial(
                 strict_arp.run,
                 context.log,
-                partial(node_events.warn, api.recorder, context.me),
-                lambda: strict_arp.find_bound_ip(context.links.addresses, api.observer.world.sharers),
+                warn_on_node,
+                lambda: strict_arp.find_bound_ip(context.links.addresses, self._world().sharers),
             ),
         }
 

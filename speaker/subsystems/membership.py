@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
+from config.model import IPAddress, NodeName
 from kube import resources
 from kube.informer import Reflector
 from kube.store import Store
@@ -34,7 +35,15 @@ LEAVE_TIMEOUT_S: Final = 1.5
 
 
 class MembershipSubsystem:
-    """Elections read the live speakers from `source`, which works with or without memberlist and node health."""
+    """Builds the components that track the other speakers.
+
+    Attributes:
+        sticky_table: The current node of each IP with a sticky election.
+        memberlist: This speaker's membership in the cluster; None if memberlist is disabled.
+        hosts: Probes the host of a speaker that stops responding; None without memberlist.
+        health: Checks this node, and exchanges the results with the other speakers.
+        source: Gives elections the live speakers, with their health if that is enabled.
+    """
 
     def __init__(self, context: Context, api: ApiSubsystem) -> None:
         self._context = context
@@ -57,9 +66,7 @@ class MembershipSubsystem:
         return Membership(
             context.me,
             context.settings.gossip,
-            others=lambda: other_speakers(
-                self._pods, context.me, self._api.observer.world.cluster.nodes, self._api.stores.nodes
-            ),
+            others=self._other_speakers,
             read_own_node=self._api.read_own_node,
             detected=context.metrics.death_detected,
             macs=lambda: peers.macs_of(context.links.links),
@@ -67,8 +74,15 @@ class MembershipSubsystem:
             wake=self._pods_changed,
             dirty=context.dirty,
             log=context.log,
-            on_key_mismatch=lambda node, message: node_events.warn(self._api.recorder, node, "GossipKeyDiffers", message),
+            on_key_mismatch=self._warn_of_key_mismatch,
         )
+
+    def _other_speakers(self) -> Mapping[IPAddress, NodeName] | None:
+        nodes = self._api.observer.world.cluster.nodes
+        return other_speakers(self._pods, self._context.me, nodes, self._api.stores.nodes)
+
+    def _warn_of_key_mismatch(self, node: NodeName, message: str) -> None:
+        node_events.warn(self._api.recorder, node, "GossipKeyDiffers", message)
 
     def _new_hosts(self) -> Hosts | None:
         if self.memberlist is None:
@@ -78,25 +92,33 @@ class MembershipSubsystem:
         return Hosts(self.memberlist, addresses, enabled=settings.fast_failover or settings.traffic_steering)
 
     def _new_health_monitor(self) -> HealthMonitor:
-        context, settings = self._context, self._context.settings
+        context = self._context
+        settings = context.settings
         own_pod = f"{context.namespace}/{settings.pod_name}"
         monitor = HealthMonitor(self._api.observer, self._pods, own_pod, self._api.recorder, context.metrics)
         monitor.follow_address = self._follow_address
-        if settings.node_health and self.memberlist is not None and self.hosts is not None:
+        if not settings.node_health:
+            return monitor
+        if self.memberlist is not None and self.hosts is not None:
             monitor.use_memberlist(
                 self.memberlist, self.hosts, context.links, context.plan, context.dirty, stand_in=settings.stand_in
             )
-        elif settings.node_health and settings.pod_name:
+        elif settings.pod_name:
             monitor.use_api(self._pods_changed, context.dirty)
         return monitor
 
     def _follow_address(self, world: World) -> None:
+        """Update memberlist's own address if the Nodes or this node's interfaces have changed."""
+        if self.memberlist is None:
+            return
         links = self._context.links
-        seen = world.cluster.nodes, world.links, links.generation
-        if self.memberlist is not None and seen != self._address_inputs:
-            self._address_inputs = seen
-            self._pods_changed.set()  # Another node's address may have changed too.
-            self.memberlist.set_address(own_address(self.memberlist.configured_address, world, links.links, links.addresses))
+        address_inputs = (world.cluster.nodes, world.links, links.generation)
+        if address_inputs == self._address_inputs:
+            return
+        self._address_inputs = address_inputs
+        self._pods_changed.set()  # Another node's address may have changed too.
+        address = own_address(self.memberlist.configured_address, world, links.links, links.addresses)
+        self.memberlist.set_address(address)
 
     def reflectors(self) -> dict[str, Reflector[Any]]:
         """Return the watch on speaker Pods by task name, if memberlist or node health needs it."""
@@ -119,28 +141,38 @@ class MembershipSubsystem:
         if self.memberlist is not None and self.hosts is not None:
             tasks["hosts"] = self.hosts.run
             tasks["gossip"] = partial(self.memberlist.run, caches_synced)
-            ready = partial(ready_speakers, self._pods, self._context.me)
             tasks["blocked-port"] = partial(
-                blocked_port.watch, self.memberlist, ready, self._api.read_own_node, self._warn_of_blocked_port
+                blocked_port.watch,
+                self.memberlist,
+                lambda: ready_speakers(self._pods, self._context.me),
+                self._api.read_own_node,
+                self._warn_of_blocked_port,
             )
-            keyring, gossip = self.memberlist.keyring, self._context.settings.gossip
-            if keyring is not None and gossip is not None and gossip.secret_file is not None:
-                rotation = KeyRotation(keyring, gossip.secret_file, self._api.stores.memberlist_keys, self._context.log)
-                tasks["key-rotation"] = rotation.run
+            tasks |= self._key_rotation_tasks(self.memberlist)
         if self._context.settings.fast_failover:
-            tasks |= self._fast_failover()
+            tasks |= self._fast_failover_tasks()
         return tasks
+
+    def _key_rotation_tasks(self, memberlist: Membership) -> Tasks:
+        """Return the task that follows changes of the encryption key, if the key comes from a file."""
+        keyring = memberlist.keyring
+        gossip = self._context.settings.gossip
+        if keyring is None or gossip is None or gossip.secret_file is None:
+            return {}
+        rotation = KeyRotation(keyring, gossip.secret_file, self._api.stores.memberlist_keys, self._context.log)
+        return {"key-rotation": rotation.run}
 
     def _warn_of_blocked_port(self, message: str) -> None:
         self._context.log.warning("memberlist_unreachable", detail=message)
         node_events.warn(self._api.recorder, self._context.me, "MemberlistUnreachable", message)
 
-    def _fast_failover(self) -> Tasks:
+    def _fast_failover_tasks(self) -> Tasks:
+        """Return the task that sets the Pods of a dead node to not ready."""
         context = self._context
         if self.memberlist is None or self.hosts is None:
             context.log.warning("fast_failover_disabled", reason="it needs memberlist")
             return {}
-        self._failover = failover = FastFailover(
+        self._failover = FastFailover(
             context.client,
             self._api.observer,
             self._pods,
@@ -152,10 +184,14 @@ class MembershipSubsystem:
             lb_class=context.settings.lb_class,
             scope=context.settings.fast_failover_scope,
         )
-        return {"fast-failover": failover.run}
+        return {"fast-failover": self._failover.run}
 
     async def leave(self, hand_over: Callable[[], Coroutine[Any, Any, None]]) -> bool:
-        """Leave the memberlist cluster. Return whether a peer stands in for this speaker; if not, run `hand_over` meanwhile."""
+        """Leave the memberlist cluster, and return whether this node keeps its IPs.
+
+        It keeps them if its Pod is being replaced and another speaker answers ARP and NDP meanwhile.
+        Otherwise `hand_over` passes them to other nodes.
+        """
         if self.memberlist is None:
             return False
         if await self.health.keep_ips_in_place():
@@ -174,8 +210,12 @@ class MembershipSubsystem:
 
     def fast_failover_report(self) -> Mapping[str, Any] | None:
         """Return the self-check of fast failover for /status; None if it does not run."""
-        return None if self._failover is None else msgspec.structs.asdict(self._failover.report())
+        if self._failover is None:
+            return None
+        return msgspec.structs.asdict(self._failover.report())
 
     def report(self) -> Mapping[str, Any]:
         """Return the state of memberlist for /status."""
-        return {"hold": "", "members": None} if self.memberlist is None else self.memberlist.report()
+        if self.memberlist is None:
+            return {"hold": "", "members": None}
+        return self.memberlist.report()

@@ -6,27 +6,41 @@ from collections.abc import Callable
 from typing import Final
 
 BGP_WAIT_S: Final = 30.0
-"""A router that is down must not block a rollout."""
+"""How long readiness waits for BGP. A router that is down must not block a rollout."""
 
 
 class Readiness:
-    """`plan` and `bgp` return what they still wait for, or an empty string."""
+    """Waits for the speaker's first decisions, and then for a limited time for BGP.
+
+    The callbacks `plan` and `bgp` return what they still wait for, or an empty string.
+    """
 
     def __init__(self, plan: Callable[[], str], bgp: Callable[[], str], clock: Callable[[], float]) -> None:
-        self._plan = plan
-        self._bgp = bgp
+        self._plan_pending = plan
+        self._bgp_pending = bgp
         self._clock = clock
         self._planned_at: float | None = None
         self._ready = False
 
     def why_not(self) -> str:
-        """Return why the speaker is not ready, or an empty string. Once ready it stays so: it works without the API server."""
+        """Return why the speaker is not ready, or an empty string.
+
+        Once ready it stays ready, because it keeps working without the API server.
+        """
         if self._ready:
             return ""
+
         if self._planned_at is None:
-            if pending := self._plan():
+            pending = self._plan_pending()
+            if pending:
                 return pending
             self._planned_at = self._clock()
-        pending = self._bgp() if self._clock() - self._planned_at < BGP_WAIT_S else ""
-        self._ready = not pending
-        return pending
+
+        waited_s = self._clock() - self._planned_at
+        if waited_s < BGP_WAIT_S:
+            pending = self._bgp_pending()
+            if pending:
+                return pending
+
+        self._ready = True
+        return ""

@@ -1,4 +1,4 @@
-"""The speaker's HTTP endpoints: /metrics, /status, /ask, and the liveness and readiness probes."""
+"""The speaker's HTTP endpoints: /metrics, /status, /ask for lbctl's network probes, and the liveness and readiness probes."""
 
 from __future__ import annotations
 
@@ -30,24 +30,29 @@ class TelemetrySubsystem:
         reconciler: Reconciler,
         status: Callable[[], Mapping[str, Any]],
     ) -> None:
-        settings, registry = context.settings, context.registry
+        settings = context.settings
+        registry = context.registry
         registry.register(context.failures)
         registry.register(SessionMetrics(bgp.announcer, settings.bgp_type))
         registry.register(PathMetrics(bgp.bfd, settings.bgp_type))
         registry.register(StaleViews(context.client.stale_seconds))
+
+        listeners = Listeners(
+            metrics_port=settings.port,
+            health_port=settings.health_port,
+            health_address="127.0.0.1",
+            socket_path=settings.status_socket,
+            cert_dir=settings.metrics_cert_dir,
+            tls=settings.tls,
+        )
+        readiness = Readiness(reconciler.plan_pending, reconciler.bgp_pending, time.monotonic)
+        access_reviewer = AccessReviewer(context.client, clock=asyncio.get_running_loop().time)
         self._server = TelemetryServer(
-            Listeners(
-                metrics_port=settings.port,
-                health_port=settings.health_port,
-                health_address="127.0.0.1",
-                socket_path=settings.status_socket,
-                cert_dir=settings.metrics_cert_dir,
-                tls=settings.tls,
-            ),
+            listeners,
             registry=registry,
             status=status,
-            not_ready=Readiness(reconciler.plan_pending, reconciler.bgp_pending, time.monotonic).why_not,
-            authorize=AccessReviewer(context.client, clock=asyncio.get_running_loop().time).authorize,
+            not_ready=readiness.why_not,
+            authorize=access_reviewer.authorize,
             ask=layer2.probe_api.handle,
         )
 
