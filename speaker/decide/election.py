@@ -1,9 +1,16 @@
 """The layer 2 election: which nodes may announce a Service, why the others may not, and which one wins.
 
-Speakers do not coordinate. Each runs this on the same inputs and must get the same result, or one IP would have two MAC
-addresses. It therefore uses no clock, randomness, set iteration order or local state; plan.decide() considers this node's
-interfaces afterwards. The hash is MetalLB's, so both kinds of speakers can share a cluster. BGP has no
-election and uses only the eligibility checks, whose rules are in config/eligibility.py. `/status` and lbctl show the verdicts.
+An election has three steps:
+
+1. match_advertisements() finds the L2Advertisements that apply to the Service.
+2. candidates() finds the nodes that may announce it, by the rules in config/eligibility.py.
+3. elect() ranks them. The hash is MetalLB's, so both kinds of speakers can share a cluster.
+
+Speakers do not coordinate. Each runs this on the same inputs and must get the same result, or one
+IP would have two MAC addresses. So nothing here uses a clock, randomness, set iteration order or
+local state. plan.decide() considers this node's interfaces afterwards.
+
+BGP has no election, and uses only the eligibility checks.
 """
 
 from __future__ import annotations
@@ -39,56 +46,74 @@ ELIGIBLE = Eligible()
 
 
 class Match(msgspec.Struct, frozen=True):
-    """A Service's pool, and the L2Advertisements that select both the pool and the Service.
-
-    `node_ips` maps those of its IPs that are also a Node's own address to that Node.
-    """
+    """A Service's pool, and the L2Advertisements that select both the pool and the Service."""
 
     pool: PoolName
     advertisements: tuple[L2Advertisement, ...]
     node_ips: Mapping[IPAddress, NodeName]
+    """Those of the Service's IPs that are also a Node's own address, each with that Node."""
 
 
 class ClusterIndex(msgspec.Struct, frozen=True):
-    """What can be derived from a Cluster alone, shared by the decisions about all Services.
-
-    `verdicts` covers every memberlist member and Node; `candidates` are the eligible ones, sorted by name. By advertisement,
-    `selected_nodes` has the Nodes that its nodeSelectors match, and `scores` the sum of its preference weights for each (0 if
-    absent). `node_ips` maps the Nodes' own addresses to their Node.
-    """
+    """The facts that depend on no Service, so that all elections can share them."""
 
     verdicts: Mapping[NodeName, Verdict]
+    """Whether each Node and each memberlist member may announce anything at all."""
+
     candidates: tuple[NodeName, ...]
+    """The eligible nodes of `verdicts`, sorted by name."""
+
     advertisements: Mapping[PoolName, tuple[L2Advertisement, ...]]
+    """The advertisements that select each pool."""
+
     selected_nodes: Mapping[str, frozenset[NodeName]]
+    """By advertisement name: the Nodes that its nodeSelectors match."""
+
     scores: Mapping[str, Mapping[NodeName, int]]
+    """By advertisement name: the nodes that it prefers, each with the sum of its preference weights."""
+
     node_ips: Mapping[IPAddress, NodeName]
+    """The Nodes' own addresses, each with its Node."""
+
     in_maintenance: frozenset[NodeName]
     """The nodes that would be candidates if lbctl had not excluded them."""
 
 
-@lru_cache(maxsize=4)  # A Cluster is compared by identity. Callers use the current and the previous one.
+# A Cluster is compared by identity. Callers use the current and the previous one.
+@lru_cache(maxsize=4)
 def cluster_index(cluster: Cluster) -> ClusterIndex:
     """Return the index of a Cluster, computed once."""
-    names = sorted(set(cluster.nodes) | (cluster.members or set()))
+    members = cluster.members or frozenset()
+    names = sorted(members.union(cluster.nodes))
     verdicts = {name: _node_verdict(name, cluster) for name in names}
+
     by_pool: dict[PoolName, tuple[L2Advertisement, ...]] = {}
+    selected_nodes = {}
+    preference_scores = {}
     for advertisement in cluster.config.l2_advertisements:
         for pool in sorted(advertisement.pools):
             by_pool[pool] = (*by_pool.get(pool, ()), advertisement)
-    reach = {one.name: _selected_nodes(one, cluster.nodes) for one in cluster.config.l2_advertisements}
+        selected = _selected_nodes(advertisement, cluster.nodes)
+        selected_nodes[advertisement.name] = selected
+        preference_scores[advertisement.name] = _preference_scores(advertisement, selected, cluster.nodes)
+
+    in_maintenance = set()
+    for name, node in cluster.nodes.items():
+        if _is_maintenance_the_only_obstacle(node, verdicts[name]):
+            in_maintenance.add(name)
+
     return ClusterIndex(
         verdicts=verdicts,
         candidates=tuple(name for name in names if verdicts[name] is ELIGIBLE),
         advertisements=by_pool,
-        selected_nodes=reach,
-        scores={one.name: _scores(one, reach[one.name], cluster.nodes) for one in cluster.config.l2_advertisements},
+        selected_nodes=selected_nodes,
+        scores=preference_scores,
         node_ips=node_addresses.owners((node.name, node.addresses) for node in cluster.nodes.values()),
-        in_maintenance=frozenset(name for name, node in cluster.nodes.items() if _only_in_maintenance(node, verdicts[name])),
+        in_maintenance=frozenset(in_maintenance),
     )
 
 
-def _only_in_maintenance(node: Node, verdict: Verdict) -> bool:
+def _is_maintenance_the_only_obstacle(node: Node, verdict: Verdict) -> bool:
     excluded = isinstance(verdict, Ineligible) and verdict.reason is Reason.NODE_EXCLUDED
     return excluded and node.maintenance and not node.network_unavailable
 
@@ -120,13 +145,13 @@ def _selected_nodes(advertisement: L2Advertisement, nodes: Mapping[NodeName, Nod
     return frozenset(name for name, node in nodes.items() if selects(advertisement.node_selectors, node.labels))
 
 
-def _scores(
-    advertisement: L2Advertisement, reach: frozenset[NodeName], nodes: Mapping[NodeName, Node]
+def _preference_scores(
+    advertisement: L2Advertisement, selected: frozenset[NodeName], nodes: Mapping[NodeName, Node]
 ) -> Mapping[NodeName, int]:
     """Sum the preference weights of each node that the advertisement selects."""
     scores: dict[NodeName, int] = {}
     for preference in advertisement.preferences:
-        for name in sorted(reach):
+        for name in sorted(selected):
             if matches(preference.selector, nodes[name].labels):
                 scores[name] = scores.get(name, 0) + preference.weight
     return scores
@@ -139,9 +164,14 @@ def match_advertisements(service: Service, cluster: Cluster) -> Match | Ineligib
         return pool
     if not service.ready:
         return Ineligible(Reason.NO_READY_ENDPOINT, f"none of the endpoints of {service.key} is ready")
-    selected = selecting(cluster_index(cluster).advertisements.get(pool, ()), pool, service.labels)
-    if service.may_share and (restricted := [one.name for one in selected if one.service_selectors]):
-        return Ineligible(Reason.SHARED_WITH_SERVICE_SELECTOR, f"L2Advertisement {restricted[0]} has serviceSelectors")
+    pool_advertisements = cluster_index(cluster).advertisements.get(pool, ())
+    selected = selecting(pool_advertisements, pool, service.labels)
+    if service.may_share:
+        # Announcing a shared IP would also expose the Services that a selector leaves out.
+        for advertisement in selected:
+            if advertisement.service_selectors:
+                detail = f"L2Advertisement {advertisement.name} has serviceSelectors"
+                return Ineligible(Reason.SHARED_WITH_SERVICE_SELECTOR, detail)
     if not selected:
         return Ineligible(Reason.NO_MATCHING_ADVERTISEMENT, f"no L2Advertisement selects pool {pool} and {service.key}")
     return Match(pool, selected, node_ips(service, cluster))
@@ -149,32 +179,39 @@ def match_advertisements(service: Service, cluster: Cluster) -> Match | Ineligib
 
 def node_ips(service: Service, cluster: Cluster) -> Mapping[IPAddress, NodeName]:
     """Return the Service's IPs that are also a Node's own address, each with that Node."""
-    known = cluster_index(cluster).node_ips
-    return {address: known[address] for address in service.addresses if address in known}
+    node_by_ip = cluster_index(cluster).node_ips
+    return {address: node_by_ip[address] for address in service.addresses if address in node_by_ip}
 
 
 def check_service(
-    service: Service, node: NodeName, owned: Mapping[IPAddress, NodeName], not_selected_by: Sequence[L2Advertisement] = ()
+    service: Service,
+    node: NodeName,
+    node_by_ip: Mapping[IPAddress, NodeName],
+    not_selected_by: Sequence[L2Advertisement] = (),
 ) -> Verdict:
-    """Return whether a node may announce this Service. `owned` is from node_ips().
+    """Return whether a node may announce this Service.
 
-    `not_selected_by` are the Service's advertisements if none of them selects the node.
+    `node_by_ip` is the result of node_ips(). If none of the Service's advertisements selects the
+    node, pass them as `not_selected_by`, so that the rejection can name them.
     """
+    is_selected = len(not_selected_by) == 0
+    # With the policy Cluster, a node needs no endpoint of its own.
     serving = service.ready_nodes if service.policy is TrafficPolicy.LOCAL else None
-    obstacle = service_obstacle(node, selected=not not_selected_by, node_ips=owned, serving=serving)
+    obstacle = service_obstacle(node, selected=is_selected, node_ips=node_by_ip, serving=serving)
     if obstacle is Obstacle.NOT_SELECTED:
-        names = ", ".join(one.name for one in not_selected_by)
+        names = ", ".join(advertisement.name for advertisement in not_selected_by)
         return Ineligible(Reason.NO_MATCHING_ADVERTISEMENT, f"the nodeSelectors of {names} do not match {node}")
     if obstacle is Obstacle.ADDRESS_OF_NODE:
-        address, owner = next((address, owner) for address, owner in owned.items() if owner != node)
-        return Ineligible(Reason.ADDRESS_OF_NODE, f"{address} is the address of node {owner}, so {node} must not answer for it")
+        address = next(ip for ip, owner in node_by_ip.items() if owner != node)
+        detail = f"{address} is the address of node {node_by_ip[address]}, so {node} must not answer for it"
+        return Ineligible(Reason.ADDRESS_OF_NODE, detail)
     if obstacle is Obstacle.NO_LOCAL_ENDPOINT:
         return Ineligible(Reason.NO_LOCAL_ENDPOINT, f"{service.key} has no ready endpoint on {node}")
     return ELIGIBLE
 
 
 def pool_for(service: Service, cluster: Cluster) -> PoolName | Ineligible:
-    """Return the pool that contains the Service's IPs, or else the pool they came from if it exists but has no valid version."""
+    """Return the pool that contains the Service's IPs, or why there is none."""
     if service.invalid_ingress:
         return Ineligible(Reason.INVALID_ADDRESS, f"status.loadBalancer.ingress contains {service.invalid_ingress!r}")
     if not service.addresses:
@@ -182,53 +219,67 @@ def pool_for(service: Service, cluster: Cluster) -> PoolName | Ineligible:
     pool = cluster.config.pool_of(service.addresses)
     if pool is not None:
         return pool.name
+    # A mistake in a pool must not take its Services offline, so a pool that is invalid still counts.
     if service.allocated_from is not None and service.allocated_from in cluster.config.broken_pools:
         return service.allocated_from
-    texts = ", ".join(str(address) for address in service.addresses)
-    return Ineligible(Reason.ADDRESS_IN_NO_POOL, f"no IPAddressPool contains {texts}")
+    addresses = ", ".join(str(address) for address in service.addresses)
+    return Ineligible(Reason.ADDRESS_IN_NO_POOL, f"no IPAddressPool contains {addresses}")
 
 
 def eligibility(service: Service, node: NodeName, world: World) -> Verdict:
     """Return whether a node may announce a Service, ignoring other Services that share the IP."""
     match = match_advertisements(service, world.cluster)
-    return match if isinstance(match, Ineligible) else _eligibility(match, service, node, world.cluster)
+    if isinstance(match, Ineligible):
+        return match
+    return _eligibility(match, service, node, world.cluster)
 
 
 def _eligibility(match: Match, service: Service, node: NodeName, cluster: Cluster) -> Verdict:
     index = cluster_index(cluster)
-    verdict = index.verdicts.get(node, Ineligible(Reason.NODE_UNKNOWN, f"{node} is neither a Node nor a memberlist member"))
+    verdict = index.verdicts.get(node)
+    if verdict is None:
+        verdict = Ineligible(Reason.NODE_UNKNOWN, f"{node} is neither a Node nor a memberlist member")
+    # A node in maintenance is ineligible, but keeps a Service that no other node can serve.
     if isinstance(verdict, Ineligible) and node not in service.kept_by:
         return verdict
-    selected = any(node in index.selected_nodes[one.name] for one in match.advertisements)
-    return check_service(service, node, match.node_ips, () if selected else match.advertisements)
+    for advertisement in match.advertisements:
+        if node in index.selected_nodes[advertisement.name]:
+            return check_service(service, node, match.node_ips)
+    return check_service(service, node, match.node_ips, not_selected_by=match.advertisements)
 
 
 def candidates(match: Match, service: Service, cluster: Cluster) -> tuple[NodeName, ...]:
     """Return the nodes that may announce a Service, sorted by name, ignoring other Services that share the IP."""
-    if service.kept_by:
-        return tuple(node for node in sorted(service.kept_by) if _eligibility(match, service, node, cluster) is ELIGIBLE)
-    reached = _selected_candidates(tuple(one.name for one in match.advertisements), cluster)
-    if service.policy is TrafficPolicy.CLUSTER and not match.node_ips:
-        return reached  # The usual case: thousands of nodes need not be checked again for each Service.
-    if service.policy is TrafficPolicy.LOCAL:
-        reached = tuple(sorted(service.ready_nodes))
-    return tuple(node for node in reached if _eligibility(match, service, node, cluster) is ELIGIBLE)
+    nodes: Sequence[NodeName]
+    if service.kept_by:  # Only nodes in maintenance can serve it.
+        nodes = sorted(service.kept_by)
+    elif service.policy is TrafficPolicy.LOCAL:
+        nodes = sorted(service.ready_nodes)
+    else:
+        advertisement_names = tuple(advertisement.name for advertisement in match.advertisements)
+        nodes = _selected_candidates(advertisement_names, cluster)
+        if not match.node_ips:
+            # The usual case: thousands of nodes need not be checked again for each Service.
+            return nodes
+    return tuple(node for node in nodes if _eligibility(match, service, node, cluster) is ELIGIBLE)
 
 
 @lru_cache(maxsize=16)
-def _selected_candidates(advertisements: tuple[str, ...], cluster: Cluster) -> tuple[NodeName, ...]:
+def _selected_candidates(advertisement_names: tuple[str, ...], cluster: Cluster) -> tuple[NodeName, ...]:
     """Return the eligible nodes that at least one of these advertisements selects."""
     index = cluster_index(cluster)
-    reach = frozenset[NodeName]().union(*(index.selected_nodes[name] for name in advertisements))
-    return tuple(node for node in index.candidates if node in reach)
+    selected: set[NodeName] = set()
+    for name in advertisement_names:
+        selected |= index.selected_nodes[name]
+    return tuple(node for node in index.candidates if node in selected)
 
 
 def scores(match: Match, cluster: Cluster) -> Mapping[NodeName, int]:
     """Return the sum of the matching advertisements' preferences for each node."""
-    of = cluster_index(cluster).scores
+    scores_by_advertisement = cluster_index(cluster).scores
     total: dict[NodeName, int] = {}
     for advertisement in match.advertisements:
-        for node, weight in of[advertisement.name].items():
+        for node, weight in scores_by_advertisement[advertisement.name].items():
             total[node] = total.get(node, 0) + weight
     return total
 
@@ -252,10 +303,15 @@ def elect(
 ) -> tuple[NodeName, ...]:
     """Rank the candidates for an IP, winner first; return at most `limit` of them.
 
-    The higher score (preferred nodes, default 0) comes first, then the lower hash as an unsigned big-endian number. Removing a
-    candidate never changes the order of the others.
+    The node with the higher preference score comes first. Among equal scores, the lower rank_hash()
+    does. So removing a candidate never changes the order of the others.
     """
-    suffix = _suffix(address)  # Computed once, because there may be thousands of candidates, and as many addresses.
-    ranked = [(-scores.get(node, 0), sha256(node.encode() + suffix).digest(), node) for node in candidates]
-    first = sorted(ranked) if limit is None else nsmallest(limit, ranked)
-    return tuple([node for _, _, node in first])
+    # This is rank_hash() with the suffix computed once, because there may be thousands of candidates.
+    suffix = _suffix(address)
+    sort_keys = []
+    for node in candidates:
+        score = scores.get(node, 0)
+        digest = sha256(node.encode() + suffix).digest()
+        sort_keys.append((-score, digest, node))
+    ranked = sorted(sort_keys) if limit is None else nsmallest(limit, sort_keys)
+    return tuple([node for _score, _digest, node in ranked])

@@ -1,13 +1,24 @@
 """Decides which node announces each Service and, if it is this node, on which interfaces.
 
-decide() runs for every Service that a change may affect. admission.py may overrule it, and reconcile.py stores the results in a
-Plan. Layer 2 announces what Plan.interfaces_of() returns. lbctl also calls decide(), for predictions.
+decide() runs for every Service that a change may affect. admission.py may overrule it, and
+reconcile.py stores the results in a Plan. Layer 2 announces what Plan.interfaces_of() returns.
+lbctl also calls decide(), for predictions.
+
+election.py ranks the nodes for a single Service. This module adds three things:
+
+* Groups: Services that share IPs have one election, because an IP has one owner (sharing.py).
+* Handicaps: a node that would serve badly gets points, and ranks behind all nodes with fewer.
+* Modes: by default the hash decides, as in MetalLB. An L2Advertisement can instead spread its IPs
+  evenly over the nodes, or make them sticky, so that each stays on its current node, the "holder".
+
+All speakers must elect the same node, also during an upgrade. So a newer rule applies only when
+sharing.rules_in_effect() shows that every speaker knows it.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 
 import msgspec
@@ -25,42 +36,55 @@ from speaker.decide.world import Service, TrafficPolicy, World
 NAMED_MAX = 20
 """The most nodes or rejections that a decision lists.
 
-Without a limit, a speaker in a 5,000-node cluster would store 150 kB per Service and re-evaluate all of them whenever any node
-is lost.
+Without a limit, a speaker in a 5,000-node cluster would store 150 kB per Service, and re-evaluate
+all of them whenever any node is lost.
 """
+
+# Handicaps for the endpoints of Services with `externalTrafficPolicy: Local`. They are added to the
+# node's health penalty, which is from 1 (degraded) to 3 (broken) for each IP.
+_INCOMPLETE_HANDICAP = 2
+_TERMINATING_HANDICAP = 0.5
+_MISSING_POD_HANDICAP = 0.25
 
 
 class Announce(msgspec.Struct, frozen=True, gc=False):
-    """The IPs that this node announces for a Service, and the interfaces.
-
-    `on_every_interface` is set if the advertisements list no interfaces, so that new interfaces are used too.
-    """
+    """The IPs that this node announces for a Service, and the interfaces."""
 
     addresses: tuple[IPAddress, ...]
     interfaces: frozenset[InterfaceName]
     on_every_interface: bool
+    """Whether the advertisements list no interfaces, so that new interfaces are used too."""
 
 
 class Decision(msgspec.Struct, frozen=True, gc=False):
-    """This node's decision about one Service, with its reason.
-
-    `ranking` has up to NAMED_MAX candidates, winner first, and is the same on all speakers. With `sticky` the current holder
-    keeps the IP; `preferred` is then the node that takes it over anyway once it has been available for long enough.
-    """
+    """This node's decision about one Service, with its reason."""
 
     service: ServiceKey
     addresses: tuple[IPAddress, ...]
+
     announce: Announce | None
+    """None if this node does not announce the Service."""
+
     reason: Reason
     detail: str
+
     ranking: tuple[NodeName, ...] = ()
+    """Up to NAMED_MAX candidates, winner first. It is the same on all speakers."""
+
     sticky: bool = False
+    """Whether the election is sticky."""
+
     preferred: NodeName | None = None
+    """With `sticky`: a preferred node that takes over once it has been available for long enough."""
+
     sticky_ips: tuple[IPAddress, ...] = ()
-    """With `sticky`, the IPs under which the holder is recorded."""
+    """With `sticky`: the IPs under which the holder is recorded."""
+
     split: str = ""
-    """On the announcing node: which other node answers for one of the IPs too, because of older election rules."""
+    """A warning on the announcing node, if another node answers for one of the IPs too."""
+
     kept_in_maintenance: bool = False
+    """Whether the winner is in maintenance, and announces only because no other node can."""
 
     @property
     def winner(self) -> NodeName | None:
@@ -72,209 +96,366 @@ class Decision(msgspec.Struct, frozen=True, gc=False):
         return self.announce is not None and address in self.announce.addresses
 
 
+class _Outcome(msgspec.Struct, frozen=True, gc=False):
+    """The part of a Decision that differs from node to node."""
+
+    reason: Reason
+    detail: str
+    announce: Announce | None = None
+
+
 def decide(service: Service, world: World) -> Decision:
     """Decide one Service. The same inputs always give the same Decision."""
-    decision = _elect(service, world)
-    if decision.announce is None or sharing.elects_linked(world) or not sharing.is_shared(service, world):
+    decision = _run_election(service, world)
+    if decision.announce is None:
         return decision
-    for address in service.addresses:
-        for other in sharing.services_at(address, world):
-            if other.addresses[0] != service.addresses[0] and (rival := _elect(other, world).winner) not in {None, world.me}:
-                return msgspec.structs.replace(
-                    decision, split=f"{world.me} and {rival} both answer for {address}, which {other.key} shares"
-                )
+    warning = _second_owner_warning(service, world)
+    if warning:
+        return msgspec.structs.replace(decision, split=warning)
     return decision
 
 
-def _elect(service: Service, world: World) -> Decision:
+def _run_election(service: Service, world: World) -> Decision:
+    # While `lbctl handover` moves an IP between two Services, the endpoints of both matter.
     service = with_transfer_endpoints(service, world)
-    found = election.match_advertisements(service, world.cluster)
-    if isinstance(found, Ineligible):
-        return Decision(service.key, service.addresses, None, found.reason, found.detail)
-    own = election.candidates(found, service, world.cluster)
+    match = election.match_advertisements(service, world.cluster)
+    if isinstance(match, Ineligible):
+        return _without_winner(service, match)
+
+    # Find the candidates.
+    eligible = election.candidates(match, service, world.cluster)
     group = sharing.group_of(service, world)
     service = maintenance.with_keepers(service, world, maintenance.layer2_keepers)
-    agreed = election.candidates(found, service, world.cluster) if service.kept_by else _agreed_with_sharers(group, own, world)
-    if not agreed:
-        reason, detail = _why_no_candidate(service, group, own, world)
-        return Decision(service.key, service.addresses, None, reason, detail)
-    reordered = world.cluster.all_ours and (_uses_mode(Election.SPREAD, found) or _uses_mode(Election.STICKY, found))
+    kept_in_maintenance = bool(service.kept_by)
+    if kept_in_maintenance:
+        # Only nodes in maintenance can serve the Service, so now this returns those.
+        candidates = election.candidates(match, service, world.cluster)
+    else:
+        candidates = _best_for_group(group, eligible, world)
+    if not candidates:
+        return _without_winner(service, _why_no_candidate(service, group, eligible, world))
+
+    # Rank them. The spread and sticky modes may choose any candidate, so they need the whole ranking.
+    mode = _election_mode(match, world)
+    limit = NAMED_MAX if mode is Election.COMPATIBLE else None
     handicaps = _handicaps(group, world)
-    ranking = _ranked(group, found, agreed, world, handicaps, None if reordered else NAMED_MAX)
-    address, sticky, preferred = group.first_ips[0], False, None
-    if world.cluster.all_ours and _uses_mode(Election.SPREAD, found):
-        ranking = _move_to_front(_spread_owners(world).get(address), ranking)
-    elif world.cluster.all_ours and _uses_mode(Election.STICKY, found):
-        sticky, best = True, ranking[0]
-        holder = next(filter(None, map(world.holders.get, group.first_ips)), None)
-        if holder is not None and holder in ranking and handicaps.get(holder, 0) <= handicaps.get(best, 0):
-            scores = election.scores(found, world.cluster)
+    ranking = _rank(group, match, candidates, world, handicaps, limit)
+
+    # Let the mode overrule the hash.
+    election_ip = group.first_ips[0]
+    sticky = mode is Election.STICKY
+    preferred = None
+    if mode is Election.SPREAD:
+        owner = _spread_owners(world).get(election_ip)
+        ranking = _move_to_front(owner, ranking)
+    elif sticky:
+        holder = _current_holder(group, world)
+        if holder is not None and _may_keep_ip(holder, ranking, handicaps):
+            scores = election.scores(match, world.cluster)
+            if scores.get(ranking[0], 0) > scores.get(holder, 0):
+                preferred = ranking[0]
             ranking = _move_to_front(holder, ranking)
-            preferred = best if scores.get(best, 0) > scores.get(holder, 0) else None
     ranking = ranking[:NAMED_MAX]
-    order = f"{ranking[0]} {'keeps it and ' if sticky else ''}is first of {', '.join(ranking)} for {address}"
-    announce, reason, detail = _local_outcome(service, found.advertisements, ranking[0], order, world)
-    demoted = reason is Reason.LOST_ELECTION and handicaps.get(world.me, 0) > handicaps.get(ranking[0], 0)
-    if demoted and (why := penalties.explain(group.services, world, world.me)):
-        reason, detail = Reason.NODE_UNHEALTHY, f"{why}; {order}"
-    sticky_ips = group.first_ips if sticky else ()
-    kept = bool(service.kept_by)
-    if kept:
-        detail = f"{detail}; {ranking[0]} is in maintenance, but no other node can serve the IP"
+    winner = ranking[0]
+
+    # Work out what the result means for this node.
+    verb = "keeps it and is" if sticky else "is"
+    ranking_text = f"{winner} {verb} first of {', '.join(ranking)} for {election_ip}"
+    if winner == world.me:
+        outcome = _winner_outcome(service, match, ranking_text, world)
+    else:
+        demoted = handicaps.get(world.me, 0) > handicaps.get(winner, 0)
+        outcome = _loser_outcome(service, group, ranking_text, world, demoted=demoted)
+    detail = outcome.detail
+    if kept_in_maintenance:
+        detail += f"; {winner} is in maintenance, but no other node can serve the IP"
+
     return Decision(
-        service.key,
-        service.addresses,
-        announce,
-        reason,
-        detail,
-        ranking,
-        sticky,
-        preferred,
-        sticky_ips,
-        kept_in_maintenance=kept,
+        service=service.key,
+        addresses=service.addresses,
+        announce=outcome.announce,
+        reason=outcome.reason,
+        detail=detail,
+        ranking=ranking,
+        sticky=sticky,
+        preferred=preferred,
+        sticky_ips=group.first_ips if sticky else (),
+        kept_in_maintenance=kept_in_maintenance,
     )
 
 
+def _without_winner(service: Service, rejection: Ineligible) -> Decision:
+    return Decision(service.key, service.addresses, None, rejection.reason, rejection.detail)
+
+
+def _second_owner_warning(service: Service, world: World) -> str:
+    """Return a warning if another node also wins an IP of this Service; otherwise an empty string.
+
+    Older speakers group Services only by their first IP. While the cluster has one, two Services
+    that share an IP, but differ in their first, have separate elections.
+    """
+    if sharing.elects_linked(world) or not sharing.is_shared(service, world):
+        return ""
+    for address in service.addresses:
+        for sharer in sharing.services_at(address, world):
+            same_election = sharer.addresses[0] == service.addresses[0]
+            if same_election:
+                continue
+            rival = _run_election(sharer, world).winner
+            if rival not in {None, world.me}:
+                return f"{world.me} and {rival} both answer for {address}, which {sharer.key} shares"
+    return ""
+
+
+# Candidates and their order
+
+
 def as_good_as(node: NodeName, service: Service, world: World) -> frozenset[NodeName]:
-    """Return the candidates for a Service that health does not rank behind this node."""
-    found = election.match_advertisements(service, world.cluster)
-    if isinstance(found, Ineligible):
+    """Return the candidates for a Service whose handicap is no greater than that of `node`."""
+    match = election.match_advertisements(service, world.cluster)
+    if isinstance(match, Ineligible):
         return frozenset()
     group = sharing.group_of(service, world)
+    eligible = election.candidates(match, service, world.cluster)
+    candidates = _best_for_group(group, eligible, world)
     handicaps = _handicaps(group, world)
-    agreed = _agreed_with_sharers(group, election.candidates(found, service, world.cluster), world)
-    return frozenset(one for one in agreed if handicaps.get(one, 0) <= handicaps.get(node, 0))
+    limit = handicaps.get(node, 0)
+    return frozenset(candidate for candidate in candidates if handicaps.get(candidate, 0) <= limit)
 
 
-def _move_to_front(node: NodeName | None, ranking: tuple[NodeName, ...]) -> tuple[NodeName, ...]:
-    """Return the ranking with `node` moved to the front."""
-    return tuple(sorted(ranking, key=lambda one: one != node))
-
-
-def _agreed_with_sharers(group: Group, own: tuple[NodeName, ...], world: World) -> tuple[NodeName, ...]:
-    """Return those of a Service's `own` candidates that serve its group best."""
+def _best_for_group(group: Group, eligible: tuple[NodeName, ...], world: World) -> tuple[NodeName, ...]:
+    """Narrow the nodes that are eligible for one Service to those that serve its whole group best."""
     if len(group.services) == 1:
-        return own
+        return eligible
     serving = sharing.serving_nodes(group, world, sharing.layer2_nodes)
-    return tuple(filter(serving.__contains__, own))
+    return tuple([node for node in eligible if node in serving])
 
 
-def _ranked(
-    group: Group,
-    found: Match,
-    agreed: tuple[NodeName, ...],
-    world: World,
-    handicaps: Mapping[NodeName, float],
-    limit: int | None = None,
-) -> tuple[NodeName, ...]:
-    """Return the best `limit` candidates or more in election order, with handicapped nodes last."""
-    ranking = elect(group.first_ips[0], agreed, election.scores(found, world.cluster), limit and limit + len(handicaps))
-    return tuple(sorted(ranking, key=lambda node: handicaps.get(node, 0))) if handicaps else ranking
+def _why_no_candidate(service: Service, group: Group, eligible: tuple[NodeName, ...], world: World) -> Ineligible:
+    if eligible:
+        sharers = [sharer.key for sharer in group.services if sharer.key != service.key]
+        node_names = ", ".join(eligible[:NAMED_MAX])
+        sharer_names = ", ".join(sharers[:NAMED_MAX])
+        detail = f"{node_names} can announce {service.key}, but not together with {sharer_names}"
+        return Ineligible(Reason.SHARERS_DISAGREE, detail)
 
-
-def _handicaps(group: Group, world: World) -> Mapping[NodeName, float]:
-    """Return what demotes each node: its health penalty, and its endpoints of the group's Local Services.
-
-    A node whose last endpoint is terminating loses half a step. It still serves, and MetalLB treats it like any other node. But
-    once the endpoint is gone, requests fail until the IP has moved. So the IP moves early if there is another candidate, unless
-    the cluster has a MetalLB speaker, which would disagree. A node that lacks a port or an IP family loses two steps.
-
-    While a Service has no ready endpoint, the nodes without its Pods lose a little. So a Pod that keeps crashing moves no IP.
-    """
-    found: defaultdict[NodeName, float] = defaultdict(float, penalties.penalties(group.services, world))
-    local = [service for service in group.services if service.policy is TrafficPolicy.LOCAL]
-    if not local:
-        return found
-    if world.cluster.all_ours:
-        for node in {node for service in local for node in _leaving_nodes(service, world)}:
-            found[node] += 0.5
-    incomplete = {node for service in local for node in service.incomplete_nodes}
-    if incomplete and sharing.rules_in_effect(world.cluster) >= Rules.ALL_PORTS:
-        for node in incomplete:
-            found[node] += 2
-    crashed = [service for service in local if service.pod_nodes and not service.ready]
-    if crashed and sharing.elects_linked(world):
-        for node in {node for service in local for node in service.ready_nodes}:
-            found[node] += 0.25 * sum(node not in service.pod_nodes for service in crashed) / len(crashed)
-    return found
-
-
-def _leaving_nodes(service: Service, world: World) -> frozenset[NodeName]:
-    """Older speakers ignore the annotation announce-while-terminating, and all must elect alike."""
-    if sharing.rules_in_effect(world.cluster) >= Rules.ANNOUNCE_WHILE_TERMINATING:
-        return service.leaving_nodes
-    return service.terminating_nodes
-
-
-def _uses_mode(kind: Election, found: Match) -> bool:
-    return any(one.election is kind for one in found.advertisements)
-
-
-@lru_cache(maxsize=2)  # A World is compared by identity; all its decisions share the result.
-def _spread_owners(world: World) -> Mapping[IPAddress, NodeName]:
-    """Return the owner of each IP in spread mode, among its equally good candidates. Older speakers balance each pool alone."""
-    together = sharing.rules_in_effect(world.cluster) >= Rules.BALANCE_ACROSS_POOLS
-    best: dict[PoolName | None, dict[IPAddress, tuple[NodeName, ...]]] = {}
-    done: set[ServiceKey] = set()
-    for service in (with_transfer_endpoints(world.services[key], world) for key in sorted(world.services) if key not in done):
-        found = election.match_advertisements(service, world.cluster)
-        if isinstance(found, Ineligible) or not _uses_mode(Election.SPREAD, found):
-            continue
-        group = sharing.group_of(service, world)
-        if agreed := _agreed_with_sharers(group, election.candidates(found, service, world.cluster), world):
-            scores, handicaps = election.scores(found, world.cluster), _handicaps(group, world)
-            ranking = _ranked(group, found, agreed, world, handicaps)
-            merit = {node: (handicaps.get(node, 0), scores.get(node, 0)) for node in ranking}
-            equal = tuple(node for node in ranking if merit[node] == merit[ranking[0]])
-            best.setdefault(None if together else found.pool, {})[group.first_ips[0]] = equal
-            done.update(sharer.key for sharer in group.services)
-    return {address: node for pool in best.values() for address, node in spread(pool).items()}
-
-
-def _why_no_candidate(service: Service, group: Group, own: tuple[NodeName, ...], world: World) -> tuple[Reason, str]:
-    if own:
-        others = [other.key for other in group.services if other.key != service.key]
-        named = ", ".join(own[:NAMED_MAX])
-        return (
-            Reason.SHARERS_DISAGREE,
-            f"{named} can announce {service.key}, but not together with {', '.join(others[:NAMED_MAX])}",
-        )
     nodes = sorted(election.cluster_index(world.cluster).verdicts)
     verdicts = [election.eligibility(service, node, world) for node in nodes]
     rejections = [verdict for verdict in verdicts if isinstance(verdict, Ineligible)]
     reasons = {rejection.reason for rejection in rejections}
     reason = rejections[0].reason if len(reasons) == 1 else Reason.NO_CANDIDATE
-    return reason, "; ".join(rejection.detail for rejection in rejections[:NAMED_MAX]) or "no node is known"
+    detail = "; ".join(rejection.detail for rejection in rejections[:NAMED_MAX])
+    return Ineligible(reason, detail or "no node is known")
 
 
-def _local_outcome(
-    service: Service, advertisements: tuple[L2Advertisement, ...], winner: NodeName, order: str, world: World
-) -> tuple[Announce | None, Reason, str]:
-    """Return what the election result means for this node."""
-    if world.me != winner:
-        verdict = election.eligibility(service, world.me, world)
-        if isinstance(verdict, Ineligible):
-            return None, verdict.reason, f"{verdict.detail}; {order}"
-        return None, Reason.LOST_ELECTION, order
-    reach = election.cluster_index(world.cluster).selected_nodes
-    wanted = interfaces.requested_names([one.interfaces for one in advertisements if world.me in reach[one.name]])
-    selections = {
-        version: interfaces.select(world.links, wanted, version, world.excluded)
-        for version in {one.version for one in service.addresses}
-    }
-    served = tuple(address for address in service.addresses if selections[address.version].usable)
-    if not served:
-        return None, Reason.NO_USABLE_INTERFACE, "; ".join(selection.explanation for _, selection in sorted(selections.items()))
-    usable = _interned(frozenset[InterfaceName]().union(*(selection.usable for selection in selections.values())))
-    missing = [
-        f"{one} is not announced: {selections[one.version].explanation}" for one in service.addresses if one not in served
+def _rank(
+    group: Group,
+    match: Match,
+    candidates: tuple[NodeName, ...],
+    world: World,
+    handicaps: Mapping[NodeName, float],
+    limit: int | None = None,
+) -> tuple[NodeName, ...]:
+    """Order the candidates by handicap, and then as elect() does. Return at least the best `limit`."""
+    if limit is not None:
+        limit += len(handicaps)  # That many may drop to the end.
+    scores = election.scores(match, world.cluster)
+    ranking = elect(group.first_ips[0], candidates, scores, limit)
+    if not handicaps:
+        return ranking
+    return tuple(sorted(ranking, key=lambda node: handicaps.get(node, 0)))
+
+
+def _handicaps(group: Group, world: World) -> Mapping[NodeName, float]:
+    """Return the handicap of each node that has one, from its health and its local endpoints."""
+    handicaps: defaultdict[NodeName, float] = defaultdict(float, penalties.penalties(group.services, world))
+    local_services = [service for service in group.services if service.policy is TrafficPolicy.LOCAL]
+    if not local_services:
+        return handicaps
+
+    for node in _terminating_nodes(local_services, world):
+        handicaps[node] += _TERMINATING_HANDICAP
+    for node in _incomplete_nodes(local_services, world):
+        handicaps[node] += _INCOMPLETE_HANDICAP
+    for node, fraction in _nodes_without_crashed_pods(local_services, world).items():
+        handicaps[node] += _MISSING_POD_HANDICAP * fraction
+    return handicaps
+
+
+def _terminating_nodes(services: Sequence[Service], world: World) -> set[NodeName]:
+    """Return the nodes on which the last endpoint of a Service is terminating.
+
+    Such a node still serves. But once the endpoint is gone, requests fail until the IP has moved,
+    so the IP should move early.
+    """
+    if not world.cluster.all_ours:
+        return set()  # A MetalLB speaker treats them like any other node.
+    may_opt_out = sharing.rules_in_effect(world.cluster) >= Rules.ANNOUNCE_WHILE_TERMINATING
+    nodes: set[NodeName] = set()
+    for service in services:
+        opted_out = may_opt_out and service.announce_while_terminating
+        if not opted_out:
+            nodes.update(service.terminating_nodes)
+    return nodes
+
+
+def _incomplete_nodes(services: Sequence[Service], world: World) -> set[NodeName]:
+    """Return the nodes whose endpoints lack a port or an IP family of a Service."""
+    nodes: set[NodeName] = set()
+    if sharing.rules_in_effect(world.cluster) >= Rules.ALL_PORTS:
+        for service in services:
+            nodes.update(service.incomplete_nodes)
+    return nodes
+
+
+def _nodes_without_crashed_pods(services: Sequence[Service], world: World) -> dict[NodeName, float]:
+    """Return, for each serving node, the fraction of the crashed Services that have no Pod on it.
+
+    A Service is crashed if it has Pods, but none is ready. The IP that it shares should stay on the
+    node with those Pods, or it would move away and back with every crash.
+    """
+    unready = [service for service in services if not service.ready]
+    crashed = [service for service in unready if service.pod_nodes]
+    if not crashed or not sharing.elects_linked(world):
+        return {}
+    serving_nodes: set[NodeName] = set()
+    for service in services:
+        serving_nodes.update(service.ready_nodes)
+    fractions = {}
+    for node in serving_nodes:
+        missing = [service for service in crashed if node not in service.pod_nodes]
+        fractions[node] = len(missing) / len(crashed)
+    return fractions
+
+
+# The spread and sticky modes
+
+
+def _election_mode(match: Match, world: World) -> Election:
+    """Return the mode that the advertisements ask for. If they differ, spread goes before sticky."""
+    if not world.cluster.all_ours:
+        return Election.COMPATIBLE  # MetalLB's speakers know no other.
+    requested = [advertisement.election for advertisement in match.advertisements]
+    if Election.SPREAD in requested:
+        return Election.SPREAD
+    if Election.STICKY in requested:
+        return Election.STICKY
+    return Election.COMPATIBLE
+
+
+def _move_to_front(node: NodeName | None, ranking: tuple[NodeName, ...]) -> tuple[NodeName, ...]:
+    if node is None or node not in ranking:
+        return ranking
+    others = [other for other in ranking if other != node]
+    return (node, *others)
+
+
+def _current_holder(group: Group, world: World) -> NodeName | None:
+    for address in group.first_ips:
+        if holder := world.holders.get(address):
+            return holder
+    return None
+
+
+def _may_keep_ip(holder: NodeName, ranking: tuple[NodeName, ...], handicaps: Mapping[NodeName, float]) -> bool:
+    """Return whether the holder is still a candidate, and no other has a lower handicap."""
+    lowest_handicap = handicaps.get(ranking[0], 0)
+    return holder in ranking and handicaps.get(holder, 0) <= lowest_handicap
+
+
+@lru_cache(maxsize=2)  # A World is compared by identity; all its decisions share the result.
+def _spread_owners(world: World) -> Mapping[IPAddress, NodeName]:
+    """Distribute all IPs in spread mode evenly over their best candidates, and return each IP's node."""
+    # Older speakers balance each pool alone. Newer ones balance all together, under the key None.
+    across_pools = sharing.rules_in_effect(world.cluster) >= Rules.BALANCE_ACROSS_POOLS
+    choices_by_pool: dict[PoolName | None, dict[IPAddress, tuple[NodeName, ...]]] = defaultdict(dict)
+    handled: set[ServiceKey] = set()
+    for key in sorted(world.services):
+        if key in handled:  # With an earlier Service of its group.
+            continue
+        service = with_transfer_endpoints(world.services[key], world)
+        match = election.match_advertisements(service, world.cluster)
+        if isinstance(match, Ineligible) or _election_mode(match, world) is not Election.SPREAD:
+            continue
+        group = sharing.group_of(service, world)
+        eligible = election.candidates(match, service, world.cluster)
+        candidates = _best_for_group(group, eligible, world)
+        if not candidates:
+            continue
+        pool = None if across_pools else match.pool
+        election_ip = group.first_ips[0]
+        choices_by_pool[pool][election_ip] = _tied_for_first(group, match, candidates, world)
+        handled.update(sharer.key for sharer in group.services)
+
+    owners: dict[IPAddress, NodeName] = {}
+    for choices in choices_by_pool.values():
+        owners.update(spread(choices))
+    return owners
+
+
+def _tied_for_first(group: Group, match: Match, candidates: tuple[NodeName, ...], world: World) -> tuple[NodeName, ...]:
+    """Return the candidates with the same handicap and preference score as the best, in election order."""
+    scores = election.scores(match, world.cluster)
+    handicaps = _handicaps(group, world)
+    ranking = _rank(group, match, candidates, world, handicaps)
+    merit = {node: (handicaps.get(node, 0), scores.get(node, 0)) for node in ranking}
+    best_merit = merit[ranking[0]]
+    return tuple(node for node in ranking if merit[node] == best_merit)
+
+
+# What the result means for this node
+
+
+def _loser_outcome(service: Service, group: Group, ranking_text: str, world: World, *, demoted: bool) -> _Outcome:
+    """Explain why this node lost. It is `demoted` if its handicap is greater than the winner's."""
+    verdict = election.eligibility(service, world.me, world)
+    if isinstance(verdict, Ineligible):
+        return _Outcome(verdict.reason, f"{verdict.detail}; {ranking_text}")
+    if demoted:
+        faults = penalties.explain(group.services, world, world.me)
+        if faults:
+            return _Outcome(Reason.NODE_UNHEALTHY, f"{faults}; {ranking_text}")
+    return _Outcome(Reason.LOST_ELECTION, ranking_text)
+
+
+def _winner_outcome(service: Service, match: Match, ranking_text: str, world: World) -> _Outcome:
+    """Choose the interfaces. An IP is left out if no interface can announce its IP version."""
+    requested = _requested_interfaces(match.advertisements, world)
+    versions = sorted({address.version for address in service.addresses})
+    selections = {}
+    for version in versions:
+        selections[version] = interfaces.select(world.links, requested, version, world.excluded)
+
+    announced = []
+    usable: frozenset[InterfaceName] = frozenset()
+    detail = ranking_text
+    for address in service.addresses:
+        selection = selections[address.version]
+        if selection.usable:
+            announced.append(address)
+            usable |= selection.usable
+        else:
+            detail += f"; {address} is not announced: {selection.explanation}"
+
+    if not announced:
+        explanations = [selection.explanation for selection in selections.values()]
+        return _Outcome(Reason.NO_USABLE_INTERFACE, "; ".join(explanations))
+    announce = Announce(tuple(announced), _interned(usable), on_every_interface=requested is None)
+    return _Outcome(Reason.WON_ELECTION, detail, announce)
+
+
+def _requested_interfaces(advertisements: Sequence[L2Advertisement], world: World) -> frozenset[InterfaceName] | None:
+    """Return the interfaces that the advertisements for this node list. None means all interfaces."""
+    selected_nodes = election.cluster_index(world.cluster).selected_nodes
+    interface_lists = [
+        advertisement.interfaces for advertisement in advertisements if world.me in selected_nodes[advertisement.name]
     ]
-    return Announce(served, usable, on_every_interface=wanted is None), Reason.WON_ELECTION, "; ".join([order, *missing])
+    return interfaces.requested_names(interface_lists)
 
 
 @lru_cache(maxsize=64)
 def _interned(names: frozenset[InterfaceName]) -> frozenset[InterfaceName]:
-    """Intern a set of names: most Services use the same set, and a node may have one interface per Pod."""
+    """Return one shared copy of equal sets, to save memory: a node may have an interface for each Pod."""
     return names
 
 
@@ -295,21 +476,22 @@ class Plan:
 
     def adopt(self, decision: Decision) -> frozenset[IPAddress]:
         """Store a decision; return the IPs whose interfaces may have changed."""
-        touched = self._drop(decision.service)
+        touched = self._remove_from_index(decision.service)
         self._decisions[decision.service] = decision
         if decision.announce is not None:
             for address in decision.announce.addresses:
-                self._announced_for.setdefault(address, {})[decision.service] = decision.announce.interfaces
+                interfaces_by_service = self._announced_for.setdefault(address, {})
+                interfaces_by_service[decision.service] = decision.announce.interfaces
                 touched.add(address)
         return frozenset(touched)
 
     def forget(self, service: ServiceKey) -> frozenset[IPAddress]:
         """Drop the decision about a deleted Service; return the IPs whose interfaces may have changed."""
-        touched = self._drop(service)
+        touched = self._remove_from_index(service)
         self._decisions.pop(service, None)
         return frozenset(touched)
 
-    def _drop(self, service: ServiceKey) -> set[IPAddress]:
+    def _remove_from_index(self, service: ServiceKey) -> set[IPAddress]:
         before = self._decisions.get(service)
         if before is None or before.announce is None:
             return set()
@@ -320,8 +502,9 @@ class Plan:
         return set(before.announce.addresses)
 
     def interfaces_of(self, address: IPAddress) -> frozenset[InterfaceName]:
-        """Return the interfaces on which an address is announced: the union over the Services that use it; empty if none."""
-        return frozenset[InterfaceName]().union(*self._announced_for.get(address, {}).values())
+        """Return the interfaces on which an IP is announced for any of its Services."""
+        interfaces_by_service = self._announced_for.get(address, {})
+        return frozenset[InterfaceName]().union(*interfaces_by_service.values())
 
     def layer2(self) -> Mapping[IPAddress, frozenset[InterfaceName]]:
         """Every address that this node announces, with its interfaces."""

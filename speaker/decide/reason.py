@@ -1,7 +1,7 @@
 """The reasons why a node does or does not announce an IP.
 
-Decisions carry a Reason instead of free text, so that tests, logs, `/status` and `lbctl explain` agree. Logs and JSON show its
-value.
+Decisions carry a Reason instead of free text, so that tests, logs, `/status` and `lbctl explain`
+agree. Logs and JSON show its value.
 """
 
 from __future__ import annotations
@@ -13,14 +13,17 @@ from typing import Self
 class Reason(StrEnum):
     """Why this node does or does not announce an IP.
 
-    `sentence` is a general clause that can follow "because"; the decision's `detail` explains the specific case.
+    Each member is written as its value and its `sentence`, a general clause that can follow
+    "because". The decision's `detail` explains the specific case.
     """
 
     sentence: str
 
+    # The result of a layer 2 election.
     WON_ELECTION = "WON_ELECTION", "this node won the election"
     LOST_ELECTION = "LOST_ELECTION", "another node won the election"
 
+    # The Service, its IPs or the configuration prevent an announcement.
     SERVICE_DELETED = "SERVICE_DELETED", "the Service was deleted or is no longer handled by metallb-py"
     NO_ADDRESS = "NO_ADDRESS", "the Service has no external IP yet"
     INVALID_ADDRESS = "INVALID_ADDRESS", "the Service's status contains an invalid IP address"
@@ -39,12 +42,14 @@ class Reason(StrEnum):
     ADDRESS_TAKEN = "ADDRESS_TAKEN", "a host outside the cluster already uses the IP"
     NO_CANDIDATE = "NO_CANDIDATE", "no node is eligible"
 
+    # The state of the node prevents it.
     SPEAKER_DOWN = "SPEAKER_DOWN", "no speaker is running on the node"
     NODE_UNKNOWN = "NODE_UNKNOWN", "the Node does not exist"
     NODE_EXCLUDED = "NODE_EXCLUDED", "the Node has the exclude-from-external-load-balancers label"
     NODE_NETWORK_UNAVAILABLE = "NODE_NETWORK_UNAVAILABLE", "the Node has the NetworkUnavailable condition"
     NODE_UNHEALTHY = "NODE_UNHEALTHY", "the node fails a health check, and a healthier one is available"
 
+    # The node was chosen, but cannot start to announce.
     WAITING_FOR_MEMBERS = "WAITING_FOR_MEMBERS", "this speaker has not joined the memberlist cluster yet"
     WAITING_FOR_KUBE_PROXY = (
         "WAITING_FOR_KUBE_PROXY",
@@ -54,6 +59,7 @@ class Reason(StrEnum):
     ISOLATED = "ISOLATED", "this speaker has lost most other speakers and may be in a network partition"
     NO_USABLE_INTERFACE = "NO_USABLE_INTERFACE", "this node has no usable network interface"
 
+    # BGP only.
     BGP_OFFERED = "BGP_OFFERED", "the node advertises the Service to all matching BGP peers"
     BGP_ANNOUNCED = "BGP_ANNOUNCED", "the Service's prefixes are advertised to the peer"
     WAITING_FOR_SUCCESSOR = "WAITING_FOR_SUCCESSOR", "this node keeps its route until another node advertises the Service"
