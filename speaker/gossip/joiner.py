@@ -1,6 +1,11 @@
 """Joins the memberlist cluster through the other speaker Pods: the I/O around the state machine in joining.py.
 
-It also reports speakers that respond but share no memberlist key with this one (key_mismatch.py).
+A new speaker that knows no members would win every election. So it announces nothing until it is
+"released": it has joined, or is alone, or has given up waiting. If it gave up, the speakers that it
+could not reach may still be announcing. It then "defers" to them: admission/split_brain.py probes
+each IP, and takes it only if no other node answers.
+
+This module also reports speakers that respond but share no memberlist key with this one (key_mismatch.py).
 """
 
 from __future__ import annotations
@@ -24,10 +29,16 @@ PODS_LOGGED_MAX: Final = 16
 class Joiner:
     """Runs join attempts. membership.py calls sync() when `wake` is set and at state.wake_at().
 
-    `port` is the memberlist port of all nodes. `members` returns the members, including this one. `others` returns the other
-    running speaker Pods by IP, or None until they have been listed. `dirty` is set when this speaker may announce.
-    `on_key_mismatch` gets the node of a live speaker without a common key, and a message. `forming` returns whether no member
-    announces yet.
+    Args:
+        me: This speaker's node.
+        port: The memberlist port of all nodes.
+        members: Returns the members, including this one.
+        others: Returns the nodes of the other running speaker Pods by IP; None until they are listed.
+        on_key_mismatch: Gets the node of a live speaker without a common key, and a message.
+        forming: Returns whether the cluster is still forming, so that no member announces yet.
+        wake: Is set to request a call of sync().
+        dirty: Is set to wake the reconcile loop, when `released` or `unreached` changes.
+        log: The speaker's logger.
     """
 
     def __init__(
@@ -59,114 +70,173 @@ class Joiner:
         self.lost_address = ""
         """Why they could not be joined, if the cause is this node's own address."""
         self._never_joined: frozenset[NodeName] = frozenset()
+        """The speakers that ran when this one was released or lost its address, and were no members since."""
         self._logged_join_wait = ""
-        self._unanswered: set[IPAddress] = set()
-        self._unanswered_among: tuple[int, int] = (0, 0)
+        self._logged_seeds: set[IPAddress] = set()
+        """The Pods that were logged as unresponsive since the Pods or the member count last changed."""
+        self._logged_member_count = 0
         self.key_mismatches = KeyMismatches(me)
         self.reset()
 
     def reset(self) -> None:
         """Forget all join attempts, for a new agent."""
         self.state = JoinState(random.Random())  # noqa: S311 - picks Pods, not a secret
-        self._listed: Mapping[IPAddress, NodeName] | None = None
-        self._known = MembersChanged(frozenset())
+        self._listed_pods: Mapping[IPAddress, NodeName] | None = None
+        self._last_members = MembersChanged(frozenset())
+        self._logged_seeds.clear()
 
     def sync(self, agent: Agent, group: asyncio.TaskGroup) -> None:
         """Feed changes to the state machine and carry out its effects."""
         now = asyncio.get_running_loop().time()
         effects = self._sync_members(now)
-        others = self._others()
-        if others is not None and others is not self._listed and others != self._listed:
-            self._listed = others
-            self.key_mismatches.listed(others)
-            names = {"others": sorted(others.values())} if len(others) <= PODS_LOGGED_MAX else {}
-            self._log.info("speaker_pods_listed", count=len(others), **names)
-            effects += self.state.handle(PodsListed(others), now)
-        self._perform([*effects, *self.state.tick(now)], agent, group)
-        join_wait = "" if self.released else self.state.join_wait
-        if join_wait and join_wait != self._logged_join_wait:
-            self._log.info("announcing_held_back", detail=join_wait)
-        self._logged_join_wait = join_wait
+        effects += self._sync_pods(now)
+        effects += self.state.tick(now)
+        self._perform(effects, agent, group)
+        self._log_join_wait()
 
     def defer(self, lost_address: str) -> None:
-        """While this node's address is lost, defer to each speaker that is no member, until it has been joined again."""
+        """Defer to the other speakers if this node has lost its address, until they are joined again.
+
+        `lost_address` describes the loss. It is empty while the address is fine.
+        """
         if lost_address and self.released:
-            self._never_joined |= frozenset((self._others() or {}).values())
+            self._never_joined |= _nodes_of(self._others())
             self._update_unreached(lost_address)
 
     def release_if_alone(self) -> None:
-        """Allow announcements without an agent, if no other speaker is listed."""
+        """Allow announcements even if memberlist is not running, provided that there is no other speaker."""
         if not self.released and self._others() == {}:
             self._log.info("announcing_allowed", cause=ReleaseCause.ALONE.value, detail="no other speaker Pod is listed")
             self.released = True
             self._dirty.set()
 
     def _sync_members(self, now: float) -> list[Effect]:
-        members, forming = self._members(), not self.released and self._forming()
-        if members is self._known.names and forming == self._known.forming:
+        """Pass the members to the state machine, if they have changed."""
+        members = self._members()
+        forming = not self.released and self._forming()
+        # The set is replaced on every change, so its identity is enough.
+        if members is self._last_members.names and forming == self._last_members.forming:
             return []
-        self._known = MembersChanged(members, forming, search=self._me in heapq.nsmallest(CHECKERS, members))
-        return self.state.handle(self._known, now)
+        # Only the first few members by name search for missing speakers, or all would call a dead node.
+        searchers = heapq.nsmallest(CHECKERS, members)
+        self._last_members = MembersChanged(members, forming, search=self._me in searchers)
+        return self.state.handle(self._last_members, now)
+
+    def _sync_pods(self, now: float) -> list[Effect]:
+        """Pass the other speaker Pods to the state machine, if they have changed."""
+        pods = self._others()
+        # Testing identity first saves comparing thousands of Pods.
+        unchanged = pods is self._listed_pods or pods == self._listed_pods
+        if pods is None or unchanged:
+            return []
+        self._listed_pods = pods
+        self._logged_seeds.clear()
+        self.key_mismatches.listed(pods)
+        if len(pods) <= PODS_LOGGED_MAX:
+            self._log.info("speaker_pods_listed", count=len(pods), others=sorted(pods.values()))
+        else:
+            self._log.info("speaker_pods_listed", count=len(pods))
+        return self.state.handle(PodsListed(pods), now)
 
     def _perform(self, effects: Sequence[Effect], agent: Agent, group: asyncio.TaskGroup) -> None:
         for effect in effects:
             match effect:
                 case Join():
                     for seed in effect.seeds:
-                        group.create_task(self._join(seed, effect.limit_s, agent, group), name=f"join {seed}")
+                        attempt = self._join(seed, effect.limit_s, agent, group)
+                        group.create_task(attempt, name=f"join {seed}")
                 case Released():
-                    emit = self._log.warning if effect.cause is ReleaseCause.NOBODY_ANSWERED else self._log.info
-                    emit("announcing_allowed", cause=effect.cause.value, detail=effect.detail)
-                    if not self.released:
-                        self._never_joined = frozenset((self._listed or {}).values())
-                    self.released = True
-                    self._dirty.set()
-                    self._wake.set()
+                    self._release(effect)
                 case _:
                     assert_never(effect)
         if self._never_joined:
             self._update_unreached()
 
-    def _update_unreached(self, lost_address: str = "") -> None:
-        """Defer to speakers that ran before this one and were never joined, if they have another key or are no minority.
+    def _release(self, effect: Released) -> None:
+        gave_up = effect.cause is ReleaseCause.NOBODY_ANSWERED
+        emit = self._log.warning if gave_up else self._log.info
+        emit("announcing_allowed", cause=effect.cause.value, detail=effect.detail)
+        if not self.released:
+            # Start with all speakers. _update_unreached() removes those that are members.
+            self._never_joined = _nodes_of(self._listed_pods)
+        self.released = True
+        self._dirty.set()
+        self._wake.set()
 
-        A dead node's Pod stays listed, so a majority must not defer to every silent Pod: that would delay each failover.
-        """
+    def _update_unreached(self, lost_address: str = "") -> None:
+        """Work out to which speakers this one defers."""
         members = self._members()
         self._never_joined -= members
-        running = self._never_joined.intersection((self._listed or self._others() or {}).values())
-        unreached = running if len(running) >= len(members) or self.key_mismatches.count else frozenset()
-        lost_address = (lost_address or self.lost_address) if unreached else ""
-        if (unreached, lost_address) != (self.unreached, self.lost_address):
-            self.unreached, self.lost_address = unreached, lost_address
+        running = _nodes_of(self._listed_pods or self._others())
+        unreached = self._never_joined & running
+
+        # A dead node's Pod stays listed, and deferring to it would delay every failover. So a
+        # majority defers only if a key mismatch proves that a speaker outside it is alive.
+        in_majority = len(members) > len(unreached)
+        if in_majority and not self.key_mismatches.count:
+            unreached = frozenset()
+
+        # A lost address remains the explanation for as long as any speaker is unreached.
+        if not unreached:
+            lost_address = ""
+        elif not lost_address:
+            lost_address = self.lost_address
+
+        if unreached != self.unreached or lost_address != self.lost_address:
+            self.unreached = unreached
+            self.lost_address = lost_address
             self._dirty.set()
 
     async def _join(self, seed: IPAddress, limit_s: float, agent: Agent, group: asyncio.TaskGroup) -> None:
-        answered = await agent.join([(str(seed), self._port)], timeout_s=limit_s)
+        """Try to join through the Pod with the IP `seed`, and pass the result to the state machine."""
+        answer_count = await agent.join([(str(seed), self._port)], timeout_s=limit_s)
+        answered = answer_count > 0
         now = asyncio.get_running_loop().time()
-        if not self.key_mismatches.ended(seed, self._listed or {}) and not answered:
+        has_other_key = self.key_mismatches.ended(seed, self._listed_pods or {})
+        if not answered and not has_other_key:
             self._log_unanswered(seed)
-        self._perform([*self._sync_members(now), *self.state.handle(JoinEnded(seed, answered=answered > 0), now)], agent, group)
+
+        effects = self._sync_members(now)
+        effects += self.state.handle(JoinEnded(seed, answered=answered), now)
+        self._perform(effects, agent, group)
         if not self.state.in_progress:
             self._report_key_mismatches()
         self._wake.set()
 
     def _report_key_mismatches(self) -> None:
-        """Report speakers without a common key, but only after all listed ones were tried: until then the larger side is unknown."""
-        present = self._members()
-        met = len(present) - 1 + self.key_mismatches.count
-        if not self.released and met < len(self._listed or {}):
-            return
-        for node in self.key_mismatches.take_unreported(present):
-            self._log.warning("speaker_with_other_key", node=node, detail=mismatch_message(node))
-            if self._me in {node, min(present)}:  # One speaker of the group reports it for all.
-                self._on_key_mismatch(node, mismatch_message(node))
+        """Report the speakers that have no key in common with this one."""
+        members = self._members()
+        other_member_count = len(members) - 1
+        responding_count = other_member_count + self.key_mismatches.count
+        listed_count = len(self._listed_pods or {})
+        if not self.released and responding_count < listed_count:
+            return  # It is still unknown which key most speakers have.
+        for node in self.key_mismatches.take_unreported(members):
+            message = mismatch_message(node)
+            self._log.warning("speaker_with_other_key", node=node, detail=message)
+            # All members log it, but only the affected node and the first by name raise an Event.
+            if self._me in {node, min(members)}:
+                self._on_key_mismatch(node, message)
+
+    def _log_join_wait(self) -> None:
+        """Log why this speaker must not announce yet, whenever the reason changes."""
+        join_wait = "" if self.released else self.state.join_wait
+        if join_wait and join_wait != self._logged_join_wait:
+            self._log.info("announcing_held_back", detail=join_wait)
+        self._logged_join_wait = join_wait
 
     def _log_unanswered(self, seed: IPAddress) -> None:
-        """Log unresponsive Pods once per change of members or Pods, because a Pod may be retried four times a second."""
-        among = (len(self._members()), id(self._listed))
-        if among != self._unanswered_among:
-            self._unanswered_among, self._unanswered = among, set()
-        if seed not in self._unanswered and len(self._unanswered) < PODS_LOGGED_MAX:
-            self._unanswered.add(seed)
+        """Log an unresponsive Pod once per change of members or Pods. It may be retried four times a second."""
+        member_count = len(self._members())
+        if member_count != self._logged_member_count:
+            self._logged_member_count = member_count
+            self._logged_seeds.clear()
+        if seed not in self._logged_seeds and len(self._logged_seeds) < PODS_LOGGED_MAX:
+            self._logged_seeds.add(seed)
             self._log.info("join_unanswered", seed=str(seed))
+
+
+def _nodes_of(pods: Mapping[IPAddress, NodeName] | None) -> frozenset[NodeName]:
+    if pods is None:
+        return frozenset()
+    return frozenset(pods.values())

@@ -1,4 +1,11 @@
-"""Whether a neighbor answers ARP or NDP, and whether its silence is its own fault. Part of a path in datapath.py."""
+"""Decides whether another node has stopped answering ARP or NDP through a fault of its own.
+
+datapath.py probes the node in rounds: probe() returns the requests, and settle() gets the replies.
+
+Silence alone proves nothing, because the fault may be in this node or in the switch. So a silent
+round counts against the node only if there is a "witness": a third node that answered in the same
+round. After enough such rounds, datapath.py reports the node as Unreachable.
+"""
 
 from __future__ import annotations
 
@@ -9,57 +16,113 @@ from speaker.health.probes import Replies, Resolve
 from speaker.health.targets import ProbeGroup
 
 SILENT_ROUNDS: Final = 3
+"""How many witnessed rounds of silence make a node Unreachable, if it was known to work."""
 SILENT_ROUNDS_UNPROVEN: Final = 15
-"""For a node that has not answered yet, or after everybody was silent: the ports of a switch return one by one."""
+"""The same limit for a node that has not answered yet, or not since all nodes were silent.
+
+It is higher because the ports of a rebooted switch return one by one.
+"""
 
 
 class Reachability:
-    """A round of silence counts only if it has a witness: another node that answered in the same round."""
+    """Counts the silent rounds of one other node."""
 
     def __init__(self, node: NodeName) -> None:
         self._node = node
         self.silent = False
+        """Whether the node has missed a request, and has not answered since."""
         self.answered = False
         """Whether the node answered in the last round."""
-        self._proven = False
-        self._witnessed = 0
-        self._unwitnessed = 0
-        self._asked: list[IPAddress] = []
+        self._known_to_work = False
+        self._witnessed_rounds = 0
+        self._unwitnessed_rounds = 0
+        self._probed_ips: list[IPAddress] = []
+        """The targets of the current round: first the node, then any witnesses."""
 
     @property
     def rounds_left(self) -> int:
         """How many more witnessed rounds make the node Unreachable."""
-        return (SILENT_ROUNDS if self._proven else SILENT_ROUNDS_UNPROVEN) - self._witnessed
+        limit = SILENT_ROUNDS if self._known_to_work else SILENT_ROUNDS_UNPROVEN
+        return limit - self._witnessed_rounds
 
     @property
     def has_witness(self) -> bool:
-        """Whether a witness answered lately. If not, the switch is down or isolates the nodes from each other."""
-        return self._unwitnessed < SILENT_ROUNDS_UNPROVEN
+        """Whether a witness answered lately. If not, the switch is down or isolates its ports."""
+        return self._unwitnessed_rounds < SILENT_ROUNDS_UNPROVEN
 
     def probe(self, group: ProbeGroup, mac: bytes | None) -> list[Resolve]:
-        """Return the requests of the next round."""
-        address = group.peers[self._node]
+        """Return the ARP or NDP requests of the next round.
+
+        `group` has the other nodes of the subnet. While the node answers, it is asked by unicast
+        to `mac`, if that is known.
+        """
+        node_ip = group.peers[self._node]
         if not self.silent:
-            self._asked = [address]
-            return [Resolve(group, address, mac)]
-        witnesses = group.controls(self._node) or sorted(group.faulty - {self._node})[:2]
-        self._asked = [address, *(group.peers[one] for one in witnesses)]
-        return [Resolve(group, one) for one in (*self._asked, address, address)]  # Repeated against packet loss.
+            self._probed_ips = [node_ip]
+            return [Resolve(group, node_ip, mac)]
+
+        witness_ips = [group.peers[witness] for witness in self._choose_witnesses(group)]
+        self._probed_ips = [node_ip, *witness_ips]
+        # Ask the node three times, so that a lost packet does not count as silence.
+        targets = [node_ip, *witness_ips, node_ip, node_ip]
+        return [Resolve(group, target) for target in targets]
+
+    def _choose_witnesses(self, group: ProbeGroup) -> list[NodeName]:
+        """Return up to two third nodes, healthy ones if there are any."""
+        healthy = group.controls(self._node)
+        if healthy:
+            return healthy
+        faulty = sorted(group.faulty - {self._node})
+        return faulty[:2]
 
     def settle(self, group: ProbeGroup, replies: Replies, *, forwards: bool) -> None:
-        """Evaluate the replies to the last round."""
-        asked, self._asked = self._asked, []
-        self.answered = forwards or bool(asked and asked[0] in replies.macs)
+        """Evaluate the replies to the last round.
+
+        `forwards` says that the node has forwarded a test connection, which counts as an answer.
+        """
+        probed_ips = self._probed_ips
+        self._probed_ips = []
+        was_probed = bool(probed_ips)
+        node_replied = was_probed and probed_ips[0] in replies.macs
+        self.answered = forwards or node_replied
+
         if self.answered:
-            self.silent, self._proven, self._witnessed, self._unwitnessed = False, True, 0, 0
-        elif asked and not self.silent:
-            self.silent = True
-        elif asked:
-            if len(group.peers) > 1:
-                witnessed = any(one in replies.macs for one in asked)
-                self._witnessed = self._witnessed + 1 if witnessed else 0
-                self._proven &= witnessed or self._unwitnessed < SILENT_ROUNDS
-            else:  # Without a third node, frames from other hosts show that the fault is not on this side.
-                witnessed = self._proven and group.link.name in replies.receiving
-                self._witnessed += witnessed
-            self._unwitnessed = 0 if witnessed or (self._proven and len(group.peers) == 1) else self._unwitnessed + 1
+            self.silent = False
+            self._known_to_work = True
+            self._witnessed_rounds = 0
+            self._unwitnessed_rounds = 0
+            return
+        if not was_probed:
+            return
+        if not self.silent:
+            self.silent = True  # This round does not count, because no witness was asked yet.
+            return
+
+        has_third_node = len(group.peers) > 1
+        if has_third_node:
+            witness_replied = any(ip in replies.macs for ip in probed_ips[1:])
+            self._count_silent_round(witness_replied=witness_replied)
+        else:
+            self._count_silent_round_of_only_peer(receives_frames=group.link.name in replies.receiving)
+
+    def _count_silent_round(self, *, witness_replied: bool) -> None:
+        if witness_replied:
+            self._witnessed_rounds += 1
+            self._unwitnessed_rounds = 0
+            return
+        self._witnessed_rounds = 0
+        self._unwitnessed_rounds += 1
+        if self._unwitnessed_rounds > SILENT_ROUNDS:
+            self._known_to_work = False  # All nodes are silent, so the switch may be rebooting.
+
+    def _count_silent_round_of_only_peer(self, *, receives_frames: bool) -> None:
+        """Without a third node, any frame from another host is the witness: this node's link works.
+
+        That is weaker evidence, so it counts only against a node that was known to work.
+        """
+        if not self._known_to_work:
+            self._unwitnessed_rounds += 1
+            return
+        self._unwitnessed_rounds = 0
+        if receives_frames:
+            self._witnessed_rounds += 1

@@ -87,7 +87,7 @@ def _marking(path: Path, host: Host) -> Iterator[tuple[str, str]]:
     yield "from-node", f"{ours} ct direction reply {mark_packet} accept"
     yield "delivered", f"{ours} {unmark}"
     # Another program may have saved the packet's whole mark over the connection's.
-    yield "routed", f"{_has('meta', mask & ~host.marks.hairpin, mark)} ct original {to_pool} {mark_connection} {unmark}"
+    yield "routed", f"{_has('meta', host.marks.path_mask, mark)} ct original {to_pool} {mark_connection} {unmark}"
 
 
 def _has(owner: str, mask: int, value: int) -> str:
@@ -116,7 +116,7 @@ def routing(path: Path, host: Host) -> list[Rule]:
     def reply_rules(priority: int, label: str = "") -> Iterator[Rule]:
         yield Rule(version, priority + 2, Action.NOP, incoming=label)
         yield Rule(version, priority, Action.GOTO, priority + 2, marks.of(path), marks.mask, name)
-        yield Rule(version, priority + 1, Action.LOOKUP, table, marks.of(path), marks.mask & ~marks.hairpin)
+        yield Rule(version, priority + 1, Action.LOOKUP, table, marks.of(path), marks.path_mask)
 
     found = [
         *reply_rules(first),

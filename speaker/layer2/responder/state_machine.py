@@ -1,8 +1,10 @@
 """The ARP and NDP responder: replies to requests for owned IPs, and announces IPs that this node takes over.
 
-It does no I/O: engine.py passes in the owned IPs, the interfaces, received messages and the time, and sends the frames that it
-returns. Nothing is sent for an IP after its withdrawal. Claims of owned IPs by other hosts are returned as effects, for
-speaker/layer2/defense.py.
+An announcement is a gratuitous ARP or an unsolicited Neighbor Advertisement. A new IP is announced
+in a burst of several rounds, in case a frame is lost. Nothing is sent for an IP after its withdrawal.
+
+This module does no I/O. engine.py passes in events and the time, and carries out the effects that
+it gets back: frames to send, and other hosts' claims of our IPs, for speaker/layer2/defense.py.
 """
 
 from __future__ import annotations
@@ -21,13 +23,15 @@ from config.model import InterfaceName, IPAddress
 from metallb_kernel.packets import arp, ndp
 
 ANNOUNCE_GAP_S = 1.1
-"""Older Linux kernels ignore an update that comes within locktime (1 s) after the last one, see arp(7)."""
+"""The time between rounds. Older Linux kernels ignore an update within 1 s of the last (arp(7))."""
 ANNOUNCE_ROUNDS = 5
-"""As many as MetalLB sends within its window of 5 s."""
+"""The rounds of a burst: as many as MetalLB sends within its window of 5 s."""
 STEP_ADDRESSES = 128
-"""Announcements per interface in one step, two frames each: few enough for the loop, the socket and a switch."""
+"""How many IPs an interface announces at once: few enough for the event loop, the socket and a switch."""
 STEP_GAP_S = 0.005
-"""Pause of an interface after a full step."""
+"""How long an interface pauses after announcing that many."""
+_MULTICAST_BIT = 0x01
+"""Set in the first byte of a multicast or broadcast MAC address."""
 
 
 Message = arp.ArpRequest | arp.ArpReply | ndp.Solicitation | ndp.Advertisement
@@ -95,7 +99,7 @@ REPLY_KINDS = frozenset({FrameKind.REPLY, FrameKind.SOLICITED_ADVERTISEMENT, Fra
 
 
 class SendFrame(msgspec.Struct, frozen=True):
-    """Send an Ethernet frame about `address` on an interface; `round` counts announcements from 0.
+    """Effect: send an Ethernet frame about `address` on an interface; `round` counts announcements from 0.
 
     `due` is when an announcement should have been sent; pacing may have delayed it.
     """
@@ -111,7 +115,8 @@ class SendFrame(msgspec.Struct, frozen=True):
 class Claimed(msgspec.Struct, frozen=True):
     """Effect: a host with another MAC address (6 bytes) claims an owned IP.
 
-    `to_all` distinguishes an announcement from a unicast reply: an owner also replies to its successor's first announcement.
+    `to_all` is set for a broadcast or multicast. A unicast claim can be harmless: in a handover,
+    the previous owner replies to this node's first announcement.
     """
 
     interface: InterfaceName
@@ -125,6 +130,8 @@ Effect = SendFrame | Claimed
 
 @dataclass(frozen=True, slots=True, order=True)
 class _Due:
+    """A scheduled announcement. They sort by time, and then in the order of their creation."""
+
     at: float
     sequence: int
     interface: InterfaceName = field(compare=False)
@@ -133,13 +140,26 @@ class _Due:
 
 
 class _Port(msgspec.Struct):
-    """One interface: the IPs that it replies for, by packed address, and its coming announcements."""
+    """The responder's state for one interface."""
 
     state: InterfaceState
+
     replies: dict[bytes, IPAddress] = msgspec.field(default_factory=dict)
-    due: list[_Due] = msgspec.field(default_factory=list)
-    next_of: dict[IPAddress, _Due] = msgspec.field(default_factory=dict)  # The valid entry of `due` for an address.
+    """The IPs that it replies for. The key is the packed address, as it appears in a request."""
+
+    queue: list[_Due] = msgspec.field(default_factory=list)
+    """A heap of announcements. A cancelled one stays in it, and is skipped when its time comes."""
+
+    next_announcement: dict[IPAddress, _Due] = msgspec.field(default_factory=dict)
+    """The valid entry of `queue` for each IP. Removing or replacing it here cancels it."""
+
     resume_at: float = float("-inf")
+    """The end of the pause that follows STEP_ADDRESSES announcements."""
+
+    def is_in_burst(self, address: IPAddress) -> bool:
+        """Return whether a round of the IP's burst is still to come."""
+        upcoming = self.next_announcement.get(address)
+        return upcoming is not None and upcoming.round < ANNOUNCE_ROUNDS
 
     def serves(self, address: IPAddress) -> bool:
         """Return whether the interface can announce an address of this family."""
@@ -147,17 +167,18 @@ class _Port(msgspec.Struct):
 
 
 class Responder:
-    """State machine: handle(), tick(), wake_at(). Times are seconds on a monotonic clock.
+    """The state machine. Call handle() for each event, and tick() at the time that wake_at() returns.
 
-    After the last round, each IP is announced again every `repeat_s`; 0 disables that.
+    Times are seconds on a monotonic clock.
+    After its burst, each IP is announced again every `repeat_s`; 0 disables that.
     """
 
     def __init__(self, repeat_s: float = 0) -> None:
         self._repeat_s = repeat_s
         self._owned: dict[IPAddress, frozenset[InterfaceName]] = {}
         self._ports: dict[InterfaceName, _Port] = {}
-        self._macs: frozenset[bytes] = frozenset()
-        self._reply_only: set[IPAddress] = set()
+        self._own_macs: frozenset[bytes] = frozenset()
+        self._reply_only: set[IPAddress] = set()  # The IPs that are being handed over.
         self._sequence = count()
 
     def handle(self, event: Event, now: float) -> list[Effect]:
@@ -196,49 +217,54 @@ class Responder:
 
     def wake_at(self) -> float | None:
         """When tick() is due next; None if nothing is to be announced."""
-        times = [max(port.due[0].at, port.resume_at) for port in self._ports.values() if port.due]
+        busy_ports = [port for port in self._ports.values() if port.queue]
+        times = [max(port.queue[0].at, port.resume_at) for port in busy_ports]
         return min(times, default=None)
 
     def check_invariants(self) -> None:
         """Assert that replies and announcements exist exactly for owned addresses."""
         for name, port in self._ports.items():
             answered = set(port.replies.values())
-            wanted = {address for address, on in self._owned.items() if name in on and port.serves(address)}
+            wanted = {address for address in self._owned_on(name) if port.serves(address)}
+            announced = port.next_announcement.keys()
             assert answered == wanted, f"{name} answers {answered}"
-            assert port.next_of.keys() <= answered, f"{name} announces addresses it does not answer for"
-            assert not self._reply_only & port.next_of.keys(), f"{name} announces what is about to belong to another node"
+            assert announced <= answered, f"{name} announces addresses it does not answer for"
+            assert self._reply_only.isdisjoint(announced), f"{name} announces an IP that is being handed over"
         assert self._reply_only <= self._owned.keys(), "an address that is not owned is reply-only"
         assert all(self._owned.values()), "an address is owned on no interface"
 
+    def _owned_on(self, name: InterfaceName) -> list[IPAddress]:
+        return [address for address, interfaces in self._owned.items() if name in interfaces]
+
     def _receive(self, received: Received) -> list[Effect]:
-        port = self._ports.get(received.interface)
+        name = received.interface
+        port = self._ports.get(name)
         if port is None:
             return []
         match received.message:
-            case arp.ArpRequest() as request if request.sender_mac in self._macs and request.sender_ip == request.target:
-                return []  # Our own announcement, from another interface in this segment.
             case arp.ArpRequest() as request:
-                return [
-                    *self._claim(received.interface, port, request.sender_ip, request.sender_mac, request.destination),
-                    *_reply(received, port, request),
-                ]
+                if request.sender_mac in self._own_macs and request.sender_ip == request.target:
+                    return []  # Our own announcement, from another interface in this segment.
+                claims = self._detect_claim(name, port, request.sender_ip, request.sender_mac, request.destination)
+                return claims + _reply_to_arp(name, port, request)
             case arp.ArpReply() as reply:
-                return self._claim(received.interface, port, reply.sender_ip, reply.sender_mac, reply.destination)
+                return self._detect_claim(name, port, reply.sender_ip, reply.sender_mac, reply.destination)
             case ndp.Solicitation() as solicitation:
-                return _advertise(received, port, solicitation)
+                return _reply_to_ndp(name, port, solicitation)
             case ndp.Advertisement() as advertisement:
-                if advertisement.source_mac in self._macs:
+                if advertisement.source_mac in self._own_macs:
                     return []
-                return self._claim(
-                    received.interface, port, advertisement.target, advertisement.mac, advertisement.destination_mac
-                )
+                return self._detect_claim(name, port, advertisement.target, advertisement.mac, advertisement.destination_mac)
             case _:
                 assert_never(received.message)
 
-    def _claim(self, interface: InterfaceName, port: _Port, claimed: bytes, mac: bytes, destination: bytes) -> list[Effect]:
-        found = port.replies.get(claimed)
-        to_all = bool(destination[0] & 1)
-        return [] if found is None or mac in self._macs else [Claimed(interface, found, mac, to_all)]
+    def _detect_claim(self, name: InterfaceName, port: _Port, ip: bytes, mac: bytes, destination_mac: bytes) -> list[Effect]:
+        """Check a message that says "`ip` is at `mac`". Report it if the IP is ours and the MAC is not."""
+        address = port.replies.get(ip)
+        if address is None or mac in self._own_macs:
+            return []
+        to_all = bool(destination_mac[0] & _MULTICAST_BIT)
+        return [Claimed(name, address, mac, to_all)]
 
     def _own(self, changes: Mapping[IPAddress, frozenset[InterfaceName]], now: float) -> None:
         for address, interfaces in changes.items():
@@ -254,92 +280,101 @@ class Responder:
                 self._take(name, address, now)
 
     def _announce(self, event: Announce, now: float) -> None:
-        first = ANNOUNCE_ROUNDS - 1 if event.once else 0
+        # A single announcement is a burst that starts at its last round.
+        first_round = ANNOUNCE_ROUNDS - 1 if event.once else 0
         for name, port in self._ports.items():
-            for address in list(port.replies.values()):
-                coming = port.next_of.get(address)
-                soon = coming is not None and coming.round < ANNOUNCE_ROUNDS
-                if address in event.addresses and not (event.once and soon):
-                    self._begin(name, port, address, now, first)
+            for address in port.replies.values():
+                if address not in event.addresses:
+                    continue
+                if event.once and port.is_in_burst(address):
+                    continue  # It is announced soon anyway, and its burst must not be cut short.
+                self._start_burst(name, port, address, now, first_round)
 
     def _stop_announcing(self, addresses: frozenset[IPAddress]) -> None:
         self._reply_only |= addresses & self._owned.keys()
         for port in self._ports.values():
             for address in addresses:
-                port.next_of.pop(address, None)
+                port.next_announcement.pop(address, None)
 
     def _set_interfaces(self, interfaces: Mapping[InterfaceName, InterfaceState], now: float) -> None:
-        self._macs = frozenset(state.mac for state in interfaces.values())
+        self._own_macs = frozenset(state.mac for state in interfaces.values())
         for name in sorted(self._ports.keys() - interfaces.keys()):
             del self._ports[name]
         for name, state in sorted(interfaces.items()):
             port = self._ports.get(name)
             if port is not None and port.state.mac == state.mac:
-                regained = state.carrier and not port.state.carrier
-                moved = state.link_local != port.state.link_local
-                port.state = state
-                if moved:
-                    self._link_local_changed(name, port, now)
-                if regained:
-                    for address in port.replies.values():
-                        self._begin(name, port, address, now)
-                continue
-            self._ports[name] = _Port(state)
-            for address in [address for address, on in self._owned.items() if name in on]:
-                self._take(name, address, now)
+                self._update_port(name, port, state, now)
+            else:
+                # The interface or its MAC address is new, so neighbors must learn all its IPs.
+                self._ports[name] = _Port(state)
+                for address in self._owned_on(name):
+                    self._take(name, address, now)
 
-    def _link_local_changed(self, name: InterfaceName, port: _Port, now: float) -> None:
-        """Handle a new, lost or changed link-local address: NDP messages need another source, or stop."""
-        for address in [address for address, on in self._owned.items() if name in on and isinstance(address, IPv6Address)]:
+    def _update_port(self, name: InterfaceName, port: _Port, state: InterfaceState, now: float) -> None:
+        regained_carrier = state.carrier and not port.state.carrier
+        link_local_changed = state.link_local != port.state.link_local
+        port.state = state
+        if link_local_changed:
+            self._follow_link_local(name, port, now)
+        if regained_carrier:
+            for address in port.replies.values():
+                self._start_burst(name, port, address, now)
+
+    def _follow_link_local(self, name: InterfaceName, port: _Port, now: float) -> None:
+        """Start or stop serving IPv6 on an interface. NDP messages need a link-local source address."""
+        for address in self._owned_on(name):
+            if not isinstance(address, IPv6Address):
+                continue
             if port.state.link_local is None:
                 self._withdraw(name, address)
             elif address.packed not in port.replies:
                 self._take(name, address, now)
 
     def _take(self, name: InterfaceName, address: IPAddress, now: float) -> None:
+        """Start to reply for an IP on an interface, and announce it there."""
         port = self._ports.get(name)
         if port is None or not port.serves(address):
             return  # Announced later, when the interface or its link-local address appears.
         port.replies[address.packed] = address
-        self._begin(name, port, address, now)
+        self._start_burst(name, port, address, now)
 
     def _withdraw(self, name: InterfaceName, address: IPAddress) -> None:
         port = self._ports.get(name)
         if port is not None:
             port.replies.pop(address.packed, None)
-            port.next_of.pop(address, None)
+            port.next_announcement.pop(address, None)
 
-    def _begin(self, name: InterfaceName, port: _Port, address: IPAddress, now: float, first: int = 0) -> None:
-        """Start the announcements of an address on an interface again, from a certain round on."""
-        if address in self._reply_only:
-            return
-        self._schedule(port, _Due(now, next(self._sequence), name, address, first))
+    def _start_burst(self, name: InterfaceName, port: _Port, address: IPAddress, now: float, first_round: int = 0) -> None:
+        """Start or restart the announcements of an IP on an interface, unless it is being handed over."""
+        if address not in self._reply_only:
+            self._schedule(name, port, address, now, first_round)
 
-    @staticmethod
-    def _schedule(port: _Port, due: _Due) -> None:
-        heapq.heappush(port.due, due)
-        port.next_of[due.address] = due
+    def _schedule(self, name: InterfaceName, port: _Port, address: IPAddress, at: float, round_number: int) -> None:
+        due = _Due(at, next(self._sequence), name, address, round_number)
+        heapq.heappush(port.queue, due)
+        port.next_announcement[address] = due
 
     def _announce_due(self, port: _Port, now: float) -> list[SendFrame]:
         frames: list[SendFrame] = []
         announced = 0
-        while port.due and port.due[0].at <= now:
+        while port.queue and port.queue[0].at <= now:
             if announced == STEP_ADDRESSES:
                 port.resume_at = now + STEP_GAP_S
                 break
-            due = heapq.heappop(port.due)
-            if port.next_of.get(due.address) is not due:
-                continue  # Withdrawn or started again since.
+            due = heapq.heappop(port.queue)
+            if port.next_announcement.get(due.address) is not due:
+                continue  # The IP was withdrawn, or its burst was restarted.
             announced += 1
-            frames += [
-                SendFrame(due.interface, frame, due.address, kind, due.round, due.at)
-                for kind, frame in _announcements(port, due.address)
-            ]
-            gap_s = ANNOUNCE_GAP_S if due.round + 1 < ANNOUNCE_ROUNDS else self._repeat_s
-            if gap_s:
-                self._schedule(port, _Due(now + gap_s, next(self._sequence), due.interface, due.address, due.round + 1))
+            for kind, frame in _announcements(port, due.address):
+                frames.append(SendFrame(due.interface, frame, due.address, kind, due.round, due.at))
+
+            next_round = due.round + 1
+            if next_round < ANNOUNCE_ROUNDS:
+                self._schedule(due.interface, port, due.address, now + ANNOUNCE_GAP_S, next_round)
+            elif self._repeat_s:
+                self._schedule(due.interface, port, due.address, now + self._repeat_s, next_round)
             else:
-                del port.next_of[due.address]
+                del port.next_announcement[due.address]
         return frames
 
 
@@ -354,24 +389,30 @@ def _announcements(port: _Port, address: IPAddress) -> list[tuple[FrameKind, byt
     return [(FrameKind.UNSOLICITED_ADVERTISEMENT, ndp.announcement(port.state.mac, port.state.link_local, address))]
 
 
-def _reply(received: Received, port: _Port, request: arp.ArpRequest) -> list[Effect]:
+def _reply_to_arp(name: InterfaceName, port: _Port, request: arp.ArpRequest) -> list[Effect]:
+    own_mac = port.state.mac
     address = port.replies.get(request.target)
-    if address is None or request.destination not in {arp.BROADCAST, port.state.mac} or request.sender_mac == port.state.mac:
+    if address is None or request.sender_mac == own_mac:
         return []
-    return [SendFrame(received.interface, arp.reply_to(request, port.state.mac), address, FrameKind.REPLY)]
+    if request.destination not in {arp.BROADCAST, own_mac}:
+        return []  # It was sent to another host.
+    reply = arp.reply_to(request, own_mac)
+    return [SendFrame(name, reply, address, FrameKind.REPLY)]
 
 
-def _advertise(received: Received, port: _Port, solicitation: ndp.Solicitation) -> list[Effect]:
-    """Reply by unicast; reply to a DAD probe by multicast, since its sender has no address yet (RFC 4861 section 7.2.4)."""
+def _reply_to_ndp(name: InterfaceName, port: _Port, solicitation: ndp.Solicitation) -> list[Effect]:
+    own_mac = port.state.mac
     address = port.replies.get(solicitation.target)
-    if address is None or solicitation.sender_mac == port.state.mac:
+    if address is None or solicitation.sender_mac == own_mac:
         return []
-    if not solicitation.destination_mac[0] & 1 and solicitation.destination_mac != port.state.mac:
-        return []
+    is_multicast = solicitation.destination_mac[0] & _MULTICAST_BIT
+    if not is_multicast and solicitation.destination_mac != own_mac:
+        return []  # It was sent to another host.
     assert port.state.link_local is not None
     if solicitation.is_probe:
+        # The sender of a DAD probe has no address yet, so reply by multicast (RFC 4861 section 7.2.4).
         assert isinstance(address, IPv6Address)
-        answer = ndp.announcement(port.state.mac, port.state.link_local, address)
-        return [SendFrame(received.interface, answer, address, FrameKind.PROBE_ANSWER)]
-    answer = ndp.reply_to(solicitation, port.state.mac, port.state.link_local)
-    return [SendFrame(received.interface, answer, address, FrameKind.SOLICITED_ADVERTISEMENT)]
+        reply = ndp.announcement(own_mac, port.state.link_local, address)
+        return [SendFrame(name, reply, address, FrameKind.PROBE_ANSWER)]
+    reply = ndp.reply_to(solicitation, own_mac, port.state.link_local)
+    return [SendFrame(name, reply, address, FrameKind.SOLICITED_ADVERTISEMENT)]
