@@ -1,9 +1,14 @@
-"""Summarizes the installation for `lbctl status` and the dashboard. Pure."""
+"""Summarizes the installation for `lbctl status` and the dashboard. It does no I/O.
+
+`facts` is what lbctl could read from the cluster; there None means unknown. `explained` is the
+result of explanations(): what `lbctl explain` would say about each Service.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from typing import Final, NamedTuple
 
 from cli.analysis import peers
 from cli.analysis.checks import installation_findings
@@ -18,15 +23,17 @@ from config.text import join_limited
 
 @dataclass(frozen=True, slots=True)
 class Overview:
-    """Counts, findings and pools. `unknown` lists unverified items that could hide an outage."""
+    """The state of an installation at a glance."""
 
     figures: dict[str, str]
-    """The counts for JSON and YAML."""
+    """The counts of daemons, Services, pools and BGP sessions, for JSON and YAML."""
     rows: dict[str, str]
-    """The same counts for people."""
+    """The same counts, for the text output."""
     findings: tuple[Finding, ...]
+    """The problems that make the status FAIL."""
     pools: tuple[PoolUsage, ...]
     unknown: tuple[str, ...]
+    """The things that could not be verified, and so could hide an outage."""
     read_failures: int
     warnings: tuple[Finding, ...]
 
@@ -46,99 +53,170 @@ class Overview:
 
 def explanations(facts: Facts) -> list[Explanation]:
     """Return the explanation of every Service that this installation serves."""
-    prediction, served = predict(facts), lb_class(facts)
-    keys = [
-        one.key
-        for one in facts.visible_services
-        if one.spec.type == "LoadBalancer" and serves(served, one.spec.load_balancer_class)
-    ]
+    prediction = predict(facts)
+    explained = []
+    for key in _served_services(facts):
+        explanation = explain(key, facts, prediction)
+        if explanation is not None:
+            explained.append(explanation)
+    return explained
+
+
+def _served_services(facts: Facts) -> list[str]:
+    """Return the keys of the LoadBalancer Services of this installation's class."""
     if facts.services is None and facts.has_all_services:
-        keys = sorted({key for status in facts.statuses for key in status.get("plan", {}).get("services", {})})
-    found = (explain(key, facts, prediction) for key in keys)
-    return [one for one in found if one is not None]
+        # The Services could not be listed, but the daemons' /status names them all.
+        reported: set[str] = set()
+        for status in facts.statuses:
+            reported.update(status.get("plan", {}).get("services", {}))
+        return sorted(reported)
+
+    own_class = lb_class(facts)
+    load_balancers = [service for service in facts.visible_services if service.spec.type == "LoadBalancer"]
+    return [service.key for service in load_balancers if serves(own_class, service.spec.load_balancer_class)]
 
 
 def service_findings(explained: Sequence[Explanation]) -> list[Finding]:
     """Return the problems of Services."""
-    return [replace(one, text=f"{each.service}: {one.text}") for each in explained for one in each.findings]
+    findings = []
+    for explanation in explained:
+        findings += _with_service_name(explanation.service, explanation.findings)
+    return findings
 
 
 def warnings(explained: Sequence[Explanation]) -> tuple[Finding, ...]:
     """Return the warnings about Services."""
-    return tuple(replace(one, text=f"{each.service}: {one.text}") for each in explained for one in each.warnings)
+    findings = []
+    for explanation in explained:
+        findings += _with_service_name(explanation.service, explanation.warnings)
+    return tuple(findings)
+
+
+def _with_service_name(service: str, findings: Sequence[Finding]) -> list[Finding]:
+    return [replace(finding, text=f"{service}: {finding.text}") for finding in findings]
 
 
 def unverified_services(facts: Facts, explained: Sequence[Explanation]) -> list[str]:
     """Return the Services that are neither known to be announced nor known to have a problem."""
-    unlisted = [] if facts.has_all_services else ["all Services"]
-    return unlisted + [f"Service {one.service}" for one in explained if not one.as_intended and not one.findings]
+    names = []
+    if not facts.has_all_services:
+        names.append("all Services")
+    for explanation in explained:
+        state_is_known = explanation.as_intended or bool(explanation.findings)
+        if not state_is_known:
+            names.append(f"Service {explanation.service}")
+    return names
 
 
 def unverified(facts: Facts, explained: Sequence[Explanation]) -> list[str]:
     """Return everything whose unknown state could hide an outage."""
-    known = {
-        "the controller and speakers": facts.daemons is not None or bool(facts.statuses),
-        "pools": all_known(pools(facts), facts) or bool(facts.statuses),
-        "BGP sessions": peers.all_known(facts),
-    }
-    return [name for name, is_known in known.items() if not is_known] + unverified_services(facts, explained)
+    names = []
+    # A daemon's /status makes up for Pods and pools that could not be listed.
+    if not facts.statuses:
+        if facts.daemons is None:
+            names.append("the controller and speakers")
+        if not all_known(pools(facts), facts):
+            names.append("pools")
+    if not peers.all_known(facts):
+        names.append("BGP sessions")
+    return names + unverified_services(facts, explained)
 
 
-_Count = tuple[str, str]
-"""A count as the JSON value, whose wording programs parse, and as text."""
+class _Count(NamedTuple):
+    """A count in two wordings. Programs parse the one for JSON, so it must not change."""
+
+    json: str
+    text: str
+
+
+_UNKNOWN: Final = _Count(json="unknown", text="unknown")
 
 
 def _daemon_count(facts: Facts, component: str) -> _Count:
     if facts.daemons is not None:
         pods = facts.daemons_of(component)
-        ready = sum(one.ready for one in pods)
-        return f"{ready} of {len(pods)} ready", f"{ready}/{len(pods)} ready"
-    count = len(facts.speakers) if component == "speaker" else sum(one.get("component") == component for one in facts.statuses)
-    return (f"{count} answered", f"{count} responding") if count else ("unknown", "unknown")
+        ready = sum(pod.ready for pod in pods)
+        return _Count(json=f"{ready} of {len(pods)} ready", text=f"{ready}/{len(pods)} ready")
+
+    # The Pods could not be listed, so count the daemons whose /status was read.
+    if component == "speaker":
+        responding = len(facts.speakers)
+    else:
+        responding = sum(status.get("component") == component for status in facts.statuses)
+    if not responding:
+        return _UNKNOWN
+    return _Count(json=f"{responding} answered", text=f"{responding} responding")
 
 
 def _service_count(facts: Facts, explained: Sequence[Explanation]) -> _Count:
+    # `facts.partial` has the objects of one namespace, for a user who may not list all.
     if not facts.has_all_services and facts.partial.services is None:
-        return "unknown", "unknown"
-    allocated, rest = sum(bool(one.addresses) for one in explained), f"{sum(one.announced for one in explained)} announced"
-    if uncertain := sum(not one.certain for one in explained):
-        rest += f", {uncertain} unknown"
+        return _UNKNOWN
+    total = len(explained)
+    allocated = sum(1 for explanation in explained if explanation.addresses)
+    announced = sum(1 for explanation in explained if explanation.announced)
+    uncertain = sum(1 for explanation in explained if not explanation.certain)
+
+    suffix = f"{announced} announced"
+    if uncertain:
+        suffix += f", {uncertain} unknown"
     if not facts.has_all_services:
-        rest += f" (namespace {facts.partial.name} only)"
-    return (
-        f"{len(explained)}; {allocated} with an address, {rest}",
-        f"{len(explained)} total, {allocated} with an external IP, {rest}",
+        suffix += f" (namespace {facts.partial.name} only)"
+    return _Count(
+        json=f"{total}; {allocated} with an address, {suffix}",
+        text=f"{total} total, {allocated} with an external IP, {suffix}",
     )
 
 
-def _pool_count(facts: Facts, found: Sequence[PoolUsage]) -> _Count:
-    total, used, free = len(found), sum(one.in_use or 0 for one in found), sum(one.free or 0 for one in found)
-    if all_known(found, facts):
-        return f"{total}; {used} addresses in use, {free} free", f"{total} total, {used} IPs in use, {free} available"
-    return (f"{total}; usage unknown", f"{total} total, usage unknown") if found else ("unknown", "unknown")
+def _pool_count(facts: Facts, usages: Sequence[PoolUsage]) -> _Count:
+    total = len(usages)
+    if all_known(usages, facts):
+        used = sum(usage.in_use for usage in usages if usage.in_use is not None)
+        free = sum(usage.free for usage in usages if usage.free is not None)
+        return _Count(
+            json=f"{total}; {used} addresses in use, {free} free",
+            text=f"{total} total, {used} IPs in use, {free} available",
+        )
+    if usages:
+        return _Count(json=f"{total}; usage unknown", text=f"{total} total, usage unknown")
+    return _UNKNOWN
+
+
+def _session_count(states: Sequence[bool | None]) -> _Count:
+    """Count BGP sessions, each of which is up (True), down (False) or unknown (None)."""
+    total = len(states)
+    up = states.count(True)
+    unknown = states.count(None)
+    suffix = f", {unknown} unknown" if unknown else ""
+    return _Count(json=f"{up} of {total} up{suffix}", text=f"{up}/{total} established{suffix}")
+
+
+def _upper_first(name: str) -> str:
+    return name[0].upper() + name[1:]  # str.capitalize() would turn "BGP" into "Bgp".
 
 
 def overview(facts: Facts, explained: Sequence[Explanation]) -> Overview:
-    """Summarize the facts; `every` has the explanations of all Services."""
-    found = pools(facts)
+    """Summarize the facts and the explanations of all Services."""
+    usages = pools(facts)
     counts = {
         "controllers": _daemon_count(facts, "controller"),
         "speakers": _daemon_count(facts, "speaker"),
         "Services": _service_count(facts, explained),
-        "pools": _pool_count(facts, found),
+        "pools": _pool_count(facts, usages),
     }
-    if states := [one["up"] for one in peers.all_sessions(facts)]:
-        up, unknown = states.count(True), f", {states.count(None)} unknown" if None in states else ""
-        counts["BGP sessions"] = f"{up} of {len(states)} up{unknown}", f"{up}/{len(states)} established{unknown}"
-    figures = {key: value for key, (value, _) in counts.items()}
-    rows = {key[0].upper() + key[1:]: text for key, (_, text) in counts.items()}
-    failures, risks = by_severity(installation_findings(facts))
+    session_states = [session["up"] for session in peers.all_sessions(facts)]
+    if session_states:
+        counts["BGP sessions"] = _session_count(session_states)
+
+    installation_failures, installation_warnings = by_severity(installation_findings(facts))
+    failures = [*installation_failures, *service_findings(explained)]
+    distinct_failures = tuple(dict.fromkeys(failures))
     return Overview(
-        figures,
-        rows,
-        tuple(dict.fromkeys([*failures, *service_findings(explained)])),
-        tuple(found),
-        tuple(unverified(facts, explained)),
-        len(facts.read_failures),
-        (*risks, *warnings(explained)),
+        figures={name: count.json for name, count in counts.items()},
+        rows={_upper_first(name): count.text for name, count in counts.items()},
+        findings=distinct_failures,
+        pools=tuple(usages),
+        unknown=tuple(unverified(facts, explained)),
+        read_failures=len(facts.read_failures),
+        warnings=(*installation_warnings, *warnings(explained)),
     )

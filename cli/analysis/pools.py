@@ -1,9 +1,12 @@
-"""Computes the usage of the IP address pools, and finds their problems. Pure."""
+"""Computes the usage of the IP address pools, and finds their problems. It does no I/O.
+
+`facts` is what lbctl could read from the cluster. There and here, None means unknown, not empty.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import lru_cache
 
 from cli.analysis.findings import Finding
@@ -24,18 +27,21 @@ class PoolUsage:
 
     name: str
     addresses: tuple[str, ...]
+    """The CIDRs and ranges, as written in the pool's spec."""
     in_use: int | None
     free: int | None
     services: tuple[str, ...]
     auto_assign: bool | None
     advertisements: tuple[str, ...] | None
+    """The names of the L2Advertisements and BGPAdvertisements that select it."""
     problem: str = ""
+    """Why the pool is invalid; normally empty."""
     free_by_family: Mapping[str, int] = field(default_factory=dict)
     """The available IPs of each family that the pool has, "IPv4" or "IPv6"; empty if unknown."""
 
     @property
     def available(self) -> str:
-        """`free` for people. A dual-stack pool shows each family, because IPv6 would hide a shortage of IPv4."""
+        """`free` as text. A dual-stack pool shows each family, because IPv6 would hide a shortage of IPv4."""
         if len(self.free_by_family) > 1:
             return ", ".join(f"{count} {family}" for family, count in self.free_by_family.items())
         return "?" if self.free is None else str(self.free)
@@ -43,121 +49,208 @@ class PoolUsage:
 
 def services_by_address(facts: Facts) -> dict[IPAddress, list[str]]:
     """Return the Services that use each IP."""
-    held: dict[IPAddress, list[str]] = {}
-    for one in facts.visible_services:
-        for entry in one.status.load_balancer.ingress or () if one.spec.type == "LoadBalancer" else ():
+    services: dict[IPAddress, list[str]] = {}
+    for service in facts.visible_services:
+        if service.spec.type != "LoadBalancer":
+            continue
+        for ingress in service.status.load_balancer.ingress or ():
             try:
-                held.setdefault(parse_address(entry.ip), []).append(one.key)
+                address = parse_address(ingress.ip)
             except TextError:
                 continue
-    return held
+            services.setdefault(address, []).append(service.key)
+    return services
 
 
 def pools(facts: Facts) -> list[PoolUsage]:
     """Return all pools, including invalid ones; from the controller's /status if they cannot be listed."""
-    if facts.objects_of("IPAddressPool") is None:
+    resources = facts.objects_of("IPAddressPool")
+    if resources is None:
         return _from_controller(facts.controller or {})
-    configuration, held = compiled(facts), services_by_address(facts)
-    problems = {
-        one.object.name: str(one.message)
-        for one in configuration.problems
-        if one.object.kind == "IPAddressPool" and one.severity is Severity.ERROR
-    }
-    announced: dict[str, list[str]] = {}
-    selecting = [(one.name, one.pools) for one in configuration.config.l2_advertisements]
-    selecting += [(one.name, one.pools) for one in configuration.config.bgp_advertisements]
-    for advertisement, selected in selecting:
-        for one in selected:
-            announced.setdefault(one, []).append(advertisement)
-    found, planner = [], planner_of(facts)
-    complete = None not in map(facts.objects_of, ("L2Advertisement", "BGPAdvertisement"))
-    for raw in facts.objects_of("IPAddressPool") or ():
-        name, spec = raw.metadata.name, raw.document.get("spec") or {}
-        pool = configuration.config.pools.get(PoolName(name))
-        inside = {address: keys for address, keys in held.items() if pool is not None and address in pool}
-        free = None if planner is None or pool is None else _free(planner, pool)
-        found.append(
-            PoolUsage(
-                name=name,
-                addresses=tuple(map(str, spec.get("addresses") or ())),
-                in_use=None if facts.services is None or pool is None else len(inside),
-                free=None if free is None else sum(free.values()),
-                services=tuple(sorted({key for keys in inside.values() for key in keys})),
-                auto_assign=spec.get("autoAssign") is not False,
-                advertisements=tuple(sorted(announced.get(name, ()))) if complete or name in announced else None,
-                problem=problems.get(name, ""),
-                free_by_family=free or {},
-            )
+
+    valid_pools = compiled(facts).config.pools
+    services = services_by_address(facts)
+    errors = _errors_by_pool(facts)
+    advertisements = _advertisements_by_pool(facts)
+    # To say that no advertisement selects a pool, both kinds must have been read.
+    default_advertisements = () if _all_advertisements_known(facts) else None
+    planner = planner_of(facts)  # The controller's allocator, run on the facts.
+
+    usages = []
+    for resource in resources:
+        name = resource.metadata.name
+        spec = resource.document.get("spec") or {}
+        ranges = spec.get("addresses") or ()
+        pool = valid_pools.get(PoolName(name))
+
+        in_use = None
+        service_keys: set[str] = set()
+        if pool is not None:
+            used_ips = [address for address in services if address in pool]
+            for address in used_ips:
+                service_keys.update(services[address])
+            if facts.services is not None:  # Counting needs the Services of all namespaces.
+                in_use = len(used_ips)
+
+        free = None
+        free_by_family = {}
+        if pool is not None and planner is not None:
+            free_by_family = _free_by_family(planner, pool)
+            free = sum(free_by_family.values())
+
+        usage = PoolUsage(
+            name=name,
+            addresses=tuple(map(str, ranges)),
+            in_use=in_use,
+            free=free,
+            services=tuple(sorted(service_keys)),
+            auto_assign=spec.get("autoAssign") is not False,
+            advertisements=advertisements.get(name, default_advertisements),
+            problem=errors.get(name, ""),
+            free_by_family=free_by_family,
         )
-    return found
+        usages.append(usage)
+    return usages
 
 
-def _free(planner: Planner, pool: Pool) -> dict[str, int]:
+def _errors_by_pool(facts: Facts) -> dict[str, str]:
+    errors = {}
+    for problem in compiled(facts).problems:
+        if problem.object.kind == "IPAddressPool" and problem.severity is Severity.ERROR:
+            errors[problem.object.name] = str(problem.message)
+    return errors
+
+
+def _advertisements_by_pool(facts: Facts) -> dict[str, tuple[str, ...]]:
+    """Return the sorted names of the advertisements that select each pool."""
+    config = compiled(facts).config
+    names_by_pool: dict[str, list[str]] = {}
+    for advertisement in config.l2_advertisements + config.bgp_advertisements:
+        for pool in advertisement.pools:
+            names_by_pool.setdefault(pool, []).append(advertisement.name)
+    return {pool: tuple(sorted(names)) for pool, names in names_by_pool.items()}
+
+
+def _all_advertisements_known(facts: Facts) -> bool:
+    return all(facts.objects_of(kind) is not None for kind in ("L2Advertisement", "BGPAdvertisement"))
+
+
+def _free_by_family(planner: Planner, pool: Pool) -> dict[str, int]:
     """Return how many more IPs of each of the pool's families the controller can allocate."""
-    usages = {f"IPv{version}": planner.ledger.usage(pool.name, version) for version in (4, 6)}
-    return {family: one.usable - one.in_use for family, one in usages.items() if one.usable}
+    free = {}
+    for version in (4, 6):
+        usage = planner.ledger.usage(pool.name, version)
+        if usage.usable:
+            free[f"IPv{version}"] = usage.usable - usage.in_use
+    return free
 
 
 def _from_controller(controller: Status) -> list[PoolUsage]:
     """Return the pools in the controller's /status."""
-    services: dict[str, list[str]] = {}
-    for key, one in controller.get("plan", {}).get("services", {}).items():
-        services.setdefault(one["pool"], []).append(key)
-    found = []
-    for name, families in controller.get("world", {}).get("pools", {}).items():
-        used = sum(one["in_use"] for one in families.values())
-        free = {family.replace("ip", "IP"): one["usable"] - one["in_use"] for family, one in families.items()}
-        found.append(PoolUsage(name, (), used, sum(free.values()), tuple(services.get(name, ())), None, None, "", free))
-    return found
+    allocations = controller.get("plan", {}).get("services", {})
+    services_by_pool: dict[str, list[str]] = {}
+    for key, allocation in allocations.items():
+        services_by_pool.setdefault(allocation["pool"], []).append(key)
+
+    reported_pools = controller.get("world", {}).get("pools", {})
+    usages = []
+    for name, counts_by_family in reported_pools.items():
+        in_use = 0
+        free_by_family = {}
+        for family, counts in counts_by_family.items():
+            family_name = family.replace("ip", "IP")  # /status says "ipv4".
+            free_by_family[family_name] = counts["usable"] - counts["in_use"]
+            in_use += counts["in_use"]
+        usage = PoolUsage(
+            name=name,
+            addresses=(),
+            in_use=in_use,
+            free=sum(free_by_family.values()),
+            services=tuple(services_by_pool.get(name, ())),
+            auto_assign=None,
+            advertisements=None,
+            free_by_family=free_by_family,
+        )
+        usages.append(usage)
+    return usages
 
 
-def all_known(found: Sequence[PoolUsage], facts: Facts) -> bool:
+def all_known(usages: Sequence[PoolUsage], facts: Facts) -> bool:
     """Return whether the pools and their usage could be read."""
-    listed = facts.objects_of("IPAddressPool") is not None or facts.controller is not None
-    return listed and all(one.problem or one.free is not None for one in found)
+    if facts.objects_of("IPAddressPool") is None and facts.controller is None:
+        return False
+    valid = [usage for usage in usages if not usage.problem]
+    return all(usage.free is not None for usage in valid)
 
 
-def findings(found: Sequence[PoolUsage], facts: Facts) -> list[Finding]:
-    """Return the problems of the pools. A full pool fails only while a Service waits for it."""
-    problems = [Finding("LB001", "no IPAddressPool found")] if not found else []
-    for one in found:
-        if one.problem:
-            problems.append(Finding("LB011", f"pool {one.name}: {one.problem}"))
+def findings(usages: Sequence[PoolUsage], facts: Facts) -> list[Finding]:
+    """Return the problems of the pools. One that harms no Service yet is advisory: only a warning."""
+    if not usages:
+        return [Finding("LB001", "no IPAddressPool found")]
+    problems = []
+    for usage in usages:
+        if usage.problem:
+            problems.append(Finding("LB011", f"pool {usage.name}: {usage.problem}"))
             continue
-        if (full := _exhaustion(one)) is not None and (_is_awaited(one, facts) or not _is_static(one, facts)):
-            problems.append(replace(full, advisory=not _is_awaited(one, facts)))
-        if one.advertisements == ():
-            text = f"no L2Advertisement or BGPAdvertisement selects pool {one.name}"
-            problems.append(Finding("LB030", text, advisory=one.in_use == 0 or facts.only_allocates))
+
+        exhaustion = _describe_exhaustion(usage)
+        if exhaustion:
+            if _has_waiting_service(usage, facts):
+                problems.append(Finding("LB002", exhaustion, advisory=False))
+            elif not _is_meant_to_be_full(usage, facts):
+                problems.append(Finding("LB002", exhaustion, advisory=True))
+
+        if usage.advertisements == ():
+            text = f"no L2Advertisement or BGPAdvertisement selects pool {usage.name}"
+            nothing_to_announce = usage.in_use == 0 or facts.only_allocates
+            problems.append(Finding("LB030", text, advisory=nothing_to_announce))
     return problems
 
 
-def _exhaustion(pool: PoolUsage) -> Finding | None:
-    if pool.free == 0:
-        return Finding("LB002", f"pool {pool.name} is exhausted")
-    full = [family for family, count in pool.free_by_family.items() if count == 0]
-    return Finding("LB002", f"pool {pool.name} has no {full[0]} address left") if full else None
+def _describe_exhaustion(usage: PoolUsage) -> str:
+    """Return a message if the pool or one of its IP families is full; otherwise an empty string."""
+    if usage.free == 0:
+        return f"pool {usage.name} is exhausted"
+    for family, free in usage.free_by_family.items():
+        if free == 0:
+            return f"pool {usage.name} has no {family} address left"
+    return ""
 
 
-def _is_static(usage: PoolUsage, facts: Facts) -> bool:
-    """Pools of single or requested IPs are meant to be full."""
+def _is_meant_to_be_full(usage: PoolUsage, facts: Facts) -> bool:
+    """Return whether a full pool holds static IPs: it lists single IPs, or assigns only on request."""
     pool = compiled(facts).config.pools.get(PoolName(usage.name))
-    if pool is None:
+    if pool is None:  # Only the controller's counts are known.
         return usage.in_use == 1
-    return usage.auto_assign is False or all(one.size == 1 for one in pool.ranges)
+    if usage.auto_assign is False:
+        return True
+    return all(ip_range.size == 1 for ip_range in pool.ranges)
 
 
-def _is_awaited(pool: PoolUsage, facts: Facts) -> bool:
-    awaited = _awaited(facts)
-    return pool.name in awaited or (None in awaited and pool.auto_assign is not False)
+def _has_waiting_service(usage: PoolUsage, facts: Facts) -> bool:
+    awaited = _awaited_pools(facts)
+    if usage.name in awaited:
+        return True
+    any_pool_is_awaited = None in awaited
+    return any_pool_is_awaited and usage.auto_assign is not False
 
 
 @lru_cache(maxsize=2)
-def _awaited(facts: Facts) -> frozenset[str | None]:
-    """Return the pools that Services wait for; None stands for any pool with autoAssign."""
-    reported = (facts.controller or {}).get("plan", {}).get("services", {})
-    reasons = {key: one.reason for key, one in predict(facts).allocated.items()} | {
-        key: one["reason"] for key, one in reported.items()
-    }
-    waiting = (facts.service(key) for key, reason in reasons.items() if reason == Reason.POOL_EXHAUSTED)
-    return frozenset(None if one is None else observe.service(one).wanted_pool for one in waiting)
+def _awaited_pools(facts: Facts) -> frozenset[str | None]:
+    """Return the pools that Services wait for. In this set, None stands for any pool with autoAssign."""
+    predicted = predict(facts).allocated
+    reasons: dict[str, str] = {key: allocation.reason for key, allocation in predicted.items()}
+    # What the controller reports overrides lbctl's own prediction.
+    controller = facts.controller or {}
+    reported = controller.get("plan", {}).get("services", {})
+    for key, allocation in reported.items():
+        reasons[key] = allocation["reason"]
+
+    awaited = set()
+    for key, reason in reasons.items():
+        if reason != Reason.POOL_EXHAUSTED:
+            continue
+        service = facts.service(key)
+        requested_pool = None if service is None else observe.service(service).wanted_pool
+        awaited.add(requested_pool)
+    return frozenset(awaited)

@@ -1,6 +1,7 @@
-"""Queries /status of all daemons by port-forward, with the token of a ServiceAccount that has no other permission.
+"""Queries /status of the controller and the speakers, by port-forward.
 
-A user without the RBAC permission for that gets results from the API server only, and one warning.
+The requests carry the token of a ServiceAccount that may only read /status. A user who may not
+create that token or forward ports gets results from the API server only, and one warning.
 """
 
 from __future__ import annotations
@@ -21,11 +22,13 @@ from kube.errors import Forbidden, KubeError, NotFound
 
 @dataclass(frozen=True, slots=True)
 class ServiceAccount:
-    """A ServiceAccount for calls to daemons, the permission needed to create its token, and the manifest that defines it."""
+    """A ServiceAccount for calls to daemons."""
 
     name: str
     permission: str
+    """The RBAC permission that a user needs to create its token."""
     manifest: str
+    """The file that defines it."""
 
 
 STATUS_READER: Final = ServiceAccount("status-reader", "create on serviceaccounts/token", "manifests/base/15-reader.yaml")
@@ -41,46 +44,78 @@ MAX_DAEMONS: Final = 200
 
 async def query(client: KubeClient, facts: Facts) -> Facts:
     """Return the facts with the daemons' /status."""
-    some = [one for one in facts.daemons or () if one.port and one.node]
-    some.sort(key=lambda one: (one.component != "controller", not one.ready, one.node))
-    if not some:
+    all_daemons = facts.daemons or ()
+    daemons = [daemon for daemon in all_daemons if _can_be_queried(daemon)]
+    if not daemons:
         return facts
+    daemons.sort(key=_query_order)
+    queried = daemons[:MAX_DAEMONS]
+    skipped = daemons[MAX_DAEMONS:]
+
     try:
         token = await client.token(facts.lb_namespace, STATUS_READER.name, valid_s=TOKEN_LIFETIME_S)
     except KubeError as error:
-        return facts.with_statuses(
-            (), [ReadFailure("/status of the daemons", token_error(error, facts.lb_namespace, STATUS_READER))]
-        )
+        reason = token_error(error, facts.lb_namespace, STATUS_READER)
+        return facts.with_statuses((), [ReadFailure("/status of the daemons", reason)])
+
+    answers = await _read_all(client, facts.lb_namespace, queried, token)
+    statuses = []
+    failures = []
+    silent_nodes = set()
+    for daemon, answer in zip(queried, answers, strict=True):
+        if isinstance(answer, ReadFailure):
+            failures.append(answer)
+            if daemon.component == "speaker":
+                silent_nodes.add(daemon.node)
+        else:
+            statuses.append(answer)
+    if not statuses:
+        # If every query fails, the cause is probably this user's access, and not the nodes.
+        silent_nodes.clear()
+
+    failures = _merge_by_reason(failures)
+    if skipped:
+        subject = f"/status of {len(skipped)} more daemons"
+        failures.append(ReadFailure(subject, f"at most {MAX_DAEMONS} are queried"))
+    facts = replace(facts, silent=frozenset(silent_nodes))
+    return facts.with_statuses(statuses, failures)
+
+
+def _can_be_queried(daemon: Daemon) -> bool:
+    return bool(daemon.port and daemon.node)
+
+
+def _query_order(daemon: Daemon) -> tuple[bool, bool, str]:
+    """Sort controllers before speakers, and ready Pods before others. The last may be skipped."""
+    return daemon.component != "controller", not daemon.ready, daemon.node
+
+
+async def _read_all(client: KubeClient, lb_namespace: str, daemons: Sequence[Daemon], token: str) -> list[Status | ReadFailure]:
+    """Query CONCURRENCY daemons at a time, and return the answers in the order of `daemons`."""
     semaphore = asyncio.Semaphore(CONCURRENCY)
 
-    async def one(daemon: Daemon) -> Status | ReadFailure:
+    async def read_in_turn(daemon: Daemon) -> Status | ReadFailure:
         async with semaphore:
-            return await _status(client, facts.lb_namespace, daemon, token)
+            return await _read_status(client, lb_namespace, daemon, token)
 
-    answers = await asyncio.gather(*(one(daemon) for daemon in some[:MAX_DAEMONS]))
-    failed = [daemon for daemon, answer in zip(some, answers, strict=False) if isinstance(answer, ReadFailure)]
-    silent = frozenset(one.node for one in failed if one.component == "speaker" and len(failed) < len(answers))
-    return replace(facts, silent=silent).with_statuses(
-        [answer for answer in answers if not isinstance(answer, ReadFailure)],
-        [*_grouped([answer for answer in answers if isinstance(answer, ReadFailure)]), *_skipped(len(some) - MAX_DAEMONS)],
-    )
+    reads = [read_in_turn(daemon) for daemon in daemons]
+    return await asyncio.gather(*reads)
 
 
-async def _status(client: KubeClient, lb_namespace: str, daemon: Daemon, token: str) -> Status | ReadFailure:
-    what = f"/status of the {daemon.component} on {daemon.node}"
+async def _read_status(client: KubeClient, lb_namespace: str, daemon: Daemon, token: str) -> Status | ReadFailure:
+    subject = f"/status of the {daemon.component} on {daemon.node}"
+    limit_s = TIMEOUT_S if daemon.ready else UNREADY_TIMEOUT_S
     try:
-        limit_s = TIMEOUT_S if daemon.ready else UNREADY_TIMEOUT_S
         body = await port_forward.get(client, lb_namespace, daemon.pod, daemon.port, "/status", token, limit_s=limit_s)
-        found: Status = msgspec.json.decode(body, type=dict)
+        status: Status = msgspec.json.decode(body, type=dict)
     except Forbidden:
-        return ReadFailure(
-            what, "no permission to port-forward (get and create on pods/portforward), or status-reader may not GET /status"
-        )
+        reason = "no permission to port-forward (get and create on pods/portforward), or status-reader may not GET /status"
+        return ReadFailure(subject, reason)
     except KubeError as error:
-        return ReadFailure(what, sanitize(error.message, MESSAGE_MAX))
+        return ReadFailure(subject, sanitize(error.message, MESSAGE_MAX))
     except msgspec.DecodeError as error:
-        return ReadFailure(what, f"invalid JSON: {error}")
-    return found
+        return ReadFailure(subject, f"invalid JSON: {error}")
+    return status
 
 
 def token_error(error: KubeError, lb_namespace: str, account: ServiceAccount) -> str:
@@ -94,15 +129,15 @@ def token_error(error: KubeError, lb_namespace: str, account: ServiceAccount) ->
             return sanitize(error.message, MESSAGE_MAX)
 
 
-def _grouped(read_failures: Sequence[ReadFailure]) -> list[ReadFailure]:
+def _merge_by_reason(read_failures: Sequence[ReadFailure]) -> list[ReadFailure]:
     """Merge failures that have the same reason."""
     by_reason: dict[str, list[ReadFailure]] = {}
     for failure in read_failures:
         by_reason.setdefault(failure.why, []).append(failure)
-    return [
-        some[0] if len(some) == 1 else ReadFailure(f"/status of {len(some)} daemons", why) for why, some in by_reason.items()
-    ]
-
-
-def _skipped(number: int) -> list[ReadFailure]:
-    return [ReadFailure(f"/status of {number} more daemons", f"at most {MAX_DAEMONS} are queried")] if number > 0 else []
+    merged = []
+    for reason, failures in by_reason.items():
+        if len(failures) == 1:
+            merged.append(failures[0])
+        else:
+            merged.append(ReadFailure(f"/status of {len(failures)} daemons", reason))
+    return merged
