@@ -13,13 +13,10 @@ from typing import Final
 
 from api_ip.heartbeat import Client
 from config.model import IPAddress
-from metallb_kernel.netlink.client import FAMILIES, dump, request
+from metallb_kernel.netlink import tcp
+from metallb_kernel.netlink.client import FAMILIES
 from metallb_kernel.packets.syn import Flow, syn_ack_segment
 
-# linux/sock_diag.h and linux/inet_diag.h.
-_NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, _SOCK_DESTROY = 4, 20, 21
-_ESTABLISHED, _SYN_SENT = 1 << 1, 1 << 2
-_REQUEST: Final = struct.Struct("=BBBxI48s")
 _MAPPED: Final = bytes(10) + b"\xff\xff"
 """How an IPv4 address begins in an IPv6 socket, which is what the API server listens on."""
 
@@ -30,7 +27,7 @@ Socket = tuple[int, bytes]
 def clients(ip: IPAddress, port: int) -> list[Client]:
     """Return the clients that are connected to the IP and port, except this node's own."""
     own = ip.packed
-    return [peer for _, peer in _sockets(ip, port, _ESTABLISHED) if peer[:-2] != own]
+    return [peer for _, peer in _sockets(ip, port, tcp.ESTABLISHED) if peer[:-2] != own]
 
 
 async def try_connect(ip: IPAddress, port: int, timeout_s: float, interface: str = "") -> OSError | None:
@@ -54,7 +51,7 @@ async def try_connect(ip: IPAddress, port: int, timeout_s: float, interface: str
 
 def involving(ip: IPAddress) -> set[Socket]:
     """Return every connection from or to the IP. That includes those of local clients, which no RST would reach after a move."""
-    return {connection for connection, _ in _sockets(ip, 0, _ESTABLISHED | _SYN_SENT)}
+    return {connection for connection, _ in _sockets(ip, 0, tcp.ESTABLISHED | tcp.SYN_SENT)}
 
 
 def abort(sockets: Iterable[Socket]) -> dict[Socket, str]:
@@ -62,7 +59,7 @@ def abort(sockets: Iterable[Socket]) -> dict[Socket, str]:
     errors = {}
     for family, socket_id in sockets:
         try:
-            request(_SOCK_DESTROY, _REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, socket_id), protocol=_NETLINK_SOCK_DIAG)
+            tcp.abort(family, socket_id)
         except OSError as error:
             if error.errno not in {errno.ENOENT, errno.ESTALE}:  # Otherwise it has closed meanwhile.
                 errors[family, socket_id] = str(error)
@@ -83,11 +80,13 @@ def reset(ip: IPAddress, port: int, stranded: Iterable[Client]) -> None:
 
 def _sockets(ip: IPAddress, port: int, states: int) -> Iterator[tuple[Socket, Client]]:
     """Yield each socket that has the IP at either end, on a local port (0 is any), with its peer."""
-    size = len(ip.packed)
-    forms = {socket.AF_INET: ip.packed, socket.AF_INET6: _MAPPED + ip.packed} if size == 4 else {socket.AF_INET6: ip.packed}
-    for family, form in forms.items():
-        wanted = _REQUEST.pack(family, socket.IPPROTO_TCP, 0, states, port.to_bytes(2))
-        for _, _, reply in dump(_SOCK_DIAG_BY_FAMILY, wanted, _NETLINK_SOCK_DIAG):
-            socket_id = reply[4:52]  # Local and remote port, then local and remote address in 16 octets each.
-            if socket_id.startswith(form, 4) or socket_id.startswith(form, 20):
-                yield (family, socket_id), socket_id[20 : 20 + len(form)][-size:] + socket_id[2:4]
+    packed_by_family = {FAMILIES[ip.version]: ip.packed}
+    if ip.version == 4:
+        packed_by_family[socket.AF_INET6] = _MAPPED + ip.packed
+    for family, packed in packed_by_family.items():
+        ip_end = len(packed)
+        ip_start = ip_end - len(ip.packed)
+        for info in tcp.list_sockets(family, states, local_port=port):
+            if info.local_ip.startswith(packed) or info.remote_ip.startswith(packed):
+                peer = info.remote_ip[ip_start:ip_end] + info.remote_port
+                yield (family, info.socket_id), peer
