@@ -14,7 +14,7 @@ from tests.patience import PATIENCE_S
 from tests.unit.kube.responder import Line, Request, listing, responding
 
 
-async def test_in_a_pod_it_reads_the_cluster_of_the_home_kubeconfig_although_that_is_busy(
+async def test_home_kubeconfig_wins_in_a_pod_even_if_its_cluster_is_slow(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     asked = Counter[str]()

@@ -27,7 +27,7 @@ def a_peer(name: str = "tor", **spec: Any) -> dict[str, Any]:
     return made | {"apiVersion": "metallb.io/v1beta2"}
 
 
-def told(node: str, **site: Any) -> dict[str, Any]:
+def speaker_status(node: str, **site: Any) -> dict[str, Any]:
     known = node_facts_status.write(NodeFacts(node=node, namespace=""))
     return {"component": "speaker", "node": node, "bgp": {"site": {**known, **site}}}
 
@@ -50,7 +50,7 @@ def routers_after(*statuses: dict[str, Any], **spec: Any) -> Any:
     ],
     ids=["address", "password", "unnumbered", "VRF", "any AS"],
 )
-def test_every_node_is_taken_to_have_the_session_where_no_speaker_says_otherwise(spec: dict[str, Any]) -> None:
+def test_session_is_assumed_without_speaker_status(spec: dict[str, Any]) -> None:
     found = routers_after(**spec)
     assert [one.after.routers for one in found.effects] == [{"tor": ("n1", "n2", "n3")}]
     assert found.unasked == ("n1", "n2", "n3")
@@ -58,7 +58,13 @@ def test_every_node_is_taken_to_have_the_session_where_no_speaker_says_otherwise
 
 def test_a_node_without_the_interface_gets_no_session_and_the_others_do(capsys: pytest.CaptureFixture[str]) -> None:
     link = {"eth1": ["fe80::2/64"]}
-    found = routers_after(told("n1", links=link), told("n2"), told("n3", links=link), interface="eth1", peerAddress=None)
+    found = routers_after(
+        speaker_status("n1", links=link),
+        speaker_status("n2"),
+        speaker_status("n3", links=link),
+        interface="eth1",
+        peerAddress=None,
+    )
     assert [one.after.routers for one in found.effects] == [{"tor": ("n1", "n3")}]
     assert found.unasked == ()
     assert diff.render(found, "text") == 1
@@ -67,7 +73,7 @@ def test_a_node_without_the_interface_gets_no_session_and_the_others_do(capsys: 
     assert "on n2, BGPPeer metallb-system/tor: spec.interface: this node has no interface eth1" in said
 
 
-def test_a_node_that_goes_is_missed_by_its_routers() -> None:
+def test_removed_node_loses_its_routes() -> None:
     facts = a_cluster(*BY_BGP, a_peer(), announced("n1", "web", "tor"))
     found = outcome(facts, with_node(facts, "n1", "down"))
     assert found is not None
@@ -85,14 +91,14 @@ def test_a_label_that_only_bgp_selects_counts() -> None:
 def test_an_unhealthy_node_is_predicted_to_keep_the_route_that_only_it_has() -> None:
     health = dict.fromkeys(("n2", "n3"), NodeHealth(bgp=True, peers_down=(peer_id("uplink"),)))
     health["n1"] = NodeHealth((Fault(Check.KUBE_PROXY_FAILING),), bgp=True)
-    facts = a_cluster(*BY_BGP, statuses=(told("n1") | {"health": health_status.write(health)},))
+    facts = a_cluster(*BY_BGP, statuses=(speaker_status("n1") | {"health": health_status.write(health)},))
     found = outcome(facts, applied(facts, [a_peer(), a_peer("uplink", peerAddress="192.0.2.2")]))
     assert found is not None
     (routers,) = (one.after.routers for one in found.effects)
     assert (routers["tor"], "n1" in routers["uplink"]) == (("n2", "n3"), True)
 
 
-def test_each_thing_that_changes_has_a_line_with_its_reason(capsys: pytest.CaptureFixture[str]) -> None:
+def test_each_change_has_a_line_and_reason(capsys: pytest.CaptureFixture[str]) -> None:
     facts = a_cluster(*BY_BGP, a_peer(), an_advertisement())
     before = outcome(facts, with_node(facts, "n1", "down"))
     assert before is not None
@@ -106,7 +112,7 @@ def test_each_thing_that_changes_has_a_line_with_its_reason(capsys: pytest.Captu
     assert "the Service is deleted" in capsys.readouterr().out
 
 
-def test_status_says_whether_a_password_is_of_use_and_not_what_it_is() -> None:
+def test_status_shows_password_validity_only() -> None:
     site = NodeFacts(node="n1", namespace="", secrets={"good": b"secret", "long": b"secret" * 20, "bytes": b"\xff"})
     shown = node_facts_status.write(site)
     assert shown["secrets"] == {"bytes": False, "good": True, "long": False}
@@ -149,7 +155,7 @@ def test_a_value_of_the_wrong_type_is_named_with_its_line(tmp_path: Path, capsys
     )
 
 
-def test_a_returning_pool_is_predicted_to_bring_the_ips_that_the_controller_remembers() -> None:
+def test_recreated_pool_predicts_previous_ips() -> None:
     plan = {
         "previous_addresses": {"default/web": {"addresses": ["192.0.2.15"], "for_s": 60}},
         "kept_for_deleted": {"default/gone": {"addresses": ["192.0.2.10"], "for_s": 60}},

@@ -20,7 +20,7 @@ def test_one_dead_endpoint_is_missed_at_most_once_in_a_thousand_probes(endpoints
     assert (1 - 1 / endpoints) ** connections <= 0.001
 
 
-def test_a_probe_stops_at_the_limit_and_says_so():
+def test_probe_reports_reaching_its_limit():
     address, port = ip_address("127.0.0.1"), Port(paths=100)
     with socket.create_server((str(address), 0), backlog=1024) as server:
         number = server.getsockname()[1]

@@ -22,7 +22,7 @@ SUCCESS = {
 }
 
 
-def test_every_reason_for_a_no_has_a_code() -> None:
+def test_every_rejection_reason_has_a_code() -> None:
     words = {*Allocation, *Announcement}
     assert {one for one in words if codes.of_reason(one.value) is None} == SUCCESS
     named = [reason for one in CODES.values() for reason in one.reasons]

@@ -41,7 +41,7 @@ def test_words_are_completed(line: str, found: list[str]) -> None:
     assert complete.candidates(line.split(" ")) == found
 
 
-def test_every_subcommand_can_be_asked_for_its_flags() -> None:
+def test_flags_of_every_subcommand_complete() -> None:
     assert all("--help" in complete.candidates([verb, "--h"]) for verb in SUBCOMMANDS)
 
 

@@ -42,7 +42,7 @@ def html(facts: Facts) -> str:
     return page(view(facts), Freshness("1", "12:00:00", 0))
 
 
-def test_everything_is_on_it() -> None:
+def test_page_has_all_sections() -> None:
     found = Elements(html(cluster_with()))
     assert found.count["table"] == 3  # Pools, addresses and speakers; there is no BGPPeer, and nothing happened.
     assert "OK: " in found.said
@@ -65,7 +65,7 @@ def test_direct_server_return_shows_the_shares_or_why_there_are_none(report: dic
 
 
 @pytest.mark.parametrize("text", ["<script>alert(1)</script>", '"><img src=x onerror=alert(1)>', "</table></main>", *TEXTS])
-def test_a_text_makes_no_element_and_no_attribute(text: str) -> None:
+def test_html_is_escaped(text: str) -> None:
     plain, hostile = (Elements(html(everywhere(one))) for one in ("x", TEXTS.get(text, text)[:3000]))
     assert hostile.count.keys() == plain.count.keys()
     assert hostile.count["script"] == plain.count["script"] == 1
@@ -94,14 +94,14 @@ def get(site: DashboardServer, path: str, host: str = "127.0.0.1") -> tuple[int,
         connection.close()
 
 
-def test_it_is_served_to_who_knows_the_word_under_loopbacks_own_names(site: DashboardServer) -> None:
+def test_requires_url_token_and_loopback_host(site: DashboardServer) -> None:
     assert "<h1>" in get(site, "/word/")[1]
     assert {get(site, f"/word/{name}")[0] for name in ("", "revision", "style.css", "live.js")} == {200}
     assert {get(site, path)[0] for path in ("/", "/other/", "/word/../", "/word/x/", "/word")} == {404}
     assert get(site, "/word/", "rebound.example.com")[0] == 404
 
 
-def test_the_revision_changes_with_what_the_page_says(site: DashboardServer) -> None:
+def test_revision_follows_page_content(site: DashboardServer) -> None:
     def revision() -> str:
         return get(site, "/word/revision")[1].split()[0]
 

@@ -42,7 +42,7 @@ def test_nothing_is_found_in_a_healthy_cluster(capsys: pytest.CaptureFixture[str
     assert doctor.render(cluster_with(statuses=(up,)), "text", before=False) == 0
 
 
-def test_what_could_not_be_looked_at_is_not_called_well(capsys: pytest.CaptureFixture[str]) -> None:
+def test_unreadable_data_is_not_ok(capsys: pytest.CaptureFixture[str]) -> None:
     assert (
         doctor.render(a_cluster(unread="Service Node Event IPAddressPool BGPPeer ConfigurationState Pod"), "text", before=False)
         == 2
@@ -74,7 +74,7 @@ NOT_A_FAULT: dict[str, tuple[str, Facts]] = {
 
 
 @pytest.mark.parametrize("case", NOT_A_FAULT)
-def test_a_finding_ends_once_its_remedy_is_applied_and_is_absent_where_it_does_no_harm(case: str) -> None:
+def test_no_finding_when_fixed_or_harmless(case: str) -> None:
     code, facts = NOT_A_FAULT[case]
     assert code not in {one.code for result in run_checks(facts) for one in result.findings + result.warnings}
 

@@ -46,7 +46,7 @@ def findings(data: bytes | str) -> list[FileProblem]:
     ],
     ids=["bom", "utf-16-le", "utf-16-be", "utf-32", "crlf", "comment", "end"],
 )
-def test_a_file_says_the_same_however_it_is_saved(data: bytes) -> None:
+def test_file_encodings_parse_alike(data: bytes) -> None:
     assert values(data) == values(TWO)
 
 
@@ -60,7 +60,7 @@ def test_a_file_says_the_same_however_it_is_saved(data: bytes) -> None:
     ],
     ids=["western", "cyrillic", "utf-16", "half"],
 )
-def test_another_encoding_is_named(data: bytes, said: str) -> None:
+def test_unsupported_encoding_is_reported(data: bytes, said: str) -> None:
     (found,) = findings(data)
     assert str(found).startswith(said)
     assert "save it as UTF-8" in str(found)
@@ -94,7 +94,7 @@ def test_a_broken_document_hides_none_of_the_others() -> None:
         ("\n".join(["a0: &a0 [1]", *(f"a{n}: &a{n} [{','.join([f'*a{n - 1}'] * 9)}]" for n in range(1, 20))]), 1, "too large"),
     ],
 )
-def test_what_is_no_yaml_is_explained_with_its_line_and_without_its_text(text: str, line: int, said: str) -> None:
+def test_yaml_error_shows_line_but_not_content(text: str, line: int, said: str) -> None:
     (found,) = findings(text)
     assert (found.line, found.problem.code) == (line, UNREADABLE)
     assert said in str(found)
@@ -109,12 +109,12 @@ def test_two_objects_without_a_separator_are_both_read_and_reported() -> None:
     assert (found.line, found.problem.code) == (4, "missing-separator")
 
 
-def test_a_key_that_stands_twice_is_reported_wherever_it_is() -> None:
+def test_duplicate_key_is_reported() -> None:
     text = "a: 1\nb:\n- c: 1\n  d: 2\n  c: 3\na: 2\n"
     assert [(one.line, one.problem.path) for one in findings(text)] == [(5, "b[0].c"), (6, "a")]
 
 
-def test_an_override_of_a_merged_key_is_no_repetition() -> None:
+def test_merge_key_override_is_no_duplicate() -> None:
     assert values("a: &a {x: 1}\nb: {<<: *a, x: 2}\n") == [{"a": {"x": 1}, "b": {"x": 2}}]
 
 
@@ -146,7 +146,7 @@ def test_items_of_a_list_know_their_lines() -> None:
     assert values("kind: XList\nitems: null") == []
 
 
-def test_a_path_leads_to_its_line_or_to_the_nearest_that_is_there() -> None:
+def test_field_path_maps_to_nearest_line() -> None:
     text = "# a pool\nmetadata:\n  annotations:\n    a.b/c: x\nspec:\n  addresses:\n  - one\n  - two\n"
     (document,) = parse_documents("f", text.encode())
     assert isinstance(document, Document)

@@ -31,16 +31,14 @@ PYTHON = "/usr/bin/python3"
         ("lbctl", "explain svc/web", {}, "-P -m cli explain svc/web"),
     ],
 )
-def test_a_program_is_told_by_its_name_or_its_surroundings(
-    name: str, arguments: str, environment: dict[str, str], found: str
-) -> None:
+def test_program_is_chosen_by_name_or_environment(name: str, arguments: str, environment: dict[str, str], found: str) -> None:
     assert entry.command(name, arguments.split(), environment, PYTHON) == [PYTHON, *found.split()]
 
 
 @pytest.mark.parametrize(
     ("arguments", "status"), [(("--help",), 0), ((), 2), (("contoller",), 2), (("-V",), 2), (("--dry-run", "port"), 2)]
 )
-def test_whoever_asks_or_errs_is_told_what_there_is(arguments: tuple[str, ...], status: int) -> None:
+def test_help_and_errors_print_usage(arguments: tuple[str, ...], status: int) -> None:
     done = subprocess.run(
         [sys.executable, "-IS", str(entry.__file__), *arguments], env={}, capture_output=True, text=True, check=False
     )

@@ -23,14 +23,14 @@ from tests.unit.cli.clusters import a_cluster, a_service, assigned, took_over
     ],
     ids=["that move", "handed over", "a later one", "another address", "another node", "an older speaker"],
 )
-def test_a_move_has_the_outage_that_one_of_its_nodes_knows_of(status: dict[str, Any], outage_s: float | None) -> None:
+def test_move_includes_reported_outage(status: dict[str, Any], outage_s: float | None) -> None:
     facts = a_cluster(a_service(), assigned("n1", 0), assigned("n2", 10), assigned("n2", 20), statuses=(status,))
     first, move, again = timeline(facts)
     assert (first.moved_from, move.moved_from, again.moved_from) == ("", "n1", "")
     assert move.outage_s == outage_s
 
 
-def test_a_move_is_told_in_one_sentence(capsys: pytest.CaptureFixture[str]) -> None:
+def test_move_message(capsys: pytest.CaptureFixture[str]) -> None:
     facts = a_cluster(a_service(), assigned("n1", 0), assigned("n2", 10), statuses=(took_over("n2", 10.4),))
     assert render(facts, "default/web", "wide") == 0
     assert "moved from n1, outage 0.7 s" in capsys.readouterr().out

@@ -24,19 +24,19 @@ def sentence(*statuses: dict[str, Any]) -> str:
     return explanation.sentence
 
 
-def test_an_announced_service_is_told_with_address_pool_owner_and_reason() -> None:
+def test_announced_service_shows_ip_pool_and_owner() -> None:
     owner = speaker("b", announcing=True, winner="b", reason="WON_ELECTION", detail="b is first of b, a for 192.0.2.1")
     assert sentence(controller(), speaker("a"), owner) == (
         "default/web has 192.0.2.1 from pool public, announced by b: b is first of b, a for 192.0.2.1."
     )
 
 
-def test_a_refused_service_is_told_why_it_has_no_address() -> None:
+def test_pending_service_shows_reason() -> None:
     refused = controller(addresses=[], pool=None, reason="POOL_EXHAUSTED", detail="pool public has no free address")
     assert sentence(refused, speaker("a")) == "default/web has no external IP: pool public has no free address."
 
 
-def test_what_speaks_against_an_address_is_told_too() -> None:
+def test_ip_warning_is_shown() -> None:
     doubted = controller(warning="192.0.2.1 may not be reachable: it is the address of a Node; ask for another address")
     assert sentence(doubted, speaker("b", announcing=True, detail="x")).endswith(
         "announced by b: x. Warning: 192.0.2.1 may not be reachable: it is the address of a Node; ask for another address."
@@ -60,7 +60,7 @@ def test_a_warning_gets_its_code_by_reason_or_from_the_text_of_older_releases(re
     assert [one.code for one in (*found.findings, *found.warnings)] == codes
 
 
-def test_a_service_that_nobody_announces_is_told_the_reason_of_a_speaker() -> None:
+def test_unannounced_service_shows_speaker_reason() -> None:
     idle = speaker("a", reason="NO_READY_ENDPOINT", detail="no endpoint is ready")
     assert (
         sentence(controller(), idle)
@@ -68,7 +68,7 @@ def test_a_service_that_nobody_announces_is_told_the_reason_of_a_speaker() -> No
     )
 
 
-def test_the_answer_is_the_same_whichever_speaker_is_asked() -> None:
+def test_all_speakers_give_the_same_explanation() -> None:
     lost = "b is first of b, a for 192.0.2.1"
     a, b = speaker("a", winner="b", detail=lost), speaker("b", announcing=True, winner="b", reason="WON_ELECTION", detail=lost)
     assert {sentence(*some) for some in ((a,), (b,), (a, b))} == {f"default/web has 192.0.2.1, announced by b: {lost}."}
@@ -79,7 +79,7 @@ def test_two_announcers_are_named_as_a_disagreement() -> None:
     assert "announced by a and b (split brain" in sentence(controller(), *both)
 
 
-def test_without_speakers_the_sentence_says_that_none_answered() -> None:
+def test_missing_speakers_are_reported() -> None:
     assert sentence(controller()) == "default/web has 192.0.2.1 from pool public; its announcement status is unknown."
 
 
@@ -89,7 +89,7 @@ def test_without_a_controller_the_address_comes_from_the_speakers() -> None:
     )
 
 
-def test_a_process_that_heard_nothing_for_long_is_named_also_where_nobody_knows_the_service(
+def test_stale_watch_is_reported_for_unknown_service(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     statuses = [speaker("a") | {"stale_views": {"Service": 431}}, speaker("b") | {"stale_views": {}}, controller()]
@@ -98,7 +98,7 @@ def test_a_process_that_heard_nothing_for_long_is_named_also_where_nobody_knows_
         assert "a has received no Service updates for 431 s" in capsys.readouterr().out
 
 
-def test_a_speaker_that_shares_no_key_is_named_once_with_what_to_do(capsys: pytest.CaptureFixture[str]) -> None:
+def test_key_mismatch_is_reported_once_with_remedy(capsys: pytest.CaptureFixture[str]) -> None:
     line = sentence_about(NodeName("odd"))
     statuses = tuple(speaker(name) | {"gossip": {"other_key": {"odd": line}}} for name in "ab")
     cli_explain.render(Facts(statuses=statuses), "web", "default", "text")
@@ -114,11 +114,11 @@ def test_an_unknown_service_has_no_explanation() -> None:
     ("typed", "key"),
     [("svc/web", "team/web"), ("service/web", "team/web"), ("web", "team/web"), ("other/web", "other/web")],
 )
-def test_users_may_type_the_service_in_several_ways(typed: str, key: str) -> None:
+def test_service_name_formats(typed: str, key: str) -> None:
     assert service_key(typed, "team") == key
 
 
-def test_the_variable_wins_over_the_lab_and_the_lab_over_the_usual_directory(tmp_path: Path) -> None:
+def test_socket_directory_precedence(tmp_path: Path) -> None:
     (tmp_path / "pods").mkdir()
     (tmp_path / "pods" / "speaker.sock").touch()
     (tmp_path / "supervisor.sock").touch()
@@ -127,7 +127,7 @@ def test_the_variable_wins_over_the_lab_and_the_lab_over_the_usual_directory(tmp
     assert find_sockets({}, tmp_path / "absent") == sorted(Path("/run/metallb").glob("*.sock"))
 
 
-def test_a_process_that_does_not_answer_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_unresponsive_daemon_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = tmp_path / "speaker.sock"
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(path))
@@ -135,7 +135,7 @@ def test_a_process_that_does_not_answer_is_named(tmp_path: Path, capsys: pytest.
     assert str(path) in "".join(capsys.readouterr().err.split())
 
 
-def test_no_socket_at_all_is_said_with_the_remedy(
+def test_missing_socket_is_reported_with_remedy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(cli_sockets, "RUN_DIRECTORY", tmp_path)

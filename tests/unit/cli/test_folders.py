@@ -24,7 +24,7 @@ def folder(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_a_kustomization_says_which_files_and_which_namespace(folder: Path) -> None:
+def test_kustomization_sets_files_and_namespace(folder: Path) -> None:
     documents, found = read([str(folder)])
     assert [Path(one.file).name for one in documents] == ["pool.yaml", "advertisement.yaml"]
     assert (found, check(documents)) == ([], [])
@@ -37,7 +37,7 @@ def test_naming_every_file_beside_the_kustomization_reads_none_twice(folder: Pat
     assert (found, check(documents)) == ([], [])
 
 
-def test_what_a_kustomization_does_beyond_that_is_named(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_unsupported_kustomize_features_are_reported(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
     more = "patches: [{path: patch.yaml}]\nresources: [base, https://example.com/x.yaml, advertisement.yaml]\n"
     (folder / "kustomization.yaml").write_text(f"namespace: metallb-system\n{more}")
     assert main(["check", str(folder)]) == 0
@@ -46,12 +46,12 @@ def test_what_a_kustomization_does_beyond_that_is_named(folder: Path, capsys: py
     assert "https://example.com/x.yaml is remote or missing" in said
 
 
-def test_a_kustomization_that_lists_itself_ends(folder: Path) -> None:
+def test_kustomization_cycle_terminates(folder: Path) -> None:
     (folder / "kustomization.yaml").write_text("resources: [., advertisement.yaml]\n")
     assert [Path(one.file).name for one in read([str(folder)])[0]] == ["advertisement.yaml", "pool.yaml"]
 
 
-def test_a_broken_kustomization_is_said_and_hides_nothing(folder: Path) -> None:
+def test_broken_kustomization_hides_no_other_problem(folder: Path) -> None:
     (folder / "kustomization.yaml").write_text("resources: [\n")
     documents, found = read([str(folder)])
     assert [Path(one.file).name for one in documents] == ["advertisement.yaml", "patch.yaml", "pool.yaml"]

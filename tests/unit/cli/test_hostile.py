@@ -34,7 +34,9 @@ LONG = 3_000
 
 
 @pytest.mark.parametrize("text", TEXTS)
-def test_no_text_leaves_its_line(text: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_untrusted_text_stays_on_one_line(
+    text: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     monkeypatch.setenv("COLUMNS", "100")
     monkeypatch.setenv("NO_COLOR", "1")
@@ -50,7 +52,7 @@ def test_no_text_leaves_its_line(text: str, capsys: pytest.CaptureFixture[str], 
         assert json.loads(written) is not None
 
 
-def test_yaml_says_the_same_as_json(capsys: pytest.CaptureFixture[str]) -> None:
+def test_yaml_output_matches_json(capsys: pytest.CaptureFixture[str]) -> None:
     facts = everywhere(TEXTS["a short text that steers a terminal"])
     for render in SUBCOMMANDS.values():
         render(facts, "json")

@@ -30,12 +30,12 @@ def test_help_lists_every_subcommand(capsys: pytest.CaptureFixture[str]) -> None
 
 
 @pytest.mark.parametrize(("argv", "said"), [([], "usage:"), (["frobnicate"], "unknown subcommand 'frobnicate'")])
-def test_what_cannot_be_run_exits_2_with_the_usage(argv: list[str], said: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_command_exits_2_with_usage(argv: list[str], said: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(argv) == 2
     assert said in capsys.readouterr().err
 
 
-def test_a_terminal_without_the_letters_gets_the_rest(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ascii_terminal_gets_escaped_text(monkeypatch: pytest.MonkeyPatch) -> None:
     poor = io.TextIOWrapper(io.BytesIO(), encoding="ascii")
     monkeypatch.setattr(sys, "stdout", poor)
     assert main(["help"]) == 0

@@ -23,19 +23,19 @@ TAKEN_BACK = {"metadata": {"labels": {LABEL: None}, "annotations": {MAINTENANCE:
         ("stop", {}, {}, {}),
     ],
 )
-def test_a_verb_changes_no_more_than_needed(
+def test_node_patch_is_minimal(
     verb: str, labels: dict[str, str], annotations: dict[str, str], patch: dict[str, object]
 ) -> None:
     assert node_patch(verb, labels, annotations) == patch
 
 
-def test_a_label_that_somebody_else_has_set_is_not_taken_back() -> None:
+def test_manual_exclude_label_is_kept() -> None:
     why = node_patch("stop", {LABEL: ""}, {})
     assert isinstance(why, str)
     assert LABEL in why
 
 
-def test_without_credentials_it_says_what_is_missing(
+def test_missing_credentials_are_reported(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: object
 ) -> None:
     monkeypatch.delenv("KUBECONFIG", raising=False)

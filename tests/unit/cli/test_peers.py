@@ -14,7 +14,7 @@ from cli.facts.model import Facts, ReadFailure
 from tests.unit.cli.statuses import DOWN, UP, bgp, controller, speaker
 
 
-def test_every_session_has_a_line_and_one_that_is_down_says_why() -> None:
+def test_lists_sessions_with_down_reason() -> None:
     six = {**UP, "address": "2001:db8::1", "peer_asn": None}
     found = sessions([bgp("b", DOWN), controller(), bgp("a", six, "BGPPeer x: no VRF")])
     assert lines(found) == [
@@ -26,14 +26,14 @@ def test_every_session_has_a_line_and_one_that_is_down_says_why() -> None:
 
 
 @pytest.mark.parametrize(("peer", "status"), [(UP, 0), (DOWN, 1)])
-def test_the_exit_status_says_whether_all_are_up(capsys: pytest.CaptureFixture[str], peer: dict[str, Any], status: int) -> None:
+def test_exit_status_reflects_session_state(capsys: pytest.CaptureFixture[str], peer: dict[str, Any], status: int) -> None:
     facts = Facts(statuses=(bgp("a", peer),), read_failures=(ReadFailure("/b.sock", "refused"),))
     assert peers.render(facts, "text") == status
     assert peers.render(facts, "json") == status
     assert '"peer": "router"' in capsys.readouterr().out
 
 
-def test_a_service_that_routers_hear_of_is_announced() -> None:
+def test_bgp_advertised_service_is_announced() -> None:
     found = explain("default/web", Facts(statuses=(controller(), bgp("b", UP), bgp("a", UP), bgp("c", DOWN))))
     assert found is not None
     assert found.sentence == "default/web has 192.0.2.1 from pool public, announced over BGP: advertised to router by a and b."

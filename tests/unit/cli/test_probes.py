@@ -27,7 +27,7 @@ def asked_for(facts: Facts) -> dict[str, list[tuple[str, int]]]:
     return {node: [(one.address, one.port) for one in some] for node, some in plan(facts, NODES).probes.items()}
 
 
-def test_another_node_of_the_same_network_asks() -> None:
+def test_prober_is_another_node_in_the_subnet() -> None:
     states = [a_state("n1", "192.0.2.0/24"), a_state("n2", "198.51.100.0/24"), a_state("n3", "192.0.2.0/24")]
     assert asked_for(a_cluster(a_service(), announced("n1"), *states)) == {"n3": [("192.0.2.10", 80)]}
     alone = plan(a_cluster(a_service(), announced("n1"), *states[:2]), ["n1", "n2"])
@@ -37,7 +37,7 @@ def test_another_node_of_the_same_network_asks() -> None:
 @pytest.mark.parametrize(
     "spec", [{"ports": [{"port": 53, "protocol": "UDP"}]}, {"loadBalancerSourceRanges": ["203.0.113.0/24"]}]
 )
-def test_a_port_that_nodes_cannot_try_is_not_tried(spec: dict[str, Any]) -> None:
+def test_unsupported_port_is_skipped(spec: dict[str, Any]) -> None:
     facts = a_cluster(a_service(**spec), announced("n1"))
     assert asked_for(facts) == {"n2": [("192.0.2.10", 0)]}
     (untested,) = plan(facts, NODES).left_out
@@ -60,20 +60,20 @@ def test_a_service_with_many_ports_leaves_room_for_the_others() -> None:
     assert plan(facts, NODES).left_out == ("37 more ports: each node probes at most 32",)
 
 
-def test_an_ok_does_not_cover_what_only_bgp_advertises() -> None:
+def test_ok_excludes_bgp_only_services() -> None:
     facts = a_cluster(a_service(), announced("n1"), a_service("routed", "192.0.2.11"), announced("n1", "routed", "tor"))
     assert plan(facts, NODES).left_out == ("default/routed: advertised only over BGP",)
 
 
-def test_what_nobody_announces_by_layer_2_is_not_asked_for() -> None:
+def test_ip_without_layer2_owner_is_skipped() -> None:
     assert asked_for(a_cluster(a_service(), announced("n1", "web", "a-router"))) == {}
 
 
-def test_an_address_that_is_moving_is_not_asked_for() -> None:
+def test_moving_ip_is_skipped() -> None:
     assert asked_for(a_cluster(a_service(), announced("n1"), announced("n2"))) == {}
 
 
-def test_questions_are_spread_and_limited() -> None:
+def test_probes_are_distributed_and_limited() -> None:
     many = [one for n in range(100) for one in (a_service(f"s{n}", f"192.0.2.{n}"), announced("n1", f"s{n}"))]
     found = plan(a_cluster(*many), NODES)
     assert {node: len(some) for node, some in found.probes.items()} == {"n2": MAX_TARGETS, "n3": MAX_TARGETS}
@@ -105,7 +105,7 @@ def test_the_only_node_with_endpoints_probes_only_if_no_other_can() -> None:
     assert asked_for(a_cluster(a_service(), announced("n1"), endpoints("web", "n2"))).keys() == {"n3"}
 
 
-def test_where_speakers_tell_no_mac_addresses_the_status_of_the_owner_does() -> None:
+def test_owner_mac_falls_back_to_its_status() -> None:
     answer = {"replies": [reply(OWNER)], "all_known": False, "connection": None}
     status = speaker("n1") | {"world": {"links": [{"name": "eth0", "mac": OWNER}]}}
     assert evaluate(a_cluster(statuses=(status,)), [("n2", ASKED, answer)]).findings == ()
@@ -115,7 +115,7 @@ def test_where_speakers_tell_no_mac_addresses_the_status_of_the_owner_does() -> 
     assert (unknown.findings, unknown.known, len(unknown.left_out)) == ((), False, 1)
 
 
-def test_a_question_that_was_refused_is_left_out_and_no_finding() -> None:
+def test_rejected_probe_is_skipped() -> None:
     found = evaluate(a_cluster(), [("n2", ASKED, {"refusal": "it may not"})], ["12 others"])
     assert (found.findings, found.known) == ((), False)
     assert found.left_out == ("12 others", "probe from node n2 failed: it may not")

@@ -14,7 +14,7 @@ from tests.unit.cli.statuses import controller
 PASSWORD = 'hunter2"ö'
 
 
-def test_no_password_is_in_it_wherever_it_stands() -> None:
+def test_bundle_contains_no_password() -> None:
     spec = {"peerAddress": "192.0.2.1", "password": PASSWORD, "passwordSecret": {"name": "router-1"}}
     annotations = {
         LAST_APPLIED: json.dumps({"spec": {"password": "older one"}}),

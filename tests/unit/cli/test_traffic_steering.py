@@ -45,7 +45,7 @@ def test_doctor_names_the_nodes_on_which_it_does_not_work() -> None:
         ([FAILS, SILENT], "WARN", "on n1: no NET_ADMIN"),
     ],
 )
-def test_doctor_says_that_it_works_only_on_evidence(speakers: list[str], status: str, said: str) -> None:
+def test_doctor_needs_evidence_for_ok(speakers: list[str], status: str, said: str) -> None:
     nodes = {f"n{number}": one for number, one in enumerate(speakers, start=1)}
     pods = [a_pod("speaker", node, arguments=(f"--traffic-steering={one != OFF}",)) for node, one in nodes.items()]
     reports = {
@@ -108,7 +108,7 @@ def test_an_older_speaker_reports_no_shares() -> None:
     assert share_notes({}) == []
 
 
-def test_explain_shows_what_the_announcing_node_does() -> None:
+def test_explain_shows_steering_of_the_owner() -> None:
     report = {"avoided": {"n3": "does not respond"}, "skipped": {"a/b": "it has sessionAffinity"}, "forwarded": {IP: {"n2": 7}}}
     skipped, forwarded = steering.service_notes("a/b", [IP], ["n1"], facts(n1=report, n2=report))
     assert "sessionAffinity" in skipped

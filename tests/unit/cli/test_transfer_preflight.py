@@ -50,7 +50,7 @@ def ranges(*networks: str) -> dict[str, Any]:
         ({}, {}, [*L2, PEER, an_advertisement("bgp", "BGPAdvertisement", serviceSelectors=ONLY_OLD)], "BGPPeer tor"),
     ],
 )
-def test_what_would_become_unreachable_is_an_error(old: Any, new: Any, config: Any, error: str) -> None:
+def test_lost_reachability_is_an_error(old: Any, new: Any, config: Any, error: str) -> None:
     (found,) = checked(old, new, config).errors
     assert error in found
 
@@ -68,7 +68,7 @@ def test_a_brief_disruption_or_a_gain_is_only_a_warning(old: Any, new: Any, warn
 
 
 @pytest.mark.parametrize("kind", ["IPAddressPool", "Namespace", "Node", "EndpointSlice", "BGPPeer"])
-def test_what_cannot_be_read_is_named_and_ports_are_still_compared(kind: str) -> None:
+def test_unreadable_data_still_compares_ports(kind: str) -> None:
     result = checked(HTTPS, {}, L2, unread=kind)
     assert ["TCP/443" in one for one in result.errors] == [True]
     assert f"not checked: {kind}" in result.warnings[0]

@@ -173,7 +173,7 @@ def test_no_change_is_predicted_from_incomplete_configuration(kind: str) -> None
 
 
 @pytest.mark.parametrize("fault", [name for name, (code, _) in FAULTS.items() if code in {"LB042", "LB043", "LB051", "LB055"}])
-def test_status_shows_what_doctor_finds_in_the_installation(fault: str) -> None:
+def test_status_includes_doctor_findings(fault: str) -> None:
     code, facts = FAULTS[fault]
     overview = status.overview(facts, status.explanations(facts))
     assert code in {one.code for one in overview.findings}
@@ -187,7 +187,7 @@ def test_status_shows_what_doctor_finds_in_the_installation(fault: str) -> None:
         ((a_service(address="192.0.2.101"),), "LB008", "WARN"),
     ],
 )
-def test_a_doubt_about_an_announced_ip_reaches_the_summary(documents: Any, code: str, summary: str) -> None:
+def test_ip_warning_reaches_the_summary(documents: Any, code: str, summary: str) -> None:
     facts = a_cluster(a_pool("public", "192.0.2.0/24"), an_advertisement(), endpoints(), announced("n1"), *documents)
     every = status.explanations(facts)
     overview = status.overview(facts, every)

@@ -33,7 +33,7 @@ def sentence(facts: Facts) -> str:
 
 
 @pytest.mark.parametrize("number", range(4))
-def test_nobody_is_never_said_of_a_service_that_a_node_announces(number: int) -> None:
+def test_announced_service_is_never_shown_as_unannounced(number: int) -> None:
     service = a_service()
     service["status"]["conditions"] = [CLAIM]
     documents = (a_pool(), an_advertisement(), endpoints(), service, announced("n2"))
@@ -46,7 +46,7 @@ def test_nobody_is_never_said_of_a_service_that_a_node_announces(number: int) ->
                 assert "announced by n2" in said
 
 
-def test_without_reports_the_condition_of_the_service_says_that_nobody_does() -> None:
+def test_falls_back_to_service_condition() -> None:
     service, reason = a_service(), "nobody announces it: none of its endpoints is ready"
     service["status"]["conditions"] = [CLAIM | {"status": "False", "reason": "NoReadyEndpoint", "message": reason}]
     found = explain("default/web", a_cluster(service, unread=" ".join(KINDS)))
@@ -55,13 +55,13 @@ def test_without_reports_the_condition_of_the_service_says_that_nobody_does() ->
     assert [one.code for one in found.findings] == ["LB012"]
 
 
-def test_without_anything_it_is_said_that_nothing_could_be_read() -> None:
+def test_unreadable_cluster_is_reported() -> None:
     found = explain("default/web", a_cluster(a_service(), unread=" ".join(KINDS)))
     assert found is not None
     assert (found.sentence, found.certain) == ("default/web has 192.0.2.10; its announcement status is unknown.", False)
 
 
-def test_what_a_dead_speaker_left_behind_is_no_announcement() -> None:
+def test_stale_status_of_dead_speaker_is_ignored() -> None:
     """Its objects stay until Kubernetes gives its Pod up, which takes minutes; the neighbours know at once."""
     members = [{"name": name, "state": "alive"} for name in ("n1", "n2")]
     neighbour = bgp("n1", DOWN) | speaker("n1", addresses=["192.0.2.10"]) | {"gossip": {"members": members}}

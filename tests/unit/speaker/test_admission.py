@@ -58,7 +58,7 @@ def test_a_speaker_that_has_not_joined_waits():
     assert verdict(world=replace(WORLD, join_wait="joining")) == (Answer.NO, Reason.WAITING_FOR_MEMBERS, None)
 
 
-def test_an_isolated_node_answers_only_for_what_it_had():
+def test_isolated_node_keeps_only_owned_ips():
     isolated = replace(WORLD, isolation="alone")
     assert verdict(world=isolated) == (Answer.NO, Reason.ISOLATED, None)
     assert verdict(world=replace(isolated, owned_at_isolation=frozenset({VIP}))) == YES
@@ -70,7 +70,7 @@ def test_no_node_answers_for_its_default_gateway():
 
 
 @pytest.mark.parametrize("result", [ProbeState.PENDING, OTHER_MAC])
-def test_a_speaker_that_cannot_join_waits_until_nobody_answers(result):
+def test_unjoined_speaker_waits_for_unanswered_probe(result):
     assert verdict(split_brain_probe=result) == (Answer.AFTER_CHECK, Reason.WAITING_FOR_MEMBERS, None)
 
 
@@ -94,7 +94,7 @@ def test_a_node_waits_for_kube_proxy_only_while_the_previous_owner_serves():
     assert verdict(wait_for_proxy_until=LATER) == YES
 
 
-def test_frames_wait_for_the_steering_rules_but_not_for_ever():
+def test_wait_for_steering_rules_is_bounded():
     assert verdict(wait_for_rules_until=LATER) == (Answer.AFTER_RULES, Reason.WAITING_FOR_STEERING, LATER)
     assert verdict(wait_for_rules_until=LATER, now=LATER) == YES
 

@@ -36,32 +36,32 @@ def taken(backlog: Backlog) -> list[str]:
     return order
 
 
-def test_orphans_of_a_lost_member_come_first() -> None:
+def test_services_of_lost_member_come_first() -> None:
     backlog = Backlog()
     decisions = decided(one="a b c", two="b a c", three="c b a", four="b c a")
     backlog.add(Changes(frozenset(keys("three new")), lost=nodes("b")), decisions, keys("one two three four new"), ME)
     assert taken(backlog) == ["two", "four", "new", "three", "one"]
 
 
-def test_a_lost_member_concerns_only_services_it_was_a_candidate_for() -> None:
+def test_lost_member_queues_only_its_candidacies() -> None:
     backlog = Backlog()
     backlog.add(Changes(lost=nodes("b")), decided(one="a b", two="a c", three=""), keys("one two three"), ME)
     assert taken(backlog) == ["one"]
 
 
-def test_a_change_of_the_cluster_concerns_everybody() -> None:
+def test_cluster_change_queues_all_services() -> None:
     backlog = Backlog()
     backlog.add(Changes(all_services=True, lost=nodes("b")), decided(one="a", two="b"), keys("one two three"), ME)
     assert taken(backlog) == ["two", "one", "three"]
 
 
-def test_a_change_of_this_node_concerns_what_it_won() -> None:
+def test_local_change_queues_won_services() -> None:
     backlog = Backlog()
     backlog.add(Changes(own_services=True), decided(one="a b", two="b a", three="a"), keys("one two three"), ME)
     assert taken(backlog) == ["one", "three"]
 
 
-def test_a_service_waits_once_in_the_first_queue_that_wants_it() -> None:
+def test_service_is_queued_once_at_highest_priority() -> None:
     backlog = Backlog()
     decisions = decided(one="b a", two="b a")
     backlog.add(Changes(all_services=True), decisions, keys("one two"), ME)
@@ -72,7 +72,7 @@ def test_a_service_waits_once_in_the_first_queue_that_wants_it() -> None:
     assert taken(backlog) == ["one", "two"]
 
 
-def test_portions_are_bounded_by_services_and_by_judgements() -> None:
+def test_batch_size_is_bounded() -> None:
     backlog = Backlog()
     many = [ServiceKey(f"s{index}") for index in range(500)]
     backlog.add(Changes(all_services=True), {}, many, ME)
@@ -81,13 +81,13 @@ def test_portions_are_bounded_by_services_and_by_judgements() -> None:
     assert len(backlog.take(10 * CANDIDATE_CHECKS_PER_BATCH)) == 1
 
 
-def test_no_change_is_false() -> None:
+def test_empty_changes_are_falsy() -> None:
     assert not Changes()
     assert Changes(own_services=True)
     assert Changes(lost=nodes("a"))
 
 
-def test_of_the_orphans_those_come_first_that_people_asked_for_last() -> None:
+def test_recently_requested_ips_fail_over_first() -> None:
     backlog = Backlog()
     texts = [f"192.0.2.{last}" for last in range(4)]
     decisions = {key: replace(one, addresses=(ip_address(key),)) for key, one in decided(**dict.fromkeys(texts, "b a")).items()}

@@ -62,7 +62,7 @@ def test_nothing_moves_while_a_peer_stands_in_for_a_speaker_of_either_kind() -> 
         assert counts(world_of({NODES[0]: NEW, NODES[1]: stand_in})) == expected
 
 
-def test_the_last_upgrade_has_every_service_decided_again_and_lbctl_follows() -> None:
+def test_last_upgrade_replans_all_services() -> None:
     after = world_of(dict.fromkeys(NODES, NEW)).cluster
     assert affected.compare(world_of({**dict.fromkeys(NODES, NEW), NODES[2]: RELEASED}).cluster, after, NODES[0]).everything
     assert status.read(json.loads(json.dumps({"health": status.write(after.health)}))) == after.health

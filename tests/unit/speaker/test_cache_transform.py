@@ -98,19 +98,19 @@ def test_a_service_and_its_endpoints_lead_to_the_same_decisions():
     assert [(one.port, one.protocol) for one in our_service.spec.ports] == [(80, "TCP"), (53, "UDP")]
 
 
-def test_endpoints_on_one_node_in_one_state_are_in_memory_once():
+def test_equivalent_endpoints_are_stored_once():
     _, ours = both(resources.ENDPOINT_SLICES, cache_transform.ENDPOINT_SLICES, SLICE)
     assert ours.endpoints[0] is ours.endpoints[1]
 
 
-def test_a_node_is_seen_the_same():
+def test_trimmed_node_is_equivalent():
     node, ours = both(resources.NODES, cache_transform.NODES, NODE)
     assert node_of(ours) == node_of(node)
     assert node_of(ours).network_unavailable
     assert node_fingerprint(ours) == node_fingerprint(node)
 
 
-def test_a_status_is_compared_with_what_should_be_there():
+def test_trimmed_status_is_equivalent():
     status, ours = both(resources.SERVICE_L2_STATUSES, cache_transform.SERVICE_L2_STATUSES, STATUS)
     assert status_fingerprint(ours) == status_fingerprint(status)
     assert about(ours) == "default/web"
@@ -119,7 +119,7 @@ def test_a_status_is_compared_with_what_should_be_there():
     assert actions(other, [ours], L2_STATUS.list_field) == (Write("l2-x", other),)
 
 
-def test_what_is_missing_stays_missing():
+def test_missing_fields_stay_missing():
     for ours in (
         cache_transform.SERVICES,
         cache_transform.ENDPOINT_SLICES,

@@ -15,7 +15,7 @@ def bind(one: socket.socket) -> None:
     one.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"lo\0")
 
 
-def test_the_right_is_gone_within_the_body_and_there_again_after_it() -> None:
+def test_capability_is_dropped_and_restored() -> None:
     """No kernel lets go of an interface for somebody without rights; old ones refuse the first, too."""
     with socket.socket() as one:
         bind(one)
@@ -24,7 +24,7 @@ def test_the_right_is_gone_within_the_body_and_there_again_after_it() -> None:
         bind(one)
 
 
-def test_it_is_the_kernel_that_says_who_may(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_permission_check_asks_the_kernel(monkeypatch: pytest.MonkeyPatch) -> None:
     class Refused(socket.socket):
         """Refused as old kernels refuse every socket."""
 

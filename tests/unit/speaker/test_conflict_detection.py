@@ -48,7 +48,7 @@ async def patient(stage: Stage) -> AsyncIterator[Harness]:
     stage.conflicts.close()
 
 
-def says(mac: bytes) -> bytes:
+def claim_from(mac: bytes) -> bytes:
     """The reply of the host that uses the IP."""
     there = mac.hex(":")
     return bytes(
@@ -56,7 +56,7 @@ def says(mac: bytes) -> bytes:
     )
 
 
-async def test_the_address_is_announced_after_three_questions_and_the_socket_closed(stage: Stage) -> None:
+async def test_announces_after_three_probes_and_closes_socket(stage: Stage) -> None:
     asking = Harness(stage, SOON)
     wire = await asking.begin()
     await until(lambda: stage.log.facts("address_announced"), "an announcement")
@@ -66,9 +66,9 @@ async def test_the_address_is_announced_after_three_questions_and_the_socket_clo
     assert asking.told == {ip_conflicts.TAKEN_ADDRESSES: None}
 
 
-async def test_a_stranger_is_named_to_the_user_and_told_to_the_controller(patient: Harness) -> None:
+async def test_conflict_is_reported_to_user_and_controller(patient: Harness) -> None:
     wire, stage = await patient.begin(), patient.stage
-    wire.deliver(says(OTHER_MAC))
+    wire.deliver(claim_from(OTHER_MAC))
     await until(lambda: patient.told[ip_conflicts.TAKEN_ADDRESSES], "what is told")
     await stage.settled()
     decision = stage.reconciler.report()["plan"]["services"][WEB]
@@ -80,18 +80,18 @@ async def test_a_stranger_is_named_to_the_user_and_told_to_the_controller(patien
     assert ip_conflicts.read(patient.told[ip_conflicts.TAKEN_ADDRESSES] or "") == {VIP}
 
 
-async def test_the_answer_of_another_speaker_or_of_this_node_is_none_of_a_stranger(patient: Harness) -> None:
+async def test_speaker_replies_are_no_conflict(patient: Harness) -> None:
     wire, stage = await patient.begin(), patient.stage
     stage.macs[ME] = [OTHER_MAC]
-    wire.deliver(says(OTHER_MAC))
-    wire.deliver(says(MAC))
+    wire.deliver(claim_from(OTHER_MAC))
+    wire.deliver(claim_from(MAC))
     await until(lambda: not wire._incoming, "both read")
     await stage.settled()
     assert stage.reconciler.report()["plan"]["services"][WEB]["reason"] == "ASKING_FIRST"
     assert patient.told == {ip_conflicts.TAKEN_ADDRESSES: None}
 
 
-async def test_without_the_right_to_tell_the_controller_nothing_is_asked_and_that_is_said_once(patient: Harness) -> None:
+async def test_missing_permission_disables_probes_and_warns_once(patient: Harness) -> None:
     stage = patient.stage
     stage.can_annotate = False
     await stage.settled()
@@ -105,7 +105,7 @@ async def test_without_the_right_to_tell_the_controller_nothing_is_asked_and_tha
     assert len(stage.log.facts("network_not_asked_first")) == 1
 
 
-async def test_a_speaker_that_starts_and_has_told_nothing_yet_does_not_complain(stage: Stage) -> None:
+async def test_no_warning_before_first_state_write(stage: Stage) -> None:
     Harness(stage, SOON)
     stage.can_annotate = False
     stage.put(service("web", "192.0.2.10"), endpoints("b"))  # Before the first sync.
@@ -114,7 +114,7 @@ async def test_a_speaker_that_starts_and_has_told_nothing_yet_does_not_complain(
     assert not stage.log.facts("network_not_asked_first")
 
 
-def test_the_annotation_is_read_as_it_was_written_and_rubbish_is_left_out() -> None:
+def test_annotation_round_trip_skips_invalid_entries() -> None:
     text = ip_conflicts.write({VIP: OTHER_MAC})
     assert text == "192.0.2.10=02:00:00:00:00:aa"
     assert ip_conflicts.read(f"{text},rubbish,,=") == {VIP}

@@ -44,7 +44,7 @@ def settled(claims: Defense) -> list[Effect]:
     return [] if at is None else claims.tick(at)
 
 
-def test_a_claim_is_left_alone_for_a_moment_then_answered_and_told_when_no_speaker_has_said_it_was_its() -> None:
+def test_foreign_claim_is_defended_and_reported_after_delay() -> None:
     claims = Defense(A)
     assert claims.handle(claim(), 1.0) == []
     assert claims.wake_at() == 1.0 + SETTLE_S
@@ -54,7 +54,7 @@ def test_a_claim_is_left_alone_for_a_moment_then_answered_and_told_when_no_speak
     assert claims.wake_at() is None
 
 
-def test_a_speaker_that_had_no_time_to_introduce_itself_is_no_stranger() -> None:
+def test_late_identified_speaker_is_not_foreign() -> None:
     claims = Defense(A)
     claims.handle(claim(OURS), 1.0)
     assert settled(claims) == [Defend(VIP)]
@@ -63,7 +63,7 @@ def test_a_speaker_that_had_no_time_to_introduce_itself_is_no_stranger() -> None
     assert claims.wake_at() is None
 
 
-def test_an_address_that_is_given_up_meanwhile_is_not_disputed() -> None:
+def test_released_ip_is_not_defended() -> None:
     claims = Defense(A)
     for wait_s in (0.1, SETTLE_S):
         claims.handle(claim(), 1.0)
@@ -74,7 +74,7 @@ def test_an_address_that_is_given_up_meanwhile_is_not_disputed() -> None:
 
 
 @pytest.mark.rfc("5227", "2.4")
-def test_a_stubborn_stranger_meets_one_defence_in_each_interval_and_is_told_of_once_a_minute() -> None:
+def test_defense_and_reports_are_rate_limited() -> None:
     claims, effects, now = Defense(A), list[tuple[float, Effect]](), 0.0
     while now < REPORT_INTERVAL_S + DEFEND_INTERVAL_S:
         effects += [(now, one) for one in claims.handle(claim(), now)]
@@ -85,7 +85,7 @@ def test_a_stubborn_stranger_meets_one_defence_in_each_interval_and_is_told_of_o
     assert len([one for _, one in effects if isinstance(one, ConflictReport)]) == 2
 
 
-def test_a_living_member_is_answered_sooner_since_it_will_fall_silent() -> None:
+def test_member_claim_is_defended_sooner() -> None:
     claims = Defense(A)
     claims.handle(Speakers(nodes("a b"), macs={B: [OURS]}), 0.0)
     for second in (0.0, MEMBER_DEFEND_INTERVAL_S):
@@ -93,7 +93,7 @@ def test_a_living_member_is_answered_sooner_since_it_will_fall_silent() -> None:
         assert settled(claims) == [Defend(VIP)]
 
 
-def test_a_speaker_that_is_cut_off_is_no_stranger_but_is_answered_no_oftener_than_one() -> None:
+def test_partitioned_speaker_gets_foreign_rate_limit() -> None:
     claims = Defense(A)
     claims.handle(Speakers(nodes("a"), macs={B: [OURS]}), 0.0)
     claims.handle(claim(OURS), 0.0)
@@ -103,24 +103,24 @@ def test_a_speaker_that_is_cut_off_is_no_stranger_but_is_answered_no_oftener_tha
 
 
 @pytest.mark.parametrize("members", ["a b", "a"])
-def test_another_speaker_is_told_of_once_it_has_gone_on_for_a_while(members: str) -> None:
+def test_only_persistent_speaker_claim_is_reported(members: str) -> None:
     """Old and new owners overlap for a moment in every rollout, and one after the other."""
     claims = Defense(A)
     claims.handle(Speakers(nodes(members), macs={B: [OURS]}), 0.0)
 
-    def told(first_s: float, last_s: float) -> list[Effect]:
+    def reports_between(first_s: float, last_s: float) -> list[Effect]:
         effects: list[Effect] = []
         for step in range(int((last_s - first_s) / SPEAKER_REPORT_AFTER_S * 4) + 1):
             claims.handle(claim(OURS), first_s + step * SPEAKER_REPORT_AFTER_S / 4)
             effects += [one for one in settled(claims) if isinstance(one, ConflictReport)]
         return effects
 
-    assert told(0.0, SPEAKER_REPORT_AFTER_S * 3 / 4) == []
-    assert told(100.0, 100.0 + SPEAKER_REPORT_AFTER_S * 3 / 4) == []
-    assert told(200.0, 200.0 + SPEAKER_REPORT_AFTER_S) == [ConflictReport(VIP, OURS, "eth0", B, 13, 13)]
+    assert reports_between(0.0, SPEAKER_REPORT_AFTER_S * 3 / 4) == []
+    assert reports_between(100.0, 100.0 + SPEAKER_REPORT_AFTER_S * 3 / 4) == []
+    assert reports_between(200.0, 200.0 + SPEAKER_REPORT_AFTER_S) == [ConflictReport(VIP, OURS, "eth0", B, 13, 13)]
 
 
-def test_every_machine_is_told_of_and_counted() -> None:
+def test_each_claimant_is_reported_and_counted() -> None:
     claims = Defense(A)
     claims.handle(claim(), 1.0)
     claims.handle(claim(OURS), 1.01)
@@ -132,7 +132,7 @@ def test_every_machine_is_told_of_and_counted() -> None:
     assert claims.conflicts(2.0 + FORGET_S) == {}
 
 
-def test_a_flood_of_machines_is_remembered_in_part() -> None:
+def test_claimant_table_is_bounded() -> None:
     claims = Defense(A)
     for index in range(1000):
         claims.handle(claim(b"\x02" + index.to_bytes(5, "big")), 1.0)

@@ -31,7 +31,7 @@ def names(text: str) -> list[NodeName]:
         ),
     ],
 )
-def test_candidates_are_ranked_as_metallb_ranks_them(candidates: str, address: str, scores: dict[str, int], order: str) -> None:
+def test_ranking_matches_metallb(candidates: str, address: str, scores: dict[str, int], order: str) -> None:
     ranking = elect(ip_address(address), names(candidates), {NodeName(k): v for k, v in scores.items()})
     assert ranking == tuple(names(order))
 
@@ -48,5 +48,5 @@ def test_a_mapped_address_counts_as_the_ipv4_address() -> None:
     assert rank_hash(NodeName("n"), ip_address("::ffff:10.0.0.1")) == rank_hash(NodeName("n"), ip_address("10.0.0.1"))
 
 
-def test_nobody_is_elected_among_none() -> None:
+def test_no_candidates_give_empty_ranking() -> None:
     assert elect(ip_address("10.0.0.1"), [], {}) == ()

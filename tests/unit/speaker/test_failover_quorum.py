@@ -107,9 +107,7 @@ def test_the_survivor_of_two_nodes_finds_the_other_silent_and_watches_it_while_i
         ("unknown", "silent silent silent", False),
     ],
 )
-def test_it_takes_a_majority_with_the_own_vote_and_nobody_who_reaches_the_host(
-    own: str, others: str, *, confirmed: bool
-) -> None:
+def test_quorum_needs_majority_own_vote_and_no_veto(own: str, others: str, *, confirmed: bool) -> None:
     one = Speaker(size=5)
     lose(one, "n5", HostState(own))
     hear(one, *(Vote(f"n{number}", "n5", HostState(found)) for number, found in enumerate(others.split(), start=2)))
@@ -157,7 +155,7 @@ def test_the_second_coordinator_steps_in_unless_the_first_has_handled_it(*, hand
     assert bool(marks(one, TURN_S)) is not handled
 
 
-def test_a_probe_from_before_a_refutation_says_nothing_about_the_next_incident() -> None:
+def test_probe_before_refutation_is_discarded() -> None:
     one = Speaker()
     one.handle(Suspected(member("n3"), "n2"), 0)
     one.probe(0)

@@ -26,7 +26,7 @@ B, C = NodeName("b"), NodeName("c")
 VIP6 = IPv6Address("2001:db8::10")
 
 
-def test_an_address_is_answered_until_the_successor_is_heard() -> None:
+def test_replies_until_successor_announces() -> None:
     handover = Handover()
     assert handover.handle(Begin({VIP: B}), 1.0) == []
     assert VIP in handover
@@ -36,7 +36,7 @@ def test_an_address_is_answered_until_the_successor_is_heard() -> None:
     assert handover.wake_at() is None
 
 
-def test_a_silent_successor_is_waited_for_within_bounds() -> None:
+def test_wait_for_successor_is_bounded() -> None:
     handover = Handover()
     handover.handle(Begin({VIP: B}), 1.0)
     assert handover.wake_at() == 1.0 + WAIT_S
@@ -44,20 +44,20 @@ def test_a_silent_successor_is_waited_for_within_bounds() -> None:
     assert handover.tick(1.0 + WAIT_S) == [Release(VIP, B, Cause.SUCCESSOR_SILENT, WAIT_S)]
 
 
-def test_a_successor_that_learnt_of_the_move_first_is_not_waited_for() -> None:
+def test_early_successor_announcement_skips_wait() -> None:
     handover = Handover()
     assert handover.handle(AnnouncementReceived(VIP), 1.0) == []
     assert handover.handle(Begin({VIP: B}), 1.0 + EARLY_ANNOUNCEMENT_S) == [Release(VIP, B, Cause.SUCCESSOR_HEARD, 0.0)]
 
 
-def test_what_another_node_announced_before_is_not_the_successor() -> None:
+def test_earlier_announcement_by_other_node_is_ignored() -> None:
     handover = Handover()
     handover.handle(AnnouncementReceived(VIP, C), 1.0)
     assert handover.handle(Begin({VIP: B}), 1.1) == []
     assert handover.handle(AnnouncementReceived(VIP, B), 1.2) != []
 
 
-def test_what_was_heard_long_ago_does_not_count() -> None:
+def test_old_announcement_is_ignored() -> None:
     handover = Handover()
     handover.handle(AnnouncementReceived(VIP), 1.0)
     handover.tick(1.0)
@@ -66,7 +66,7 @@ def test_what_was_heard_long_ago_does_not_count() -> None:
     assert VIP in handover
 
 
-def test_a_successor_with_much_to_announce_has_time_while_it_goes_on() -> None:
+def test_successor_progress_extends_wait() -> None:
     handover = Handover()
     many = [IPv4Address(int(VIP) + index) for index in range(3)]
     handover.handle(Begin(dict.fromkeys(many, B)), 0.0)
@@ -78,14 +78,14 @@ def test_a_successor_with_much_to_announce_has_time_while_it_goes_on() -> None:
     assert (last.address, last.cause) == (many[2], Cause.SUCCESSOR_SILENT)
 
 
-def test_progress_of_one_successor_is_none_of_another() -> None:
+def test_progress_is_tracked_per_successor() -> None:
     handover = Handover()
     handover.handle(Begin({VIP: B, VIP6: C}), 0.0)
     handover.handle(AnnouncementReceived(VIP), 0.9)
     assert [one.address for one in handover.tick(WAIT_S)] == [VIP6]
 
 
-def test_even_progress_has_an_end() -> None:
+def test_extended_wait_is_bounded() -> None:
     handover = Handover()
     many = [IPv4Address(int(VIP) + index) for index in range(40)]
     handover.handle(Begin(dict.fromkeys(many, B)), 0.0)
@@ -95,7 +95,7 @@ def test_even_progress_has_an_end() -> None:
     assert len(handover) == 0
 
 
-def test_a_change_of_successor_begins_the_wait_anew_and_the_same_news_does_not() -> None:
+def test_only_new_successor_restarts_wait() -> None:
     handover = Handover()
     handover.handle(Begin({VIP: B}), 0.0)
     handover.handle(Begin({VIP: B}), 0.5)
@@ -104,7 +104,7 @@ def test_a_change_of_successor_begins_the_wait_anew_and_the_same_news_does_not()
     assert handover.wake_at() == 0.75 + WAIT_S
 
 
-def test_what_comes_back_or_is_nobodys_is_not_given_up() -> None:
+def test_cancelled_handover_releases_nothing() -> None:
     handover = Handover()
     handover.handle(AnnouncementReceived(VIP6), 0.0)
     handover.handle(Begin({VIP: B}), 0.0)
@@ -123,7 +123,7 @@ events: st.SearchStrategy[Event] = st.one_of(
 
 
 @given(st.lists(st.tuples(events, st.floats(0, 2))))
-def test_every_address_that_is_given_up_is_released_once_or_settled_within_the_bound(
+def test_every_handover_ends_once_within_limit(
     script: list[tuple[Event, float]],
 ) -> None:
     handover, now = Handover(), 0.0

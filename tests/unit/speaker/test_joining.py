@@ -80,11 +80,11 @@ def test_nothing_is_announced_before_the_pods_are_known() -> None:
     assert "not listed" in machine.join_wait
 
 
-def test_listed_pods_are_asked_at_once_and_all_together() -> None:
+def test_listed_pods_are_contacted_in_parallel() -> None:
     assert JoinState(seeded()).handle(listed("b c"), 0.0) == [join("b c")]
 
 
-def test_announcing_may_begin_when_all_that_were_asked_have_answered() -> None:
+def test_released_when_all_seeds_answer() -> None:
     machine = JoinState(seeded())
     machine.handle(listed("b c"), 0.0)
     machine.handle(members("a b c"), 0.01)
@@ -111,7 +111,7 @@ def test_failed_attempts_are_repeated_until_one_succeeds() -> None:
     assert causes(machine.handle(ended("b", answered=True), 2.0)) == [ReleaseCause.JOINED]
 
 
-def test_pods_that_never_answer_hold_it_for_fifteen_seconds_at_most() -> None:
+def test_join_wait_ends_after_15_seconds() -> None:
     machine = JoinState(seeded())
     assert machine.handle(listed("b"), 5.0) == [join("b")]
     happened = until(machine, 60.0)
@@ -123,7 +123,7 @@ def test_pods_that_never_answer_hold_it_for_fifteen_seconds_at_most() -> None:
     assert "1 speaker Pods are listed, none answered" in released.detail
 
 
-def test_attempts_go_on_after_it_gave_up_waiting() -> None:
+def test_retries_continue_after_timeout() -> None:
     machine = JoinState(seeded())
     machine.handle(listed("b"), 0.0)
     until(machine, 16.0)
@@ -156,14 +156,14 @@ def test_pods_that_vanish_start_the_wait_of_a_lone_speaker() -> None:
     assert [(at, causes(effects)) for at, effects in until(machine, 20.0).items()] == [(13.0, [ReleaseCause.ALONE])]
 
 
-def test_being_joined_by_all_others_counts_as_joined() -> None:
+def test_inbound_joins_from_all_peers_release() -> None:
     machine = JoinState(seeded())
     machine.handle(listed("b"), 0.0)
     machine.handle(ended("b", answered=False), 0.1)
     assert causes(machine.handle(members("a b"), 0.5)) == [ReleaseCause.JOINED]
 
 
-def test_being_joined_by_one_of_several_does_not() -> None:
+def test_inbound_join_from_one_peer_does_not_release() -> None:
     machine = JoinState(seeded())
     machine.handle(listed("b c"), 0.0)
     assert machine.handle(members("a c"), 0.5) == []
@@ -179,7 +179,7 @@ def a_joined_machine() -> JoinState:
     return machine
 
 
-def test_only_missing_pods_are_asked_again_every_minute() -> None:
+def test_missing_pods_are_retried_every_minute() -> None:
     machine = a_joined_machine()
     assert until(machine, REJOIN_S * 2.5) == {}
     machine.handle(listed("b c d"), 155.0)
@@ -189,25 +189,25 @@ def test_only_missing_pods_are_asked_again_every_minute() -> None:
     assert until(machine, 285.0) == {220.0 + REJOIN_S: [join("d")]}
 
 
-def test_a_pod_that_appears_later_is_asked_at_once() -> None:
+def test_new_pod_is_contacted_at_once() -> None:
     machine = a_joined_machine()
     assert machine.handle(listed("b c d"), 10.0) == [join("d")]
 
 
-def test_a_pod_that_disappears_is_not_asked() -> None:
+def test_deleted_pod_is_not_contacted() -> None:
     machine = a_joined_machine()
     machine.handle(members("a b"), 10.0)
     assert machine.handle(listed("b"), 11.0) == []
     assert until(machine, 130.0) == {}
 
 
-def test_a_pod_that_is_being_asked_is_not_asked_twice() -> None:
+def test_no_concurrent_joins_to_one_pod() -> None:
     machine = JoinState(seeded())
     machine.handle(listed("b"), 0.0)
     assert machine.handle(listed("b c"), 0.1) == [join("c")]
 
 
-def test_a_lost_member_is_asked_for_again_and_again_until_it_is_back() -> None:
+def test_lost_member_is_retried_until_it_returns() -> None:
     joining = JoinState(seeded())
     joining.handle(PodsListed({address("b"): NodeName("b")}), 0.0)
     joining.handle(MembersChanged(nodes("a b")), 0.1)
@@ -233,7 +233,7 @@ def test_a_lost_member_is_asked_for_again_and_again_until_it_is_back() -> None:
 
 
 @pytest.mark.parametrize(("left", "pause_s"), [("a c", REJOIN_S), ("a", LOST_RETRY_S)])
-def test_only_a_majority_slows_down_its_search_for_members_that_were_lost_long_ago(left: str, pause_s: float) -> None:
+def test_only_a_majority_backs_off(left: str, pause_s: float) -> None:
     joining = JoinState(seeded())
     joining.handle(MembersChanged(nodes("a b c")), 0.0)
     joining.handle(PodsListed({address(name): NodeName(name) for name in "bc"}), 0.0)
@@ -279,7 +279,7 @@ class Site:
                 self.released = (now, effect.cause)
 
 
-def test_among_1500_silent_pods_a_speaker_asks_all_a_few_at_a_time_and_then_announces() -> None:
+def test_many_silent_pods_are_tried_in_batches() -> None:
     site = Site(1500, lambda _: False)
     site.run(60.0)
     assert site.released == (JOIN_WAIT_MAX_S, ReleaseCause.NOBODY_ANSWERED)
@@ -287,7 +287,7 @@ def test_among_1500_silent_pods_a_speaker_asks_all_a_few_at_a_time_and_then_anno
     assert site.most_open <= IN_FLIGHT_MAX
 
 
-def test_among_1500_pods_that_answer_a_speaker_asks_a_handful() -> None:
+def test_many_live_pods_need_few_joins() -> None:
     site = Site(1500, lambda _: True)
     site.run(60.0)
     assert site.released is not None
@@ -295,7 +295,7 @@ def test_among_1500_pods_that_answer_a_speaker_asks_a_handful() -> None:
     assert site.asked <= 16
 
 
-def test_a_few_pods_that_answer_among_1500_are_found_within_seconds() -> None:
+def test_few_live_pods_among_many_are_found_quickly() -> None:
     site = Site(1500, lambda number: number % 50 == 0)
     site.run(60.0)
     assert site.released is not None

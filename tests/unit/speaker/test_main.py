@@ -35,19 +35,19 @@ def test_starting_leaves_nothing_in_the_home_directory(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_missing_node_name_is_one_sentence_and_exit_status_one() -> None:
+def test_missing_node_name_exits_1() -> None:
     ended = started()
     assert ended.returncode == 1
     assert ended.stderr == "speaker: the node name is not set: use --node-name or METALLB_NODE_NAME\n"
 
 
-def test_without_credentials_it_says_where_it_looked() -> None:
+def test_missing_credentials_error_lists_locations() -> None:
     ended = started("--node-name=a")
     assert ended.returncode == 1
     assert "no API server configured" in ended.stderr
 
 
-def test_without_a_namespace_it_says_which_flag_is_missing(tmp_path: Path) -> None:
+def test_missing_namespace_error_names_flag(tmp_path: Path) -> None:
     config = tmp_path / "kubeconfig"
     config.write_text(
         "apiVersion: v1\nkind: Config\ncurrent-context: x\ncontexts: [{name: x, context: {cluster: x, user: x}}]\n"
@@ -59,7 +59,7 @@ def test_without_a_namespace_it_says_which_flag_is_missing(tmp_path: Path) -> No
     assert "--namespace or METALLB_NAMESPACE" in ended.stderr
 
 
-def test_the_limit_of_descriptors_is_raised_as_far_as_the_system_allows() -> None:
+def test_file_descriptor_limit_is_raised() -> None:
     script = (
         "import resource as r; from speaker.main import raise_descriptor_limit as f;"
         "r.setrlimit(r.RLIMIT_NOFILE, (256, 1024)); f(); f(); print(r.getrlimit(r.RLIMIT_NOFILE))"

@@ -83,7 +83,7 @@ async def running(*members: Node) -> AsyncIterator[None]:
             task.cancel()
 
 
-async def test_nothing_is_bound_before_the_caches_are_complete() -> None:
+async def test_binds_only_after_cache_sync() -> None:
     one = Node("a", 1, free_port())
     async with asyncio.TaskGroup() as group:
         task = group.create_task(one.member.run(one.complete), name="gossip")
@@ -143,7 +143,7 @@ async def test_a_member_that_leaves_is_gone_at_once() -> None:
         assert a.log.facts("member_left")[0]["node"] == "b"
 
 
-async def test_a_speaker_with_another_key_is_not_met_and_told_from_a_dead_one() -> None:
+async def test_key_mismatch_is_distinguished_from_death() -> None:
     port = free_port()
     a, b, c = Node("a", 1, port), Node("b", 2, port, secret=b"other"), Node("c", 3, port)
     a.list_pods(b=b)
@@ -163,7 +163,7 @@ async def test_a_speaker_with_another_key_is_not_met_and_told_from_a_dead_one() 
         assert [facts["seed"] for facts in a.log.facts("join_unanswered")] == ["127.0.0.3"]
 
 
-async def test_both_sides_name_the_speaker_that_is_alone_with_its_key() -> None:
+async def test_both_sides_report_key_mismatch() -> None:
     port = free_port()
     a, b, c = Node("a", 1, port, secret=b"other"), Node("b", 2, port), Node("c", 3, port)
     a.list_pods(b=b, c=c)
@@ -176,7 +176,7 @@ async def test_both_sides_name_the_speaker_that_is_alone_with_its_key() -> None:
         await until(lambda: list(c.member.report()["other_key"]) == ["a"], "it shows it, too")  # type: ignore[call-overload]  # JSON-like.
 
 
-async def test_a_gossip_that_breaks_and_begins_anew_forgets_nobody_meanwhile() -> None:
+async def test_memberlist_restart_keeps_members() -> None:
     port = free_port()
     a, b = Node("a", 1, port), Node("b", 2, port)
     a.list_pods(b=b)
@@ -224,19 +224,19 @@ MEMBER = effects.Member("b", ip_address("192.0.2.2"), 7946, b"", State.ALIVE, 3)
         ),
     ],
 )
-async def test_what_happens_to_members_is_logged(event: effects.MemberEvent, line: tuple[str, Mapping[str, str]]) -> None:
+async def test_member_events_are_logged(event: effects.MemberEvent, line: tuple[str, Mapping[str, str]]) -> None:
     one = Node("a", 1, 7946)
     one.member._on_event(event)
     assert one.log.lines == [line]
 
 
-async def test_new_metadata_of_a_member_is_not_worth_a_line() -> None:
+async def test_metadata_update_is_not_logged() -> None:
     one = Node("a", 1, 7946)
     one.member._on_event(effects.Updated(MEMBER))
     assert one.log.lines == []
 
 
-async def test_an_address_that_cannot_be_bound_is_named_and_tried_again() -> None:
+async def test_bind_failure_is_reported_and_retried() -> None:
     port = free_port()
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as squatter:
         squatter.bind(("127.0.0.1", port))
@@ -255,7 +255,7 @@ async def test_an_address_that_cannot_be_bound_is_named_and_tried_again() -> Non
             task.cancel()
 
 
-async def test_a_speaker_without_its_address_defers_to_the_others_until_it_has_joined_them_from_a_new_one() -> None:
+async def test_lost_address_defers_until_rejoin() -> None:
     port = free_port()
     a, b = Node("a", 1, port), Node("b", 2, port)
     a.list_pods(b=b)
@@ -285,7 +285,7 @@ async def test_a_speaker_without_its_address_defers_to_the_others_until_it_has_j
             await until(lambda: address_of_a() == "127.0.0.1", "the configured address")
 
 
-async def test_the_only_speaker_announces_without_its_address_and_defers_once_there_is_another() -> None:
+async def test_lost_address_defers_only_with_other_speakers() -> None:
     a = Node("a", 1, free_port())
     a.member.set_address(OwnAddress(ip_address("192.0.2.1"), "gone"))
     a.list_pods()
@@ -299,7 +299,7 @@ async def test_plain_text_gossip_is_warned_about() -> None:
     assert Node("a", 1, 7946, secret=b"").log.events() == ["gossip_not_encrypted"]
 
 
-async def test_beside_a_foreign_member_a_speaker_is_balanced_until_that_one_leaves() -> None:
+async def test_foreign_member_forces_balanced_profile() -> None:
     port = free_port()
     a = Node("a", 1, port)
     foreign = Agent(lan("go", "127.0.0.2", port), keyring=Keyring(metallb_key(b"geheim")), on_event=lambda _: None)
@@ -325,7 +325,7 @@ async def test_isolation_is_logged_and_shown() -> None:
     assert "gossip_isolation_ended" in one.log.events()
 
 
-async def test_numbers_of_ones_own_win_over_the_profile_and_are_logged() -> None:
+async def test_timing_overrides_win_and_are_logged() -> None:
     wake, log = asyncio.Event(), Lines()
     gossip = MemberlistSettings(ip_address("127.0.0.1"), 7946, "x", b"key", True, None, "ring")
     node = Node("a", 1, 7946)
@@ -344,7 +344,7 @@ async def test_numbers_of_ones_own_win_over_the_profile_and_are_logged() -> None
     assert member.report()["profile_configured"] == ""
 
 
-def test_the_profile_the_presets_and_the_file_of_overrides_set_the_numbers() -> None:
+def test_timings_follow_profile_presets_and_overrides() -> None:
     me = NodeName("a")
     assert agent_config(a_gossip(1, 7946), me).profile == "subsecond"
     assert agent_config(replace(a_gossip(1, 7946), fast_failover=False), me).profile == "patient"
@@ -362,7 +362,7 @@ def quick_rejoin(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("quick_rejoin")
-async def test_an_isolated_speaker_reads_its_node_until_it_is_answered() -> None:
+async def test_isolated_speaker_retries_node_read() -> None:
     one = Node("a", 1, free_port())
     one.api_error = "connection refused"
     async with running(one):
@@ -381,7 +381,7 @@ async def test_an_isolated_speaker_reads_its_node_until_it_is_answered() -> None
 
 
 @pytest.mark.usefixtures("quick_rejoin")
-async def test_a_read_of_the_node_that_ended_with_the_gossip_is_made_again() -> None:
+async def test_node_read_is_retried_after_memberlist_restart() -> None:
     one = Node("a", 1, free_port())
     one.api_answers.clear()
     async with running(one):
@@ -393,30 +393,30 @@ async def test_a_read_of_the_node_that_ended_with_the_gossip_is_made_again() -> 
         await until(lambda: not one.member.speakers.isolation, "the leave to take over")
 
 
-async def test_the_return_of_a_member_that_was_cut_off_is_passed_on() -> None:
+async def test_healed_partition_is_reported() -> None:
     one = Node("a", 1, 7946)
     b = effects.Member("b", ip_address("127.0.0.2"), 7946, b"", State.ALIVE, 1)
 
-    def says(*, announcing: bool, lost: Sequence[NodeName] = ()) -> None:
+    def send_speaker_info(*, announcing: bool, lost: Sequence[NodeName] = ()) -> None:
         card = encode(NodeName("b"), [], announcing=announcing, lost=lost)
         one.member._on_event(effects.UserStateReceived(effects.Endpoint.of("127.0.0.2", 7946), card, True))
 
     one.member._on_event(effects.Joined(b))
-    says(announcing=False)
+    send_speaker_info(announcing=False)
     one.member._on_event(effects.Left(b, effects.Cause.FAILED, "a"))
     assert list(one.member.speakers.died) == ["b"]
     one.member._on_event(effects.Joined(b))
-    says(announcing=True)
+    send_speaker_info(announcing=True)
     assert one.member.speakers.healed_partitions == 1
     one.member._on_event(effects.Left(b, effects.Cause.FAILED, "a"))
     one.member._on_event(effects.Joined(b))
-    says(announcing=False)
+    send_speaker_info(announcing=False)
     assert one.member.speakers.healed_partitions == 1
-    says(announcing=True, lost=[NodeName("a")])
+    send_speaker_info(announcing=True, lost=[NodeName("a")])
     assert one.member.speakers.healed_partitions == 2, "it was cut off from this speaker, which did not notice"
 
 
-async def test_who_keeps_which_address_is_known_to_all_and_to_whoever_joins_before_it_may_announce() -> None:
+async def test_sticky_holders_are_synced_before_announcing() -> None:
     port = free_port()
     a, b, late = (Node(name, index, port) for index, name in enumerate(("a", "b", "late"), start=1))
     many = [ip_address(0xC0000200 + last) for last in range(100)]

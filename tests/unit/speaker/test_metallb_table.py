@@ -55,7 +55,7 @@ def test_under_local_policy_the_one_node_of_an_advertisement_needs_the_endpoint(
 
 
 @pytest.mark.parity("Speaker > the exclude label > on both")
-def test_if_all_nodes_are_excluded_nobody_announces() -> None:
+def test_no_winner_if_all_nodes_are_excluded() -> None:
     web = a_service()
     excluded = {name: Node(NodeName(name), excluded=True) for name in "ab"}
     decision = decide(web, a_world("a b", web, node=excluded))

@@ -8,7 +8,7 @@ from speaker.layer2.host.networks import annotation_value
 from tests.builders_speaker import a_link
 
 
-def test_the_networks_of_interfaces_that_are_made_for_announcements_are_told_even_while_they_are_down() -> None:
+def test_subnets_of_down_interfaces_are_published() -> None:
     links = [
         a_link("eth0", up=False, carrier=False, socket_error="no right"),
         a_link("eth1", master=True),

@@ -72,14 +72,14 @@ class ObserverHarness:
         return self.observer.observe(Speakers(self.members, join_wait=self.join_wait), links=self.links)
 
 
-def test_the_kinds_that_are_not_listed_yet_are_named() -> None:
+def test_unsynced_kinds_are_reported() -> None:
     stores = Stores()
     assert stores.waiting_for() == ("services", "slices", "nodes", "namespaces", "pools", "advertisements")
     stores.nodes.replace([], lambda one: one)
     assert "nodes" not in stores.waiting_for()
 
 
-def test_nothing_new_changes_nothing() -> None:
+def test_unchanged_input_gives_no_changes() -> None:
     harness = ObserverHarness()
     assert harness.observe()
     before = harness.observer.world
@@ -98,7 +98,7 @@ def test_a_service_that_drains_here_is_decided_again_when_its_replacement_is_los
     assert harness.observe().services == {WEB}
 
 
-def test_a_service_with_endpoints_is_seen_whole() -> None:
+def test_service_with_endpoints_is_parsed() -> None:
     harness = ObserverHarness()
     harness.services(
         service(
@@ -139,7 +139,7 @@ def test_an_endpoint_is_usable_if_it_is_ready_or_serves(conditions: dict[str, bo
     assert seen.ready is usable
 
 
-def test_a_node_whose_usable_endpoints_all_terminate_is_ending() -> None:
+def test_node_with_only_terminating_endpoints() -> None:
     going = {"ready": False, "serving": True, "terminating": True}
     seen = service_of(service(), [endpoints("b", conditions=going)], "")
     assert seen is not None
@@ -150,7 +150,7 @@ def test_a_node_whose_usable_endpoints_all_terminate_is_ending() -> None:
     assert (frozenset(seen.ready_nodes), seen.terminating_nodes) == (nodes("b c"), nodes(""))
 
 
-def test_endpoints_are_counted_only_while_an_advertisement_wants_to_know() -> None:
+def test_endpoints_are_counted_only_on_demand() -> None:
     harness = ObserverHarness()
     web, dns = service("web", spec={"externalTrafficPolicy": "Local"}), service("dns")
     harness.services(web, dns)
@@ -175,7 +175,7 @@ def test_endpoints_are_counted_only_while_an_advertisement_wants_to_know() -> No
     assert counts() == alike
 
 
-def test_the_communities_of_a_service_are_a_list_with_commas() -> None:
+def test_communities_are_comma_separated() -> None:
     seen = service_of(service(metadata={"annotations": {"lb.metallb-py.io/bgp-communities": " 65000:1, no-export,"}}), [], "")
     assert seen is not None
     assert seen.communities == ("65000:1", "no-export")
@@ -199,7 +199,7 @@ def test_only_services_of_our_class_are_served(kind: str, own_class: str, flag: 
     assert (seen is not None) is served
 
 
-def test_a_status_that_is_no_address_is_kept_as_text() -> None:
+def test_invalid_ingress_is_kept_as_text() -> None:
     for ingress, text in (
         ([{"hostname": "example.org"}], "example.org"),
         ([{"ip": "192.0.2.300"}], "192.0.2.300"),
@@ -216,7 +216,7 @@ def test_a_mapped_address_is_the_ipv4_address() -> None:
     assert seen.addresses == (ip_address("192.0.2.1"),)
 
 
-def test_endpoints_decide_for_their_service_only_when_they_change() -> None:
+def test_only_changed_endpoints_trigger_replan() -> None:
     harness = ObserverHarness()
     harness.services(service("web", "192.0.2.10"), service("dns", "192.0.2.11"))
     harness.observe()
@@ -229,7 +229,7 @@ def test_endpoints_decide_for_their_service_only_when_they_change() -> None:
     assert not harness.observer.world.services[WEB].ready
 
 
-def test_a_pod_that_replaces_another_on_its_node_wakes_nobody() -> None:
+def test_pod_replacement_on_same_node_is_no_change() -> None:
     before, other = endpoints("b"), msgspec.structs.replace(endpoints("b").endpoints[0], addresses=("10.0.0.2",))
     store: Store[objects.EndpointSlice] = Store()
     assert store.put(endpoint_slice(before), slice_fingerprint)
@@ -237,7 +237,7 @@ def test_a_pod_that_replaces_another_on_its_node_wakes_nobody() -> None:
     assert store.put(endpoint_slice(endpoints("c")), slice_fingerprint)
 
 
-def test_a_slice_that_moves_to_another_service_concerns_both() -> None:
+def test_moved_slice_affects_both_services() -> None:
     harness = ObserverHarness()
     harness.services(service("web", "192.0.2.10"), service("dns", "192.0.2.11"))
     harness.slices(endpoints("b"))
@@ -248,7 +248,7 @@ def test_a_slice_that_moves_to_another_service_concerns_both() -> None:
     assert harness.observe().services == {"default/dns"}
 
 
-def test_a_service_concerns_those_that_share_its_address() -> None:
+def test_service_change_affects_sharers() -> None:
     harness = ObserverHarness()
     harness.services(service("web", "192.0.2.10"), service("dns", "192.0.2.10"))
     harness.observe()
@@ -261,14 +261,14 @@ def test_a_service_concerns_those_that_share_its_address() -> None:
     assert WEB not in harness.observer.world.services
 
 
-def test_a_lost_member_is_named_and_nothing_else() -> None:
+def test_lost_member_is_the_only_change() -> None:
     harness = ObserverHarness()
     harness.observe()
     harness.members = nodes("a")
     assert harness.observe() == Changes(lost=nodes("b"))
 
 
-def test_a_lost_node_is_named_too() -> None:
+def test_lost_node_is_reported() -> None:
     harness = ObserverHarness()
     harness.observe()
     harness.stores.nodes.delete(ObjectKey("b"))
@@ -293,7 +293,7 @@ def test_a_new_member_is_named_and_a_label_counts_only_once_a_selector_names_it(
     assert harness.observe() == Changes(touched=nodes("b"))
 
 
-def test_where_addresses_are_balanced_a_new_service_concerns_everybody() -> None:
+def test_new_service_replans_all_in_balanced_mode() -> None:
     harness = ObserverHarness()
     made = advertisement("even", "gold")
     metadata = made.document["metadata"] | {"annotations": {"lb.metallb-py.io/election": "balanced"}}
@@ -329,7 +329,7 @@ def test_node_conditions_and_labels_are_understood() -> None:
     assert not node_of(node("b", NetworkUnavailable="False")).network_unavailable
 
 
-def test_links_and_the_leave_to_announce_concern_this_node() -> None:
+def test_links_and_join_wait_affect_own_services() -> None:
     harness = ObserverHarness(excluded=interfaces.exclude_pattern(["^veth"]))
     harness.observe()
     harness.links = (a_link(), a_link("veth1", 9))
@@ -376,7 +376,7 @@ def test_the_configuration_is_compiled_when_its_objects_change() -> None:
     assert ip_address("192.0.2.9") in config.pools[PoolName("default")]
 
 
-def test_a_broken_edition_of_a_pool_leaves_the_last_valid_one_in_force() -> None:
+def test_invalid_pool_keeps_last_valid_version() -> None:
     harness = ObserverHarness()
     harness.put(harness.stores.pools, pool("default", "192.0.2.0/24"), by=config_fingerprint)
     harness.observe()
@@ -421,7 +421,7 @@ def with_unreadable_metadata(made: Any, member: str) -> Any:
     return msgspec.structs.replace(made, metadata=metadata)
 
 
-def test_a_service_that_cannot_be_read_stays_as_it_was_and_costs_no_other() -> None:
+def test_service_error_is_isolated() -> None:
     harness = ObserverHarness()
     harness.services(service("web", "192.0.2.10"), service("dns", "192.0.2.11"))
     harness.observe()
@@ -435,7 +435,7 @@ def test_a_service_that_cannot_be_read_stays_as_it_was_and_costs_no_other() -> N
     assert harness.failures.total == 1
 
 
-def test_a_node_that_cannot_be_read_stays_as_it_was_and_costs_no_other() -> None:
+def test_node_error_is_isolated() -> None:
     harness = ObserverHarness()
     harness.observe()
     before = harness.observer.world.cluster.nodes[NodeName("b")]
@@ -447,7 +447,7 @@ def test_a_node_that_cannot_be_read_stays_as_it_was_and_costs_no_other() -> None
     assert harness.failures.total == 1
 
 
-def test_an_endpoint_slice_that_cannot_be_read_stays_with_its_service_and_costs_no_other() -> None:
+def test_endpoint_slice_error_is_isolated() -> None:
     harness = ObserverHarness()
     harness.services(service("web", "192.0.2.10"), service("dns", "192.0.2.11"))
     harness.slices(endpoints("b"))
@@ -459,7 +459,7 @@ def test_an_endpoint_slice_that_cannot_be_read_stays_with_its_service_and_costs_
     assert harness.failures.total == 1
 
 
-def test_a_look_anew_finds_what_an_earlier_one_had_taken_and_lost() -> None:
+def test_resync_recovers_lost_changes() -> None:
     harness = ObserverHarness()
     harness.observe()
     harness.services(service("web", "192.0.2.10"))

@@ -25,13 +25,13 @@ def test_an_outage_lasts_from_the_first_suspicion_to_the_first_announcement() ->
     ]
 
 
-def test_an_address_that_nobody_had_to_leave_had_no_outage() -> None:
+def test_ip_without_lost_owner_has_no_outage() -> None:
     outages = Outages()
     outages.announced(ONE, now=1.0, wall_clock=1.0)
     assert outages.report() == []
 
 
-def test_an_address_that_was_handed_over_had_none_either() -> None:
+def test_handover_has_no_outage() -> None:
     outages = Outages()
     outages.handed_over(ONE, wall_clock=1.0)
     assert outages.report() == [{"address": "192.0.2.1", "announced_at": 1.0, "outage_s": 0.0}]

@@ -16,7 +16,7 @@ from speaker.gossip.partition_guard import (
 )
 
 
-def test_nothing_is_held_while_most_members_are_there() -> None:
+def test_majority_is_not_isolated() -> None:
     guard = PartitionGuard()
     assert guard.handle(MemberLost(), 1.0) == []
     assert (guard.active, guard.isolation, guard.wake_at()) == (False, "", None)
@@ -49,7 +49,7 @@ def test_a_read_that_fails_is_repeated_and_its_error_shown() -> None:
     assert guard.isolation == ""
 
 
-def test_an_answer_to_a_read_from_before_the_loss_says_nothing() -> None:
+def test_read_from_before_member_loss_is_ignored() -> None:
     guard = PartitionGuard()
     guard.handle(IsolationBegan(2, 3), 1.0)
     assert guard.handle(MemberLost(), 1.2) == [], "the read under way is waited for first"
@@ -60,7 +60,7 @@ def test_an_answer_to_a_read_from_before_the_loss_says_nothing() -> None:
     assert not guard.isolation
 
 
-def test_another_loss_wants_another_read() -> None:
+def test_new_member_loss_needs_new_read() -> None:
     guard = PartitionGuard()
     guard.handle(IsolationBegan(3, 5), 1.0)
     guard.handle(NodeReadEnded(1.0, ""), 1.1)
@@ -68,7 +68,7 @@ def test_another_loss_wants_another_read() -> None:
     assert guard.isolation
 
 
-def test_the_return_of_the_others_ends_it() -> None:
+def test_rejoin_ends_isolation() -> None:
     guard = PartitionGuard()
     guard.handle(IsolationBegan(2, 3), 1.0)
     assert guard.handle(IsolationEnded(all_back=True), 2.0) == []
@@ -88,7 +88,7 @@ def test_a_majority_that_is_back_waits_for_the_rest() -> None:
     assert (guard.active, guard.isolation) == (False, "")
 
 
-def test_of_two_nodes_the_one_without_carrier_is_cut_off_and_needs_no_api_server_afterwards() -> None:
+def test_carrier_decides_isolation_with_two_nodes() -> None:
     guard = PartitionGuard()
     guard.handle(CarrierChanged(carrier=False), 0.0)
     assert guard.handle(MemberLost(alone=True), 3.0) == []

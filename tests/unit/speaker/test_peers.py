@@ -20,7 +20,7 @@ from tests.builders_speaker import MAC, OTHER_MAC, nodes
 ME, A, B = NodeName("me"), NodeName("a"), NodeName("b")
 
 
-def test_what_is_told_is_understood() -> None:
+def test_message_round_trip() -> None:
     assert decode(encode(A, [MAC, OTHER_MAC], announcing=True)) == SpeakerInfo(A, frozenset({MAC, OTHER_MAC}), announcing=True)
     many = decode(encode(A, [index.to_bytes(6, "big") for index in range(1000)], announcing=False))
     assert many is not None
@@ -39,17 +39,17 @@ def test_what_is_told_is_understood() -> None:
         b" " * (LENGTH_MAX + 1),
     ],
 )
-def test_anything_else_is_ignored(said: bytes) -> None:
+def test_invalid_message_is_ignored(said: bytes) -> None:
     assert decode(said) is None
     assert not Peers(ME).learn(said, nodes("a"))
 
 
 @given(st.binary(max_size=200))
-def test_no_bytes_raise(said: bytes) -> None:
+def test_arbitrary_bytes_never_raise(said: bytes) -> None:
     decode(said)
 
 
-def test_members_are_believed_about_themselves_and_others_are_not() -> None:
+def test_only_members_messages_are_accepted() -> None:
     peers = Peers(ME)
     peers.learn(encode(A, [MAC], announcing=False), nodes("a b"))
     peers.learn(encode(NodeName("c"), [OTHER_MAC], announcing=False), nodes("a b"))
@@ -58,14 +58,14 @@ def test_members_are_believed_about_themselves_and_others_are_not() -> None:
     assert Speakers(macs=peers.macs).node_of == {OTHER_MAC: A}
 
 
-def test_an_address_of_two_belongs_to_the_first_by_name() -> None:
+def test_duplicate_mac_goes_to_first_node_by_name() -> None:
     peers = Peers(ME)
     for node in (B, A):
         peers.learn(encode(node, [MAC], announcing=False), nodes("a b"))
     assert Speakers(macs=peers.macs).node_of == {MAC: A}
 
 
-def test_a_member_that_appears_and_announces_already_was_cut_off() -> None:
+def test_new_announcing_member_signals_partition() -> None:
     peers, everybody = Peers(ME), nodes("a b")
     fresh, old = (encode(B, [MAC], announcing=announcing) for announcing in (False, True))
     assert not peers.learn(fresh, everybody), "it is new"
@@ -78,13 +78,13 @@ def test_a_member_that_appears_and_announces_already_was_cut_off() -> None:
     assert not peers.learn(fresh, everybody), "it was started anew"
 
 
-def test_a_member_that_was_away_when_this_speaker_started_was_cut_off_too() -> None:
+def test_member_absent_at_startup_signals_partition() -> None:
     peers = Peers(ME)
     assert peers.learn(encode(B, [MAC], announcing=True), nodes("a b"))
     assert peers.healed_partitions == 1
 
 
-def test_a_late_first_message_of_a_member_that_was_always_there_is_answered_but_shows_no_partition() -> None:
+def test_late_first_message_is_no_partition() -> None:
     peers, everybody = Peers(ME), nodes("a b")
     peers.present_at_start = everybody
     message = encode(B, [MAC], announcing=True, lost=[A])
@@ -95,7 +95,7 @@ def test_a_late_first_message_of_a_member_that_was_always_there_is_answered_but_
     assert peers.healed_partitions == 1
 
 
-def test_a_member_that_had_lost_this_speaker_was_cut_off_although_it_was_not_missed() -> None:
+def test_one_sided_loss_signals_partition() -> None:
     peers, everybody = Peers(ME), nodes("a b")
     peers.learn(encode(B, [MAC], announcing=True), everybody)
     missed = encode(B, [MAC], announcing=True, lost=[A, ME])
@@ -105,7 +105,7 @@ def test_a_member_that_had_lost_this_speaker_was_cut_off_although_it_was_not_mis
     assert peers.learn(missed, everybody), "it happened again"
 
 
-def test_who_is_missing_is_told_and_the_latest_are_named() -> None:
+def test_message_lists_latest_missing_members() -> None:
     peers = Peers(ME)
     for node in (A, B):
         peers.lost(node)
@@ -117,7 +117,7 @@ def test_who_is_missing_is_told_and_the_latest_are_named() -> None:
     assert many.lost == {NodeName(str(number)) for number in range(100 - LOST_MAX, 100)}
 
 
-def test_what_was_said_before_something_else_is_not_believed_after_it() -> None:
+def test_outdated_message_is_ignored() -> None:
     peers, everybody = Peers(ME), nodes("a b")
     peers.learn(encode(B, [MAC], announcing=True, number=7), everybody)
     assert not peers.learn(encode(B, [OTHER_MAC], announcing=True, lost=[ME], number=6), everybody)
@@ -127,7 +127,7 @@ def test_what_was_said_before_something_else_is_not_believed_after_it() -> None:
     assert Speakers(macs=peers.macs).node_of == {OTHER_MAC: B}, "another run, whose clock is behind"
 
 
-def test_the_network_card_is_told_however_many_pods_a_node_has() -> None:
+def test_nic_mac_is_published_despite_many_pods() -> None:
     """On some networks the interfaces of Pods belong to a bridge, on others they could announce, too."""
     card = Link(2, InterfaceName("eth0"), bytes.fromhex("b49691000001"))
     for master in (True, False):
@@ -141,7 +141,7 @@ def test_the_network_card_is_told_however_many_pods_a_node_has() -> None:
 
 
 @pytest.mark.parametrize("length", [10, 253])
-def test_a_card_fits_a_datagram_of_the_gossip_whatever_a_node_has_and_lost(length: int) -> None:
+def test_message_fits_one_datagram(length: int) -> None:
     config, envelope = lan("me", "192.0.2.1"), Envelope(keyring=metallb_keyring(bytes(32)))
     macs = [number.to_bytes(6, "big") for number in range(110)]
     lost = [NodeName(f"{number}".rjust(length, "n")) for number in range(1000)]
@@ -153,7 +153,7 @@ def test_a_card_fits_a_datagram_of_the_gossip_whatever_a_node_has_and_lost(lengt
     assert macs[0] in read.macs
 
 
-def test_a_speaker_that_restarts_after_its_clock_was_set_back_is_believed() -> None:
+def test_restart_with_earlier_clock_is_accepted() -> None:
     table, node, mac = Peers(NodeName("a")), NodeName("b"), bytes.fromhex("020000000002")
     table.learn(encode(node, (), announcing=True, number=1000), {node})
     table.left(node)

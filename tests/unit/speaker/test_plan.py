@@ -60,7 +60,7 @@ def test_the_loser_names_the_winner() -> None:
     assert decide(web, replace(world, me=NodeName(loser))).detail.startswith(f"{winner} is first of ")
 
 
-def test_among_many_nodes_a_decision_names_few_and_the_loss_of_another_one_leaves_it() -> None:
+def test_ranking_is_truncated_and_ignores_unlisted_nodes() -> None:
     web, names = a_service(), [f"n{number}" for number in range(10 * NAMED_MAX)]
     decision = decide(web, a_world(" ".join(names), web))
     assert decision.ranking == elect(VIP, nodes(" ".join(names)), {})[:NAMED_MAX]
@@ -81,13 +81,13 @@ def test_among_many_nodes_a_decision_names_few_and_the_loss_of_another_one_leave
         (a_service(ready_on=""), Reason.NO_READY_ENDPOINT),
     ],
 )
-def test_nobody_announces_what_cannot_be_served(service: Service, reason: Reason) -> None:
+def test_unservable_service_is_not_announced(service: Service, reason: Reason) -> None:
     for decision in everywhere(service, a_world("a b", service)):
         assert (decision.announce, decision.reason, decision.ranking) == (None, reason, ())
         assert decision.detail
 
 
-def test_an_address_of_a_pool_that_broke_is_still_announced() -> None:
+def test_ip_of_invalid_pool_is_still_announced() -> None:
     web = a_service(address="198.51.100.1", allocated_from="torn")
     config = a_config(an_advertisement(pools="torn"), broken=["torn"])
     assert decide(web, a_world("a", web, config=config)).reason is Reason.WON_ELECTION
@@ -105,7 +105,7 @@ def test_no_advertisement_for_the_pool_means_no_announcement() -> None:
 
 
 @pytest.mark.parity("Speaker > serviceSelectors restrict the candidates")
-def test_service_selectors_restrict_an_advertisement_and_any_of_them_suffices() -> None:
+def test_any_service_selector_may_match() -> None:
     config = a_config(an_advertisement(services=(labelled(tier="web"), labelled(tier="db"))))
     for labels, reason in (({"tier": "db"}, Reason.WON_ELECTION), ({"tier": "x"}, Reason.NO_MATCHING_ADVERTISEMENT)):
         service = a_service(labels=labels)
@@ -113,7 +113,7 @@ def test_service_selectors_restrict_an_advertisement_and_any_of_them_suffices() 
 
 
 @pytest.mark.parity("Speaker > allow-shared-ip with serviceSelectors is refused")
-def test_a_service_that_may_share_is_not_announced_by_an_advertisement_with_service_selectors() -> None:
+def test_ip_sharing_conflicts_with_service_selectors() -> None:
     config = a_config(an_advertisement("all"), an_advertisement("some", services=(labelled(tier="web"),)))
     web = a_service(labels={"tier": "web"}, may_share=True)
     decision = decide(web, a_world("a", web, config=config))
@@ -132,7 +132,7 @@ def test_local_policy_leaves_nodes_with_a_ready_endpoint_only() -> None:
 
 
 @pytest.mark.parametrize(("all_ours", "first"), [(True, "b"), (False, "a")])
-def test_an_address_leaves_a_node_before_its_last_endpoint_ends(*, all_ours: bool, first: str) -> None:
+def test_ip_leaves_terminating_node_early(*, all_ours: bool, first: str) -> None:
     """Unless a MetalLB speaker is there, which would not follow."""
     quick = next(text for text in TEXTS if elect(ip_address(text), [NodeName("a"), NodeName("b")], {})[0] == "a")
     web = a_service(address=quick, policy=LOCAL, ready_on="a b", ending_on="a")
@@ -142,7 +142,7 @@ def test_an_address_leaves_a_node_before_its_last_endpoint_ends(*, all_ours: boo
     assert set(decide(web, world).ranking) == {"a", "b"}
 
 
-def test_an_address_stays_where_its_last_endpoint_ends_if_there_is_no_other_node() -> None:
+def test_ip_stays_on_only_terminating_node() -> None:
     web = a_service(policy=LOCAL, ready_on="a b", ending_on="a b")
     world = a_world("a b", web)
     ours = replace(world, cluster=replace(world.cluster, all_ours=True))
@@ -177,13 +177,13 @@ def test_balanced_addresses_are_spread_evenly_and_all_speakers_agree() -> None:
         assert len({one.ranking for one in everywhere(service, world)}) == 1
 
 
-def test_balanced_addresses_go_by_the_hash_while_a_metallb_speaker_is_there() -> None:
+def test_balanced_mode_uses_hash_beside_metallb() -> None:
     services = many(30)
     world, plain = balanced_world(*services, ours=False), a_world("a b c", *services)
     assert [winner_of(one, world) for one in services] == [winner_of(one, plain) for one in services]
 
 
-def test_balance_does_not_outweigh_a_preference_or_an_endpoint_that_ends() -> None:
+def test_preference_and_termination_outweigh_balance() -> None:
     services = many(10)
     config = a_config(an_advertisement(election=Election.SPREAD, prefer={10: labelled(rack="1")}))
     world = a_world("a b c", *services, config=config, node={"b": Node(NodeName("b"), {"rack": "1"})})
@@ -196,7 +196,7 @@ def test_balance_does_not_outweigh_a_preference_or_an_endpoint_that_ends() -> No
     assert {winner_of(one, balanced_world(*ending)) for one in ending} == {"b", "c"}
 
 
-def test_services_that_share_a_balanced_address_have_one_owner_and_those_without_candidates_count_for_nothing() -> None:
+def test_balanced_mode_groups_sharers_and_skips_unservable() -> None:
     shared = [a_service(name, TEXTS[0], policy=LOCAL, ready_on=on) for name, on in (("one", "a b"), ("two", "b c"))]
     nobody = a_service("nobody", TEXTS[1], policy=LOCAL, ready_on="")
     world = balanced_world(*shared, nobody)
@@ -230,7 +230,7 @@ def test_local_policy_with_endpoints_that_name_no_node_has_no_candidate() -> Non
     ],
 )
 @pytest.mark.parity("Speaker > the exclude label > on one node")
-def test_unfit_nodes_are_not_candidates(world: World, reason: Reason) -> None:
+def test_ineligible_nodes_are_not_candidates(world: World, reason: Reason) -> None:
     web = a_service()
     verdict = eligibility(web, NodeName("b"), world)
     assert isinstance(verdict, Ineligible)
@@ -246,7 +246,7 @@ def test_the_exclude_label_can_be_ignored() -> None:
     assert eligibility(a_service(), NodeName("a"), world) is ELIGIBLE
 
 
-def test_a_service_without_terms_is_judged_the_same_for_every_node() -> None:
+def test_service_without_ip_is_ineligible() -> None:
     verdict = eligibility(a_service(address=""), NodeName("a"), a_world("a"))
     assert isinstance(verdict, Ineligible)
     assert verdict.reason is Reason.NO_ADDRESS
@@ -257,7 +257,7 @@ def test_with_gossip_disabled_every_node_is_a_candidate() -> None:
     assert set(decide(web, a_world("a b c", web, members=None)).ranking) == {"a", "b", "c"}
 
 
-def test_without_any_node_nobody_announces() -> None:
+def test_no_nodes_give_no_winner() -> None:
     web = a_service()
     assert (decide(web, a_world("", web)).reason, decide(web, a_world("", web)).detail) == (
         Reason.NO_CANDIDATE,
@@ -295,7 +295,7 @@ def test_preferences_of_matching_advertisements_add_up() -> None:
     assert decide(web, a_world("a b c", web, config=config, node=racks)).ranking == ("c", "a", "b")
 
 
-def test_a_preference_does_not_reach_beyond_the_node_selectors_of_its_advertisement() -> None:
+def test_preference_applies_only_to_selected_nodes() -> None:
     racks = {name: Node(NodeName(name), {"rack": rack}) for name, rack in (("a", "1"), ("b", "2"))}
     web = a_service()
     plain = decide(web, a_world("a b", web, node=racks)).ranking
@@ -313,7 +313,7 @@ def test_both_addresses_follow_the_election_of_the_first() -> None:
     assert decide(both, world).ranking == decide(alone, world).ranking
 
 
-def test_sharers_under_local_policy_have_one_owner_that_suits_all() -> None:
+def test_local_sharers_get_a_common_owner() -> None:
     web = a_service("web", policy=LOCAL, ready_on="a b", may_share=True)
     dns = a_service("dns", policy=LOCAL, ready_on="b c", may_share=True)
     world = a_world("a b c", web, dns)
@@ -328,14 +328,14 @@ def test_sharers_without_a_common_node_are_refused_with_a_reason() -> None:
     assert "default/dns" in decision.detail
 
 
-def test_a_sharer_that_nobody_can_announce_has_no_say() -> None:
+def test_unservable_sharer_is_ignored() -> None:
     web = a_service("web", policy=LOCAL, ready_on="a")
     idle = a_service("idle", policy=LOCAL, ready_on="")
     homeless = replace(a_service("homeless", policy=LOCAL), ready_nodes={})
     assert decide(web, a_world("a b", web, idle, homeless)).ranking == ("a",)
 
 
-def test_a_sharer_that_is_gone_has_no_say() -> None:
+def test_deleted_sharer_is_ignored() -> None:
     web = a_service()
     world = replace(a_world("a", web), sharers={web.addresses[0]: (web.key, ServiceKey("default/gone"))})
     assert decide(web, world).reason is Reason.WON_ELECTION
@@ -360,7 +360,7 @@ def test_an_ipv6_address_needs_a_link_local_address() -> None:
     assert decision.detail == "eth0 has no IPv6 link-local address"
 
 
-def test_one_family_is_announced_where_the_other_cannot_be_and_the_detail_says_so() -> None:
+def test_partial_dual_stack_announcement_is_explained() -> None:
     web = a_service(address="192.0.2.10 2001:db8::1")
     decision = decide(web, a_world("a", web, config=DUAL))
     assert decision.announce == Announce((VIP,), frozenset({ETH0}), on_every_interface=True)
@@ -377,7 +377,7 @@ def test_both_families_follow_the_election_of_the_first_address() -> None:
 
 
 @pytest.mark.parity("Speaker > interfaces of several advertisements are merged")
-def test_interfaces_are_the_union_over_advertisements_that_reach_this_node() -> None:
+def test_interfaces_of_matching_advertisements_are_merged() -> None:
     config = a_config(
         an_advertisement("one", interfaces="eth0"),
         an_advertisement("two", interfaces="eth1"),
@@ -389,7 +389,7 @@ def test_interfaces_are_the_union_over_advertisements_that_reach_this_node() -> 
     assert announce == Announce((VIP,), frozenset({ETH0, ETH1}), on_every_interface=False)
 
 
-def test_a_winner_without_a_usable_interface_says_which_and_why() -> None:
+def test_unusable_interfaces_are_explained() -> None:
     config = a_config(an_advertisement(interfaces="eth0 eth7"))
     web = a_service()
     decision = decide(web, a_world("a", web, config=config, links=(a_link(up=False),)))
@@ -427,7 +427,7 @@ def test_an_address_is_withdrawn_when_its_last_service_leaves() -> None:
     assert not plan.decisions
 
 
-def test_a_new_address_touches_the_old_one_too() -> None:
+def test_adopt_returns_old_and_new_ip() -> None:
     plan = Plan()
     plan.adopt(announcing("x", "192.0.2.10"))
     assert plan.adopt(announcing("x", "192.0.2.11")) == {VIP, IPv4Address("192.0.2.11")}
@@ -435,12 +435,12 @@ def test_a_new_address_touches_the_old_one_too() -> None:
     plan.check_invariants()
 
 
-def test_every_reason_has_a_word_and_a_sentence() -> None:
+def test_every_reason_has_value_and_sentence() -> None:
     assert len({reason.value for reason in Reason}) == len({reason.sentence for reason in Reason}) == len(Reason)
     assert all(reason.value == reason.name for reason in Reason)
 
 
-def test_whoever_has_an_address_keeps_it_where_the_election_is_sticky() -> None:
+def test_sticky_holder_keeps_ip() -> None:
     web = a_service()
     rivals = elect(VIP, nodes("a b c"), {})
     config = a_config(an_advertisement(election=Election.STICKY))
@@ -453,7 +453,7 @@ def test_whoever_has_an_address_keeps_it_where_the_election_is_sticky() -> None:
     assert decide(web, replace(world, holders={VIP: rivals[2]})).ranking == rivals  # MetalLB's speakers know of no holders.
 
 
-def test_a_holder_whose_last_endpoint_ends_gives_the_address_to_a_node_that_goes_on() -> None:
+def test_terminating_sticky_holder_loses_ip() -> None:
     web = a_service(policy=LOCAL, ready_on="a b", ending_on="a")
     world = a_world("a b", web, config=a_config(an_advertisement(election=Election.STICKY)))
     world = replace(world, cluster=replace(world.cluster, all_ours=True), holders={VIP: NodeName("a")})
@@ -462,7 +462,7 @@ def test_a_holder_whose_last_endpoint_ends_gives_the_address_to_a_node_that_goes
     assert winner_of(ending, replace(world, services={web.key: ending})) == "a"
 
 
-def test_a_preferred_node_is_named_while_another_one_keeps_the_address() -> None:
+def test_sticky_decision_names_preferred_node() -> None:
     web = a_service()
     advertisement = an_advertisement(election=Election.STICKY, prefer={5: labelled(rack="x")})
     world = a_world("a b", web, config=a_config(advertisement), node={"b": Node(NodeName("b"), {"rack": "x"})})
@@ -471,7 +471,7 @@ def test_a_preferred_node_is_named_while_another_one_keeps_the_address() -> None
     assert (winner_of(web, replace(ours, holders={})), decide(web, replace(ours, holders={})).preferred) == ("b", None)
 
 
-def test_the_address_of_a_node_is_announced_by_that_node_alone_and_by_nobody_when_it_is_down() -> None:
+def test_node_ip_is_announced_only_by_its_node() -> None:
     """Whoever else answered for it would cut the node off."""
     web = a_service()
     for owner in "abc":
@@ -487,7 +487,7 @@ def test_the_address_of_a_node_is_announced_by_that_node_alone_and_by_nobody_whe
     )
 
 
-def test_an_address_that_several_nodes_have_is_announced_as_any_other() -> None:
+def test_ip_of_several_nodes_is_elected_normally() -> None:
     """kube-proxy's IPVS mode puts the addresses of Services on every node, and some cloud providers report them."""
     web = a_service()
     every = {name: Node(NodeName(name), addresses=(VIP,)) for name in "abc"}

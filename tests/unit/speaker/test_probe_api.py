@@ -62,7 +62,7 @@ async def harness(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
     made.api.close()
 
 
-async def test_who_answers_is_named_with_its_node(harness: ProbeHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_reply_includes_node_name(harness: ProbeHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     harness.stage.macs["b"] = [OTHER_MAC]  # type: ignore[index]  # The name of a node.
     monkeypatch.setattr(wires, "RecordingWire", ReplyingSocket)
     first, second, third = (await harness.post(("192.0.2.10", 0), ("192.0.2.10", 22), ("203.0.113.9", 80)))["answers"]
@@ -71,7 +71,7 @@ async def test_who_answers_is_named_with_its_node(harness: ProbeHarness, monkeyp
     assert "is not the IP of a Service" in third["refusal"]
 
 
-async def test_silence_is_told_from_an_interface_that_cannot_be_used(harness: ProbeHarness) -> None:
+async def test_no_reply_differs_from_unusable_interface(harness: ProbeHarness) -> None:
     (answer,) = (await harness.post(("192.0.2.10", 80)))["answers"]
     assert (answer["replies"], answer["connection"]) == ([], None)
     harness.wires.refuse.add("eth0")
@@ -79,7 +79,7 @@ async def test_silence_is_told_from_an_interface_that_cannot_be_used(harness: Pr
     assert answer["refusal"].startswith("eth0 cannot be used: ")
 
 
-async def test_there_are_only_so_many_questions(harness: ProbeHarness) -> None:
+async def test_probe_requests_are_limited(harness: ProbeHarness) -> None:
     many = [("203.0.113.9", 80)] * MAX_TARGETS
     for _ in range(BURST // MAX_TARGETS):
         await harness.post(*many)

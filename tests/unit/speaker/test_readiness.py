@@ -6,7 +6,7 @@ from speaker.subsystems.readiness import BGP_WAIT_S, Readiness
 
 
 @pytest.mark.parametrize("ending", [{"bgp": ""}, {"now": 1000 + BGP_WAIT_S}])
-def test_it_waits_for_the_plan_without_limit_then_for_bgp_for_a_while_and_stays_ready(ending):
+def test_waits_for_plan_then_bgp_and_stays_ready(ending):
     state = {"plan": "no plan", "bgp": "no session", "now": 0}
     readiness = Readiness(lambda: state["plan"], lambda: state["bgp"], lambda: state["now"])
     steps = [({}, "no plan"), ({"now": 1000}, "no plan"), ({"plan": ""}, "no session"), (ending, "")]

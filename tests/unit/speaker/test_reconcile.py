@@ -27,7 +27,7 @@ from tests.unit.speaker.objects import Unreadable, advertisement, endpoints, nod
 from tests.unit.speaker.stage import ME, WEB, Stage
 
 
-async def test_nothing_happens_before_everything_has_been_listed(stage: Stage) -> None:
+async def test_waits_for_cache_sync(stage: Stage) -> None:
     stage.links = None
     stage.dirty.set()
     await stage.settled()
@@ -43,7 +43,7 @@ async def test_nothing_happens_before_everything_has_been_listed(stage: Stage) -
     assert stage.sent_frames() == [(1, "192.0.2.10"), (2, "192.0.2.10")]
 
 
-async def test_an_address_in_a_service_status_is_announced_within_three_turns_of_the_loop(stage: Stage) -> None:
+async def test_new_ip_is_announced_within_three_loop_turns(stage: Stage) -> None:
     stage.sync()
     stage.put(service("web"), endpoints("b"))
     await stage.settled()
@@ -53,7 +53,7 @@ async def test_an_address_in_a_service_status_is_announced_within_three_turns_of
     assert stage.sent_frames() == [(1, "192.0.2.10"), (2, "192.0.2.10")]
 
 
-async def test_an_announcement_is_logged_counted_and_told_to_the_user(stage: Stage) -> None:
+async def test_announcement_has_log_metric_and_event(stage: Stage) -> None:
     stage.sync()
     stage.put(service("web", "192.0.2.10", metadata={"uid": "u-1"}), endpoints("b"))
     await stage.settled()
@@ -82,7 +82,7 @@ async def test_the_death_of_a_member_moves_its_addresses_here(stage: Stage) -> N
     assert {facts["was"] for facts in stage.log.facts("address_announced") if facts["address"] in moved} == {"b"}
 
 
-async def test_a_deleted_service_falls_silent(stage: Stage) -> None:
+async def test_deleted_service_is_withdrawn(stage: Stage) -> None:
     stage.sync()
     stage.put(service("web", "192.0.2.10"), endpoints("b"))
     await stage.settled()
@@ -105,7 +105,7 @@ async def test_a_new_address_replaces_the_old_one(stage: Stage) -> None:
     assert stage.log.facts("address_withdrawn")[0]["address"] == "192.0.2.10"
 
 
-async def test_a_speaker_whose_own_node_is_deleted_falls_silent(stage: Stage) -> None:
+async def test_deleting_own_node_withdraws_ips(stage: Stage) -> None:
     stage.sync()
     stage.put(service("web", "192.0.2.10"), endpoints("b"))
     await stage.settled()
@@ -115,7 +115,7 @@ async def test_a_speaker_whose_own_node_is_deleted_falls_silent(stage: Stage) ->
     assert "there is no Node a" in stage.log.facts("address_withdrawn")[0]["detail"]
 
 
-async def test_a_speaker_that_must_wait_announces_when_it_may(stage: Stage) -> None:
+async def test_announces_after_join_wait(stage: Stage) -> None:
     stage.join_wait = "nobody has been met yet"
     stage.sync()
     stage.put(service("web", "192.0.2.10"), endpoints("b"))
@@ -141,7 +141,7 @@ async def test_a_new_interface_joins_the_announcement(stage: Stage) -> None:
     assert stage.reconciler.report()["plan"]["services"][WEB]["interfaces"] == ["eth0", "eth1"]
 
 
-async def test_without_a_usable_interface_the_user_is_told(stage: Stage) -> None:
+async def test_missing_interface_is_reported(stage: Stage) -> None:
     stage.links = (a_link(up=False),)
     stage.sync()
     stage.put(service("web", "192.0.2.10"), endpoints("b"))
@@ -150,7 +150,7 @@ async def test_without_a_usable_interface_the_user_is_told(stage: Stage) -> None
     assert len(stage.recorder.correlator) == 1
 
 
-async def test_an_interface_without_a_socket_is_not_counted_on(stage: Stage) -> None:
+async def test_interface_without_socket_is_unusable(stage: Stage) -> None:
     stage.wires.refuse.add("eth0")
     stage.sync()
     stage.put(service("web", "192.0.2.10"), endpoints("b"))
@@ -197,7 +197,7 @@ async def test_an_address_is_announced_while_its_pool_is_broken_and_withdrawn_wh
     assert stage.log.facts("address_withdrawn")[0]["reason"] == "ADDRESS_IN_NO_POOL"
 
 
-async def test_a_speaker_that_starts_beside_a_broken_pool_announces_what_it_gave_and_nothing_else(stage: Stage) -> None:
+async def test_startup_with_invalid_pool_announces_only_its_ips(stage: Stage) -> None:
     """No valid version is known: the Service that names the pool keeps its address, whatever it is, until the pool is deleted."""
     stage.put(pool("torn", "nonsense"))
     given = {"annotations": {"metallb.io/ip-allocated-from-pool": "torn"}}
@@ -297,7 +297,7 @@ def asked(address: str) -> bytes:
     return bytes(ethernet / ARP(op=1, hwsrc="02:00:00:00:00:cc", psrc="192.0.2.254", pdst=address))
 
 
-async def test_a_moving_address_is_answered_until_the_new_owner_is_heard(stage: Stage) -> None:
+async def test_handover_replies_until_successor_announces(stage: Stage) -> None:
     address = await a_moving_address(stage)
     decision = stage.reconciler.plan.decisions[WEB]
     assert (decision.announce, decision.winner) == (None, "b")
@@ -315,7 +315,7 @@ async def test_a_moving_address_is_answered_until_the_new_owner_is_heard(stage: 
     assert stage.sent_frames() == []
 
 
-async def test_an_address_that_comes_back_while_it_moves_is_announced_anew(stage: Stage) -> None:
+async def test_cancelled_handover_reannounces(stage: Stage) -> None:
     address = await a_moving_address(stage)
     stage.members = nodes("a")
     stage.dirty.set()
@@ -324,14 +324,14 @@ async def test_an_address_that_comes_back_while_it_moves_is_announced_anew(stage
     assert stage.sent_frames() == [(1, address), (2, address)]
 
 
-async def test_an_address_whose_service_goes_while_it_moves_is_withdrawn_at_once(stage: Stage) -> None:
+async def test_service_deletion_during_handover_withdraws_at_once(stage: Stage) -> None:
     await a_moving_address(stage)
     stage.delete(stage.stores.services, WEB)
     await until(lambda: not stage.ownership.owned(), "silence")
     assert stage.reconciler.report()["plan"]["handover"] == {}
 
 
-async def test_an_address_that_nobody_is_to_have_is_withdrawn_at_once(stage: Stage) -> None:
+async def test_ip_without_successor_is_withdrawn_at_once(stage: Stage) -> None:
     stage.put(service("web", "192.0.2.10"), endpoints("b"))
     stage.sync()
     await stage.settled()
@@ -339,7 +339,7 @@ async def test_an_address_that_nobody_is_to_have_is_withdrawn_at_once(stage: Sta
     await until(lambda: not stage.ownership.owned(), "silence")
 
 
-async def test_a_speaker_that_stops_answers_until_its_successors_are_heard_and_decides_nothing_more(stage: Stage) -> None:
+async def test_shutdown_hands_over_and_stops_deciding(stage: Stage) -> None:
     stage.members = nodes("a b")
     moved = address_of("a")
     stage.put(service("web", moved), endpoints("b"))
@@ -359,7 +359,7 @@ async def test_a_speaker_that_stops_answers_until_its_successors_are_heard_and_d
     assert stage.ownership.owned() == {}
 
 
-async def test_a_speaker_without_successors_has_nobody_to_wait_for(stage: Stage) -> None:
+async def test_shutdown_without_successor_does_not_wait(stage: Stage) -> None:
     stage.put(service("web", "192.0.2.10"), endpoints("b"))
     stage.sync()
     await stage.settled()
@@ -367,7 +367,7 @@ async def test_a_speaker_without_successors_has_nobody_to_wait_for(stage: Stage)
     assert stage.ownership.owned() == {ip_address("192.0.2.10"): {"eth0"}}, "answered until the engine is closed"
 
 
-async def test_an_isolated_speaker_keeps_what_it_owns_and_takes_over_when_it_may(stage: Stage) -> None:
+async def test_isolation_keeps_ips_and_delays_takeover(stage: Stage) -> None:
     ours, theirs = address_of("a"), address_of("b")
     stage.members = nodes("a b")
     stage.put(service("web", ours), service("other", theirs), endpoints("b"), endpoints("b", name="other-1", of="other"))
@@ -406,7 +406,7 @@ async def test_after_an_outage_an_ip_outlasts_its_ready_endpoints_for_a_while(
 # Claims of others
 
 
-async def test_a_strangers_claim_is_answered_counted_shown_and_reported(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_foreign_claim_is_defended_and_reported(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(defense, "FOREIGN_AFTER_S", 0.01)
     stage.put(service("web", "192.0.2.10"), endpoints("b"))
     stage.sync()
@@ -421,7 +421,7 @@ async def test_a_strangers_claim_is_answered_counted_shown_and_reported(stage: S
     assert (shown["mac"], shown["speaker"], shown["count"], shown["foreign"]) == (OTHER_MAC.hex(":"), None, 1, True)
 
 
-async def test_a_claim_of_the_new_owner_that_came_before_the_news_of_the_move_is_not_answered(stage: Stage) -> None:
+async def test_early_claim_by_successor_is_not_defended(stage: Stage) -> None:
     address = address_of("b")
     stage.put(service("web", address), endpoints("b"))
     stage.sync()
@@ -435,9 +435,7 @@ async def test_a_claim_of_the_new_owner_that_came_before_the_news_of_the_move_is
     assert stage.reconciler.report()["plan"]["conflicts"] == {}
 
 
-async def test_a_claim_is_answered_although_another_one_comes_at_that_moment(
-    stage: Stage, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_concurrent_claim_does_not_prevent_defense(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state_machine, "ANNOUNCE_GAP_S", 0.01)
     monkeypatch.setattr(defense, "SETTLE_S", 1e-9)
     stage.put(service("web", "192.0.2.10"), service("dns", "192.0.2.11"), endpoints("b"), endpoints("b", name="d", of="dns"))
@@ -451,7 +449,7 @@ async def test_a_claim_is_answered_although_another_one_comes_at_that_moment(
     assert stage.sent_frames() == [(1, "192.0.2.10"), (2, "192.0.2.10")]
 
 
-async def test_a_claim_of_another_speaker_is_settled_without_an_alarm(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_speaker_claim_raises_no_alert(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(defense, "SPEAKER_REPORT_AFTER_S", 0.0)
     stage.macs[NodeName("b")] = [OTHER_MAC]
     stage.put(service("web", "192.0.2.10"), endpoints("b"))
@@ -464,7 +462,7 @@ async def test_a_claim_of_another_speaker_is_settled_without_an_alarm(stage: Sta
     assert "address_claimed_by_stranger" not in stage.log.events()
 
 
-async def test_after_a_reunion_what_is_owned_is_announced_once_more(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_healed_partition_reannounces(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state_machine, "ANNOUNCE_GAP_S", 0.01)
     stage.put(service("web", "192.0.2.10"), endpoints("b"))
     stage.sync()
@@ -493,7 +491,7 @@ async def test_a_takeover_is_measured_by_phase(stage: Stage) -> None:
     assert stage.registry.get_sample_value("metallb_speaker_failover_seconds_count", {"phase": "detect"}) == 0
 
 
-async def test_what_is_new_or_moves_by_plan_is_no_failover(stage: Stage) -> None:
+async def test_new_ip_or_planned_move_is_no_failover(stage: Stage) -> None:
     stage.put(service("web", "192.0.2.10"), endpoints("b"))
     stage.sync()
     await until(stage.ownership.owned, "the announcement")
@@ -506,7 +504,7 @@ def a_sticky_advertisement(**spec: Any) -> RawObject:
     return L2_ADVERTISEMENTS.from_mapping({**document, "metadata": annotated, "spec": spec})
 
 
-async def test_an_address_that_is_kept_is_told_and_given_up_only_to_whoever_has_taken_it(stage: Stage) -> None:
+async def test_sticky_ip_is_published_and_yields_to_new_holder(stage: Stage) -> None:
     address = next(ip for last in range(99) if elect(ip := ip_address(f"192.0.2.{last}"), nodes("a b"), {})[0] == "b")
     stage.sync()
     stage.put(a_sticky_advertisement(), service("web", str(address)), endpoints("a"))
@@ -526,7 +524,7 @@ async def test_an_address_that_is_kept_is_told_and_given_up_only_to_whoever_has_
     assert stage.reconciler.plan.decisions[WEB].winner == "b"
 
 
-async def test_a_preferred_node_takes_the_address_from_its_holder_once_it_has_been_there_for_a_while(stage: Stage) -> None:
+async def test_preferred_node_takes_sticky_ip_after_delay(stage: Stage) -> None:
     for message in StickyTable(NodeName("b")).take([VIP]):
         stage.sticky_table.learn(message)
     stage.sticky_table.prefer(VIP, asyncio.get_running_loop().time() - SETTLED_S, me=True)
@@ -540,7 +538,7 @@ async def test_a_preferred_node_takes_the_address_from_its_holder_once_it_has_be
     assert stage.reconciler.plan.decisions[WEB].announce is not None
 
 
-async def test_a_service_that_cannot_be_decided_keeps_its_announcement_and_costs_no_other(stage: Stage) -> None:
+async def test_decision_error_is_isolated(stage: Stage) -> None:
     stage.sync()
     stage.put(service("web", "192.0.2.10"), service("dns", "192.0.2.11"), endpoints("b"), endpoints("b", name="d", of="dns"))
     await stage.settled()

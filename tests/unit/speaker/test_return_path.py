@@ -59,7 +59,7 @@ def test_paths_have_distinct_numbers_up_to_the_limit():
     assert sorted(path.number for path in found) == list(range(PATHS_MAX))
 
 
-def test_requests_jump_over_the_table_that_leads_replies_to_the_gateway():
+def test_requests_skip_the_reply_table():
     (path,) = paths(world("192.0.2.1"))
     landing, jump, lookup = rules.routing(path, HOST)
     assert (jump.action, jump.incoming, jump.target) == (Action.GOTO, "eth1", landing.priority)

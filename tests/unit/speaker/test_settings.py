@@ -23,7 +23,7 @@ def test_the_defaults_are_metallbs() -> None:
     assert settings.not_in_effect == ()
 
 
-def test_variables_stand_in_for_flags(tmp_path: Path) -> None:
+def test_environment_variables_replace_flags(tmp_path: Path) -> None:
     (tmp_path / "secretkey").write_bytes(b"geheim\n")
     settings = read(
         [],
@@ -77,7 +77,7 @@ def test_gossip_needs_an_address_and_labels(missing: str) -> None:
         ([*NODE, "--lb-clas=x"], "did you mean --lb-class?"),
     ],
 )
-def test_what_cannot_be_used_is_named(arguments: list[str], complaint: str) -> None:
+def test_invalid_setting_is_reported(arguments: list[str], complaint: str) -> None:
     with pytest.raises(FlagError, match=complaint):
         read(arguments, {})
 
@@ -89,7 +89,7 @@ def test_every_mode_of_metallbs_bgp_is_accepted(mode: str) -> None:
         read(NODE, {"METALLB_BGP_TYPE": "bird"})
 
 
-def test_options_without_a_meaning_are_accepted_and_remembered() -> None:
+def test_ignored_options_are_accepted_and_recorded() -> None:
     settings = read(
         [*NODE, "--bgp-debounce-timeout=100", "--frrk8s-secret-passthrough", "--pprof-bind-address=:6060", "--host=x"],
         {"FRR_LOGGING_LEVEL": "debug"},

@@ -79,7 +79,7 @@ def test_only_differences_are_written() -> None:
     assert actions(STATUS | {"interfaces": []}, [present("l2-x", bare)]) == (), "an empty list may be left out by the server"
 
 
-def test_an_object_without_labels_is_about_no_service() -> None:
+def test_unlabelled_status_has_no_service() -> None:
     assert service_of(present("l2-x", STATUS)) == WEB
     assert service_of(SERVICE_L2_STATUSES.from_mapping({"metadata": {"name": "x"}})) is None
 
@@ -123,12 +123,12 @@ class Node:
     async def idle(self) -> None:
         """Whether all writes are done and visible in the watch; a write in flight no longer counts as pending."""
 
-        def so() -> bool:
+        def is_settled() -> bool:
             views = self.own.snapshot().values()
             shown = {service_of(view): {"interfaces": []} | (view.document.get("status") or {}) for view in views}
             return self.own.synced and self.is_idle and shown == self.reporter._desired
 
-        await until(so, "idle")
+        await until(is_settled, "idle")
 
 
 @asynccontextmanager
@@ -207,7 +207,7 @@ async def test_a_withdrawal_removes_the_object(cluster: Cluster) -> None:
 
 
 @pytest.mark.parity("Speaker > ServiceL2Status > leftovers of others are deleted by the owner only")
-async def test_the_new_owner_removes_what_a_dead_one_left(cluster: Cluster) -> None:
+async def test_new_owner_deletes_stale_status(cluster: Cluster) -> None:
     async with reporting(cluster, "b") as (dead,):
         dead.reporter.plan_complete()
         dead.reporter.changed(WEB, None, announcing("eth0", node="b"))
@@ -239,7 +239,7 @@ async def test_many_takeovers_cost_one_list(cluster: Cluster) -> None:
         assert {one.document["status"]["node"] for one in await cluster.statuses()} == {"a"}
 
 
-async def test_leftovers_of_an_earlier_run_go_when_the_plan_is_complete(cluster: Cluster) -> None:
+async def test_leftovers_are_deleted_after_first_plan(cluster: Cluster) -> None:
     async with reporting(cluster, "a") as (before,):
         before.reporter.plan_complete()
         before.reporter.changed(WEB, None, announcing("eth0"))
@@ -267,7 +267,7 @@ async def test_an_object_of_an_earlier_run_is_adopted_without_a_write(cluster: C
         assert same.metadata.resource_version == old.metadata.resource_version
 
 
-async def test_an_object_deleted_by_hand_is_made_again(cluster: Cluster) -> None:
+async def test_deleted_status_is_recreated(cluster: Cluster) -> None:
     async with reporting(cluster, "a") as (node,):
         node.reporter.plan_complete()
         node.reporter.changed(WEB, None, announcing("eth0"))
@@ -293,7 +293,7 @@ async def test_an_object_without_labels_is_left_alone(cluster: Cluster) -> None:
         assert len(await cluster.statuses()) == 1
 
 
-async def test_users_read_an_event_about_the_announcing_node(cluster: Cluster) -> None:
+async def test_announcement_raises_event(cluster: Cluster) -> None:
     async with reporting(cluster, "a") as (node,):
         node.reporter.changed(WEB, None, announcing("eth0"))
         node.reporter.changed(WEB, announcing("eth0"), silent(Reason.NO_USABLE_INTERFACE, "eth0 is down"))
@@ -323,7 +323,7 @@ async def test_a_service_that_is_gone_gets_no_event(cluster: Cluster) -> None:
         assert len(node.recorder.correlator) == 0
 
 
-async def test_what_cannot_be_written_is_said_counted_and_tried_again(cluster: Cluster) -> None:
+async def test_write_failure_is_logged_counted_and_retried(cluster: Cluster) -> None:
     async with reporting(cluster, "a") as (node,):
         await until(lambda: node.own.synced, "listed")
         await cluster.server.disconnect()
@@ -350,7 +350,7 @@ async def reporting_to(client: KubeClient, group: asyncio.TaskGroup, pod_name: s
 MADE = {"metadata": {"name": "l2-x", "namespace": NAMESPACE, "uid": "u", "resourceVersion": "1"}}
 
 
-async def test_a_speaker_that_is_stopped_between_making_an_object_and_filling_it_fills_it() -> None:
+async def test_empty_status_is_filled_after_interruption() -> None:
     made, stopped = asyncio.Event(), asyncio.Event()
 
     async def answer(request: Request, line: Line) -> None:
@@ -371,7 +371,7 @@ async def test_a_speaker_that_is_stopped_between_making_an_object_and_filling_it
         assert json.loads(server.requests[-1].body)["status"]["node"] == "a"
 
 
-async def test_a_status_has_its_owner_although_the_pod_could_not_be_read_at_first() -> None:
+async def test_owner_reference_survives_failed_pod_read() -> None:
     """An API server that has just started refuses everything."""
     refusals = 3
 

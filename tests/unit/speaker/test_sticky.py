@@ -12,7 +12,7 @@ from tests.builders_speaker import VIP, nodes
 A, B = NodeName("a"), NodeName("b")
 
 
-def test_taking_what_one_has_is_no_news() -> None:
+def test_retaking_held_ip_sends_nothing() -> None:
     sticky_table = StickyTable(A)
     assert sticky_table.table() == b""
     (message,) = sticky_table.take([VIP])
@@ -20,7 +20,7 @@ def test_taking_what_one_has_is_no_news() -> None:
     assert sticky_table.table() == message
 
 
-def test_the_address_is_with_whoever_took_it_last_and_in_a_tie_with_the_better_candidate() -> None:
+def test_latest_claim_wins_and_rank_breaks_ties() -> None:
     a, b = StickyTable(A), StickyTable(B)
     (of_a,), (of_b,) = a.take([VIP]), b.take([VIP])
     a.learn(of_b)
@@ -34,14 +34,14 @@ def test_the_address_is_with_whoever_took_it_last_and_in_a_tie_with_the_better_c
     assert winner.holders == {VIP: second}
 
 
-def test_thousands_of_addresses_are_told_in_messages_that_fit_a_packet() -> None:
+def test_large_table_is_split_into_packets() -> None:
     addresses = [ip_address(f"2001:db8:ffff:ffff:ffff:ffff:ffff:{index:x}") for index in range(0xF000, 0xF000 + 100)]
     messages = StickyTable(NodeName("n" * 253)).take(addresses)
     assert len(messages) == 100 / ENTRIES_PER_MESSAGE
     assert max(map(len, messages)) < 1300
 
 
-def test_a_preferred_node_takes_an_address_when_it_was_preferred_without_a_break() -> None:
+def test_preferred_node_needs_continuous_preference() -> None:
     sticky_table = StickyTable(A)
     sticky_table.prefer(VIP, 10.0, me=True)
     sticky_table.prefer(VIP, 40.0, me=True)

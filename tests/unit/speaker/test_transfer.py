@@ -32,7 +32,7 @@ def winners(world: World) -> set[str | None]:
     }
 
 
-def test_the_owner_stays_where_traffic_may_enter_everywhere() -> None:
+def test_cluster_policy_keeps_owner() -> None:
     old, new = a_service("old", ready_on="a b"), a_service("new", ready_on="c")
     before = {decide(old, a_world("a b c d", old)).winner}
     for role in (TransferRole.GIVES, TransferRole.LEAVES):
@@ -48,13 +48,13 @@ def test_of_two_local_services_a_node_with_endpoints_of_both_announces(role: Tra
         assert winners(during(role, old, replace(new, addresses=()))) == {both}, "also before the new one has the address"
 
 
-def test_without_such_a_node_the_address_moves_while_both_have_it() -> None:
+def test_ip_moves_during_transfer_without_common_node() -> None:
     old, new = a_service("old", policy=LOCAL, ready_on="a"), a_service("new", policy=LOCAL, ready_on="c")
     assert winners(during(TransferRole.GIVES, old, new)) == {"a"}
     assert winners(during(TransferRole.LEAVES, old, new)) == {"c"}
 
 
-def test_a_local_service_and_another_one_meet_where_the_local_one_has_endpoints() -> None:
+def test_mixed_policies_follow_local_endpoints() -> None:
     old, new = a_service("old", ready_on="a b"), a_service("new", policy=LOCAL, ready_on="c")
     for role in (TransferRole.GIVES, TransferRole.LEAVES):
         assert winners(during(role, old, new)) == {"c"}
@@ -75,7 +75,7 @@ def advertising_nodes(world: World) -> str:
     return " ".join(sorted(told))
 
 
-def test_routers_are_led_to_the_same_nodes() -> None:
+def test_bgp_uses_the_same_nodes() -> None:
     everywhere = during(TransferRole.GIVES, a_service("old", ready_on="a"), a_service("new", ready_on="b"))
     assert advertising_nodes(everywhere) == "a b c d"
     old, new = a_service("old", policy=LOCAL, ready_on="a b c"), a_service("new", policy=LOCAL, ready_on="b c d")
@@ -87,7 +87,7 @@ def test_routers_are_led_to_the_same_nodes() -> None:
     assert advertising_nodes(during(TransferRole.LEAVES, old, apart)) == "d"
 
 
-def test_who_took_an_address_before_is_as_any_other() -> None:
+def test_finished_transfer_has_no_effect() -> None:
     new = replace(a_service("new", policy=LOCAL, ready_on="c"), transfer=TransferState(TransferRole.TOOK, OLD))
     assert with_transfer_endpoints(new, a_world("a b c d", new)) is new
 

@@ -13,15 +13,15 @@ from speaker.processes.child import LostError, restart_with_backoff, until_lost
 async def fail(*errors: Exception) -> None:
     """Run tasks that all fail in the same moment, after the body."""
 
-    async def one(error: Exception) -> None:
+    async def raise_error(error: Exception) -> None:
         raise error
 
     async with until_lost() as group:
         for error in errors:
-            group.create_task(one(error))
+            group.create_task(raise_error(error))
 
 
-async def test_the_first_loss_comes_as_itself_and_leaves_no_mark() -> None:
+async def test_first_lost_error_is_raised_unwrapped() -> None:
     with pytest.raises(LostError, match=r"^it ended$"):
         await fail(LostError("it ended"), LostError("its pipe is closed"))
     here = asyncio.current_task()
@@ -29,14 +29,14 @@ async def test_the_first_loss_comes_as_itself_and_leaves_no_mark() -> None:
     assert not here.cancelling()
 
 
-async def test_what_is_no_loss_is_not_taken_for_one() -> None:
+async def test_other_exceptions_propagate() -> None:
     fault = KeyError("a fault of ours")
     with pytest.raises(ExceptionGroup) as raised:
         await fail(LostError("it ended"), fault)
     assert fault in raised.value.exceptions
 
 
-async def test_what_goes_on_failing_in_the_same_way_is_news_once(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_repeated_failure_is_new_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(child, "BACKOFF_S", (0.0,))
     reasons = iter(["no folder", "no folder", "no folder", "killed", "no folder"])
     told: list[tuple[str, bool]] = []

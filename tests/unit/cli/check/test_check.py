@@ -36,7 +36,7 @@ def test_our_examples_are_valid(capsys: pytest.CaptureFixture[str]) -> None:
     assert "v1beta1 BGPPeer is deprecated" in said
 
 
-def test_all_problems_of_all_files_are_said_with_their_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_problems_name_their_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     everything = an_l2_document("all")
     one = written(
         tmp_path, "one.yaml", a_pool_document("a", ["10.0.0.0/24"]), None, a_pool_document("b", ["10.0.0.1"]), everything
@@ -54,7 +54,7 @@ def test_all_problems_of_all_files_are_said_with_their_file(tmp_path: Path, caps
     assert lines[-1] == "5 objects, 3 errors, 0 warnings"
 
 
-def test_programs_get_the_same_as_data(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_machine_readable_output(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = written(tmp_path, "one.yaml", a_pool_document("a", ["10.0.0.1"]))
     assert main(["check", "-o", "json", file]) == 1
     (problem,) = json.loads(capsys.readouterr().out)
@@ -76,20 +76,20 @@ def test_programs_get_the_same_as_data(tmp_path: Path, capsys: pytest.CaptureFix
         ({**a_pool_document(), "metadata": {"name": 5}}, "metadata.name: is required"),
     ],
 )  # fmt: skip
-def test_a_document_that_is_none_of_our_objects_is_named(
+def test_unrecognized_document_is_reported(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], document: Any, said: str
 ) -> None:
     assert main(["check", written(tmp_path, "x.yaml", document)]) == 1
     assert said in capsys.readouterr().out
 
 
-def test_other_kinds_are_passed_over_and_lists_taken_apart(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_other_kinds_are_skipped_and_lists_expanded(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     many = {"apiVersion": "v1", "kind": "List", "items": [a_pool_document("a"), {"apiVersion": "v1", "kind": "Secret"}]}
     assert main(["check", written(tmp_path, "x.yaml", many)]) == 0
     assert "1 objects, 0 errors" in capsys.readouterr().out
 
 
-def test_nodes_in_the_files_decide_about_peers(tmp_path: Path) -> None:
+def test_peer_conflicts_depend_on_given_nodes(tmp_path: Path) -> None:
     def a_peer(name: str, host: str) -> dict[str, Any]:
         selectors = [{"matchLabels": {"host": host}}]
         spec = {"myASN": 1, "peerASN": 2, "peerAddress": "192.0.2.1", "nodeSelectors": selectors}
@@ -104,16 +104,14 @@ def test_nodes_in_the_files_decide_about_peers(tmp_path: Path) -> None:
     assert main(["check", written(tmp_path, "all.yaml", *peers, *nodes, both)]) == 1
 
 
-def test_standard_input_is_a_file_too(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_reads_stdin(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(json.dumps(a_pool_document("a", ["x"])).encode())))
     assert main(["check", "-"]) == 1
     assert capsys.readouterr().out.startswith("stdin:1: error: IPAddressPool metallb-system/a: spec.addresses[0]")
 
 
 @pytest.mark.parametrize("text", ["a: [", None, b"\xff\xfe\xfd"])
-def test_what_cannot_be_read_is_said_and_is_no_finding(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], text: str | bytes | None
-) -> None:
+def test_unreadable_file_is_an_error(tmp_path: Path, capsys: pytest.CaptureFixture[str], text: str | bytes | None) -> None:
     file = tmp_path / "x.yaml"
     if text is not None:
         file.write_bytes(text if isinstance(text, bytes) else text.encode())
@@ -124,7 +122,7 @@ def test_what_cannot_be_read_is_said_and_is_no_finding(
 @pytest.mark.parametrize(
     "text", ["a: " + "9" * 5_000, "a: " + "[" * 990 + "]" * 990, "a: " + "[" * 100_000], ids=["long", "deep", "deeper"]
 )
-def test_a_file_that_no_reader_can_take_in_is_said(text: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_unparsable_file_is_reported(text: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "strange.yaml"
     file.write_text(f"{text}\n")
     assert main(["check", str(file)]) in {EXIT_ERROR, EXIT_PROBLEM}
@@ -132,12 +130,12 @@ def test_a_file_that_no_reader_can_take_in_is_said(text: str, tmp_path: Path, ca
 
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.title)
-def test_files_are_judged_as_the_daemons_judge_objects(row: Row) -> None:
-    def said(problems: Iterable[Problem]) -> set[tuple[str, str]]:
+def test_validation_matches_the_daemons(row: Row) -> None:
+    def summarize(problems: Iterable[Problem]) -> set[tuple[str, str]]:
         return {(one.path, one.message) for one in problems if one.code != "not-in-force"}
 
     found = [one.problem for one in check([Document("file", document(row))]) if one.problem.code not in {DANGLING, UNANNOUNCED}]
-    assert said(found) == said(compile_config([document(row)], {}, {}).problems)
+    assert summarize(found) == summarize(compile_config([document(row)], {}, {}).problems)
     assert any(one.severity is Severity.ERROR for one in found) == (
         row.refused != "" and "unresolved" not in {one.code for one in found}
     )

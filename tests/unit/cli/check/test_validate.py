@@ -42,7 +42,7 @@ spec: {type: LoadBalancer, ports: [{port: 80}]}
         ),
     ],
 )
-def test_nothing_is_said_about_good_files(text: str) -> None:
+def test_valid_files_have_no_findings(text: str) -> None:
     assert found(text) == []
 
 
@@ -99,14 +99,14 @@ def test_a_fault_is_named_with_its_line_and_remedy(text: str, line: int, said: s
         (GOOD + "---\napiVersion: metallb.io/v1beta1\nkind: MetalLB\nmetadata: {name: metallb}\n", 12, "operator"),
     ],
 )
-def test_what_may_be_meant_is_a_warning(text: str, line: int, said: str) -> None:
+def test_doubtful_setting_is_a_warning(text: str, line: int, said: str) -> None:
     everything = found(text)
     assert {one.problem.severity for one in everything} == {Severity.WARNING}
     assert [one.line for one in everything if said in str(one)] == [line], [str(one) for one in everything]
 
 
 @pytest.mark.parametrize(("value", "policy"), [("true", "Local"), ("false", "Cluster")])
-def test_direct_server_return_that_does_what_it_says_is_not_reported(value: str, policy: str) -> None:
+def test_valid_direct_server_return_passes(value: str, policy: str) -> None:
     text = SERVICE % f"lb.metallb-py.io/direct-server-return: '{value}'"
     assert not found(text.replace("ports:", f"externalTrafficPolicy: {policy}, ports:"))
 
@@ -117,7 +117,7 @@ def test_direct_server_return_with_cluster_policy_is_valid_with_bgp() -> None:
     assert not found(f"{GOOD.replace('L2', 'BGP')}---\n{service}")
 
 
-def test_a_request_of_a_service_that_cannot_be_read_is_an_error() -> None:
+def test_invalid_service_request_is_an_error() -> None:
     (only,) = found(SERVICE % "metallb.io/loadBalancerIPs: 192.0.2.300")
     assert only.problem.severity is Severity.ERROR
     assert "invalid IP '192.0.2.300'" in str(only)
@@ -139,7 +139,7 @@ CILIUM = "apiVersion: cilium.io/v2alpha1\nkind: CiliumLoadBalancerIPPool\nmetada
         (CILIUM, "is Cilium's"),
     ],
 )
-def test_what_nobody_reads_is_recognised_and_the_objects_to_write_are_shown(text: str, said: str) -> None:
+def test_foreign_config_is_rejected_with_a_replacement(text: str, said: str) -> None:
     (only,) = found(text)
     assert (only.problem.severity, only.problem.code) == (Severity.ERROR, foreign.FOREIGN)
     assert said in str(only)
@@ -191,5 +191,5 @@ def test_a_password_is_never_shown(written: str) -> None:
     assert "hunter2" not in str([(str(one), one.as_json()) for one in said])
 
 
-def test_a_spec_that_is_all_text_is_not_shown() -> None:
+def test_string_spec_is_not_echoed() -> None:
     assert "hunter2" not in str([one.as_json() for one in found(PEER.partition("spec:")[0] + "spec: password:hunter2\n")])

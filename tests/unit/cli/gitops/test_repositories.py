@@ -139,7 +139,7 @@ def test_no_malformed_field_causes_a_traceback(lbctl: Lbctl, layout: str) -> Non
 
 
 @pytest.mark.parametrize("command", ["check", "migrate plan"])
-def test_subfolders_are_read_and_reading_nothing_is_no_all_clear(lbctl: Lbctl, command: str) -> None:
+def test_reads_subfolders_and_empty_input_does_not_pass(lbctl: Lbctl, command: str) -> None:
     write(UNRELATED | {"empty.yaml": ""})
     Path("web/loop").symlink_to("..")
     for path in (".", "empty.yaml"):
@@ -180,7 +180,7 @@ def test_resources_inside_values_are_checked(lbctl: Lbctl) -> None:
         ("pool.yaml", "ENC[AES256_GCM,data:eA==]", "SOPS"),
     ],
 )
-def test_placeholders_are_named_and_are_no_all_clear(lbctl: Lbctl, command: str, name: str, address: str, tool: str) -> None:
+def test_placeholders_are_reported_and_do_not_pass(lbctl: Lbctl, command: str, name: str, address: str, tool: str) -> None:
     write({f"a/{name}": yaml.safe_dump(pool("HERE")).replace("HERE", address)})
     status, output = lbctl(f"{command} .")
     assert (status, tool in output, "CIDR" in output, "Ready" in output) == (2, True, False, False)
@@ -191,7 +191,7 @@ def test_a_placeholder_hides_no_other_error(lbctl: Lbctl) -> None:
     assert codes(lbctl)[0] == 1
 
 
-def test_values_that_cannot_be_found_are_no_all_clear(lbctl: Lbctl) -> None:
+def test_missing_values_do_not_pass(lbctl: Lbctl) -> None:
     write({"r.yaml": flux(valuesFrom=[{"kind": "Secret", "name": "v"}], upgrade={"chartNameChangeStrategy": "InPlaceUpdate"})})
     status, output = lbctl("migrate plan .")
     assert (status, "cannot read Secret v" in output) == (2, True)
@@ -242,7 +242,7 @@ OTHER_TOOLS = {
 
 
 @pytest.mark.parametrize("name", OTHER_TOOLS)
-def test_a_file_that_may_set_helm_values_is_named_whichever_tool_it_is_for(lbctl: Lbctl, name: str) -> None:
+def test_possible_helm_values_files_are_reported(lbctl: Lbctl, name: str) -> None:
     write({f"a/{name}": OTHER_TOOLS[name], "b/pool.yaml": pool("192.0.2.0/28"), "b/l2.yaml": L2})
     found = json.loads(lbctl("check -o json .")[1])
     assert [one["file"] for one in found if one["code"] == "helm-unread"] == [f"a/{name}"]
@@ -281,7 +281,7 @@ def test_config_inline_is_found_and_converted_however_it_is_set(lbctl: Lbctl, re
 
 @pytest.mark.parametrize("command", ["check", "migrate plan"])
 @pytest.mark.parametrize("key", ["lanPool", "speakers"])
-def test_values_that_a_parent_chart_may_read_are_not_to_be_removed_or_renamed(lbctl: Lbctl, command: str, key: str) -> None:
+def test_parent_chart_values_are_preserved(lbctl: Lbctl, command: str, key: str) -> None:
     write({"edge/Chart.yaml": WRAPPER, "edge/values.yaml": {"lb": {key: ["192.0.2.0/28"]}}})
     (line,) = (one for one in lbctl(f"{command} .")[1].splitlines() if f" {key}: " in one)
     assert line.endswith("(keep it if the templates of a parent chart read it)")

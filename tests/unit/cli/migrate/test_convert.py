@@ -22,7 +22,7 @@ NAMES = [file.stem for file in FILES]
 
 
 @pytest.mark.parametrize("file", FILES, ids=NAMES)
-def test_a_file_becomes_what_is_expected_and_the_rest_is_said(
+def test_conversion_matches_expected_output(
     file: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(file.parent)
@@ -36,23 +36,23 @@ def test_a_file_becomes_what_is_expected_and_the_rest_is_said(
     assert status == (1 if said.err else 0)
 
 
-def test_there_are_files_of_every_product() -> None:
+def test_every_product_has_a_sample_file() -> None:
     assert len(FILES) >= 25
     assert {product(one) for file in FILES for one in documents(file)} >= set(FORMATS)
 
 
 @pytest.mark.parametrize("file", FILES, ids=NAMES)
-def test_whatever_stands_in_a_field_is_answered(file: Path) -> None:
+def test_malformed_fields_do_not_crash(file: Path) -> None:
     for broken in with_anything_anywhere(file):
         assert all(str(note) for note in converted(broken, "metallb-system").notes)
 
 
-def test_texts_stay_texts_for_kubectl() -> None:
+def test_strings_stay_strings_for_kubectl() -> None:
     texts = ["y", "no", "65000:20", "1:2", "0x10", "2026-12-20", "1e3", "~", "a: b", ""]
     assert yaml_text.load(as_yaml([{"texts": texts}])) == {"texts": texts}
 
 
-def test_a_file_of_nobody_is_said_to_be_so(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_unknown_format_is_an_error(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "x.yaml").write_text("apiVersion: v1\nkind: Namespace\nmetadata: {name: x}\n")
     assert main(["migrate", "convert", str(tmp_path / "x.yaml")]) == 2
     assert "supported formats: MetalLB, Cilium" in capsys.readouterr().err

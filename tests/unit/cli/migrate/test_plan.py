@@ -25,7 +25,7 @@ NAMES = [file.stem for file in FILES]
 
 
 @pytest.mark.parametrize("file", FILES, ids=NAMES)
-def test_a_cluster_gets_its_steps(file: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_plan_lists_expected_steps(file: Path, capsys: pytest.CaptureFixture[str]) -> None:
     status = main(["migrate", "plan", str(file)])
     said = capsys.readouterr().out.replace(str(file), file.name)
     expected = file.with_suffix(".txt")
@@ -36,13 +36,13 @@ def test_a_cluster_gets_its_steps(file: Path, capsys: pytest.CaptureFixture[str]
 
 
 @pytest.mark.parametrize("file", FILES, ids=NAMES)
-def test_whatever_stands_in_a_field_is_answered(file: Path) -> None:
+def test_malformed_fields_do_not_crash(file: Path) -> None:
     for broken in with_anything_anywhere(file):
         found = plan([Document("", one) for one in broken], everything=True)
         assert found is None or all(str(one.problem) for one in found.steps)
 
 
-def test_where_metallb_py_runs_already_nothing_is_said_about_its_speakers() -> None:
+def test_migrated_speakers_are_not_reported() -> None:
     (file,) = (one for one in FILES if one.stem == "helm")
     found = documents(file)
     for one in found:
@@ -50,7 +50,7 @@ def test_where_metallb_py_runs_already_nothing_is_said_about_its_speakers() -> N
     assert plan([Document("", one) for one in found], everything=True).steps == []
 
 
-def test_without_a_cluster_it_says_what_is_missing(
+def test_missing_cluster_is_reported(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.delenv("KUBECONFIG", raising=False)

@@ -166,7 +166,7 @@ def test_a_verdict_from_a_stale_view_of_endpoints_is_rejected():
 
 
 @pytest.mark.parametrize(("names", "count"), [("a b c", 1), (" ".join("abcdefghijklmnopqrst"), 200)])
-def test_a_node_sends_one_probe_every_other_round_whatever_the_size(names, count):
+def test_probe_rate_is_independent_of_cluster_size(names, count):
     network = Network(names, *(a_service(f"s{n}", f"192.0.2.{n + 50}") for n in range(count))).warmed_up()
     network.frames = 0
     network.run(20)
@@ -184,7 +184,7 @@ def test_a_prober_rests_only_while_its_paths_are_healthy(healthy):
 
 @pytest.mark.parametrize("names", ["a b c", "a b c d e"])
 @pytest.mark.parametrize("ready_on", ["a b c", "a", "a b"])
-def test_a_reply_from_the_node_to_which_the_syn_was_routed_on_does_not_count(names, ready_on):
+def test_detour_reply_does_not_count(names, ready_on):
     network = Network(names, a_service(ready_on=ready_on)).warmed_up()
     assert network.run(7, lambda via, _: "c" if via == "b" else True) == B_FAILS
     network.run(30, lambda via, _: "c" if via == "b" else True)
@@ -217,7 +217,7 @@ def test_replies_by_way_of_a_router_count():
     assert Network().run(40, lambda via, _: "router" if via == "b" else True) == set()
 
 
-def test_a_pod_that_moves_to_the_observer_does_not_condemn_the_other_of_two_nodes():
+def test_pod_moving_to_observer_does_not_blame_its_peer():
     network = Network("a b", a_service(ready_on="b")).warmed_up()
     network.run(1, except_b)
     network.serve(replace(network.services[0], ready_nodes={"a": 1}))
@@ -266,7 +266,7 @@ def test_evidence_about_one_ip_demotes_the_node_for_that_ip_only():
     assert network.warmed_up().run(8, except_b) == B_FAILS
 
 
-def test_a_verdict_outlasts_its_observer_and_the_application_until_a_probe_passes():
+def test_verdict_persists_until_a_probe_passes():
     network = Network().warmed_up()
     assert network.run(7, except_b) == B_FAILS
     network.probers["a"] = Prober()
@@ -277,7 +277,7 @@ def test_a_verdict_outlasts_its_observer_and_the_application_until_a_probe_passe
 
 
 @pytest.mark.parametrize("names", ["a b", "a b c"])
-def test_a_speaker_that_restarts_is_told_its_verdict_again_at_once(names):
+def test_restarted_speaker_gets_its_verdict_at_once(names):
     network = Network(names).warmed_up()
     network.run(12, except_b)
     network.verdicts["b"], network.probers["b"] = Verdicts(), Prober()

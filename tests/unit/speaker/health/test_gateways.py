@@ -64,7 +64,7 @@ def test_a_node_outside_the_vlan_has_the_fault_until_it_is_back(node, warm_up, r
     assert not vlan.faulty
 
 
-def test_the_others_stay_healthy_while_the_only_speaker_that_asks_restarts():
+def test_restart_of_only_prober_causes_no_fault():
     vlan = Vlan()
     assert vlan.run(10) | vlan.run(20, stopped="a") | vlan.run(30) == set()
 
@@ -77,7 +77,7 @@ def test_with_isolated_ports_only_the_owner_is_judged_and_a_broadcast_of_the_gat
     assert not vlan.faulty
 
 
-def test_nodes_that_can_all_ask_share_the_work():
+def test_nodes_share_gateway_probing():
     vlan = Vlan(numbered=True)
     vlan.run(100)
     assert 100 <= vlan.requests < 140

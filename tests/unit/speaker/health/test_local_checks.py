@@ -39,7 +39,7 @@ def test_wifi_hides_no_dead_cable_that_has_the_route_and_is_no_fault_when_it_dro
     assert LocalChecks().failing(a_world(links=(LINK, replace(wifi, carrier=False)))) == set()
 
 
-def test_a_vpn_around_the_subnet_of_a_pool_neither_causes_nor_hides_a_fault_and_is_not_probed():
+def test_overlapping_vpn_subnet_is_ignored():
     address = ip_interface("192.0.0.9/16")
     vpn = a_link("tap0", 3, subnets=(address.network,))
     assert LocalChecks().failing(a_world(links=(LINK, replace(vpn, carrier=False)))) == set()
@@ -118,7 +118,7 @@ def test_lost_carrier_counts_from_when_the_node_is_in_contact_with_the_others():
     assert damper.update({UNPLUGGED}, 25, carrier_delay_s=2.5) == (UNPLUGGED,)
 
 
-def test_a_common_fault_ends_when_all_have_recovered_or_the_others_have_had_their_time():
+def test_common_fault_ends_on_recovery_or_timeout():
     def faulty(common, now, names):
         health = {name: NodeHealth((UNPLUGGED,) * (name in names)) for name in "abc"}
         return "".join(name for name, one in common.apply(health, now).items() if one.faults)

@@ -24,7 +24,7 @@ def ranking(faults, *advertisements):
 
 
 @pytest.mark.parametrize("election", list(Election))
-def test_an_unhealthy_node_ranks_last_and_says_why_even_if_it_holds_the_ip(election):
+def test_unhealthy_holder_ranks_last_with_reason(election):
     world = a_world("a b c", WEB, me=FIRST, config=a_config(an_advertisement(election=election)))
     world = replace(world, cluster=replace(world.cluster, all_ours=True), holders={VIP: FIRST})
     decision = decide(WEB, with_health(world, **{FIRST: UNPLUGGED}))

@@ -15,7 +15,7 @@ FAULT = Fault(Check.NOT_FORWARDING, "::/0")
 ADDRESSES = tuple(pack(ip_interface(f"2001:db8:{n}::1/64")) for n in range(ADDRESSES_MAX))
 
 
-def test_health_survives_the_way_to_a_peer_and_to_lbctl():
+def test_health_report_round_trip():
     report = Report((FAULT,), ADDRESSES, KubeProxyState.SYNCED, bgp=True, stands_in_for=("b", Report()), peers_down=(7,))
     assert decode(encode(report)) == report
     health = cluster_health({"a"}, {"a": report})
@@ -23,7 +23,7 @@ def test_health_survives_the_way_to_a_peer_and_to_lbctl():
     assert status.read({}) == {}
 
 
-def test_a_release_that_knows_no_session_states_and_this_one_read_each_others_reports():
+def test_reports_are_compatible_without_session_states():
     class Released(msgspec.Struct, array_like=True, tag="health1"):
         faults: tuple[Fault, ...] = ()
         addresses: tuple[bytes, ...] = ()

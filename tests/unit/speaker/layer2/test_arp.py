@@ -19,13 +19,13 @@ def a_request(**fields: object) -> bytes:
 
 
 @pytest.mark.rfc("826", "packet format")
-def test_a_question_is_read() -> None:
+def test_request_is_parsed() -> None:
     expected = ArpRequest(arp.BROADCAST, OTHER_MAC, IPv4Address("192.0.2.99").packed, VIP.packed)
     assert arp.read(a_request()) == expected
     assert arp.read(a_request() + bytes(18)) == expected
 
 
-def test_a_reply_says_who_is_where() -> None:
+def test_reply_is_parsed() -> None:
     assert arp.read(a_request(op=2)) == ArpReply(OTHER_MAC, IPv4Address("192.0.2.99").packed)
 
 
@@ -45,13 +45,13 @@ def test_a_reply_says_who_is_where() -> None:
         (a_request(hwsrc="ff:ff:ff:ff:ff:ff"), Drop.BAD_SENDER),
     ],
 )
-def test_anything_else_is_dropped_with_a_reason(frame: bytes, drop: Drop) -> None:
+def test_invalid_frame_is_dropped_with_reason(frame: bytes, drop: Drop) -> None:
     assert arp.read(frame) is drop
 
 
 @pytest.mark.rfc("5227", "3")
 @pytest.mark.parametrize("form", ["gratuitous_request", "gratuitous_reply"])
-def test_announcements_are_broadcast_and_name_the_address_twice(form: str) -> None:
+def test_gratuitous_arp_format(form: str) -> None:
     frame = arp.announcement(MAC, VIP, arp.REQUEST if form == "gratuitous_request" else arp.REPLY)
     parsed = Ether(frame)
     assert (parsed.src, parsed.dst) == (MAC.hex(":"), "ff:ff:ff:ff:ff:ff")
@@ -67,7 +67,7 @@ def test_announcements_are_broadcast_and_name_the_address_twice(form: str) -> No
 
 
 @pytest.mark.rfc("826", "packet reception")
-def test_a_reply_goes_to_the_asker_alone() -> None:
+def test_reply_is_unicast() -> None:
     request = arp.read(a_request())
     assert isinstance(request, ArpRequest)
     parsed = Ether(arp.reply_to(request, MAC))

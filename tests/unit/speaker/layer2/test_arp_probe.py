@@ -64,7 +64,7 @@ def timeline(made: ProbeScheduler) -> list[tuple[float, object]]:
 
 @pytest.mark.rfc(5227, "1.1")
 @pytest.mark.parametrize(("chance", "times"), [(0, [10, 11, 12, 14]), (1, [11, 13, 15, 17])])
-def test_an_address_is_free_after_three_questions_without_an_answer(chance: float, times: list[float]) -> None:
+def test_ip_is_free_after_three_unanswered_probes(chance: float, times: list[float]) -> None:
     probe = Probe(ETH0, VIP)
     assert timeline(probing(chance=chance)) == list(zip(times, [probe, probe, probe, ProbeResult(VIP, ())], strict=True))
     assert times[-1] - 10 <= CONFLICT_DETECTION_SCHEDULE.max_duration_s
@@ -72,7 +72,7 @@ def test_an_address_is_free_after_three_questions_without_an_answer(chance: floa
 
 @pytest.mark.rfc(5227, "2.1.1")
 @pytest.mark.parametrize("message", [HAS_IT, USES_IT, WANTS_IT], ids=["has it", "uses it", "wants it, too"])
-def test_one_message_of_another_machine_ends_the_questions(message: Message) -> None:
+def test_arp_conflict_ends_probing(message: Message) -> None:
     made = probing()
     made.tick(10.5)
     assert made.receive(ETH0, message, 10.75) == [ProbeResult(VIP, (Reply(OTHER_MAC, ETH0, 0.25),))]
@@ -80,12 +80,12 @@ def test_one_message_of_another_machine_ends_the_questions(message: Message) -> 
 
 
 @pytest.mark.parametrize(("message", "ends"), [(HAS_SIX, True), (WANTS_SIX, True), (ASKS_FOR_SIX, False)])
-def test_the_same_holds_for_ipv6(message: Message, *, ends: bool) -> None:
+def test_ndp_conflict_ends_probing(message: Message, *, ends: bool) -> None:
     made = probing(CONFLICT_DETECTION_SCHEDULE, 0.5, SIX)
     assert bool(made.receive(ETH0, message, 10.2)) == ends
 
 
-def test_who_only_asks_for_the_address_and_who_speaks_elsewhere_does_not_count() -> None:
+def test_requests_and_other_interfaces_are_no_conflict() -> None:
     made = probing()
     made.tick(10.5)
     assert made.receive(ETH0, ASKS_FOR_IT, 11) == []
@@ -93,7 +93,7 @@ def test_who_only_asks_for_the_address_and_who_speaks_elsewhere_does_not_count()
     assert timeline(made)[-1][1] == ProbeResult(VIP, ())
 
 
-def test_for_people_everybody_who_has_it_is_listened_to_but_not_who_asks() -> None:
+def test_diagnostic_probe_collects_only_owners() -> None:
     made = probing(DIAGNOSTIC_SCHEDULE)
     assert made.tick(10) == [Probe(ETH0, VIP)]
     for message, at in ((WANTS_IT, 10.1), (HAS_IT, 10.2), (HAS_IT, 10.4)):
@@ -101,7 +101,7 @@ def test_for_people_everybody_who_has_it_is_listened_to_but_not_who_asks() -> No
     assert timeline(made)[-1] == (11, ProbeResult(VIP, (Reply(OTHER_MAC, ETH0, pytest.approx(0.2)),)))
 
 
-def test_what_is_forgotten_or_asked_again_elsewhere_gets_no_old_answer() -> None:
+def test_cancelled_or_restarted_probe_has_no_stale_result() -> None:
     made = probing()
     made.cancel(VIP)
     assert timeline(made) == []
@@ -115,7 +115,7 @@ def test_what_is_forgotten_or_asked_again_elsewhere_gets_no_old_answer() -> None
 
 
 @pytest.mark.rfc(5227, "2.1.1")
-def test_the_question_by_arp_names_no_address_of_ours() -> None:
+def test_arp_probe_has_no_sender_ip() -> None:
     frame = Ether(arp.probe(MAC, VIP))
     assert (frame.dst, frame.src, len(bytes(frame))) == ("ff:ff:ff:ff:ff:ff", MAC.hex(":"), 60)
     said = frame[ARP]
@@ -129,7 +129,7 @@ def test_the_question_by_arp_names_no_address_of_ours() -> None:
 
 
 @pytest.mark.rfc(4862, "5.4.2")
-def test_the_question_by_neighbour_discovery_is_one_that_we_understand_ourselves() -> None:
+def test_ndp_probe_round_trip() -> None:
     frame = ndp.probe(MAC, SIX)
     assert (Ether(frame).dst, Ether(frame)[IPv6].dst) == ("33:33:ff:00:00:07", "ff02::1:ff00:7")
     message = ndp.read(frame)

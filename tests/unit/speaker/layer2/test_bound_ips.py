@@ -44,7 +44,7 @@ def test_an_ip_conflicts_if_the_kernel_replies_for_it(interface: str, address: s
     assert found == [BoundIP(WEB, ip_interface(address).ip, InterfaceName(interface))] * conflict
 
 
-async def test_the_service_gets_one_event_that_says_where_to_remove_the_ip(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_bound_ip_raises_one_event_with_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bound_ips, "CHECK_INTERVAL_S", 0)
     checks: asyncio.Queue[None] = asyncio.Queue()
     events: list[tuple[str, ...]] = []

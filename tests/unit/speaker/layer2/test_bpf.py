@@ -23,7 +23,7 @@ def addresses(*offsets: int) -> list[bytes]:
     return [(VIP + offset).packed for offset in offsets]
 
 
-def test_questions_for_owned_addresses_pass_and_others_do_not() -> None:
+def test_only_requests_for_owned_ips_pass() -> None:
     program = bpf.arp_filter(addresses(0, 1, 2, 7, 20, 21, 90))
     for offset in range(-5, 100):
         assert bool(run(program, a_request(VIP + offset))) == (offset in {0, 1, 2, 7, 20, 21, 90}), offset
@@ -38,7 +38,7 @@ def test_the_whole_frame_is_delivered() -> None:
     [a_request(VIP)[:12] + b"\x08\x00" + a_request(VIP)[14:], a_request(VIP)[:41], b""],
     ids=["not ARP", "cut short", "empty"],
 )
-def test_what_is_not_a_question_is_dropped(frame: bytes) -> None:
+def test_non_requests_are_dropped(frame: bytes) -> None:
     assert run(bpf.arp_filter(addresses(0)), frame) == 0
 
 
@@ -57,7 +57,7 @@ def test_without_addresses_nothing_passes() -> None:
 
 
 @pytest.mark.parametrize("longest", [1920, bpf.MAX_INSTRUCTIONS])
-def test_a_program_has_the_length_that_the_kernel_has_room_for(longest: int) -> None:
+def test_program_fits_kernel_limit(longest: int) -> None:
     far = [number * 0x9E3779B1 % 2**32 for number in range(5000)]
     program = bpf.arp_filter((one.to_bytes(4, "big") for one in far), longest)
     assert len(bpf.restrict_to_link(program, 7)) <= longest
@@ -76,21 +76,21 @@ def test_thousands_of_scattered_addresses_fit_and_none_is_lost() -> None:
     assert all(run(program, a_request(VIP + offset)) for offset in scattered[::17])
 
 
-def test_of_thousands_of_addresses_of_a_pool_those_of_other_nodes_do_not_pass() -> None:
+def test_large_pool_filter_drops_other_nodes_ips() -> None:
     mine = set(random.Random(1).sample(range(15000), 5000))  # noqa: S311 - repeatable on purpose
     program = bpf.arp_filter(addresses(*mine))
     for offset in range(0, 15000, 7):
         assert bool(run(program, a_request(VIP + offset))) == (offset in mine), offset
 
 
-def test_the_extreme_addresses_are_filtered_rightly() -> None:
+def test_boundary_addresses() -> None:
     program = bpf.arp_filter([bytes(4), b"\xff" * 4])
     assert run(program, a_request(IPv4Address("0.0.0.0")))
     assert run(program, a_request(IPv4Address("255.255.255.255")))
     assert not run(program, a_request(IPv4Address("255.255.255.254")))
 
 
-def test_what_is_said_in_the_name_of_an_owned_address_passes_whatever_it_is() -> None:
+def test_claims_of_owned_ips_pass() -> None:
     program = bpf.arp_filter(addresses(0, 7))
     for op in (1, 2, 9):
         said = bytearray(a_request(VIP + 50, op=op))
@@ -111,7 +111,7 @@ def message(target: IPv6Address, layer: object = None) -> bytes:
     )
 
 
-def test_questions_and_claims_of_owned_ipv6_addresses_pass_and_others_do_not() -> None:
+def test_only_ndp_for_owned_ips_passes() -> None:
     owned = {VIP6 + offset for offset in (0, 1, 2, 7)} | {IPv6Address("2001:db8:1::10"), IPv6Address("fd00::ffff:ffff")}
     program = bpf.ndp_filter(one.packed for one in owned)
     near = {VIP6 + offset for offset in range(-5, 12)} | {IPv6Address("2001:db8:1::11"), IPv6Address("2001:db8:2::10")}
@@ -141,7 +141,7 @@ def test_thousands_of_ipv6_addresses_below_many_prefixes_fit_and_none_is_lost() 
         assert all(run(program, message(one)) for one in owned[::101])
 
 
-def test_the_last_address_below_a_prefix_and_the_first_below_the_next_are_told_apart() -> None:
+def test_ipv6_prefix_boundary() -> None:
     program = bpf.ndp_filter([IPv6Address("2001:db8::ffff:ffff").packed, IPv6Address("2001:db8::1:0:0").packed])
     assert run(program, message(IPv6Address("2001:db8::ffff:ffff")))
     assert run(program, message(IPv6Address("2001:db8::1:0:0")))
@@ -149,7 +149,7 @@ def test_the_last_address_below_a_prefix_and_the_first_below_the_next_are_told_a
     assert not run(program, message(IPv6Address("2001:db8::")))
 
 
-def test_the_rough_filters_let_in_every_message_of_their_protocol_and_nothing_else() -> None:
+def test_coarse_filters_pass_only_their_protocol() -> None:
     for frame in (a_request(VIP), a_request(VIP, op=2)):
         assert run(bpf.any_arp(), frame)
         assert not run(bpf.any_ndp(), frame)
@@ -159,7 +159,7 @@ def test_the_rough_filters_let_in_every_message_of_their_protocol_and_nothing_el
     assert not run(bpf.any_ndp(), message(VIP6, ICMPv6ND_RA()))
 
 
-def test_questions_about_ranges_pass_and_announcements_do_not() -> None:
+def test_range_filter_passes_requests_but_not_announcements() -> None:
     ranges = [(int(VIP), int(VIP) + 4), (int(VIP) + 9, int(VIP) + 9)]
     program = bpf.arp_request_filter(ranges)
     for offset in range(-2, 12):

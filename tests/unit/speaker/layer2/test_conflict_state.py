@@ -74,7 +74,7 @@ def reason(decision: Decision | None) -> Reason:
     return decision.reason
 
 
-def test_a_new_address_is_announced_once_nobody_has_answered(node: Node) -> None:
+def test_new_ip_is_announced_after_unanswered_probes(node: Node) -> None:
     assert reason(node.sees(a_service())) is Reason.ASKING_FIRST
     assert node.asks() == {VIP: True}
     assert reason(node.sees(a_service())) is Reason.ASKING_FIRST
@@ -84,7 +84,7 @@ def test_a_new_address_is_announced_once_nobody_has_answered(node: Node) -> None
     assert (node.asks(), node.machine.taken) == ({}, {})
 
 
-def test_what_a_stranger_has_is_not_announced_and_asked_for_again_later(node: Node) -> None:
+def test_conflicting_ip_is_withheld_and_reprobed(node: Node) -> None:
     node.sees(a_service())
     node.asks()
     node.hears(*STRANGER)
@@ -100,7 +100,7 @@ def test_what_a_stranger_has_is_not_announced_and_asked_for_again_later(node: No
     assert node.machine.taken == {}
 
 
-def test_that_a_stranger_has_it_stays_known_when_the_service_has_got_another(node: Node) -> None:
+def test_conflict_is_remembered_after_reallocation(node: Node) -> None:
     node.sees(a_service())
     node.hears(*STRANGER)
     assert reason(node.sees(a_service(address="192.0.2.11"))) is Reason.ASKING_FIRST
@@ -108,13 +108,13 @@ def test_that_a_stranger_has_it_stays_known_when_the_service_has_got_another(nod
     assert reason(node.sees(a_service("new"), a_service(address="192.0.2.11"))) is Reason.ADDRESS_TAKEN
 
 
-def test_what_a_speaker_finds_when_it_starts_is_announced_at_once() -> None:
+def test_existing_ip_is_announced_at_startup() -> None:
     node = Node()
     assert reason(node.sees(a_service())) is Reason.WON_ELECTION
     assert node.asks() == {}
 
 
-def test_what_another_node_had_is_taken_over_at_once() -> None:
+def test_takeover_skips_probing() -> None:
     winner = decide(a_service(), a_world("a b", config=ASKING)).winner
     node = Node("a" if winner == "b" else "b")
     node.sees(names="a b")
@@ -123,7 +123,7 @@ def test_what_another_node_had_is_taken_over_at_once() -> None:
     assert node.asks() == {}
 
 
-def test_endpoints_may_come_and_go_and_others_may_join_without_another_question(node: Node) -> None:
+def test_endpoint_and_sharer_changes_skip_probing(node: Node) -> None:
     assert reason(node.sees(a_service(ready_on=""))) is Reason.NO_READY_ENDPOINT
     assert reason(node.sees(a_service())) is Reason.ASKING_FIRST
     node.hears()
@@ -135,9 +135,7 @@ def test_endpoints_may_come_and_go_and_others_may_join_without_another_question(
 
 
 @pytest.mark.parametrize(("away_s", "expected"), [(REUSE_WINDOW_S, Reason.WON_ELECTION), (601, Reason.ASKING_FIRST)])
-def test_an_address_that_was_given_back_is_asked_for_anew_unless_it_returns_soon(
-    node: Node, away_s: float, expected: Reason
-) -> None:
+def test_released_ip_is_reprobed_unless_reused_soon(node: Node, away_s: float, expected: Reason) -> None:
     node.sees(a_service())
     node.hears()
     node.now = 10
@@ -147,7 +145,7 @@ def test_an_address_that_was_given_back_is_asked_for_anew_unless_it_returns_soon
 
 
 @pytest.mark.parametrize(("after_s", "expected"), [(1, Reason.ASKING_FIRST), (8, Reason.WON_ELECTION)])
-def test_what_another_node_may_only_have_asked_for_is_not_ours_when_it_returns(after_s: float, expected: Reason) -> None:
+def test_reused_ip_is_probed_if_previous_winner_may_not_have_announced(after_s: float, expected: Reason) -> None:
     winner = decide(a_service(), a_world("a b", config=ASKING)).winner
     node = Node("a" if winner == "b" else "b")
     node.sees(names="a b")
@@ -157,20 +155,20 @@ def test_what_another_node_may_only_have_asked_for_is_not_ours_when_it_returns(a
     assert reason(node.sees(a_service("next"), names=node.me)) is expected
 
 
-def test_an_address_that_was_never_announced_is_not_ours_when_it_returns(node: Node) -> None:
+def test_reused_ip_is_probed_if_never_announced(node: Node) -> None:
     node.sees(a_service())
     node.sees()
     assert reason(node.sees(a_service("next"))) is Reason.ASKING_FIRST
 
 
-def test_a_question_ends_with_its_service(node: Node) -> None:
+def test_service_deletion_cancels_probe(node: Node) -> None:
     node.sees(a_service())
     node.asks()
     node.sees()
     assert node.asks() == {VIP: False}
 
 
-def test_nothing_changes_where_the_pool_does_not_want_it_or_begins_to_later() -> None:
+def test_detection_off_or_enabled_later_keeps_announcements() -> None:
     node = Node(config=a_config())
     node.sees()
     assert reason(node.sees(a_service())) is Reason.WON_ELECTION
@@ -183,7 +181,7 @@ def test_nothing_changes_where_the_pool_does_not_want_it_or_begins_to_later() ->
     assert node.machine.taken == {}
 
 
-def test_an_address_that_came_together_with_its_pool_or_before_it_is_new() -> None:
+def test_ip_seen_before_or_with_its_pool_is_new() -> None:
     elsewhere = a_config(pools=(a_pool("other", "198.51.100.0", "198.51.100.9"),))
     for first in ((), (a_service(),)):
         node = Node(config=elsewhere)

@@ -71,7 +71,7 @@ def test_an_ipv6_request_is_answered_with_its_own_data() -> None:
         asked(IPv6(src="fe80::99", dst=SIX) / ICMPv6EchoReply()),
     ],
 )
-def test_nothing_else_is_answered(frame: bytes) -> None:
+def test_other_packets_get_no_reply(frame: bytes) -> None:
     assert echo.reply(frame) is None
 
 
@@ -87,13 +87,13 @@ def test_the_kernel_lets_in_requests_for_owned_addresses_only() -> None:
     assert not run(bpf.echo_filter([]), asked(FOUR))
 
 
-def test_answers_are_limited_in_rate() -> None:
+def test_replies_are_rate_limited() -> None:
     allowance = TokenBucket()
     assert sum(allowance.take(5.0) for _ in range(3 * RATE_PER_S)) == RATE_PER_S
     assert sum(allowance.take(5.5) for _ in range(3 * RATE_PER_S)) == RATE_PER_S // 2
 
 
-def test_only_pools_that_allow_it_are_answered_for() -> None:
+def test_replies_need_pool_opt_in() -> None:
     pool = a_pool("default", "192.0.2.0", "192.0.2.255")
     owned = {VIP: frozenset({ETH0, ETH1}), echo.IPv6Address(SIX): frozenset({ETH0})}
     assert targets(owned, Config(pools={pool.name: pool})) == {}

@@ -75,7 +75,7 @@ async def test_only_owned_addresses_pass_the_filter(bench: Bench) -> None:
     assert not wire.targets
 
 
-async def test_a_question_is_answered(bench: Bench) -> None:
+async def test_arp_request_gets_reply(bench: Bench) -> None:
     wire = bench.wires.open["eth0"]
     bench.engine.own({VIP: frozenset({ETH0})})
     wire.said()
@@ -85,7 +85,7 @@ async def test_a_question_is_answered(bench: Bench) -> None:
     assert bench.metrics._received._values[str(VIP)] == bench.metrics._responses._values[str(VIP)] == 1
 
 
-async def test_what_is_no_question_is_not_answered(bench: Bench) -> None:
+async def test_non_request_gets_no_reply(bench: Bench) -> None:
     wire = bench.wires.open["eth0"]
     bench.engine.own({VIP: frozenset({ETH0})})
     wire.said()
@@ -95,7 +95,7 @@ async def test_what_is_no_question_is_not_answered(bench: Bench) -> None:
     assert wire.said() == [(2, str(VIP))]
 
 
-async def test_an_interface_that_qualifies_no_more_is_closed_and_opened_again_later(bench: Bench) -> None:
+async def test_unusable_interface_is_closed_and_reopened(bench: Bench) -> None:
     bench.engine.own({VIP: frozenset({ETH0})})
     first = bench.wires.open["eth0"]
     bench.engine.set_links((a_link(up=False),))
@@ -107,7 +107,7 @@ async def test_an_interface_that_qualifies_no_more_is_closed_and_opened_again_la
     assert second.targets == (VIP.packed,)
 
 
-async def test_another_interface_under_the_same_name_gets_a_socket_of_its_own(bench: Bench) -> None:
+async def test_recreated_interface_gets_new_socket(bench: Bench) -> None:
     first = bench.wires.open["eth0"]
     bench.engine.set_links((a_link(index=7, mac=OTHER_MAC),))
     assert first.closed
@@ -132,7 +132,7 @@ async def test_a_missing_capability_is_named_once(bench: Bench) -> None:
     assert bench.engine.unusable_links() == {}
 
 
-async def test_what_could_not_be_opened_is_tried_again_and_what_changed_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_failed_open_is_retried_and_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "RETRY_S", 0.001)
     log, wires, changes = Lines(), Wires("eth0"), []
     engine = Engine(
@@ -154,7 +154,7 @@ async def test_what_could_not_be_opened_is_tried_again_and_what_changed_is_told(
     engine.close()
 
 
-async def test_of_thousands_of_interfaces_the_oldest_have_sockets_and_the_others_are_refused(bench: Bench) -> None:
+async def test_socket_limit_prefers_oldest_interfaces(bench: Bench) -> None:
     card = a_link("zeth0", 1)
     pods = [a_link(f"cali{number:04}", number) for number in range(10, 5010)]
     bench.engine.set_links((*pods, card))
@@ -168,7 +168,7 @@ async def test_of_thousands_of_interfaces_the_oldest_have_sockets_and_the_others
     assert f"cali{10 + MAX_INTERFACES:04}" in bench.wires.open, "the next ones have room"
 
 
-async def test_an_interface_that_comes_changes_no_filter_of_the_others(bench: Bench) -> None:
+async def test_new_interface_keeps_other_filters(bench: Bench) -> None:
     bench.engine.own({VIP: frozenset({ETH0, ETH1})})
     aimed = list(bench.wires.open["eth0"].aimed)
     bench.engine.set_links((a_link(), a_link("eth1", 3)))
@@ -176,7 +176,7 @@ async def test_an_interface_that_comes_changes_no_filter_of_the_others(bench: Be
     assert bench.wires.open["eth1"].targets == (VIP.packed,)
 
 
-async def test_a_frame_that_cannot_be_sent_is_reported_once_and_the_rest_goes_on(bench: Bench) -> None:
+async def test_send_error_is_reported_once_and_isolated(bench: Bench) -> None:
     wire = bench.wires.open["eth0"]
     wire.broken = OSError(100, "Network is down")
     bench.engine.own({VIP: frozenset({ETH0})})
@@ -206,7 +206,7 @@ async def test_the_frames_carry_the_mac_of_their_interface(bench: Bench) -> None
     assert {frame[6:12] for frame in bench.wires.open["eth0"].sent} == {MAC}
 
 
-async def test_the_timer_runs_for_as_long_as_there_is_something_to_announce(bench: Bench) -> None:
+async def test_timer_runs_while_announcements_are_pending(bench: Bench) -> None:
     timer = bench.engine._timer
     assert timer.at is None
     bench.engine.own({VIP: frozenset({ETH0})})
@@ -246,7 +246,7 @@ async def test_a_solicitation_is_answered(bench: Bench) -> None:
     assert bench.metrics._received._values[str(VIP6)] == bench.metrics._responses._values[str(VIP6)] == 1
 
 
-async def test_a_link_local_address_opens_and_closes_the_second_socket_alone(bench: Bench) -> None:
+async def test_link_local_address_controls_ndp_socket(bench: Bench) -> None:
     bench.engine.own({VIP6: frozenset({ETH0})})
     assert bench.wires.open6 == {}
     first = bench.wires.open["eth0"]
@@ -260,7 +260,7 @@ async def test_a_link_local_address_opens_and_closes_the_second_socket_alone(ben
     assert not first.closed
 
 
-async def test_an_interface_on_which_the_second_socket_cannot_be_opened_is_not_used_at_all(bench: Bench) -> None:
+async def test_ndp_socket_failure_disables_interface(bench: Bench) -> None:
     bench.wires.refuse.add("eth0 NDP")
     bench.engine.set_links((a_link(link_locals=(LINK_LOCAL,)),))
     assert set(bench.engine.unusable_links()) == {"eth0"}
@@ -278,7 +278,7 @@ async def test_a_group_that_cannot_be_joined_is_reported_and_the_address_announc
     assert wire.advertised() == [("ff02::1", str(VIP6), 0, 1)]
 
 
-async def test_a_claim_of_another_machine_is_passed_on(bench: Bench) -> None:
+async def test_foreign_claim_is_forwarded(bench: Bench) -> None:
     bench.engine.own({VIP: frozenset({ETH0})})
     claim = bytearray(a_request())
     claim[20:22], claim[28:32] = b"\x00\x02", VIP.packed
@@ -287,7 +287,7 @@ async def test_a_claim_of_another_machine_is_passed_on(bench: Bench) -> None:
     assert bench.claims == [Claimed(ETH0, VIP, OTHER_MAC)]
 
 
-async def test_a_fading_address_is_answered_and_announced_no_more(bench: Bench) -> None:
+async def test_handover_replies_without_announcing(bench: Bench) -> None:
     wire = bench.wires.open["eth0"]
     bench.engine.own({VIP: frozenset({ETH0})})
     wire.said()
@@ -299,14 +299,14 @@ async def test_a_fading_address_is_answered_and_announced_no_more(bench: Bench) 
     assert wire.said() == [(2, str(VIP))]
 
 
-async def test_what_is_owned_can_be_announced_anew(bench: Bench) -> None:
+async def test_owned_ip_can_be_reannounced(bench: Bench) -> None:
     bench.engine.own({VIP: frozenset({ETH0})})
     bench.wires.open["eth0"].said()
     bench.engine.announce([VIP, IPv4Address("192.0.2.99")])
     assert bench.wires.open["eth0"].said() == ANNOUNCED
 
 
-async def test_a_large_set_is_filtered_roughly_while_it_changes_and_precisely_afterwards(bench: Bench) -> None:
+async def test_large_set_uses_coarse_filter_while_changing(bench: Bench) -> None:
     bench.engine.set_links((a_link(), a_link("eth1", 3, link_locals=(LINK_LOCAL,))))
     one, two, six = bench.wires.open["eth0"], bench.wires.open["eth1"], bench.wires.open6["eth1"]
     for wire in (one, two, six):
@@ -326,7 +326,7 @@ async def test_a_large_set_is_filtered_roughly_while_it_changes_and_precisely_af
     await until(lambda: bench.engine._coarse == {}, "nothing left to do")
 
 
-async def test_a_closed_engine_says_nothing_more_whoever_asks_it_to(bench: Bench) -> None:
+async def test_closed_engine_sends_nothing(bench: Bench) -> None:
     bench.engine.own({VIP: frozenset({ETH0})})
     wire = bench.wires.open["eth0"]
     wire.said()

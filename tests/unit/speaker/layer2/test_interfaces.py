@@ -46,7 +46,7 @@ def test_ipv6_needs_a_link_local_address_besides() -> None:
     assert select((served, a_link("eth1", 3)), None, 6).usable == {ETH0}
 
 
-def test_an_advertisement_without_interfaces_wants_all() -> None:
+def test_empty_interface_list_selects_all() -> None:
     assert requested_names([frozenset({ETH0}), frozenset()]) is None
     assert requested_names([frozenset({ETH0}), frozenset({ETH1})]) == frozenset({ETH0, ETH1})
 
@@ -71,7 +71,7 @@ def test_the_explanation_names_every_interface_that_cannot_be_used() -> None:
     assert select((), None, 4).explanation == "this node has no interface to announce on"
 
 
-def test_of_very_many_that_cannot_be_used_a_few_are_named() -> None:
+def test_unusable_interface_list_is_truncated() -> None:
     links = [a_link("eth0"), *(a_link(f"veth{number:04}", number, up=False) for number in range(5000))]
     found = select(links, None, 4)
     assert found.usable == {ETH0}

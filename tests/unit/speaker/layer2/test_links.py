@@ -35,11 +35,11 @@ def message(event: str = "RTM_NEWLINK", index: int = 2, **members: Any) -> Mappi
         ({"address": None}, Link(2, ETH0, b"")),
     ],
 )
-def test_flags_and_attributes_are_understood(members: dict[str, Any], link: Link) -> None:
+def test_flags_and_attributes_are_parsed(members: dict[str, Any], link: Link) -> None:
     assert read_link(message(**members)) == link
 
 
-def test_links_come_change_and_go() -> None:
+def test_link_add_update_delete() -> None:
     links = apply_message({}, message())
     assert links == {2: Link(2, ETH0, MAC)}
     assert apply_message(links, message()) is links
@@ -66,12 +66,12 @@ def test_other_messages_change_nothing(strange: Mapping[str, Any]) -> None:
     assert apply_message(links, strange) is links
 
 
-def test_an_interface_whose_address_is_not_ethernets_is_of_no_use() -> None:
+def test_non_ethernet_interface_is_unusable() -> None:
     (infiniband,) = apply_message({}, message(ifname="ib0", address=":".join(["80"] * 20))).values()
     assert unusable_reason(infiniband) == "has no Ethernet address"
 
 
-def test_a_name_that_is_no_text_is_one_that_nobody_has() -> None:
+def test_non_utf8_name_is_escaped() -> None:
     (strange,) = apply_message({}, message(ifname=b"v\xff\xfe")).values()
     assert strange.name == "v\\xff\\xfe"
 

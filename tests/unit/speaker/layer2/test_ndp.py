@@ -44,26 +44,26 @@ def answer(options: bytes = b"", *, target: str = str(VIP6), solicited: int = 0,
     return frame(ICMPv6ND_NA(tgt=target, R=0, S=solicited, O=1), options, destination=destination, mac="33:33:00:00:00:01")
 
 
-def test_a_question_is_read() -> None:
+def test_solicitation_is_parsed() -> None:
     expected = Solicitation(bytes.fromhex("3333ff000010"), OTHER_MAC, ASKER.packed, VIP6.packed)
     assert ndp.read(a_request()) == expected
     assert ndp.read(a_request() + bytes(20)) == expected, "what pads the frame is not part of the packet"
     assert not expected.is_probe
 
 
-def test_a_question_for_reachability_goes_to_the_address_itself_and_needs_no_option() -> None:
+def test_unicast_solicitation_needs_no_option() -> None:
     read = ndp.read(a_request(b"", destination=str(VIP6), mac=MAC.hex(":")))
     assert read == Solicitation(MAC, OTHER_MAC, ASKER.packed, VIP6.packed)
 
 
 @pytest.mark.rfc("4862", "5.4.3")
-def test_a_probe_for_duplicates_has_no_source() -> None:
+def test_dad_probe_has_no_source() -> None:
     read = ndp.read(a_request(b"", source="::"))
     assert isinstance(read, Solicitation)
     assert read.is_probe
 
 
-def test_the_answer_goes_where_the_option_says() -> None:
+def test_reply_uses_link_layer_address_option() -> None:
     read = ndp.read(a_request(source_mac=bytes.fromhex("0200000000bb")))
     assert isinstance(read, Solicitation)
     assert read.sender_mac == OTHER_MAC
@@ -126,7 +126,7 @@ def changed(at: int, value: int) -> bytes:
         (answer(b"\x02\x00" + bytes(6)), Drop.BAD_OPTION),
     ],
 )
-def test_what_a_receiver_must_discard_is_dropped_with_a_reason(bad: bytes, drop: Drop) -> None:
+def test_invalid_message_is_dropped_with_reason(bad: bytes, drop: Drop) -> None:
     assert ndp.read(bad) is drop
 
 
@@ -152,7 +152,7 @@ def test_an_announcement_goes_to_all_nodes_and_overrides(address: IPv6Address) -
 
 @pytest.mark.rfc("4861", "7.2.4")
 @pytest.mark.parametrize("asker", ["fe80::aa", "2001:db8::ffff:ffff:ffff:fffe"])
-def test_an_answer_is_solicited_and_goes_to_the_asker_alone(asker: str) -> None:
+def test_reply_is_solicited_and_unicast(asker: str) -> None:
     read = ndp.read(a_request(source=asker))
     assert isinstance(read, Solicitation)
     parsed = dissected(ndp.reply_to(read, MAC, LINK_LOCAL.packed))
@@ -163,7 +163,7 @@ def test_an_answer_is_solicited_and_goes_to_the_asker_alone(asker: str) -> None:
     assert parsed[ICMPv6NDOptDstLLAddr].lladdr == MAC.hex(":")
 
 
-def test_what_we_send_is_what_we_would_believe() -> None:
+def test_advertisement_round_trip() -> None:
     sent = ndp.announcement(MAC, LINK_LOCAL.packed, VIP6)
     assert ndp.read(sent) == Advertisement(MAC, MAC, LINK_LOCAL.packed, VIP6.packed)
 

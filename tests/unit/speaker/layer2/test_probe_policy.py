@@ -23,7 +23,7 @@ def validated(address: str, port: int = 80) -> ProbeRequest | str:
     return policy.validate(ProbeTarget(address, port), PORTS, {NOT_HERE}, LINKS, NODE)
 
 
-def test_an_address_of_a_service_is_asked_for_where_the_node_is_in_its_network() -> None:
+def test_service_ip_is_probed_on_its_subnet() -> None:
     assert validated("192.0.2.10") == ProbeRequest(VIP, 80, ETH0, MAC, OWN)
     assert validated("192.0.2.10", 0) == ProbeRequest(VIP, 0, ETH0, MAC, OWN)
 
@@ -40,13 +40,13 @@ def test_an_address_of_a_service_is_asked_for_where_the_node_is_in_its_network()
     ],
     ids=["a stranger", "another port", "its own", "another segment", "no link-local address", "a name"],
 )
-def test_everything_else_is_refused_with_a_sentence(address: str, port: int, sentence: str) -> None:
+def test_other_targets_are_rejected_with_reason(address: str, port: int, sentence: str) -> None:
     said = validated(address, port)
     assert isinstance(said, str)
     assert said.startswith(sentence)
 
 
-def test_a_request_has_few_questions_in_the_right_form() -> None:
+def test_request_validation() -> None:
     one = {"address": "192.0.2.10", "port": 80}
     assert policy.parse_request(json.dumps({"questions": [one]}).encode()) == (ProbeTarget("192.0.2.10", 80),)
     for body in (

@@ -35,11 +35,11 @@ NOWHERE: frozenset[InterfaceName] = frozenset()
 
 def a_responder(*interfaces: InterfaceName) -> Responder:
     responder = Responder()
-    assert say(responder, SetInterfaces({name: InterfaceState(MAC) for name in interfaces or (ETH0,)}), 0.0) == []
+    assert frames_for(responder, SetInterfaces({name: InterfaceState(MAC) for name in interfaces or (ETH0,)}), 0.0) == []
     return responder
 
 
-def say(responder: Responder, event: Event, now: float) -> list[SendFrame]:
+def frames_for(responder: Responder, event: Event, now: float) -> list[SendFrame]:
     """The frames that an event leads to; nothing else may."""
     effects = responder.handle(event, now)
     frames = [one for one in effects if isinstance(one, SendFrame)]
@@ -70,27 +70,27 @@ def run_out(responder: Responder) -> list[tuple[float, SendFrame]]:
     return sent
 
 
-def test_taking_an_address_announces_it_at_once_in_both_forms() -> None:
-    frames = say(a_responder(), own(), 7.0)
+def test_new_ip_sends_both_gratuitous_arp_forms() -> None:
+    frames = frames_for(a_responder(), own(), 7.0)
     assert [(one.interface, one.address, one.kind) for one in frames] == [
         (ETH0, VIP, FrameKind.GRATUITOUS_REQUEST),
         (ETH0, VIP, FrameKind.GRATUITOUS_REPLY),
     ]
 
 
-def test_an_announcement_has_five_rounds_that_outlast_the_kernels_locktime() -> None:
+def test_five_rounds_outlast_kernel_locktime() -> None:
     responder = a_responder()
-    say(responder, own(), 0.0)
+    frames_for(responder, own(), 0.0)
     times = [round(at, 3) for at, frame in run_out(responder) if frame.kind is FrameKind.GRATUITOUS_REPLY]
     assert times == [1.1, 2.2, 3.3, 4.4]
     assert responder.wake_at() is None
 
 
-def test_addresses_are_announced_again_and_again_if_asked_for() -> None:
+def test_periodic_announcements() -> None:
     responder = Responder(repeat_s=30)
-    say(responder, SetInterfaces({ETH0: InterfaceState(MAC, link_local=IPv6Address("fe80::1").packed)}), 0.0)
+    frames_for(responder, SetInterfaces({ETH0: InterfaceState(MAC, link_local=IPv6Address("fe80::1").packed)}), 0.0)
     six = IPv6Address("2001:db8::7")
-    say(responder, Own({VIP: frozenset({ETH0}), six: frozenset({ETH0})}), 0.0)
+    frames_for(responder, Own({VIP: frozenset({ETH0}), six: frozenset({ETH0})}), 0.0)
     while (at := responder.wake_at() or 0.0) < 30:
         responder.tick(at)
     for expected in (34.4, 64.4, 94.4):
@@ -102,16 +102,18 @@ def test_addresses_are_announced_again_and_again_if_asked_for() -> None:
             (six, FrameKind.UNSOLICITED_ADVERTISEMENT),
         ]
         responder.check_invariants()
-    assert say(responder, Announce(frozenset({VIP}), once=True), 95.0), "what is due in half a minute does not stand for now"
-    say(responder, StopAnnouncing(frozenset({VIP})), 96.0)
-    say(responder, Own({six: NOWHERE}), 96.0)
+    assert frames_for(responder, Announce(frozenset({VIP}), once=True), 95.0), (
+        "what is due in half a minute does not stand for now"
+    )
+    frames_for(responder, StopAnnouncing(frozenset({VIP})), 96.0)
+    frames_for(responder, Own({six: NOWHERE}), 96.0)
     assert run_out(responder) == []
 
 
 def test_an_owned_address_is_answered() -> None:
     responder = a_responder()
-    say(responder, own(), 0.0)
-    (reply,) = say(responder, asked(), 0.1)
+    frames_for(responder, own(), 0.0)
+    (reply,) = frames_for(responder, asked(), 0.1)
     assert (reply.interface, reply.kind, reply.address) == (ETH0, FrameKind.REPLY, VIP)
     assert reply.frame[:6] == OTHER_MAC
     assert reply.frame[22:28] == MAC
@@ -127,10 +129,10 @@ def test_an_owned_address_is_answered() -> None:
     ids=["unicast", "probe", "foreign net"],
 )
 @pytest.mark.parity("Wire > a request to us or to all is answered")
-def test_every_honest_question_is_answered(question: Received) -> None:
+def test_valid_arp_requests_get_replies(question: Received) -> None:
     responder = a_responder()
-    say(responder, own(), 0.0)
-    assert len(say(responder, question, 0.1)) == 1
+    frames_for(responder, own(), 0.0)
+    assert len(frames_for(responder, question, 0.1)) == 1
 
 
 @pytest.mark.parametrize(
@@ -148,87 +150,87 @@ def test_every_honest_question_is_answered(question: Received) -> None:
     "Wire > a request to another machine's address is ignored",
     "Wire > the announcer may veto",
 )
-def test_nothing_else_is_answered(question: Received) -> None:
+def test_other_arp_requests_are_ignored(question: Received) -> None:
     responder = a_responder(ETH0, ETH1)
-    say(responder, own(VIP, ETH0), 0.0)
-    assert say(responder, question, 0.1) == []
+    frames_for(responder, own(VIP, ETH0), 0.0)
+    assert frames_for(responder, question, 0.1) == []
 
 
-def test_a_withdrawn_address_is_silent_from_the_next_frame_on() -> None:
+def test_withdrawal_stops_frames_at_once() -> None:
     responder = a_responder()
-    say(responder, own(), 0.0)
-    assert say(responder, Own({VIP: NOWHERE}), 0.5) == []
-    assert say(responder, asked(), 0.5) == []
+    frames_for(responder, own(), 0.0)
+    assert frames_for(responder, Own({VIP: NOWHERE}), 0.5) == []
+    assert frames_for(responder, asked(), 0.5) == []
     assert run_out(responder) == []
     responder.check_invariants()
 
 
-def test_withdrawing_what_was_never_owned_does_nothing() -> None:
-    assert say(a_responder(), Own({VIP: NOWHERE}), 0.0) == []
+def test_withdrawing_unowned_ip_is_a_noop() -> None:
+    assert frames_for(a_responder(), Own({VIP: NOWHERE}), 0.0) == []
 
 
-def test_only_what_moved_is_announced() -> None:
+def test_only_changes_are_announced() -> None:
     responder = a_responder(ETH0, ETH1)
-    say(responder, own(VIP, ETH0), 0.0)
+    frames_for(responder, own(VIP, ETH0), 0.0)
     run_out(responder)
-    assert say(responder, own(VIP, ETH0), 9.0) == []
-    frames = say(responder, own(VIP, ETH0, ETH1), 10.0)
+    assert frames_for(responder, own(VIP, ETH0), 9.0) == []
+    frames = frames_for(responder, own(VIP, ETH0, ETH1), 10.0)
     assert {one.interface for one in frames} == {ETH1}
     other = IPv4Address("192.0.2.11")
-    assert {one.address for one in say(responder, own(other), 20.0) if one.round == 0} == {other}
+    assert {one.address for one in frames_for(responder, own(other), 20.0) if one.round == 0} == {other}
 
 
-def test_taking_an_address_back_begins_its_announcement_anew() -> None:
+def test_retaken_ip_restarts_burst() -> None:
     responder = a_responder()
-    say(responder, own(), 0.0)
-    say(responder, Own({VIP: NOWHERE}), 0.5)
-    assert len(say(responder, own(), 0.6)) == 2
+    frames_for(responder, own(), 0.0)
+    frames_for(responder, Own({VIP: NOWHERE}), 0.5)
+    assert len(frames_for(responder, own(), 0.6)) == 2
     assert [round(at, 3) for at, one in run_out(responder) if one.kind is FrameKind.GRATUITOUS_REPLY] == [1.7, 2.8, 3.9, 5.0]
 
 
-def test_an_interface_that_appears_announces_what_it_was_meant_for() -> None:
+def test_new_interface_announces_its_ips() -> None:
     responder = Responder()
-    assert say(responder, own(VIP, ETH0), 0.0) == []
+    assert frames_for(responder, own(VIP, ETH0), 0.0) == []
     assert responder.wake_at() is None
-    frames = say(responder, SetInterfaces({ETH0: InterfaceState(MAC), ETH1: InterfaceState(OTHER_MAC)}), 5.0)
+    frames = frames_for(responder, SetInterfaces({ETH0: InterfaceState(MAC), ETH1: InterfaceState(OTHER_MAC)}), 5.0)
     assert {(one.interface, one.address) for one in frames} == {(ETH0, VIP)}
     responder.check_invariants()
 
 
 def test_a_new_mac_address_is_announced_and_used_in_replies() -> None:
     responder = a_responder()
-    say(responder, own(), 0.0)
+    frames_for(responder, own(), 0.0)
     new = bytes.fromhex("0200000000bb")
-    frames = say(responder, SetInterfaces({ETH0: InterfaceState(new)}), 10.0)
+    frames = frames_for(responder, SetInterfaces({ETH0: InterfaceState(new)}), 10.0)
     assert {one.frame[22:28] for one in frames} == {new}
-    (reply,) = say(responder, asked(), 10.1)
+    (reply,) = frames_for(responder, asked(), 10.1)
     assert reply.frame[22:28] == new
 
 
-def test_a_cable_plugged_in_again_begins_the_announcements_anew() -> None:
+def test_regained_carrier_restarts_burst() -> None:
     responder = a_responder()
-    say(responder, own(), 0.0)
+    frames_for(responder, own(), 0.0)
     run_out(responder)
-    assert say(responder, SetInterfaces({ETH0: InterfaceState(MAC, carrier=False)}), 10.0) == []
-    assert len(say(responder, SetInterfaces({ETH0: InterfaceState(MAC)}), 11.0)) == 2
+    assert frames_for(responder, SetInterfaces({ETH0: InterfaceState(MAC, carrier=False)}), 10.0) == []
+    assert len(frames_for(responder, SetInterfaces({ETH0: InterfaceState(MAC)}), 11.0)) == 2
 
 
-def test_an_interface_that_goes_is_forgotten() -> None:
+def test_removed_interface_is_forgotten() -> None:
     responder = a_responder(ETH0, ETH1)
-    say(responder, own(VIP, ETH0, ETH1), 0.0)
-    say(responder, SetInterfaces({ETH1: InterfaceState(MAC)}), 0.1)
-    assert say(responder, asked(), 0.2) == []
-    assert len(say(responder, asked(interface=ETH1), 0.2)) == 1
+    frames_for(responder, own(VIP, ETH0, ETH1), 0.0)
+    frames_for(responder, SetInterfaces({ETH1: InterfaceState(MAC)}), 0.1)
+    assert frames_for(responder, asked(), 0.2) == []
+    assert len(frames_for(responder, asked(interface=ETH1), 0.2)) == 1
     assert list(responder.answering(ETH0)) == []
     assert list(responder.answering(ETH1)) == [VIP.packed]
-    say(responder, Own({VIP: NOWHERE}), 0.3)
+    frames_for(responder, Own({VIP: NOWHERE}), 0.3)
     assert responder.owned() == {}
 
 
-def test_a_takeover_of_many_addresses_is_sent_in_bounded_steps_and_in_order() -> None:
+def test_large_takeover_is_paced_in_order() -> None:
     responder = a_responder()
     many = [IPv4Address(int(VIP) + index) for index in range(3 * STEP_ADDRESSES)]
-    first = say(responder, Own(dict.fromkeys(many, frozenset({ETH0}))), 0.0)
+    first = frames_for(responder, Own(dict.fromkeys(many, frozenset({ETH0}))), 0.0)
     assert len(first) == 2 * STEP_ADDRESSES
     sent = first + [frame for at, frame in run_out(responder) if at < ANNOUNCE_GAP_S]
     assert [frame.address for frame in sent if frame.kind is FrameKind.GRATUITOUS_REPLY] == many
@@ -237,8 +239,8 @@ def test_a_takeover_of_many_addresses_is_sent_in_bounded_steps_and_in_order() ->
 def test_a_busy_interface_does_not_hold_up_another() -> None:
     responder = a_responder(ETH0, ETH1)
     many = [IPv4Address(int(VIP) + 1 + index) for index in range(2 * STEP_ADDRESSES)]
-    say(responder, Own(dict.fromkeys(many, frozenset({ETH0}))), 0.0)
-    assert len(say(responder, own(VIP, ETH1), 0.0)) == 2
+    frames_for(responder, Own(dict.fromkeys(many, frozenset({ETH0}))), 0.0)
+    assert len(frames_for(responder, own(VIP, ETH1), 0.0)) == 2
 
 
 # IPv6
@@ -263,7 +265,7 @@ def a_dual_responder(*, link_local: bytes | None = LINK_LOCAL) -> Responder:
 
 def test_an_ipv6_address_is_announced_by_one_advertisement_in_each_round() -> None:
     responder = a_dual_responder()
-    first = say(responder, own(VIP6), 0.0)
+    first = frames_for(responder, own(VIP6), 0.0)
     assert [(one.address, one.kind) for one in first] == [(VIP6, FrameKind.UNSOLICITED_ADVERTISEMENT)]
     assert [(round(at, 3), one.kind) for at, one in run_out(responder)] == [
         (at, FrameKind.UNSOLICITED_ADVERTISEMENT) for at in (1.1, 2.2, 3.3, 4.4)
@@ -271,20 +273,20 @@ def test_an_ipv6_address_is_announced_by_one_advertisement_in_each_round() -> No
 
 
 @pytest.mark.parametrize("destination", [GROUP_MAC, MAC], ids=["the group", "unicast"])
-def test_a_solicitation_is_answered_to_the_asker(destination: bytes) -> None:
+def test_solicitation_gets_unicast_reply(destination: bytes) -> None:
     responder = a_dual_responder()
     responder.handle(own(VIP6), 0.0)
-    (answer,) = say(responder, solicited(destination=destination), 0.1)
+    (answer,) = frames_for(responder, solicited(destination=destination), 0.1)
     assert (answer.kind, answer.address) == (FrameKind.SOLICITED_ADVERTISEMENT, VIP6)
     assert (answer.frame[:6], answer.frame[38:54]) == (OTHER_MAC, ASKER6)
 
 
 @pytest.mark.rfc("4861", "7.2.4")
 @pytest.mark.rfc("4862", "5.4.3")
-def test_a_probe_for_duplicates_is_answered_to_all_nodes() -> None:
+def test_dad_probe_gets_multicast_reply() -> None:
     responder = a_dual_responder()
     responder.handle(own(VIP6), 0.0)
-    (answer,) = say(responder, solicited(source=ndp.UNSPECIFIED), 0.1)
+    (answer,) = frames_for(responder, solicited(source=ndp.UNSPECIFIED), 0.1)
     assert answer.kind is FrameKind.PROBE_ANSWER
     assert (answer.frame[:6], answer.frame[38:54]) == (ndp.ALL_NODES_MAC, ndp.ALL_NODES)
 
@@ -305,20 +307,20 @@ def test_other_solicitations_are_not_answered(question: Received) -> None:
     assert responder.handle(question, 0.1) == []
 
 
-def test_without_a_link_local_address_only_ipv4_is_served_and_ipv6_from_when_there_is_one() -> None:
+def test_ipv6_waits_for_link_local_address() -> None:
     responder = a_dual_responder(link_local=None)
     here = frozenset({ETH0})
-    assert {one.address for one in say(responder, Own({VIP: here, VIP6: here}), 0.0)} == {VIP}
+    assert {one.address for one in frames_for(responder, Own({VIP: here, VIP6: here}), 0.0)} == {VIP}
     assert responder.handle(solicited(), 0.1) == []
     responder.check_invariants()
     run_out(responder)
-    frames = say(responder, SetInterfaces({ETH0: InterfaceState(MAC, link_local=LINK_LOCAL)}), 9.0)
+    frames = frames_for(responder, SetInterfaces({ETH0: InterfaceState(MAC, link_local=LINK_LOCAL)}), 9.0)
     assert {one.address for one in frames} == {VIP6}
     assert len(responder.handle(solicited(), 9.1)) == 1
     responder.check_invariants()
 
 
-def test_a_link_local_address_that_goes_takes_ipv6_with_it() -> None:
+def test_lost_link_local_address_stops_ipv6() -> None:
     responder = a_dual_responder()
     here = frozenset({ETH0})
     responder.handle(Own({VIP: here, VIP6: here}), 0.0)
@@ -328,13 +330,13 @@ def test_a_link_local_address_that_goes_takes_ipv6_with_it() -> None:
     assert {one.address for _, one in run_out(responder)} == {VIP}
 
 
-def test_another_link_local_address_becomes_the_source_and_nothing_is_announced_again() -> None:
+def test_changed_link_local_address_only_changes_source() -> None:
     responder = a_dual_responder()
     responder.handle(own(VIP6), 0.0)
     run_out(responder)
     other = IPv6Address("fe80::2").packed
     assert responder.handle(SetInterfaces({ETH0: InterfaceState(MAC, link_local=other)}), 9.0) == []
-    (answer,) = say(responder, solicited(), 9.1)
+    (answer,) = frames_for(responder, solicited(), 9.1)
     assert answer.frame[22:38] == other
 
 
@@ -351,14 +353,14 @@ def test_another_link_local_address_becomes_the_source_and_nothing_is_announced_
     ],
     ids=["reply", "request in its name", "advertisement"],
 )
-def test_somebody_elses_claim_is_noticed(message: Message, address: IPAddress) -> None:
+def test_foreign_claim_is_reported(message: Message, address: IPAddress) -> None:
     responder = a_dual_responder()
     here = frozenset({ETH0})
     responder.handle(Own({VIP: here, VIP6: here}), 0.0)
     assert responder.handle(Received(ETH0, message), 1.0) == [Claimed(ETH0, address, OTHER_MAC)]
 
 
-def test_a_strangers_gratuitous_request_is_a_claim_and_a_question() -> None:
+def test_foreign_gratuitous_request_gets_claim_and_reply() -> None:
     responder = a_responder()
     responder.handle(own(), 0.0)
     claim, answer = responder.handle(asked(sender_ip=VIP.packed), 0.1)
@@ -376,7 +378,7 @@ def test_a_strangers_gratuitous_request_is_a_claim_and_a_question() -> None:
         (Advertisement(OTHER_MAC, OTHER_MAC, ASKER6, VIP6.packed), True),
     ],
 )
-def test_an_answer_to_one_machine_is_told_from_an_announcement(message: Message, *, to_all: bool) -> None:
+def test_claim_distinguishes_unicast_from_broadcast(message: Message, *, to_all: bool) -> None:
     responder = a_dual_responder()
     here = frozenset({ETH0})
     responder.handle(Own({VIP: here, VIP6: here}), 0.0)
@@ -385,7 +387,7 @@ def test_an_answer_to_one_machine_is_told_from_an_announcement(message: Message,
     assert claim.to_all is to_all
 
 
-def test_our_own_announcements_heard_on_another_interface_are_no_claim() -> None:
+def test_own_announcement_is_no_claim() -> None:
     responder = Responder()
     responder.handle(SetInterfaces({ETH0: InterfaceState(MAC, link_local=LINK_LOCAL), ETH1: InterfaceState(OTHER_MAC)}), 0.0)
     here = frozenset({ETH0})
@@ -395,7 +397,7 @@ def test_our_own_announcements_heard_on_another_interface_are_no_claim() -> None
 
 
 @pytest.mark.parity("Wire > an ARP reply is ignored")
-def test_claims_of_what_is_not_owned_are_none_of_our_business() -> None:
+def test_claim_of_unowned_ip_is_ignored() -> None:
     responder = a_responder()
     assert responder.handle(Received(ETH0, ArpReply(OTHER_MAC, VIP.packed)), 1.0) == []
 
@@ -403,7 +405,7 @@ def test_claims_of_what_is_not_owned_are_none_of_our_business() -> None:
 # Handover
 
 
-def test_a_fading_address_is_answered_but_announced_no_more() -> None:
+def test_handover_replies_without_announcing() -> None:
     responder = a_responder()
     responder.handle(own(), 0.0)
     assert responder.handle(StopAnnouncing(frozenset({VIP})), 0.5) == []
@@ -416,18 +418,18 @@ def test_a_fading_address_is_answered_but_announced_no_more() -> None:
     assert len(responder.handle(asked(sender_mac=bytes.fromhex("0200000000bb")), 0.8)) == 1
 
 
-def test_an_address_that_is_owned_again_fades_no_more() -> None:
+def test_owning_again_cancels_handover() -> None:
     responder = a_responder()
     responder.handle(own(), 0.0)
     responder.handle(StopAnnouncing(frozenset({VIP})), 0.5)
     responder.handle(own(), 0.6)
-    assert [one.kind for one in say(responder, Announce(frozenset({VIP})), 0.7)] == [
+    assert [one.kind for one in frames_for(responder, Announce(frozenset({VIP})), 0.7)] == [
         FrameKind.GRATUITOUS_REQUEST,
         FrameKind.GRATUITOUS_REPLY,
     ]
 
 
-def test_what_is_not_owned_neither_fades_nor_is_announced() -> None:
+def test_events_for_unowned_ip_are_ignored() -> None:
     responder = a_responder()
     other = frozenset({IPv4Address("192.0.2.99")})
     assert responder.handle(StopAnnouncing(other), 0.0) == []
@@ -435,7 +437,7 @@ def test_what_is_not_owned_neither_fades_nor_is_announced() -> None:
     responder.check_invariants()
 
 
-def test_an_address_can_be_announced_just_once() -> None:
+def test_single_announcement() -> None:
     responder = a_responder()
     responder.handle(own(), 0.0)
     once = Announce(frozenset({VIP}), once=True)

@@ -25,14 +25,12 @@ IPVS, ETH0 = InterfaceName("kube-ipvs0"), InterfaceName("eth0")
         (IPVS, "2001:db8::10/128", ""),
     ],
 )
-def test_what_matters_is_a_service_address_on_an_interface_of_this_node(
-    interface: InterfaceName, address: str, found: str
-) -> None:
+def test_finds_service_ip_bound_to_interface(interface: InterfaceName, address: str, found: str) -> None:
     services = {ip_address("192.0.2.10"), ip_address("2001:db8::10")}
     assert find_bound_ip({InterfaceName("lo"): (), interface: (ip_interface(address),)}, services) == found
 
 
-async def test_the_trap_is_told_each_time_it_begins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_warns_once_per_occurrence(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(strict_arp, "CHECK_INTERVAL_S", 0.001)
     told: asyncio.Queue[str] = asyncio.Queue()
     log, arp_ignore = Lines(), tmp_path / "arp_ignore"

@@ -33,7 +33,7 @@ def answer(to: Flow, payload: object) -> bytes:
 
 @pytest.mark.parametrize("to", [FOUR, SIX], ids=["IPv4", "IPv6"])
 @pytest.mark.parametrize(("make", "flags", "number"), [(syn.syn_frame, "S", 7), (syn.rst_frame, "R", 8)])
-def test_the_frame_is_whole(to: Flow, make: object, flags: str, number: int) -> None:
+def test_syn_frame_is_valid(to: Flow, make: object, flags: str, number: int) -> None:
     frame = Ether(make(to, 7))  # type: ignore[operator]  # one of the two functions
     said = frame[TCP]
     assert (frame.src, frame.dst, said.sport, said.dport) == (MAC.hex(":"), OTHER_MAC.hex(":"), PORT, 80)
@@ -48,7 +48,7 @@ def test_the_frame_is_whole(to: Flow, make: object, flags: str, number: int) -> 
 
 @pytest.mark.parametrize("to", [FOUR, SIX], ids=["IPv4", "IPv6"])
 @pytest.mark.parametrize(("flags", "said"), [("SA", Outcome.ACCEPTED), ("RA", Outcome.REFUSED), ("A", None), ("S", None)])
-def test_what_a_kernel_answers_is_understood(to: Flow, flags: str, said: Outcome | None) -> None:
+def test_kernel_replies_are_parsed(to: Flow, flags: str, said: Outcome | None) -> None:
     frame = answer(to, TCP(sport=80, dport=PORT, flags=flags))
     assert syn.read(frame, PORT) == (None if said is None else (to.target, 80, said))
     assert run(FILTERS[to.source.version]([PORT.to_bytes(2, "big")]), frame)
@@ -57,7 +57,7 @@ def test_what_a_kernel_answers_is_understood(to: Flow, flags: str, said: Outcome
 
 
 @pytest.mark.parametrize("to", [FOUR, SIX], ids=["IPv4", "IPv6"])
-def test_a_firewall_that_says_no_refuses(to: Flow) -> None:
+def test_firewall_reject_counts_as_refused(to: Flow) -> None:
     packet = syn.syn_frame(to, 7)[14:]
     about = packet[:28] if to.source.version == 4 else packet  # As short as RFC 792 allows.
     kind = ICMP(type=3, code=3) if to.source.version == 4 else ICMPv6DestUnreach(code=4)
@@ -66,7 +66,7 @@ def test_a_firewall_that_says_no_refuses(to: Flow) -> None:
     assert run(FILTERS[to.source.version]([PORT.to_bytes(2, "big")]), frame)
 
 
-def test_everything_else_is_ignored() -> None:
+def test_unrelated_frames_are_ignored() -> None:
     for frame in (b"", bytes(60), answer(FOUR, UDP(sport=80, dport=PORT)), answer(FOUR, TCP(sport=80, dport=PORT))[:40]):
         assert syn.read(frame, PORT) is None
     assert not run(bpf.tcp_filter([]), answer(FOUR, TCP(sport=80, dport=PORT, flags="SA")))
