@@ -61,6 +61,3 @@ def _has_subnet_of(link: Link, address: IPAddress) -> bool:
 def is_valid_in_nftables(name: InterfaceName) -> bool:
     """Return whether an interface name has only characters that are safe in an nftables rule."""
     return bool(re.fullmatch(r"[\w.@-]+", name))
-
-
-is_plain = is_valid_in_nftables  # The name that steering/forwarding/routes.py imports.

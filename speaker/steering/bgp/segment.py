@@ -59,4 +59,4 @@ def _links_to(peer: Peer, node: Node, links: tuple[Link, ...]) -> list[Link]:
 
 
 def _can_forward(link: Link) -> bool:
-    return interfaces.unusable_reason(link) is None and arrival.is_plain(link.name)
+    return interfaces.unusable_reason(link) is None and arrival.is_valid_in_nftables(link.name)

@@ -16,7 +16,7 @@ from config.model import InterfaceName, IPAddress, NodeName
 from speaker.decide.plan import decide
 from speaker.decide.sharing import services_at
 from speaker.decide.world import Link, World
-from speaker.layer2.arrival import is_plain
+from speaker.layer2.arrival import is_valid_in_nftables
 from speaker.steering.forwarding.moves import Ring
 
 Hop: TypeAlias = IPAddress | bytes
@@ -104,7 +104,7 @@ class Policy(msgspec.Struct, frozen=True):
 
 def device(link: Link, links: Iterable[Link]) -> Device:
     """Return an interface as the rules need it."""
-    ports = [port for port in links if port.bridge == link.index and is_plain(port.name)] or [link]
+    ports = [port for port in links if port.bridge == link.index and is_valid_in_nftables(port.name)] or [link]
     return Device(
         link.name,
         link.mac,
