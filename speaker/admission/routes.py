@@ -63,7 +63,8 @@ class RouteAdmission:
         if world.join_wait:
             proxy_deadline = max(proxy_deadline, self._proxy_gate.boot_deadline())
         rules_deadline = 0.0
-        if service.direct_return and self._admission.is_steering_starting():
+        lacks_rules = bool(service.direct_return) and self._admission.is_steering_starting()
+        if lacks_rules and successors.others_may_advertise(service, world):
             rules_deadline = self._rules_deadlines.setdefault(service.key, now + WAIT_S)
         if not proxy_deadline and not rules_deadline:
             return wanted

@@ -6,7 +6,7 @@ Interface names differ between nodes, so a link is known by the address ranges o
 from __future__ import annotations
 
 from binascii import crc32, crc_hqx
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import Final
 
 import msgspec
@@ -34,6 +34,12 @@ class Evidence(msgspec.Struct, frozen=True, array_like=True):
     """The subnet_id() of each subnet on a link to a BGP router whose probe has passed."""
     loaded: tuple[int, ...] = ()
     """Those of `proven` for which the node has since loaded its rules. Only then may it get a share."""
+    unplugged: tuple[int, ...] = ()
+    """Those of `proven` whose link has no carrier, although memberlist's link has."""
+
+    def is_unplugged(self, subnets: Iterable[Network]) -> bool:
+        """Return whether the node has no carrier in one of these subnets."""
+        return any(subnet_id(subnet) in self.unplugged for subnet in subnets)
 
 
 def subnet_id(subnet: Network) -> int:

@@ -105,10 +105,11 @@ class DirectReturn:
         """Return None while no node announces the Service. The node that does also reports."""
         world = self._world
         decision = self._plan.decisions.get(service.key)
-        if decision is not None and decision.reason is Reason.NO_MATCHING_ADVERTISEMENT:
-            return _Division(None, obstacle=NOT_SELECTED)
-        if decision is None or decision.winner is None or decision.addresses != service.addresses:
+        if decision is None or decision.addresses != service.addresses:
             return None
+        if decision.winner is None:
+            is_unselected = decision.reason is Reason.NO_MATCHING_ADVERTISEMENT
+            return _Division(None, obstacle=NOT_SELECTED) if is_unselected else None
         inputs = (world, decision)
         if previous := self._reusable(service, inputs):
             return previous
@@ -136,8 +137,7 @@ class DirectReturn:
             shares = bgp_shares.shares(ip, inputs)
             division.by_ip[ip] = shares
             division.reported_here = inputs.me == min(shares.weights)
-        speakers = inputs.cluster.members or inputs.cluster.nodes
-        is_first_speaker = inputs.me == min(speakers, default=inputs.me)
+        is_first_speaker = inputs.me == bgp_shares.first_speaker(inputs.cluster)
         # The probes begin only with the annotation. One that fails has an Event of its own.
         if is_first_speaker and division.obstacle not in {"", bgp_shares.NO_PROBE_PASSED}:
             division.warning = f"Connections break when the router chooses another node: {division.obstacle}"

@@ -228,6 +228,8 @@ class Steering:
         broken = kernel.forwarding_problem or kernel.loader.problem or kernel.proxy_problem
         cannot_keep = broken or probed.problem or ("" if pending else self._gap)
         doubt = cannot_keep or pending
+        if probed.only_bgp_failed:  # Such IPs have no shares, so a false alarm moves nothing there.
+            doubt = broken or self._gap
         self._membership.request_patience(doubt and f"traffic steering cannot keep connections: {doubt}")
         if kernel.checked.is_set():
             self._reporter.problems(

@@ -18,8 +18,8 @@ each_seed = pytest.mark.parametrize("seed", range(9 if LONG else 1))
 
 
 @asynccontextmanager
-async def a_site(seed, patch, **settings):
-    site = RoutedSite(2 + (seed + 1) % 3, seed, patch)
+async def a_site(seed, patch, size=0, **settings):
+    site = RoutedSite(size or 2 + (seed + 1) % 3, seed, patch)
     vars(site).update(settings)
     try:
         await site.up()
@@ -149,6 +149,19 @@ def test_turning_on_and_off_breaks_no_connection(seed, monkeypatch):
 
 
 @long
+def test_turning_on_with_more_nodes_than_a_ring_holds(monkeypatch):
+    async def scenario():
+        async with a_site(0, monkeypatch, size=9, annotated=False, sprays=False) as (site, clients, _):
+            clients.connect(200)
+            site.annotate(on=True)
+            await asyncio.sleep(8)
+            assert len(site.tables) == 9
+            assert not clients.reset
+
+    run(scenario)
+
+
+@long
 def test_rules_end_after_turning_off(monkeypatch):
     async def scenario():
         async with a_site(2, monkeypatch) as (site, clients, _):
@@ -169,6 +182,7 @@ def test_node_behind_a_source_filter_neither_forwards_nor_holds_a_share(monkeypa
             (shares,) = site.hosts["n1"].speaker.layer2.direct_return.shares.values()
             assert set(shares.weights) == {"n1", "n3"}
             assert site.gets_traffic(site.hosts["n2"])
+            assert not site.hosts["n1"].speaker.membership.memberlist.patient
 
     run(scenario)
 

@@ -37,6 +37,12 @@ def predecessor(service: Service, world: World) -> NodeName | None:
     return None
 
 
+def others_may_advertise(service: Service, world: World) -> bool:
+    """Return whether a router may get the Service's route from another node."""
+    others = world.cluster.nodes.keys() - {world.me}
+    return any(listed_peers(service, world.cluster, node) for node in others)
+
+
 def awaited(
     service: Service, before: BgpDecision, after: BgpDecision, world: World, advertisers: Advertisers
 ) -> NodeName | None:

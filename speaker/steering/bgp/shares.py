@@ -104,6 +104,14 @@ def shares(address: IPAddress, inputs: Inputs) -> Shares:
     )
 
 
+def first_speaker(cluster: Cluster) -> NodeName | None:
+    """Return the node that writes Events: the first by name that has a speaker and a BGPPeer."""
+    for node in sorted(cluster.members or cluster.nodes):
+        if eligibility.peers_of_node(cluster, node):
+            return node
+    return None
+
+
 def _weights(inputs: Inputs) -> dict[NodeName, int]:
     """With Cluster all nodes are equal. With Local, the Service with the fewest Pods on a node counts."""
     weights: dict[NodeName, int] = {}
@@ -150,6 +158,9 @@ def _choose_holders(nodes: list[NodeName], address: IPAddress, inputs: Inputs) -
     def unadvertised(node: NodeName) -> int:
         return sum(not eligibility.listed_peers(service, inputs.cluster, node) for service in services)
 
+    def unplugged(node: NodeName) -> int:
+        return sum(evidence(node).is_unplugged(link.subnets) for link in inputs.links)
+
     def terminating(node: NodeName) -> int:
         return sum(node in service.terminating_nodes for service in local_services)
 
@@ -161,6 +172,7 @@ def _choose_holders(nodes: list[NodeName], address: IPAddress, inputs: Inputs) -
     candidates.require(lambda node: _is_on_segment(node, address, inputs), _ELSEWHERE)
     candidates.require(lambda node: node not in without_sharers, _LACKS_SHARERS)
     candidates.require(lambda node: unadvertised(node) < len(services), "it is excluded or not selected")
+    candidates.prefer(unplugged, "its interface to a router has no carrier")
     candidates.prefer(lambda node: not _reaches_router(node, inputs), "it has no BGP session with the router")
     candidates.prefer(lambda node: health[node].penalty(address), "it is unhealthy")
     candidates.prefer(unadvertised, _LACKS_SHARERS)

@@ -103,10 +103,22 @@ class Holders:
             for node in sorted(self.nodes(), key=lambda name: (name != self._me, name)):
                 self.add(node, ALL, now)
 
+    def _shortened(self, ring: Ring) -> Ring:
+        """Drop a node from a ring that has grown too long: a mere guess if there is one, or else the oldest.
+
+        The last holder stays, and so does this node, which would otherwise pass its own connections on.
+        """
+        if len(ring) <= RING_MAX:
+            return ring
+        droppable = [node for node in ring[2:] if node != self._me]
+        guesses = [node for node in droppable if node in self.draining and not self.draining[node].confirmed]
+        dropped = (guesses or droppable)[-1]
+        return tuple(node for node in ring if node != dropped)
+
     def _change(self, buckets: int, change: Callable[[Ring], Ring], now: float) -> None:
         rings: dict[Ring, int] = defaultdict(int)
         for ring, held in self.rings.items():
-            changed = change(ring)[:RING_MAX]
+            changed = self._shortened(change(ring))
             rings[changed if self._me in changed else changed[:1]] |= held & buckets
             rings[ring] |= held & ~buckets
         self.rings = {ring: held for ring, held in rings.items() if held}

@@ -134,6 +134,10 @@ class Neighbors:
 
     def _on_link(self, link: Link, version: int, node: NodeName) -> Hop | None:
         """Return a node's IP address on a link, or else its MAC address there. A router would send the packet back here."""
+        health = self._last_health.get(node, NodeHealth())
+        # Without a BGP session that has failed, lost carrier may be a flap that connections survive.
+        if health.peers_down and health.evidence is not None and health.evidence.is_unplugged(link.subnets):
+            return None
         if exact := self._probed.exact_macs.get((link.name, version), {}).get(node):
             return exact
         addresses = [ip for ip in self.addresses(node) if ip.version == version]

@@ -37,6 +37,8 @@ class Results(msgspec.Struct, frozen=True):
     untested: str = ""
     exact_macs: Mapping[Key, Mapping[NodeName, bytes]] = {}
     """The peers that are reached by MAC address although they have an IP address, because of ARP flux."""
+    only_bgp_failed: bool = False
+    """Whether the `problem` is only about links that layer 2 does not use."""
 
 
 def summarize(
@@ -62,6 +64,7 @@ def summarize(
         if any(paths[key].unnumbered and paths[key].macs for key in keys):
             unnumbered.append(span)
     untested = {key for key in at_fault[Verdict.UNTESTED] if targets[key].nodes}
+    problem_links = at_fault[Verdict.FILTERED] | at_fault[Verdict.UNANSWERED]
     return Results(
         failed,
         {key: {names[peer]: mac for peer, mac in path.macs.items()} for key, path in paths.items() if path.macs},
@@ -69,6 +72,7 @@ def summarize(
         "; ".join(text.format(_named(at_fault[verdict])) for verdict, text in _PROBLEMS.items() if at_fault[verdict]),
         f"no other speaker has confirmed a steering probe on {_named(untested)}" if untested else "",
         {key: {names[peer]: mac for peer, mac in path.exact_macs.items()} for key, path in paths.items() if path.exact_macs},
+        only_bgp_failed=bool(problem_links) and not any(targets[key].layer2 for key in problem_links),
     )
 
 

@@ -184,7 +184,9 @@ class Probes:
         found = summarize(self._targets, self._paths, self._names, awaited)
         unrouted = tuple(sorted(version for version, count in self._route_failures.items() if count >= UNRESOLVED_MAX))
         untested_why = found.untested if self._enabled else "steering probes are turned off"
-        found = replace(found, evidence=replace(found.evidence, unrouted=unrouted), untested=untested_why)
+        unplugged = targets.unplugged_subnets(self._world).intersection(found.evidence.proven)
+        evidence = replace(found.evidence, unrouted=unrouted, unplugged=tuple(sorted(unplugged)))
+        found = replace(found, evidence=evidence, untested=untested_why)
         if found != self.results:
             self.results = found
             self._changed()

@@ -9,8 +9,9 @@ from typing import TypeAlias
 
 from config.model import AddressRange, InterfaceName, NodeName, PoolName
 from speaker.decide import election
+from speaker.decide.evidence import subnet_id
 from speaker.decide.health import Check, Rules
-from speaker.decide.world import Link, World
+from speaker.decide.world import Link, Node, World
 from speaker.layer2 import arrival
 from speaker.steering.bgp import segment
 from speaker.steering.bgp.shares import routed_pool
@@ -76,6 +77,16 @@ def _possible_neighbors(link: Link, world: World) -> set[NodeName]:
     on_link = {name for name, node in nodes.items() if any(map(link.has_neighbor, node.addresses))}
     possible = on_link if world.me in on_link else set(nodes)
     return possible - {world.me}
+
+
+def unplugged_subnets(world: World) -> set[int]:
+    """Return the subnet_id()s of the links without carrier. News about the Node's own network would arrive only when outdated."""
+    node = world.cluster.nodes.get(world.me, Node(world.me))
+    subnet_ids: set[int] = set()
+    for link in world.links:
+        if not link.carrier and not any(map(link.has_neighbor, node.addresses)):
+            subnet_ids.update(map(subnet_id, link.subnets))
+    return subnet_ids
 
 
 def _layer2_targets(world: World) -> dict[Key, Target]:

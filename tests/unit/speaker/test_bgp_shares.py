@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from prometheus_client import Gauge
 
 from config.model import BgpAdvertisement, Config, Peer
+from speaker.decide.buckets import ALL
 from speaker.decide.evidence import Evidence, subnet_id
 from speaker.decide.health import Check, Fault, NodeHealth, Rules, Steers, peer_id
 from speaker.decide.plan import Plan, decide
@@ -15,11 +16,14 @@ from speaker.decide.world import Node, TrafficPolicy
 from speaker.health.report import Report, cluster_health
 from speaker.steering.bgp import segment
 from speaker.steering.direct_return import DirectReturn
+from speaker.steering.forwarding.moves import Holders
+from speaker.steering.forwarding.neighbors import Neighbors
 from speaker.steering.probe import targets
 from tests.builders_speaker import a_link, a_pool, a_service, a_world, an_advertisement, labelled
 
 RACK = ip_network("10.0.1.0/24")
 PASSED = Evidence(proven=(subnet_id(RACK),), loaded=(subnet_id(RACK),))
+UNPLUGGED = replace(PASSED, unplugged=PASSED.proven)
 HEALTHY = NodeHealth(addresses=(ip_interface("10.0.1.5/24"),), bgp=True, rules=max(Rules), steers=Steers.READY, evidence=PASSED)
 OTHER_RACK = replace(HEALTHY, addresses=(ip_interface("10.0.2.5/24"),))
 NO_SESSION = replace(HEALTHY, bgp=False, peers_down=(peer_id("tor"),))
@@ -70,6 +74,7 @@ def test_weights_are_equal_with_cluster_and_follow_the_pods_with_local(me):
         (replace(HEALTHY, evidence=Evidence()), "no probe"),
         (replace(HEALTHY, evidence=replace(PASSED, loaded=())), "no probe"),
         (replace(HEALTHY, evidence=replace(PASSED, unrouted=(4,))), "no default route"),
+        (replace(HEALTHY, evidence=UNPLUGGED), "no carrier"),
     ],
 )
 def test_unfit_node_loses_only_its_own_share(health, reason):
@@ -154,6 +159,32 @@ def test_bgp_service_in_a_layer_2_pool_is_told_why_it_has_no_shares():
     for_others = an_advertisement(services=(labelled(mode="layer2"),))
     snapshot = world(config=replace(CONFIG, l2_advertisements=(for_others,)))
     assert "pool that has no L2Advertisement" in synced(snapshot).status()["obstacles"]["default/web"]
+
+
+def test_node_outside_an_l2_advertisement_still_knows_the_shares():
+    config = replace(CONFIG, l2_advertisements=(an_advertisement(on=(labelled(name="a"), labelled(name="b"))),))
+    assert set(synced(world(LOCAL, config=config, me="c")).shares[IP].weights) == {"a", "b"}
+
+
+@pytest.mark.parametrize(("health", "forwards"), [(HEALTHY, True), (NO_SESSION, False)])
+def test_unplugged_node_gets_packets_until_its_session_fails(health, forwards):
+    assert targets.unplugged_subnets(world(links=(replace(UPLINK, carrier=False),))) == set(UNPLUGGED.unplugged)
+    neighbors = Neighbors(world())
+    neighbors.update(world(c=replace(health, evidence=UNPLUGGED)))
+    holders = Holders("a", {"a": ALL})
+    holders.add("c", ALL, 0)
+    assert bool(neighbors.policy(IP, holders, shared=True, udp=True)) == forwards
+
+
+def test_full_ring_keeps_this_node_and_drops_guesses_first():
+    holders = Holders("me", {"me": ALL})
+    for node in "abcdef":
+        holders.assign({node: ALL}, 0)
+    assert list(holders.rings) == [("f", "e", "d", "c", "me")]
+    holders.remove("c", 0)
+    holders.add("guess", ALL, 0)
+    holders.add("answered", ALL, 0)
+    assert list(holders.rings) == [("f", "e", "d", "me", "answered")]
 
 
 def test_older_speaker_is_not_expected_to_answer_probes():
