@@ -5,6 +5,9 @@ from __future__ import annotations
 import shutil
 import subprocess
 import sys
+import sysconfig
+import tempfile
+import venv
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -18,6 +21,7 @@ from lab.cluster.base_handle import Handle
 from lab.network.topology import Topology
 from lab.paths import Paths
 from lab.supervision.cleanup import leftovers
+from tests.programs import unpack_released
 
 ROOT = Path(__file__).parents[2]
 COMMAND_LIMIT_S = 500.0
@@ -93,6 +97,18 @@ def lab(worker_id: str) -> Iterator[Lab]:
     """Yield the session's lab. Each process that runs tests has its own."""
     with running_lab(f"session-{worker_id}") as made:
         yield made
+
+
+@pytest.fixture(scope="module")
+def old_release() -> Iterator[Path]:
+    """Yield the sources of 0.7.0 in a virtual environment, so that the programs which its speaker starts are old too."""
+    with tempfile.TemporaryDirectory() as name:
+        folder = unpack_released(Path(name), "96110a78")
+        folder.chmod(0o755)  # The bgp container runs as nobody.
+        venv.create(folder, symlinks=True)
+        (packages,) = folder.glob("lib/*/site-packages")
+        (packages / "release.pth").write_text(f"{folder}\n{sysconfig.get_path('purelib')}\n")
+        yield folder
 
 
 def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
