@@ -1,0 +1,191 @@
+"""A lab with the recommended install and one BIRD router, in which every Service exists with and without the annotation."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import sys
+import time
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from ipaddress import ip_network
+from typing import Any, Final
+
+from lab.clients.kubectl import CommandError, custom_resource
+from lab.cluster.base_handle import Handle
+from lab.cluster.testbed import apply_manifests
+from lab.network.topology import CLIENT, CONTROL_PLANE
+from lab.observation import daemons
+from lab.paths import Paths
+from lab.routers import fabric
+from lab.routers.model import Kind
+from lab.scenarios.stage import SYSTEM
+from lab.waiting import wait_for
+from speaker.decide.shares import DIRECT_RETURN
+from tests.e2e.ecmp import network, server
+from tests.e2e.ecmp.flows import Flow, OpenFlows
+from tests.e2e.ecmp.losses import OFF, ON, Loss, Losses
+from tests.e2e.everyday import objects
+from tests.e2e.everyday.client import ANSWERED, Client
+from tests.e2e.everyday.oracle import Outage
+from tests.e2e.everyday.server import PORT
+from tests.e2e.everyday.setups import DNS, HOLD_TIME_S, WEB, IpUsers, Setup, Workload
+
+VICTIM: Final = "n1"
+"""The node that events happen to."""
+OTHERS: Final = ("n2", "n3")
+ALL: Final = (VICTIM, *OTHERS)
+OWN_IPS: Final[IpUsers] = (("Local", (WEB,)), ("Cluster", (WEB,)))
+SHARED_IP: Final[IpUsers] = (("Local", (DNS, WEB)),)
+"""Fast failover treats the DNS Pods like those of a TCP Service, because they have no lasting UDP flows."""
+
+
+class EcmpSite(Handle):
+    """Call build() first. `gateways` has the router's addresses in each rack."""
+
+    def __init__(self, paths: Paths, ip_users: IpUsers) -> None:
+        super().__init__(paths)
+        self.gateways = [self.topology.machine(network.ROUTER)]
+        self.ips: dict[Setup, list[str]] = {}
+        for number, ((policy, workloads), mode) in enumerate(itertools.product(ip_users, (ON, OFF)), start=1):
+            for workload in workloads:
+                self.ips[Setup(mode, policy, workload, workloads)] = [str(pool[number]) for pool in network.POOL.values()]
+        self.annotated = [setup for setup in self.ips if setup.mode == ON]
+
+    def build(self, *, two_racks: bool = False) -> None:
+        """Set up the network, install metallb-py, and wait until all Services answer."""
+        network.put_clients_behind_router(self)
+        if two_racks:
+            self.gateways.append(network.move_last_node_to_second_rack(self))
+        apply_manifests(self, "recommended")
+        self.set_routers(fabric.configurations(self.topology, kinds=[Kind.BIRD], hold_time_s=HOLD_TIME_S))
+        workloads = {setup.workload for setup in self.ips}
+        self.user.apply_documents(map(_daemon_set, workloads))
+        wait_for(lambda: self.rolled_out(SYSTEM), "metallb-py", retry=CommandError)
+        wait_for(lambda: self.user.apply_documents(self._configuration()), "the webhook", retry=CommandError)
+        self.user.apply_documents(itertools.starmap(objects.service, self.ips.items()))
+        self.wait_for_routes(ALL)
+        self.wait_for_answers()
+
+    def _configuration(self) -> Iterator[objects.Document]:
+        yield custom_resource("IPAddressPool", "routed", addresses=[str(pool) for pool in network.POOL.values()])
+        yield custom_resource("BGPAdvertisement", "routed")
+        for number, gateway in enumerate(self.gateways):
+            rack = [node.name for node in self.topology.nodes if node.ip in gateway.address.network]
+            yield custom_resource(
+                "BGPPeer",
+                f"rack-{number}",
+                "v1beta2",
+                myASN=fabric.SPEAKER_AS,
+                peerASN=fabric.ROUTER_AS,
+                peerAddress=str(gateway.ip),
+                dualStackAddressFamily=True,
+                nodeSelectors=[{"matchLabels": {"kubernetes.io/hostname": name}} for name in rack],
+            )
+
+    # Actions
+
+    def start_maintenance(self) -> None:
+        self.user.execute(["lbctl", "maintenance", "start", VICTIM, "--timeout=180"], check=True)
+        self.wait_for_routes(OTHERS)
+
+    def stop_maintenance(self) -> None:
+        self.user.execute(["lbctl", "maintenance", "stop", VICTIM], check=True)
+        self.wait_for_routes(ALL)
+
+    def replace_speaker(self) -> None:
+        """Delete the victim's speaker Pod, and wait for the routes of the new one."""
+        (old_pod,) = (pod["name"] for pod in self.pods("speaker-") if pod["node"] == VICTIM)
+        self.user.delete("Pod", old_pod, namespace=SYSTEM)
+        wait_for(lambda: not self.pods(old_pod), "the old speaker to stop")
+        wait_for(lambda: VICTIM in self.statuses(), "the new speaker")
+        self.wait_for_routes(ALL)
+
+    def annotate(self, setups: Collection[Setup], *, on: bool) -> None:
+        change = f"{DIRECT_RETURN}=true" if on else f"{DIRECT_RETURN}-"
+        self.user.run("annotate", "service", *(setup.name for setup in setups), change)
+
+    # Observations
+
+    def statuses(self) -> dict[str, dict[str, Any]]:
+        """Return the /status of each speaker that answers."""
+        statuses = asyncio.run(daemons.statuses(self.paths))
+        return {status["node"]: status for status in statuses if status["component"] == "speaker"}
+
+    def nodes_of(self, flow: Flow) -> set[str]:
+        """Return the nodes that a flow needs: that of its Pod, and the one that masquerades it."""
+        pods_node, source_ip = flow.first_answer.split()
+        masquerading = [node.name for node in self.topology.nodes if source_ip in {str(node.ip), str(node.ip6)}]
+        return {pods_node, *masquerading}
+
+    def wait_for_routes(self, nodes: Collection[str]) -> None:
+        """Wait until the router's kernel has one next hop per node for every IP."""
+        router = fabric.running(self.topology)[network.ROUTER]
+
+        def routed() -> bool:
+            routes = router.kernel()
+            for ip in itertools.chain(*self.ips.values()):
+                next_hops = routes.get(str(ip_network(ip)), [])
+                assert len(next_hops) == len(nodes), f"{ip} has the next hops {next_hops}"
+            return True
+
+        wait_for(routed, f"routes to {nodes}", retry=AssertionError)
+
+    def wait_for_answers(self) -> None:
+        """Wait until all new connections have succeeded for a few seconds."""
+        with Client(self.topology.netns(CLIENT), self.ips) as client:
+            _wait_until_steady(client)
+
+    def wait_for_shares(self, holders: Collection[str], *, seen_by: Collection[str] = ALL, of: Collection[Setup] = ()) -> None:
+        """Wait until speakers divide the IPs of some Services, by default all annotated ones, among exactly these nodes."""
+        ips = [ip for setup in of or self.annotated for ip in self.ips[setup]]
+
+        def agreed() -> bool:
+            statuses = self.statuses()
+            for node, ip in itertools.product(seen_by, ips):
+                report = statuses[node]["direct_server_return"]
+                assert set(report["shares"].get(ip, ())) == set(holders), f"{node} reports {report}"
+            return True
+
+        wait_for(agreed, f"shares on {holders}", retry=(AssertionError, KeyError))
+
+    def wait_for_explanation(self, text: str, setup: Setup | None = None) -> None:
+        """Wait until `lbctl explain` says something about a Service, by default the first annotated one."""
+        name = (setup or self.annotated[0]).name
+
+        def explained() -> bool:
+            done = self.execute(CONTROL_PLANE, "lbctl", "explain", name, *self.lbctl_flags())
+            assert text in " ".join(done.stdout.split()), done.stdout + done.stderr
+            return True
+
+        wait_for(explained, f"lbctl explain to say '{text}'", retry=AssertionError)
+
+    @contextmanager
+    def measure(self, event: str) -> Iterator[Losses]:
+        """Open flows, and make new connections within the context. Afterwards the result is filled in, and printed."""
+        losses = Losses(event)
+        netns = self.topology.netns(CLIENT)
+        with Client(netns, self.ips) as client, OpenFlows(netns, self.ips) as flows:
+            flows.confirm()
+            began_at = time.monotonic()
+            yield losses
+            _wait_until_steady(client)
+            flows.confirm()
+        for setup, requests in client.requests.items():
+            broken = [flow for flow in flows.by_service[setup] if flow.failure]
+            failed = [request for request in requests if request.outcome != ANSWERED]
+            losses.by_service[setup] = Loss(broken, Outage(began_at, len(requests), failed))
+        sys.stdout.write(f"\n{losses}\n")
+
+
+def _wait_until_steady(client: Client) -> None:
+    since = time.monotonic()
+    wait_for(lambda: all(client.is_steady(setup, since) for setup in client.requests), "new connections to succeed")
+
+
+def _daemon_set(workload: Workload) -> objects.Document:
+    document = objects.workload(workload, VICTIM)
+    (container,) = document["spec"]["template"]["spec"]["containers"]
+    container["command"] = ["python3", "-IS", server.__file__, str(PORT)]
+    container["env"] = [{"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}]
+    return document

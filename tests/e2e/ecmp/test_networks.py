@@ -1,0 +1,52 @@
+"""Networks in which some nodes cannot pass packets to each other. Each has its own lab, because it exists before metallb-py."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.e2e.conftest import Lab, running_lab
+from tests.e2e.ecmp import network
+from tests.e2e.ecmp.site import OWN_IPS, EcmpSite
+from tests.marks import long
+
+pytestmark = [long, pytest.mark.needs("root", "nft", "conntrack", "bird")]
+
+
+@pytest.fixture
+def lab() -> Iterator[Lab]:
+    with running_lab("ecmp-networks") as made:
+        yield made
+
+
+def test_a_source_ip_filter_is_no_worse(lab: Lab) -> None:
+    site = EcmpSite(lab.paths, OWN_IPS)
+    with network.source_ip_filter(site):
+        site.build()
+        site.annotate(site.annotated, on=False)
+        with site.measure("annotation added behind a source IP filter") as losses:
+            site.annotate(site.annotated, on=True)
+            site.wait_for_explanation("no probe has shown")
+        losses.assert_on_is_no_worse()
+
+        with site.measure("speaker restart behind a source IP filter") as losses:
+            site.replace_speaker()
+        losses.assert_on_is_no_worse()
+
+
+def test_nodes_share_only_within_their_rack(lab: Lab) -> None:
+    site = EcmpSite(lab.paths, OWN_IPS)
+    site.build(two_racks=True)
+    first_rack = ("n1", "n2")
+    site.wait_for_shares(first_rack, seen_by=first_rack)
+    site.wait_for_explanation("off on n3")
+
+    with site.measure("maintenance in one of two racks") as losses:
+        site.start_maintenance()
+    losses.assert_on_is_no_worse()
+
+    with site.measure("end of maintenance in one of two racks") as losses:
+        site.stop_maintenance()
+        site.wait_for_shares(first_rack, seen_by=first_rack)
+    losses.assert_on_is_no_worse()
