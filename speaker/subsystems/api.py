@@ -93,6 +93,7 @@ class ApiSubsystem:
     def reflectors(self) -> dict[str, Reflector[Any]]:
         """Return the watches by task name."""
         stores = self.stores
+        namespace = self._context.namespace
         if self._context.settings.traffic_steering:
             # Only traffic steering needs the Pods' IPs. Otherwise the cache drops them, to save memory.
             slices = cache_transform.ENDPOINT_SLICES_WITH_ADDRESSES
@@ -103,24 +104,19 @@ class ApiSubsystem:
             "endpointslices": self.watch(slices, stores.slices, slice_fingerprint, batched=True),
             "nodes": self.watch(cache_transform.NODES, stores.nodes, node_fingerprint),
             "namespaces": self.watch(cache_transform.NAMESPACES, stores.namespaces, namespace_fingerprint),
-            "ipaddresspools": self._watch_config(resources.IP_ADDRESS_POOLS, stores.pools),
-            "l2advertisements": self._watch_config(resources.L2_ADVERTISEMENTS, stores.advertisements),
+            "ipaddresspools": self.watch(resources.IP_ADDRESS_POOLS, stores.pools, config_fingerprint, namespace=namespace),
+            "l2advertisements": self.watch(
+                resources.L2_ADVERTISEMENTS, stores.advertisements, config_fingerprint, namespace=namespace
+            ),
             "servicel2statuses": self._watch_statuses(self.l2_status),
             "servicebgpstatuses": self._watch_statuses(self.bgp_status),
         }
         for kind, store in stores.bgp.items():
             resource = resources.resource_of(kind)
-            watches[resource.plural] = self._watch_config(resource, store)
-        watches["secrets"] = self.watch(
-            resources.SECRETS.reduced(node_facts.secret_view),
-            stores.secrets,
-            node_facts.secret_fingerprint,
-            namespace=self._context.namespace,
-        )
+            watches[resource.plural] = self.watch(resource, store, config_fingerprint, namespace=namespace)
+        secrets = resources.SECRETS.reduced(node_facts.secret_view)
+        watches["secrets"] = self.watch(secrets, stores.secrets, node_facts.secret_fingerprint, namespace=namespace)
         return watches
-
-    def _watch_config(self, resource: Resource[Any], store: Store[Any]) -> Reflector[Any]:
-        return self.watch(resource, store, config_fingerprint, namespace=self._context.namespace)
 
     def _watch_statuses(self, reporter: StatusReporter) -> Reflector[Any]:
         return self.watch(
