@@ -33,15 +33,15 @@ from speaker.bfd.messages import (
 from speaker.bfd.packet import Diagnostic, State
 
 SHUTDOWN_TIMEOUT_S: Final = 1.0
-_PRIORITY: Final = -10
+_NICE_VALUE: Final = -10
 _MS_PER_S: Final = 1000.0
 
 
 def main() -> int:
     """Run until the input ends; return the exit status."""
     with contextlib.suppress(OSError):  # Needs CAP_SYS_NICE; without it detection times below 150 ms are risky.
-        os.setpriority(os.PRIO_PROCESS, 0, _PRIORITY)
-    gc.freeze()
+        os.setpriority(os.PRIO_PROCESS, 0, _NICE_VALUE)
+    gc.freeze()  # Garbage collections skip what was imported, so their pauses are shorter.
     return asyncio.run(_run())
 
 
@@ -49,9 +49,9 @@ async def _run() -> int:
     engine = Engine(_emit_report, _emit_fault)
     try:
         engine.start()
-    except OSError as fault:
+    except OSError as error:
         sys.stderr.write(
-            f"bfd: cannot bind UDP ports 3784 and 4784: {fault.strerror or fault}; is another BFD daemon running on this node?\n"
+            f"bfd: cannot bind UDP ports 3784 and 4784: {error.strerror or error}; is another BFD daemon running on this node?\n"
         )
         return 1
     try:
@@ -114,7 +114,7 @@ def _changed(name: PathName, report: Report) -> StateChanged:
         diagnostic=_diagnostic_name(change.diagnostic),
         peer_state=_state_name(change.peer_state),
         peer_diagnostic=_diagnostic_name(change.peer_diagnostic),
-        silent=change.silent,
+        caused_by_stall=change.caused_by_stall,
     )
 
 

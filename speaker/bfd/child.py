@@ -49,9 +49,10 @@ class BfdProcess:
         self._wanted: tuple[SessionSpec, ...] = ()
         self._resumable: dict[PathName, tuple[int, int]] = {}
         """The discriminators of the sessions that are up, for the next process."""
-        self._needed = asyncio.Event()
+        self._first_session_wanted = asyncio.Event()
         self._responded = asyncio.Event()
         self._writer: asyncio.StreamWriter | None = None
+        """The stdin of the process; None until the process is ready."""
         self._exited = asyncio.Event()
         self._leaving = False
         self.restarts = 0
@@ -65,12 +66,12 @@ class BfdProcess:
         if sessions == self._wanted:
             return
         self._wanted = sessions
-        self._needed.set()
+        self._first_session_wanted.set()
         self._send(Sessions(sessions))
 
     async def run(self) -> None:
         """Keep the process running once the first session is configured."""
-        await self._needed.wait()
+        await self._first_session_wanted.wait()
         await restart_with_backoff(self._run_once, self._on_lost)
 
     async def leave(self) -> None:
@@ -80,11 +81,11 @@ class BfdProcess:
             self._writer.close()  # The process shuts down at the end of its input.
             await wait_until(self._exited, asyncio.get_running_loop().time() + SHUTDOWN_TIMEOUT_S)
 
-    def _on_lost(self, reason: str, delay_s: float, is_new: bool) -> None:  # noqa: FBT001 - as restart_with_backoff() calls it
+    def _on_lost(self, reason: str, delay_s: float, is_new_reason: bool) -> None:  # noqa: FBT001 - as restart_with_backoff() calls it
         self.restarts += 1
         self.problem = reason
         self._on_notification(Status(sessions=(), refused={}))  # The true state is unknown from now on.
-        if is_new:
+        if is_new_reason:
             self._log.warning("BFD is started again", reason=reason, delay_s=delay_s)
 
     async def _run_once(self) -> None:
@@ -121,7 +122,7 @@ class BfdProcess:
             if isinstance(notification, Ready):
                 self._writer = writer
                 self.pid = notification.pid
-                sessions = tuple(self._resumed(session) for session in self._wanted)
+                sessions = tuple(self._with_discriminators(session) for session in self._wanted)
                 self._send(Sessions(sessions))
                 self._responded.set()
             elif isinstance(notification, Status):
@@ -132,7 +133,8 @@ class BfdProcess:
                 self._resumable.pop(notification.path, None)
             self._on_notification(notification)
 
-    def _resumed(self, session: SessionSpec) -> SessionSpec:
+    def _with_discriminators(self, session: SessionSpec) -> SessionSpec:
+        """Add the discriminators if the session was up in the previous process, so that the new one resumes it."""
         return msgspec.structs.replace(session, resumed=self._resumable.get(session.name))
 
     async def _poll(self) -> None:

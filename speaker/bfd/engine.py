@@ -36,7 +36,7 @@ from speaker.bfd.kernel_filter import ArrivalClock
 from speaker.bfd.packet import State
 from speaker.bfd.sockets import Listener, dial, vrf_of
 
-_DEFAULT_VRF = 0
+_DEFAULT_VRF_INDEX = 0
 
 
 class Engine:
@@ -50,21 +50,24 @@ class Engine:
         self._listeners_by_vrf: dict[int, list[Listener]] = {}
         """The listeners, by the interface index of their VRF."""
         self._poller = select.poll()
-        self._arrivals = ArrivalClock(self._now(), time.time())
+        """Finds the sockets with queued packets. The event loop watches only the urgent ones."""
+        self._arrival_clock = ArrivalClock(self._now(), time.time())
         self._filtered_discriminators: list[int] = []
+        """The sessions that were up when the kernel filter was last set."""
         self._senders: dict[Path, socket.socket] = {}
         self.faults: dict[Path, str] = {}
+        """The last socket error of each path, until a packet is sent on it."""
         self._timer = Timer(self.catch_up)
         self._no_sessions = asyncio.Event()
         self._no_sessions.set()
 
     def start(self) -> None:
         """Listen on both ports in both families. OSError when a port is taken."""
-        self._listen(_DEFAULT_VRF, "")
+        self._listen(_DEFAULT_VRF_INDEX, "")
 
     def sync_vrfs(self) -> None:
         """Listen in exactly the VRFs that have sessions. Call it regularly: a recreated VRF needs new sockets."""
-        needed = {_DEFAULT_VRF}
+        needed = {_DEFAULT_VRF_INDEX}
         for path in self.hub.sessions:
             vrf = vrf_of(path)
             if not vrf:
@@ -78,7 +81,7 @@ class Engine:
                 self._record_fault(path, error)
         for index in self._listeners_by_vrf.keys() - needed:
             self._stop_listening(index)
-        uses_vrfs = needed != {_DEFAULT_VRF}
+        uses_vrfs = needed != {_DEFAULT_VRF_INDEX}
         for listener in self._listeners:
             listener.resolve_vrfs = uses_vrfs
 
@@ -148,11 +151,11 @@ class Engine:
                 routine += listener.read(listener.routine)
 
         now = self._now()
-        self._arrivals.read(now, time.time())
+        self._arrival_clock.sync(now, time.time())
         effects: list[HubEffect] = []
         # Routine packets go first, because they arrived before any urgent one that ends their session.
         for datagram, wall_time in routine:
-            effects += self.hub.receive(datagram, self._arrivals.at(wall_time))
+            effects += self.hub.receive(datagram, self._arrival_clock.arrival_time(wall_time))
         for datagram, _ in urgent:
             effects += self.hub.receive(datagram, now)
         return effects
@@ -195,9 +198,9 @@ class Engine:
             self._senders[path].send(data)
         except ConnectionRefusedError:  # The peer is not running BFD yet; the next packet retries.
             self.faults.pop(path, None)
-        except OSError as fault:
+        except OSError as error:
             self._close_sender(path)
-            self._record_fault(path, fault)
+            self._record_fault(path, error)
         else:
             self.faults.pop(path, None)
 

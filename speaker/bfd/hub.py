@@ -136,6 +136,7 @@ class Hub:
         self._random = random
         self._last_jitter = random()
         self._jitter_drawn_at = 0.0
+        """When _last_jitter was drawn. All sessions that send at that moment share the value."""
         self._random_discriminator = discriminators
         self._sessions: dict[Path, Session] = {}
         self._ending: set[Path] = set()
@@ -291,11 +292,15 @@ class Hub:
         restart = self._restart_after_end.pop(path, None)
         if restart is not None:
             self._begin(restart)
-            return []
+            return []  # No Forget: the new session goes on using the socket.
         return [Forget(path)]
 
 
 def _matches(path: Path, datagram: Datagram) -> bool:
+    """Return whether a datagram came over this path.
+
+    `path.interface` names a link or a VRF. If empty, it matches the default VRF, whose name is empty too.
+    """
     return (
         datagram.source == path.peer
         and datagram.port == path.port

@@ -3,6 +3,9 @@
 Nearly all packets of an established session only say that it is still up. Waking for each would dominate the cost of BFD, so
 they queue in a separate socket (sockets.py) until engine.py wakes anyway. State changes, Poll and Final are urgent. So is every
 packet without an established session, which keeps foreign hosts from filling the routine socket.
+
+program() builds the filter. A routine packet is read late, but the detection time must count from its arrival.
+ArrivalClock derives that moment from the timestamp that the kernel gave the packet.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ MAX_SESSIONS: Final = 100
 """The packets of any further sessions are urgent, because the routine socket's buffer is limited."""
 _STATE_OFFSET: Final = 1
 _YOUR_DISCRIMINATOR_OFFSET: Final = 8
-_STATE_POLL_FINAL: Final = 0xF0
+_STATE_POLL_FINAL_MASK: Final = 0xF0
 _STILL_UP: Final = 0xC0
 """State Up, with neither Poll nor Final."""
 
@@ -33,7 +36,7 @@ def program(up: Iterable[int]) -> list[Instruction]:
     # The two middle numbers of a jump say how many instructions to skip if equal, and if not.
     instructions = [
         Instruction(LOAD_BYTE, 0, 0, _STATE_OFFSET),
-        Instruction(AND, 0, 0, _STATE_POLL_FINAL),
+        Instruction(AND, 0, 0, _STATE_POLL_FINAL_MASK),
         Instruction(JUMP_EQUAL, 1, 0, _STILL_UP),
         Instruction(RETURN, 0, 0, URGENT),
         Instruction(LOAD_WORD, 0, 0, _YOUR_DISCRIMINATOR_OFFSET),
@@ -53,17 +56,18 @@ class ArrivalClock:
     """
 
     def __init__(self, now: float, wall: float) -> None:
+        """`now` and `wall` are the same moment on the monotonic clock and on the wall clock."""
         self._offset = now - wall
         self._previous_offset = self._offset
         self._now = now
 
-    def read(self, now: float, wall: float) -> None:
-        """Compare both clocks; call this each time before packets are read."""
+    def sync(self, now: float, wall: float) -> None:
+        """Measure the offset between the clocks; call this before converting each batch of timestamps."""
         self._now = now
         self._previous_offset = self._offset
         self._offset = now - wall
 
-    def at(self, stamp: float) -> float:
-        """Return the monotonic arrival time; valid for packets that arrived since the previous read()."""
-        latest_arrival = stamp + max(self._offset, self._previous_offset)
+    def arrival_time(self, wall_timestamp: float) -> float:
+        """Return the monotonic arrival time; valid for packets that arrived since the previous sync()."""
+        latest_arrival = wall_timestamp + max(self._offset, self._previous_offset)
         return min(self._now, latest_arrival)

@@ -1,6 +1,7 @@
 """The protocol between the speaker (child.py) and the BFD process (__main__.py): JSON lines over stdin and stdout.
 
 `Sessions` lists all sessions that should exist; all others end. EOF ends all sessions, after an AdminDown to each peer.
+The JSON key `say` holds the type of a message. A path is the pair of endpoints that one session watches.
 """
 
 from __future__ import annotations
@@ -93,7 +94,8 @@ class Ready(msgspec.Struct, frozen=True, tag="ready", tag_field="say"):
 class StateChanged(msgspec.Struct, frozen=True, kw_only=True, tag="state", tag_field="say"):
     """Process → speaker: a session changed state. States and diagnostics are named as in RFC 5880 section 4.1.
 
-    `silent` means that the peer timed out because this process stalled, which says nothing about the path.
+    `caused_by_stall` means that the session left Up after the BFD process itself had sent nothing for too long,
+    for example because it got no CPU. The path to the peer may be fine.
     """
 
     path: PathName
@@ -102,7 +104,7 @@ class StateChanged(msgspec.Struct, frozen=True, kw_only=True, tag="state", tag_f
     diagnostic: str
     peer_state: str
     peer_diagnostic: str
-    silent: bool = False
+    caused_by_stall: bool = msgspec.field(default=False, name="silent")
 
 
 class SessionEnded(msgspec.Struct, frozen=True, tag="over", tag_field="say"):
@@ -133,6 +135,7 @@ class SessionStatus(msgspec.Struct, frozen=True, kw_only=True):
     transmit_interval_ms: float
     detection_time_ms: float
     peer_demands: bool
+    """Whether the peer requests Demand mode, which is not supported."""
     packets_in: int
     packets_out: int
     ups: int

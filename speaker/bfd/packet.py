@@ -63,7 +63,8 @@ class DiscardReason(StrEnum):
     MULTIPLIER = "multiplier"
     MULTIPOINT = "multipoint"
     NO_DISCRIMINATOR = "no_discriminator"
-    NOBODY = "nobody"
+    """My Discriminator is zero."""
+    NO_YOUR_DISCRIMINATOR = "nobody"
     """Your Discriminator is zero although the state is Init or Up."""
     AUTHENTICATION = "authentication"
     POLL_AND_FINAL = "poll_and_final"
@@ -156,7 +157,7 @@ def decode(data: bytes) -> ControlPacket:
         raise PacketError(DiscardReason.NO_DISCRIMINATOR)
     state = State(state_and_flags >> _STATE_SHIFT)
     if your_discriminator == 0 and state not in {State.DOWN, State.ADMIN_DOWN}:
-        raise PacketError(DiscardReason.NOBODY)
+        raise PacketError(DiscardReason.NO_YOUR_DISCRIMINATOR)
     if authenticated:
         raise PacketError(DiscardReason.AUTHENTICATION)
     poll = bool(state_and_flags & _POLL)

@@ -1,7 +1,10 @@
 """One BFD session in asynchronous mode: the state machine and timers of RFC 5880 section 6.8.
 
 hub.py drives one per peer and passes it only valid packets of this session. Time and randomness are parameters. Demand mode is
-not supported: a peer that requests it keeps receiving packets. Neither is Echo.
+not supported: a peer that requests it keeps receiving packets. Echo is not supported either.
+
+A stall is a time in which this process sent nothing for longer than the peer's detection time, for example because it got
+no CPU. The peer then takes the session down although the path may be fine, so such a change is marked `caused_by_stall`.
 """
 
 from __future__ import annotations
@@ -87,7 +90,7 @@ class Send(msgspec.Struct, frozen=True):
 class Changed(msgspec.Struct, frozen=True):
     """Effect: the session changed state. `peer_diagnostic` is the last diagnostic that the peer sent.
 
-    `silent` means that this end stalled for longer than the peer's detection time, which says nothing about the path.
+    `caused_by_stall` means that the session left Up during a stall, or within STALL_GRACE_S after one.
     """
 
     state: State
@@ -95,7 +98,7 @@ class Changed(msgspec.Struct, frozen=True):
     diagnostic: Diagnostic
     peer_state: State
     peer_diagnostic: int
-    silent: bool = False
+    caused_by_stall: bool = False
 
 
 class Ignored(msgspec.Struct, frozen=True):
@@ -121,7 +124,7 @@ class Session:
         self.state = State.DOWN
         self.diagnostic = Diagnostic.NONE
         self._state_since = 0.0
-        self._random = random
+        self._jitter_at = random
 
         # From the peer's last packet.
         self.peer_state = State.DOWN
@@ -132,6 +135,7 @@ class Session:
         self._peer_desired_tx_us = SLOW_START_US
         self._peer_multiplier = 1
         self._expires_at: float | None = None
+        """When the detection time runs out, unless another packet arrives."""
 
         # A Poll Sequence announces new intervals (RFC 5880 section 6.5). An old interval that must
         # stay in effect until the peer answers with Final is kept here; 0 means none.
@@ -139,11 +143,12 @@ class Session:
         self._old_tx_us = 0
         self._old_rx_us = 0
 
-        # Sending. The next packet is due at _send_at; the jitter allows it from _earliest_send_at.
-        self._sent_at: float | None = None
-        self._send_at: float | None = None if timers.passive else 0.0
+        # Sending. The next packet is due at _next_send_at; the jitter allows it from _earliest_send_at.
+        self._last_sent_at: float | None = None
+        self._next_send_at: float | None = None if timers.passive else 0.0
         self._earliest_send_at = 0.0
         self._scheduled_interval_us = 0
+        """The interval from which _next_send_at was computed."""
         self._stall_ended_at: float | None = None
         self._admin_down_sent = 0
 
@@ -169,11 +174,11 @@ class Session:
 
     def wake_at(self) -> float | None:
         """Return when tick() must be called next; None when no deadline is set."""
-        if self._send_at is None:
+        if self._next_send_at is None:
             return self._expires_at
         if self._expires_at is None:
-            return self._send_at
-        return min(self._send_at, self._expires_at)
+            return self._next_send_at
+        return min(self._next_send_at, self._expires_at)
 
     def handle(self, event: Input, now: float) -> list[Effect]:
         """Handle an input and return its effects."""
@@ -192,13 +197,13 @@ class Session:
         effects: list[Effect] = []
         if self._expires_at is not None and self._expires_at <= now:
             effects += self._expire(now)
-        if self._send_at is not None and self._send_at <= now:
+        if self._next_send_at is not None and self._next_send_at <= now:
             effects += self._transmit(now)
         return effects
 
     def send_early(self, now: float) -> list[Effect]:
         """Send the next periodic packet early if its jitter allows it, because another session sends now."""
-        if self._send_at is None or now < self._earliest_send_at:
+        if self._next_send_at is None or now < self._earliest_send_at:
             return []
         return self._transmit(now)
 
@@ -239,7 +244,7 @@ class Session:
         self._end_poll_sequence()
         if state is State.UP:
             self._polling = True  # The interval changes from the slow rate to the configured one.
-        return [Changed(state, before, diagnostic, self.peer_state, self.peer_diagnostic, silent=caused_by_stall)]
+        return [Changed(state, before, diagnostic, self.peer_state, self.peer_diagnostic, caused_by_stall)]
 
     def _end_poll_sequence(self) -> None:
         self._polling = False
@@ -249,11 +254,11 @@ class Session:
     def _is_stalled(self, now: float) -> bool:
         """Return whether this end sent nothing for the peer's detection time, because the process was not scheduled."""
         interval_us = self.transmit_interval_us
-        if self._sent_at is None or interval_us == 0:
+        if self._last_sent_at is None or interval_us == 0:
             return False
         peer_detection_s = self.timers.detect_multiplier * interval_us / _US_PER_S
         # The long pauses from before the session came up do not count.
-        silent_since = max(self._sent_at, self._state_since)
+        silent_since = max(self._last_sent_at, self._state_since)
         return now - silent_since > peer_detection_s
 
     def _stalled_recently(self, now: float) -> bool:
@@ -309,17 +314,18 @@ class Session:
         effects = self._transition(State.ADMIN_DOWN, Diagnostic.ADMINISTRATIVELY_DOWN, now)
         self._expires_at = None
         if not self.peer_discriminator:  # There is no peer to notify.
-            self._send_at = None
+            self._next_send_at = None
             return [*effects, Ended()]
         return [*effects, *self._transmit(now)]
 
     def _receive_in_admin_down(self, packet: ControlPacket, now: float) -> list[Effect]:
         """Repeat AdminDown until the peer reacts to it. RFC 5880 would discard the packet."""
         ignored = Ignored(DiscardReason.ADMIN_DOWN)
-        if self._send_at is None:
+        already_ended = self._next_send_at is None
+        if already_ended:
             return [ignored]
         if packet.state in {State.DOWN, State.ADMIN_DOWN}:
-            self._send_at = None
+            self._next_send_at = None
             return [ignored, Ended()]
         return [ignored, *self._transmit(now)]
 
@@ -332,13 +338,13 @@ class Session:
     def _transmit(self, now: float) -> list[Effect]:
         """Send a packet unless the session is passive and has received none; schedule the next."""
         if not self._may_send():
-            self._send_at = None
+            self._next_send_at = None
             return []
         if self.state is State.UP and self._is_stalled(now):
             self._stall_ended_at = now
         effects: list[Effect] = [Send(self._packet())]
-        self._sent_at = now
-        self._send_at = None
+        self._last_sent_at = now
+        self._next_send_at = None  # Makes _schedule_next() choose a new time.
         if self.state is State.ADMIN_DOWN:
             self._admin_down_sent += 1
             if self._admin_down_sent >= ADMIN_DOWN_PACKETS:
@@ -350,19 +356,19 @@ class Session:
         """Set the time of the next periodic packet, counted from the last one, unless it is already set for this interval."""
         interval_us = self.transmit_interval_us
         if interval_us == 0 or not self._may_send():
-            self._send_at = None
+            self._next_send_at = None
             return
-        if self._send_at is not None and interval_us == self._scheduled_interval_us:
+        if self._next_send_at is not None and interval_us == self._scheduled_interval_us:
             return
         self._scheduled_interval_us = interval_us
-        if self._sent_at is None:
-            self._send_at = now
+        if self._last_sent_at is None:
+            self._next_send_at = now
             return
         jitter_min = JITTER_MIN_MULTIPLIER_1 if self.timers.detect_multiplier == 1 else 0.0
-        jitter = jitter_min + self._random(now) * (JITTER_MAX - jitter_min)
+        jitter = jitter_min + self._jitter_at(now) * (JITTER_MAX - jitter_min)
         pause_s = interval_us * (1 - jitter) / _US_PER_S
-        self._send_at = max(now, self._sent_at + pause_s)
-        self._earliest_send_at = self._sent_at + interval_us * (1 - JITTER_MAX) / _US_PER_S
+        self._next_send_at = max(now, self._last_sent_at + pause_s)
+        self._earliest_send_at = self._last_sent_at + interval_us * (1 - JITTER_MAX) / _US_PER_S
 
     def _packet(self, *, final: bool = False) -> ControlPacket:
         return ControlPacket(

@@ -83,12 +83,13 @@ class Listener:
 
     def set_established(self, up: Iterable[int]) -> None:
         """Set the established sessions, by local discriminator, whose keepalives count as routine."""
-        # Start an empty cache: an interface keeps its name and VRF only while its sessions are up.
+        # read() caches the interface names and VRFs of routine packets. They can be trusted only
+        # while the same sessions are up, so start with an empty cache.
         self._cached_ingress = cache(self._ingress)
         attach(self.urgent, kernel_filter.program(up), _Linux.SO_ATTACH_REUSEPORT_CBPF)
 
     def read(self, sock: socket.socket) -> Iterator[tuple[Datagram, float]]:
-        """Yield the packets queued in a socket; routine ones with their wall-clock arrival time."""
+        """Yield the packets queued in a socket, each with its wall-clock arrival time, which is 0 for urgent ones."""
         ingress = self._cached_ingress if sock is self.routine else self._ingress
         for _ in range(_READ_BATCH):
             try:
@@ -115,7 +116,7 @@ class Listener:
 
 
 def _open_listener(family: socket.AddressFamily) -> socket.socket:
-    """Return a socket that reports TTL, interface and time of each datagram."""
+    """Return a socket that reports the TTL, destination and interface of each datagram."""
     sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     if family == socket.AF_INET:
         sock.setsockopt(socket.IPPROTO_IP, _Linux.IP_RECVTTL, 1)
@@ -140,7 +141,7 @@ def vrf_of(path: Path) -> str:
 
 
 def _master(index: int) -> str:
-    """Return the master device of an interface, if it has one."""
+    """Return the master device of an interface, such as its VRF; empty if it has none."""
     _, _, attributes = client.link(index)
     master = attributes.get(client.IFLA_MASTER)
     if not master:

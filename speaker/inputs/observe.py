@@ -199,7 +199,7 @@ class Observer:
     def _compile(self) -> Config:
         namespaces = {view.metadata.name: view.metadata.labels or {} for view in self.stores.namespaces.snapshot().values()}
         nodes = {str(name): view.metadata.labels or {} for name, view in self.stores.nodes.snapshot().items()}
-        secrets = {key.rpartition("/")[2]: view.use for key, view in self.stores.secrets.snapshot().items()}
+        secrets = {key.rpartition("/")[2]: view.summary for key, view in self.stores.secrets.snapshot().items()}
         context = ValidationContext(nodes=nodes, node=self.world.me, secrets=secrets)
         self.compiled = compile_config(self.stores.configuration(), namespaces, self.compiled.valid, context)
         for ref, error in self.compiled.failures.items():

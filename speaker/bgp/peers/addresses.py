@@ -23,14 +23,15 @@ class Location(msgspec.Struct, frozen=True):
 def link_to(address: IPAddress, vrf: str, facts: NodeFacts) -> InterfaceName | None:
     """Return the link with the longest prefix that contains an address.
 
-    VRFs may use the same subnets, so a link in the given VRF comes first. Another one may be reached by a leaked route.
+    VRFs may use the same subnets, so a link in the given VRF comes first. Links in other VRFs still count,
+    because a leaked route may lead to them.
     """
     candidates = []
     for link, own_addresses in facts.links.items():
         in_other_vrf = facts.vrfs.get(link, "") != vrf
         for own in own_addresses:
             if own.version == address.version and address in own.network:
-                rank = (in_other_vrf, -own.network.prefixlen)
+                rank = (in_other_vrf, -own.network.prefixlen)  # The lowest rank wins.
                 candidates.append((rank, link))
     if not candidates:
         return None

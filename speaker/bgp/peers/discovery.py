@@ -39,10 +39,14 @@ class Send(msgspec.Struct, frozen=True):
 
 
 class _Link(msgspec.Struct):
-    """One interface. `candidate` is a new router, which replaces the known one at `replace_at` unless that responds."""
+    """One interface.
 
-    own: IPv6Address
-    send_at: float
+    `candidate` is a new router, which replaces the known one at `replace_at`
+    unless the known one responds.
+    """
+
+    own_address: IPv6Address
+    advertise_at: float
     router: IPv6Address | None = None
     candidate: IPv6Address | None = None
     replace_at: float = 0.0
@@ -67,17 +71,17 @@ class Discovery:
         for name, address in own.items():
             link = self._links.get(name)
             if link is None:
-                self._links[name] = _Link(own=address, send_at=now)
+                self._links[name] = _Link(own_address=address, advertise_at=now)
                 effects.append(Send(name, ALL_ROUTERS, SOLICITATION))
-            elif link.own != address:
-                link.own = address
-                link.send_at = now
+            elif link.own_address != address:
+                link.own_address = address
+                link.advertise_at = now
         return [*effects, *self.tick(now)]
 
     def handle(self, name: InterfaceName, source: IPv6Address, hop_limit: int, message: bytes, now: float) -> list[Send]:
         """Handle an ICMPv6 message; ignore anything that RFC 4861 section 6.1.2 does not accept as a router advertisement."""
         link = self._links.get(name)
-        if link is None or source == link.own or not _is_advertisement(source, hop_limit, message):
+        if link is None or source == link.own_address or not _is_advertisement(source, hop_limit, message):
             return []
         if link.router is None:
             link.router = source
@@ -98,8 +102,8 @@ class Discovery:
             if link.candidate is not None and link.replace_at <= now:
                 link.router = link.candidate
                 link.candidate = None
-                link.send_at = now
-            if link.send_at <= now:
+                link.advertise_at = now
+            if link.advertise_at <= now:
                 effects.append(self._advertise(name, link, now))
         return effects
 
@@ -107,14 +111,14 @@ class Discovery:
         """When tick() must be called next; None without interfaces."""
         deadlines = []
         for link in self._links.values():
-            deadlines.append(link.send_at)
+            deadlines.append(link.advertise_at)
             if link.candidate is not None:
                 deadlines.append(link.replace_at)
         return min(deadlines, default=None)
 
     @staticmethod
     def _advertise(name: InterfaceName, link: _Link, now: float) -> Send:
-        link.send_at = now + ADVERTISEMENT_INTERVAL_S
+        link.advertise_at = now + ADVERTISEMENT_INTERVAL_S
         return Send(name, ALL_NODES, ADVERTISEMENT)
 
 

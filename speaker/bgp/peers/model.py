@@ -22,7 +22,7 @@ class NodeFacts:
     namespace: str
     labels: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
     links: Mapping[InterfaceName, tuple[InterfaceAddress, ...]] = field(default_factory=lambda: MappingProxyType({}))
-    """Every interface, even one without addresses, with its most lasting addresses first."""
+    """Every interface, even one without addresses, with its longest-lived addresses first."""
     deprecated: frozenset[InterfaceAddress] = frozenset()
     """The addresses whose preferred lifetime is over."""
     vrfs: Mapping[InterfaceName, InterfaceName] = field(default_factory=lambda: MappingProxyType({}))
@@ -35,7 +35,7 @@ class NodeFacts:
     """The source of the Router Advertisements on the interface of each unnumbered peer."""
     asns: Mapping[PeerName, int] = field(default_factory=lambda: MappingProxyType({}))
     """The ASN learned for each peer with dynamicASN. It is kept after the session ends."""
-    binds: bool = True
+    can_bind_to_device: bool = True
     """Whether the kernel lets ExaBGP, which is unprivileged, bind to an interface."""
 
 

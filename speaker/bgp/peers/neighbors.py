@@ -137,11 +137,12 @@ def _disambiguate(peerings: list[Peering], running: Sequence[Peering], config: C
         first = first_with_key.setdefault(neighbor.key, neighbor)
         if peering.peer in with_configured_id:
             continue
+        # With the same device and port it is the first session itself, or a true duplicate, which check() rejects.
         needs_own_id = neighbor.interface != first.interface or neighbor.port != first.port
-        hashed = replace(neighbor, router_id=hashed_router_id(f"{facts.node}/{peering.peer}"))
-        runs_with_hashed_id = running_keys.get(peering.peer) == hashed.key
+        with_hashed_id = replace(neighbor, router_id=hashed_router_id(f"{facts.node}/{peering.peer}"))
+        runs_with_hashed_id = running_keys.get(peering.peer) == with_hashed_id.key
         if needs_own_id or runs_with_hashed_id:
-            result[peering.peer] = replace(peering, neighbor=hashed)
+            result[peering.peer] = replace(peering, neighbor=with_hashed_id)
     return list(result.values())
 
 

@@ -1,4 +1,7 @@
-"""Collects the NodeFacts that BGP sessions depend on, from the Node object, the links and Secrets."""
+"""Collects the NodeFacts that BGP sessions depend on, from the Node object, the links and Secrets.
+
+The speaker does not cache whole Secrets: secret_view() reduces each to a SecretView.
+"""
 
 from __future__ import annotations
 
@@ -20,12 +23,13 @@ from speaker.processes.capabilities import unprivileged_bind_to_device
 
 @dataclass(frozen=True, slots=True)
 class SecretView:
-    """The cached part of a Secret: whether a peer can use it, and the password, which is never printed."""
+    """The part of a Secret that the speaker caches. Its repr() omits the password and the memberlist key."""
 
     key: ObjectKey
     uid: str
     version: str
-    use: PasswordSecret
+    summary: PasswordSecret
+    """The Secret's type and whether it has the key `password`, for validating the BGPPeers that name it."""
     password: bytes | None = field(default=None, repr=False)
     memberlist_key: str = field(default="", repr=False)
     """The base64 value of `secretkey`, for speaker/gossip/key_rotation.py."""
@@ -51,7 +55,7 @@ def secret_view(secret: objects.Secret) -> SecretView:
 
 def secret_fingerprint(view: SecretView) -> object:
     """Return the part of a Secret that the configuration depends on."""
-    return view.use, view.password
+    return view.summary, view.password
 
 
 def collect(
@@ -75,7 +79,7 @@ def collect(
         vrfs=vrfs,
         node_addresses=() if node is None else _internal_ips(node),
         secrets=_passwords(secrets),
-        binds=unprivileged_bind_to_device(),
+        can_bind_to_device=unprivileged_bind_to_device(),
     )
 
 

@@ -29,7 +29,7 @@ def write(facts: NodeFacts) -> Mapping[str, Any]:
         "secrets": {name: _is_usable(password) for name, password in sorted(facts.secrets.items())},
         "routers": {name: str(address) for name, address in sorted(facts.routers.items())},
         "asns": dict(sorted(facts.asns.items())),
-        "binds": facts.binds,
+        "binds": facts.can_bind_to_device,
     }
 
 
@@ -43,7 +43,7 @@ def read(data: Mapping[str, Any], facts: NodeFacts) -> NodeFacts:
         secrets={name: _placeholder(usable=usable) for name, usable in data["secrets"].items()},
         routers={InterfaceName(name): IPv6Address(address) for name, address in data["routers"].items()},
         asns={PeerName(name): int(number) for name, number in data["asns"].items()},
-        binds=bool(data["binds"]),
+        can_bind_to_device=bool(data["binds"]),
     )
 
 

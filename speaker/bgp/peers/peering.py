@@ -94,12 +94,13 @@ def _peering(peer: Peer, config: Config, facts: NodeFacts, findings: list[Findin
         raise _InvalidPeerError(refusal)
     location = _locate(peer, facts)
     local = _source_address(peer, facts, findings)
+    # localASN overrides myASN for this session.
     local_as = peer.local_asn or peer.my_asn
     peer_as = _peer_as(peer, local_as, facts, findings)
     next_hops = dict(_next_hops(peer, location, local, facts, findings))
     families = _families(peer, location)
     multihop = peer.ebgp_multi_hop or location.link is None
-    external = peer_as != local_as
+    external = peer_as != local_as  # Also if peer_as is None, which stands for dynamicASN: external.
     undeclared_multihop = multihop and not peer.ebgp_multi_hop
     expects_single_hop = external or peer.gtsm
     if undeclared_multihop and expects_single_hop:
@@ -115,7 +116,8 @@ def _peering(peer: Peer, config: Config, facts: NodeFacts, findings: list[Findin
         hold_time_s=_hold_time(peer, findings),
         connect_time_s=peer.connect_time_s or CONNECT_TIME_S,
         families=families,
-        # Also for received routes: GoBGP always uses RFC 8950, and ExaBGP ends a session that did not negotiate it.
+        # IPv6 next hops for IPv4 routes (RFC 8950) are negotiated even if our own routes need none.
+        # GoBGP always sends them, and ExaBGP would otherwise end the session when it receives one.
         extended_next_hop=location.peer.version == 6 and Family.IPV4 in families,
         graceful_restart_s=GRACEFUL_RESTART_S if peer.graceful_restart else None,
         interface=location.device,
@@ -129,6 +131,7 @@ def _peering(peer: Peer, config: Config, facts: NodeFacts, findings: list[Findin
 
 
 def _outgoing_ttl(peer: Peer, *, single_hop_ebgp: bool) -> int | None:
+    """Return the TTL of our packets; None keeps the default. With GTSM (RFC 5082) the router accepts only 255."""
     if peer.gtsm:
         return TTL_MAX
     if single_hop_ebgp:
@@ -147,7 +150,7 @@ def _multihop_warning(location: Location, peer: Peer) -> Finding:
 def _locate(peer: Peer, facts: NodeFacts) -> Location:
     """Locate the router; reject a device that this node lacks, or to which ExaBGP cannot bind."""
     device = peer.interface or peer.vrf
-    if device and not facts.binds:
+    if device and not facts.can_bind_to_device:
         path = "spec.interface" if peer.interface else "spec.vrf"
         message = "the kernel of this node lets only privileged processes bind to an interface, and ExaBGP is unprivileged"
         remedy = "upgrade the node to Linux 5.7 or newer, select other nodes, or use peerAddress without a VRF"
@@ -231,7 +234,7 @@ def _peer_as(peer: Peer, local_as: int, facts: NodeFacts, findings: list[Finding
             _warning("spec.dynamicASN", "asn", message, "set dynamicASN: internal, or correct the router's ASN", "external")
         )
         return RESERVED_AS
-    # Configuring the learned AS would make ExaBGP restart the session, and the router drop our routes.
+    # Go on accepting any AS: configuring the learned one would make ExaBGP restart the session, and the router drop our routes.
     return None
 
 

@@ -46,6 +46,7 @@ class RouterWatch:
         self._wanted: Mapping[InterfaceName, IPv6Address] = {}
         self._sockets: dict[InterfaceName, _Socket] = {}
         self._errors: dict[InterfaceName, str] = {}
+        """Why the socket of an interface could not be opened. It is tried again at least every RETRY_S."""
         self._wake = asyncio.Event()
 
     @property
@@ -67,8 +68,9 @@ class RouterWatch:
                 self._wake.clear()
                 self._sync_sockets()
                 before = self.routers
-                present = {name: entry.address for name, entry in self._sockets.items()}
-                self._apply_effects(self._discovery.want(present, loop.time()))
+                listening = {name: entry.address for name, entry in self._sockets.items()}
+                # want() also runs the timers that are due.
+                self._apply_effects(self._discovery.want(listening, loop.time()))
                 self._report_changes(before)
                 wake_at = self._discovery.wake_at()
                 if self._errors:

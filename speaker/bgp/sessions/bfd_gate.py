@@ -5,7 +5,7 @@ that never came up blocks nothing, so a router without BFD still gets its BGP se
 process: the router may end the BGP session, but there is no reason to keep it down.
 
 The block ends when BFD is up again. But some routers run BFD only for established BGP sessions, such as FRR with `bgp listen
-range`. So it also ends when the router accepts a TCP probe; probing starts after a delay that doubles while the path flaps.
+range`. So the block also ends when the router accepts a TCP probe; probing starts after a delay that doubles while the path flaps.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class _Path(msgspec.Struct):
 
     peerings: list[Peering]
     blocked: bool = False
-    lost_at: float = -inf
+    failed_at: float = -inf
     """When the path last failed."""
     probe_delay_s: float = PROBE_DELAY_S
     probe_at: float = 0.0
@@ -44,16 +44,16 @@ class _Path(msgspec.Struct):
 
     @property
     def block_expires_at(self) -> float:
-        return self.lost_at + BLOCK_MAX_S
+        return self.failed_at + BLOCK_MAX_S
 
     def fail(self, now: float) -> None:
-        flapping = now < self.lost_at + FLAP_WINDOW_S
+        flapping = now < self.failed_at + FLAP_WINDOW_S
         if flapping:
             self.probe_delay_s = min(2 * self.probe_delay_s, BLOCK_MAX_S)
         else:
             self.probe_delay_s = PROBE_DELAY_S
         self.blocked = True
-        self.lost_at = now
+        self.failed_at = now
         self.probe_at = now + self.probe_delay_s
 
 
@@ -121,9 +121,12 @@ class BfdGate:
             path.fail(now)
 
     def reached(self, name: PathName, now: float) -> None:
-        """Record that the router accepted a probe. One from before the latest failure does not count."""
+        """Record that the router accepted a probe.
+
+        An answer within the probe delay is ignored: its probe was sent before the latest failure.
+        """
         path = self._paths.get(name)
-        if path is not None and path.lost_at + path.probe_delay_s <= now:
+        if path is not None and path.failed_at + path.probe_delay_s <= now:
             path.blocked = False
 
     def wake_at(self) -> float | None:
@@ -149,8 +152,7 @@ class BfdGate:
 def _is_path_failure(change: StateChanged) -> bool:
     went_down = change.before == "up" and change.state == "down"
     router_disabled_bfd = change.peer_state == "admin_down"
-    own_process_stalled = change.silent
-    return went_down and not router_disabled_bfd and not own_process_stalled
+    return went_down and not router_disabled_bfd and not change.caused_by_stall
 
 
 def _spec(bfd: Bfd) -> SessionSpec:

@@ -53,15 +53,17 @@ class PathWatch:
         """`on_down` gets each peer whose BFD session stays down, with the likely cause, and again every REPORT_INTERVAL_S."""
         self._on_down = on_down
         self._down_causes: dict[PeerName, str] = {}
-        self._report_at: dict[PeerName, float] = {}
+        """The likely cause for each peer whose BFD session stays down."""
+        self._next_report_at: dict[PeerName, float] = {}
         self._log = log
         self._bgp = bgp
         self._gate = BfdGate()
         self._blocked: frozenset[NeighborKey] = frozenset()
         self._timer = Timer(self._tick)
-        self._probes = asyncio.Queue[tuple[PathName, Neighbor]]()
+        self._due_probes = asyncio.Queue[tuple[PathName, Neighbor]]()
         self._process = BfdProcess(log, self._on_notification, spawner)
         self.status = Status(sessions=(), refused={})
+        """The latest status of the BFD process, which is polled every second."""
         self.leave = self._process.leave
 
     async def run(self) -> None:
@@ -69,7 +71,7 @@ class PathWatch:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._process.run(), name="bfd: process")
             while True:
-                name, neighbor = await self._probes.get()
+                name, neighbor = await self._due_probes.get()
                 group.create_task(self._probe(name, neighbor), name=f"bfd: probe of {name.peer}")
 
     async def _probe(self, name: PathName, neighbor: Neighbor) -> None:
@@ -114,7 +116,7 @@ class PathWatch:
         return sessions
 
     def _report_down(self) -> None:
-        """Report the peers whose BFD session stays down: at once, then every REPORT_INTERVAL_S."""
+        """Report the peers whose BFD session stays down: as soon as it is overdue, then every REPORT_INTERVAL_S."""
         now = asyncio.get_running_loop().time()
         sessions = self.sessions()
         self._down_causes = {}
@@ -123,11 +125,11 @@ class PathWatch:
             for peering in session.peerings:
                 self._down_causes[peering.peer] = self._cause(session.status)
 
-        for recovered in self._report_at.keys() - self._down_causes.keys():
-            del self._report_at[recovered]
+        for recovered in self._next_report_at.keys() - self._down_causes.keys():
+            del self._next_report_at[recovered]
         for peer, cause in self._down_causes.items():
-            if self._report_at.get(peer, now) <= now:
-                self._report_at[peer] = now + REPORT_INTERVAL_S
+            if self._next_report_at.get(peer, now) <= now:
+                self._next_report_at[peer] = now + REPORT_INTERVAL_S
                 self._on_down(peer, cause)
 
     def _cause(self, status: SessionStatus | None) -> str:
@@ -152,7 +154,7 @@ class PathWatch:
     def _tick(self) -> None:
         due_probes = self._gate.tick(asyncio.get_running_loop().time())
         for name, neighbor in due_probes.items():
-            self._probes.put_nowait((name, neighbor))
+            self._due_probes.put_nowait((name, neighbor))
         self._apply_gate()
 
     def report(self) -> Mapping[str, Any]:

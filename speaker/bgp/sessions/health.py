@@ -2,6 +2,9 @@
 
 While a session stays down, the state machine requests a TCP probe at intervals. likely_cause() derives the cause from its
 result and from the last messages of the session.
+
+Not every diagnosis is reported to the user. By default, a session is diagnosed 8, 23 and 38 s after it went down, and so on.
+The diagnosis at 38 s is the first after REPORT_AFTER_S, so it gives the first report.
 """
 
 from __future__ import annotations
@@ -18,9 +21,9 @@ from speaker.bgp.model import Neighbor
 from speaker.bgp.state import State
 
 REPORT_AFTER_S: Final = 30.0
-"""How long a session may be down before it is reported."""
+"""The minimum time that a session is down before it is reported. The report comes with the next diagnosis."""
 REPORT_INTERVAL_S: Final = 300.0
-"""How often the report repeats while it stays down."""
+"""The minimum time between the periodic reports of a session that stays down."""
 FIRST_DIAGNOSIS_S: Final = 8.0
 """Delay of the first diagnosis, so that the probe does not disturb a session that is about to come up."""
 DIAGNOSIS_INTERVAL_S: Final = 15.0
@@ -50,11 +53,11 @@ class Lost(msgspec.Struct, frozen=True):
 
 
 class Diagnose(msgspec.Struct, frozen=True):
-    """Effect: find out why a session is down. `due` means that the cause must be reported even if it is unchanged."""
+    """Effect: find out why a session is down. With `report_due`, report the cause even if it is unchanged."""
 
     peer: PeerName
     down_s: float
-    due: bool
+    report_due: bool
 
 
 Effect = Established | Lost | Diagnose
@@ -65,7 +68,7 @@ class _Session(msgspec.Struct):
     since: float
     """When the session last came up or went down."""
     diagnose_at: float
-    report_at: float
+    earliest_report_at: float
 
 
 class SessionHealth:
@@ -82,7 +85,7 @@ class SessionHealth:
         effects: list[Effect] = []
         for peer, snapshot in sessions.items():
             if peer not in self._sessions:
-                self._sessions[peer] = self._down_since(now)
+                self._sessions[peer] = self._new_down_session(now)
             effects += self._transitions(peer, snapshot, now)
             effects += self._diagnose_if_due(peer, now)
         return effects
@@ -97,7 +100,7 @@ class SessionHealth:
         effects: list[Effect] = []
         if changed and before.up:
             effects.append(Lost(peer, now - session.since, snapshot.reason))
-            session = self._down_since(now)
+            session = self._new_down_session(now)
             self._sessions[peer] = session
         if changed and snapshot.up:
             effects.append(Established(peer))
@@ -110,18 +113,18 @@ class SessionHealth:
         if session.snapshot.up or now < session.diagnose_at:
             return []
         session.diagnose_at = now + DIAGNOSIS_INTERVAL_S
-        report_due = session.report_at <= now
+        report_due = session.earliest_report_at <= now
         if report_due:
-            session.report_at = now + REPORT_INTERVAL_S
+            session.earliest_report_at = now + REPORT_INTERVAL_S
         return [Diagnose(peer, now - session.since, report_due)]
 
-    def _down_since(self, now: float) -> _Session:
+    def _new_down_session(self, now: float) -> _Session:
         """Return the record of a session that goes down now."""
         return _Session(
             snapshot=SessionSnapshot(up=False),
             since=now,
             diagnose_at=now + min(FIRST_DIAGNOSIS_S, self._report_after_s),
-            report_at=now + self._report_after_s,
+            earliest_report_at=now + self._report_after_s,
         )
 
     def wake_at(self) -> float | None:
@@ -144,6 +147,7 @@ class ConnectResult(StrEnum):
     REFUSED = "refused"
     UNREACHABLE = "unreachable"
     SILENT = "silent"
+    """No answer came in time, or connecting failed with an unexpected error."""
     ACCEPTED_WITHOUT_PASSWORD = "accepted without password"  # noqa: S105 - not a password
     ACCEPTED_WITH_OTHER_TTL = "accepted with other TTL"
     IMPOSSIBLE = "impossible"
@@ -190,7 +194,8 @@ def _cause_after_connect(neighbor: Neighbor, state: State) -> str:
         return f"wrong AS: the router rejects this node's ASN {neighbor.local_as}"
     if reasons.is_rejection(reason):
         return reasons.describe_down_reason(reason)
-    if state.lost_reason == reasons.PREFIX_LIMIT:  # The router says so only once.
+    # The router names its prefix limit only when it ends the established session, not at later attempts.
+    if state.lost_reason == reasons.PREFIX_LIMIT:
         return reasons.describe_down_reason(state.lost_reason)
 
     # With GTSM on one side only, that side drops the other's packets, so only one OPEN arrives.
@@ -199,7 +204,8 @@ def _cause_after_connect(neighbor: Neighbor, state: State) -> str:
     closed_by_router = reason == reasons.CLOSED
     if we_use_gtsm and not open_received and not closed_by_router:
         return PEER_LACKS_GTSM
-    if not we_use_gtsm and open_received and not state.established:
+    never_established = state.established == 0
+    if not we_use_gtsm and open_received and never_established:
         return "the router sends OPEN but ignores this node's packets: it requires GTSM (ttl-security)"
     if not closed_by_router:
         return reasons.NO_OPEN

@@ -43,7 +43,8 @@ async def probe(neighbor: Neighbor, timeout_s: float = TIMEOUT_S) -> ConnectResu
         if result is ConnectResult.ACCEPTED:
             return conclusion
         if result is not ConnectResult.SILENT:
-            # For example a closed port: its TCP reset has no MD5 signature, so the first try ignored it.
+            # The changed setting revealed another error. For example, the TCP reset from a closed port
+            # has no MD5 signature, so only the try without a password sees it.
             return result
     return ConnectResult.SILENT
 

@@ -122,8 +122,8 @@ class SessionMetrics(Collector):
         yield self._acknowledged(label_sets, peerings)
         yield _last_notifications(label_sets, states)
         if self._bgp_type == FRR_K8S:
-            label_sets = peer_labels([_frr_k8s_name(peering) for peering in peerings])
-            yield from _collect(FRR_K8S_SERIES, label_sets, states)
+            frr_k8s_label_sets = peer_labels([_frr_k8s_name(peering) for peering in peerings])
+            yield from _collect(FRR_K8S_SERIES, frr_k8s_label_sets, states)
 
     def _metallb_name(self, peering: Peering) -> SessionName:
         vrf = peering.vrf if self._bgp_type in {FRR, FRR_K8S} else None

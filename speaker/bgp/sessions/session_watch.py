@@ -65,10 +65,10 @@ class SessionWatch:
         self._announcer = announcer
         self._listener = listener
         self._health = SessionHealth(report_after_s)
-        self._probes = asyncio.Semaphore(MAX_CONCURRENT_PROBES)
+        self._probe_slots = asyncio.Semaphore(MAX_CONCURRENT_PROBES)
         self._diagnosing: set[PeerName] = set()
-        self._reported: dict[PeerName, set[str]] = {}
-        """The causes reported in and since the last periodic report."""
+        self._reported_causes: dict[PeerName, set[str]] = {}
+        """For each session that is down: the cause in its last periodic report, and those reported since."""
 
     async def run(self) -> None:
         """Watch until cancelled."""
@@ -87,17 +87,18 @@ class SessionWatch:
         self._annotate(bgp_sessions.write(up_by_peer))
         for gone in self._announcer.causes.keys() - sessions.keys():
             del self._announcer.causes[gone]
-            self._reported.pop(gone, None)
+            self._reported_causes.pop(gone, None)
         for effect in self._health.update(sessions, now):
             match effect:
                 case Established(peer=peer):
                     self._announcer.causes.pop(peer, None)
-                    self._reported.pop(peer, None)
+                    self._reported_causes.pop(peer, None)
                     self._listener.session_up(peer)
                 case Lost(peer=peer, lasted_s=lasted_s, reason=reason):
                     cause = BFD_DOWN if self._blocked_by_bfd(peer) else describe_down_reason(reason)
                     self._listener.session_lost(peer, lasted_s, cause)
-                case Diagnose() if effect.due or effect.peer not in self._diagnosing:
+                # Skip a diagnosis while the previous one still runs, unless a periodic report would be lost.
+                case Diagnose() if effect.report_due or effect.peer not in self._diagnosing:
                     group.create_task(self._diagnose(effect), name=f"bgp: why {effect.peer} is down")
 
     def _sessions(self) -> Mapping[PeerName, SessionSnapshot]:
@@ -146,10 +147,13 @@ class SessionWatch:
         if self._announcer.waits_for_path(peering):
             return f"{BFD_DOWN}; BGP is held down until the path recovers"
 
-        async with self._probes:
+        async with self._probe_slots:
             result = await probe(peering.neighbor)
-        if result is ConnectResult.ACCEPTED and peer in self._announcer.causes:
-            # The known cause may just have been fixed. Only ExaBGP's next attempt can show another one.
+        diagnosed_before = peer in self._announcer.causes
+        if result is ConnectResult.ACCEPTED and diagnosed_before:
+            # The earlier cause, such as a closed port, may just have been fixed. The session's state would then
+            # still describe the old failure, so wait for ExaBGP's next attempt. Two retry intervals leave time
+            # for that attempt to start and to finish.
             await asyncio.sleep(min(2 * peering.neighbor.connect_time_s, DIAGNOSIS_INTERVAL_S))
         state = self._announcer.state_of(peering)
         if state is None or state.up:
@@ -157,12 +161,13 @@ class SessionWatch:
         return likely_cause(peering.neighbor, result, state)
 
     def _report_cause(self, request: Diagnose, cause: str) -> None:
-        """Report when a periodic report is due. Between two of those, report each new cause once."""
-        reported = self._reported.setdefault(request.peer, set())
-        before_first_report = not reported
-        if request.due:
-            reported.clear()
-        elif before_first_report or cause in reported:
+        """Report the cause if a periodic report is due, or if it is new since the last periodic report."""
+        reported_causes = self._reported_causes.setdefault(request.peer, set())
+        if request.report_due:
+            reported_causes.clear()
+        elif not reported_causes:
+            return  # The session has not been down long enough for its first report.
+        elif cause in reported_causes:
             return
-        reported.add(cause)
+        reported_causes.add(cause)
         self._listener.session_missing(request.peer, request.down_s, cause)

@@ -54,7 +54,7 @@ def test_admin_down_does_not_block() -> None:
 
 def test_local_stall_does_not_block() -> None:
     made = up()
-    made.handle(msgspec.structs.replace(goes("down", "up"), silent=True), 1.0)
+    made.handle(msgspec.structs.replace(goes("down", "up"), caused_by_stall=True), 1.0)
     assert made.blocked == frozenset()
 
 

@@ -44,7 +44,7 @@ def test_a_password_is_kept_only_of_a_secret_that_peers_may_name(
     made: objects.Secret, use: PasswordSecret, password: bytes | None
 ) -> None:
     view = secret_view(made)
-    assert (view.use, view.password) == (use, password)
+    assert (view.summary, view.password) == (use, password)
 
 
 def test_no_text_shows_a_password_and_another_one_is_noticed() -> None:

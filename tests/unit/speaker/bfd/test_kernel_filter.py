@@ -30,17 +30,17 @@ def test_sessions_beyond_the_limit_are_urgent() -> None:
 
 def test_arrival_time_comes_from_the_kernel_timestamp() -> None:
     arrivals = ArrivalClock(now=10.0, wall=1000.0)
-    arrivals.read(now=10.3, wall=1000.3)
-    assert arrivals.at(1000.1) == pytest.approx(10.1)
+    arrivals.sync(now=10.3, wall=1000.3)
+    assert arrivals.arrival_time(1000.1) == pytest.approx(10.1)
 
 
 @pytest.mark.parametrize("step", [3600.0, -3600.0])
 def test_clock_step_does_not_age_packets(step: float) -> None:
     arrivals = ArrivalClock(now=10.0, wall=1000.0)
-    arrivals.read(now=10.3, wall=1000.3 + step)
-    before, after = arrivals.at(1000.1), arrivals.at(1000.2 + step)
+    arrivals.sync(now=10.3, wall=1000.3 + step)
+    before, after = arrivals.arrival_time(1000.1), arrivals.arrival_time(1000.2 + step)
     assert before + 1e-9 >= 10.1
     assert after + 1e-9 >= 10.2
     assert max(before, after) <= 10.3
-    arrivals.read(now=10.6, wall=1000.6 + step)
-    assert arrivals.at(1000.4 + step) == pytest.approx(10.4)
+    arrivals.sync(now=10.6, wall=1000.6 + step)
+    assert arrivals.arrival_time(1000.4 + step) == pytest.approx(10.4)

@@ -87,8 +87,8 @@ def changed(at: int, value: int, data: bytes = WIRE) -> bytes:
         (changed(2, 0), DiscardReason.MULTIPLIER),
         (changed(1, 0xC1), DiscardReason.MULTIPOINT),
         (WIRE[:4] + bytes(4) + WIRE[8:], DiscardReason.NO_DISCRIMINATOR),
-        (WIRE[:8] + bytes(4) + WIRE[12:], DiscardReason.NOBODY),
-        (changed(1, 0x80, WIRE[:8] + bytes(4) + WIRE[12:]), DiscardReason.NOBODY),
+        (WIRE[:8] + bytes(4) + WIRE[12:], DiscardReason.NO_YOUR_DISCRIMINATOR),
+        (changed(1, 0x80, WIRE[:8] + bytes(4) + WIRE[12:]), DiscardReason.NO_YOUR_DISCRIMINATOR),
         (changed(1, 0xF0), DiscardReason.POLL_AND_FINAL),
     ],
 )

@@ -321,15 +321,15 @@ def test_handshake_succeeds_from_either_side() -> None:
         assert one.transmit_interval_us == two.transmit_interval_us == 300_000
 
 
-def silent(effects: Sequence[Effect]) -> list[bool]:
-    return [effect.silent for effect in effects if isinstance(effect, Changed)]
+def caused_by_stall(effects: Sequence[Effect]) -> list[bool]:
+    return [effect.caused_by_stall for effect in effects if isinstance(effect, Changed)]
 
 
 def test_down_during_a_local_stall_is_no_path_failure() -> None:
     """A process that was stopped for a while reads first what arrived meanwhile, and only then sends."""
     session = brought_to(UP)
     play(session, 0.3)
-    assert silent(session.handle(Received(theirs(DOWN)), 5.0)) == [True]
+    assert caused_by_stall(session.handle(Received(theirs(DOWN)), 5.0)) == [True]
 
 
 def test_down_shortly_after_a_local_stall_is_no_path_failure() -> None:
@@ -337,15 +337,15 @@ def test_down_shortly_after_a_local_stall_is_no_path_failure() -> None:
     play(session, 0.3)
     session.handle(Received(theirs(UP)), 5.0)
     assert [packet.state for packet in sent(session.tick(5.0))] == [UP]
-    assert silent(session.handle(Received(theirs(DOWN)), 5.0 + STALL_GRACE_S / 2)) == [True]
+    assert caused_by_stall(session.handle(Received(theirs(DOWN)), 5.0 + STALL_GRACE_S / 2)) == [True]
 
 
 def test_down_without_a_local_stall_is_a_path_failure() -> None:
     session = brought_to(UP)
     play(session, 0.8)
-    assert silent(session.handle(Received(theirs(DOWN)), 0.85)) == [False]
+    assert caused_by_stall(session.handle(Received(theirs(DOWN)), 0.85)) == [False]
     session = brought_to(UP)
-    assert silent([effect for _, effect in play(session, 0.95)]) == [False]
+    assert caused_by_stall([effect for _, effect in play(session, 0.95)]) == [False]
     session = brought_to(UP)
     play(session, 0.3)
     session.handle(Received(theirs(UP)), 5.0)
@@ -354,7 +354,7 @@ def test_down_without_a_local_stall_is_a_path_failure() -> None:
         session.tick(at)
         at += 0.25
         session.handle(Received(theirs(UP)), at)
-    assert silent(session.handle(Received(theirs(DOWN)), at + 0.1)) == [False]
+    assert caused_by_stall(session.handle(Received(theirs(DOWN)), at + 0.1)) == [False]
 
 
 def test_resumed_session_keeps_its_discriminators() -> None:
@@ -371,5 +371,5 @@ def test_down_after_resume_is_no_path_failure() -> None:
         session = Session(Timers(), MINE, lambda _: 0.0)
         session.handle(Resume(THEIRS), 7.0)
         effects = [effect for _, effect in play(session, 9.0)] if answer is None else session.handle(Received(answer), 7.1)
-        assert silent(effects) == [True]
+        assert caused_by_stall(effects) == [True]
         assert session.state is DOWN

@@ -62,7 +62,7 @@ def test_down_session_is_diagnosed_more_often_than_reported() -> None:
         assert isinstance(effect, Diagnose)
         assert effect.down_s == now
         looked.append(now)
-        due += [now] if effect.due else []
+        due += [now] if effect.report_due else []
     assert looked[0] == FIRST_DIAGNOSIS_S
     assert {later - earlier for earlier, later in pairwise(looked)} == {DIAGNOSIS_INTERVAL_S}
     assert [REPORT_AFTER_S <= due[0] < REPORT_AFTER_S + DIAGNOSIS_INTERVAL_S, len(due)] == [True, 2]

@@ -241,7 +241,7 @@ def test_invalid_peer_does_not_affect_others(peer: Peer, path: str, text: str) -
 
 @pytest.mark.parametrize(("peer", "path"), [(unnumbered(), "spec.interface"), (a_peer(vrf="red"), "spec.vrf")])
 def test_device_binding_is_rejected_on_old_kernels(peer: Peer, path: str) -> None:
-    found = decided(peer, a_peer("zz-other", SIX), site=replace(SITE, binds=False))
+    found = decided(peer, a_peer("zz-other", SIX), site=replace(SITE, can_bind_to_device=False))
     problem = only_problem(found)
     assert (problem.severity, problem.path, problem.object.name) == (Severity.ERROR, path, peer.name)
     assert "Linux 5.7" in problem.remedy
