@@ -29,6 +29,7 @@ LINKS_PER_TURN: Final = 16
 
 # linux/neighbour.h, linux/rtnetlink.h, linux/if_link.h, linux/if_bridge.h and linux/ip.h.
 NUD_REACHABLE, NUD_STALE, NUD_NOARP, NUD_PERMANENT, NUD_VALID, NTF_USE = 0x02, 0x04, 0x40, 0x80, 0xDE, 0x1
+NUD_PROBE = 0x10
 RTMGRP_LINK, RTM_SETLINK, RTN_UNICAST, RT_SCOPE_LINK, RTNH_F_ONLINK = 1, 19, 1, 253, 4
 IFLA_AF_SPEC, IFLA_INET_CONF, IPV4_DEVCONF_SRC_VMARK = 26, 1, 24
 RTEXT_FILTER_BRVLAN_COMPRESSED, PVID_AND_UNTAGGED = 4, 0x2 | 0x4
@@ -129,15 +130,24 @@ def _next_hop(route: Any) -> tuple[int, IPAddress | None]:
     return route.get("oif", 0), ip_address(gateway) if (gateway := route.get("gateway")) else None
 
 
-async def return_route(client: IPAddress) -> ReturnRoute:
-    """Look up the route to a client, and the neighbor entry of its gateway. Nothing is sent but ARP or NDP for the gateway."""
+async def return_route(client: IPAddress, *, in_doubt: bool = False) -> ReturnRoute:
+    """Look up the route to a client, and the neighbor entry of its gateway. Nothing is sent but ARP or NDP for the gateway.
+
+    The kernel trusts an entry for up to 45 s. With `in_doubt` it asks again now, and a later call has the result.
+    """
     if (route := await look_up(client)) is None:
         return ReturnRoute.MISSING
     link, gateway = route
-    if gateway is None or await Neighbor(link, gateway).is_resolved():
+    if gateway is None:
         return ReturnRoute.USABLE
-    await Neighbor(link, gateway).use()
-    return ReturnRoute.UNRESOLVED
+    neighbor = Neighbor(link, gateway)
+    state, _ = await neighbor.read()
+    if not state & NUD_VALID:
+        await neighbor.use()
+        return ReturnRoute.UNRESOLVED
+    if in_doubt and state == NUD_REACHABLE:
+        await neighbor.set_state(NUD_PROBE)
+    return ReturnRoute.USABLE
 
 
 class Neighbor:

@@ -110,7 +110,9 @@ class SteeredSite(Site):
         self.loss, self.sent = 0.0, Counter()
         self.routes = defaultdict(lambda: ReturnRoute.USABLE)
         patch.setattr("speaker.steering.probe.runner.Port", partial(Port, self))
-        patch.setattr("metallb_kernel.netlink.routing.return_route", lambda _: asyncio.sleep(0, self.routes[this_host().name]))
+        patch.setattr(
+            "metallb_kernel.netlink.routing.return_route", lambda _, **__: asyncio.sleep(0, self.routes[this_host().name])
+        )
         # The sysctls of the simulated nodes: only eth0 answers ARP for other interfaces, so eth1 forwards by MAC address.
         patch.setattr(
             "speaker.layer2.host.reverse_path._is_on", lambda setting: "forwarding" in setting.name or "eth1" in setting.parts

@@ -168,11 +168,18 @@ class Probes:
         before, self._route_failures = self._route_failures, Counter()
         for version in {version for _, version in self._targets} if self._enabled else ():
             try:
-                found = await routing.return_route(FOREIGN[version])
+                found = await routing.return_route(FOREIGN[version], in_doubt=self._has_lost_routers())
             except OSError:  # That says nothing about the route.
                 continue
             if found is not ReturnRoute.USABLE:
                 self._route_failures[version] = UNRESOLVED_MAX if found is ReturnRoute.MISSING else before[version] + 1
+
+    def _has_lost_routers(self) -> bool:
+        """Return whether this node shares BGP IPs, but all its sessions are down. Its gateway may then be gone too."""
+        health = self._world.cluster.health.get(self._world.me)
+        if health is None or not self._routed_pools:
+            return False
+        return bool(health.peers_down) and not health.bgp
 
     def _summarize(self) -> None:
         untested = (key for key in self._targets if self._enabled and self._paths[key].verdict is Verdict.UNTESTED)

@@ -181,8 +181,6 @@ def test_a_node_without_the_router_holds_no_share(site: EcmpSite) -> None:
     """Its own flows cannot survive. With the annotation they are other ones, so their number is a matter of luck."""
     with site.measure("router lost") as losses:
         site.inject(Partition(((VICTIM,), (network.ROUTER,))))
-        # Otherwise the kernel takes up to a minute to give up on its gateway.
-        site.execute(VICTIM, "ip", "neighbour", "flush", "dev", "eth0", check=True)
         site.wait_for_routes(OTHERS)
         site.wait_for_shares(OTHERS, seen_by=OTHERS)
         site.wait_for_explanation(f"{VICTIM} takes no share")
