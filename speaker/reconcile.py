@@ -119,8 +119,8 @@ class Reconciler:
         self._log = log
         self._backlog = Backlog()
         self._leaving = False
-        self._applied = False
-        self._logged_waiting: tuple[str, ...] = ()
+        self._first_plan_applied = False
+        self._unsynced_caches: tuple[str, ...] = ()
         self.caches_synced = asyncio.Event()
         """Set once all caches that decisions need have synced."""
 
@@ -149,8 +149,8 @@ class Reconciler:
         if not self._links.synced:
             waiting += ("links",)
         if waiting:
-            if waiting != self._logged_waiting:
-                self._logged_waiting = waiting
+            if waiting != self._unsynced_caches:
+                self._unsynced_caches = waiting
                 self._log.info("waiting_for_lists", kinds=list(waiting))
             return False
         gc.freeze()  # The first lists stay in memory, so the garbage collector can skip them.
@@ -200,14 +200,15 @@ class Reconciler:
         owned = self.world.owned_at_isolation if was_isolated else self._ownership.settled()
         if speakers.carrier:
             return owned
-        # Sticky IPs stay with the node that takes them meanwhile, so they must not be announced when carrier returns.
+        # This node's link is down, so others take its IPs. Sticky IPs will stay with their new nodes,
+        # and must not be announced here when the link returns.
         return owned.difference(self._ownership.sticky_table.holders)
 
     def _reconcile_batch(self, speakers: Speakers) -> None:
         """Decide one batch of Services, apply the result, and report it."""
         world = self.world
         failures = self._observer.failures
-        # An election costs more with more nodes, so their number limits the batch.
+        # An election costs more with more nodes, so a larger cluster gets smaller batches.
         node_count = len(election.cluster_index(world.cluster).candidates)
         batch = _Batch()
         for key in self._backlog.take(node_count):
@@ -222,7 +223,7 @@ class Reconciler:
             with failures.isolate(f"Service {change.key}", "reporting the decision"):
                 self._report(change)
         if self._is_plan_complete():
-            self._applied = True
+            self._first_plan_applied = True
             self._reporter.plan_complete()
             self._ownership.reannounce_after_partition(speakers.healed_partitions)
 
@@ -249,9 +250,12 @@ class Reconciler:
             self._plan_handover(before, after, batch)
 
     def _plan_handover(self, before: Decision, after: Decision | None, batch: _Batch) -> None:
-        """In a handover, this node answers for an IP until the new owner has announced it."""
+        """Record in the batch which node takes over the Service's IPs, and whether it will be slow.
+
+        In such a handover, this node answers for an IP until the new owner has announced it.
+        """
         for address in before.addresses:
-            if address in self._ownership.handover:  # One is running, and may now have another successor.
+            if address in self._ownership.handover:  # Its running handover may now have another successor.
                 batch.touched_ips.add(address)
 
         world = self.world
@@ -262,10 +266,11 @@ class Reconciler:
                 batch.successors[address] = after.winner
 
         service = world.services.get(after.service)
-        if service is None or not service.health_port:  # Only for a Local Service does a node wait for kube-proxy.
+        # The winner waits for kube-proxy only with `externalTrafficPolicy: Local`, which has a health port.
+        if service is None or not service.health_port:
             return
         winner_health = world.cluster.health.get(after.winner, NodeHealth())
-        winner_is_restarting = winner_health.stand_in is not None
+        winner_is_restarting = winner_health.stand_in is not None  # Another speaker answers on its behalf.
         if not winner_is_restarting and still_serves(world.me, after.addresses[0], world):
             batch.slow_handovers.update(after.addresses)
 
@@ -384,8 +389,8 @@ class Reconciler:
     def plan_pending(self) -> str:
         """Return why the first plan has not been applied yet; empty once it has."""
         if not self.caches_synced.is_set():
-            return f"waiting for caches to sync: {', '.join(self._logged_waiting)}"
-        if self._applied:
+            return f"waiting for caches to sync: {', '.join(self._unsynced_caches)}"
+        if self._first_plan_applied:
             return ""
         return self.world.join_wait or "applying the first plan"
 

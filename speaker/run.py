@@ -44,7 +44,8 @@ async def run(settings: Settings, credentials: Credentials, namespace: str) -> N
             for task in tasks:
                 task.cancel()
         # The node of a replaced speaker still gets traffic, so its rules stay in the kernel.
-        await speaker.steering.stop(replaced=replaced or speaker.attracts_shared_ips())
+        keep_steering = replaced or speaker.still_gets_direct_return_traffic()
+        await speaker.steering.stop(replaced=keep_steering)
         await speaker.layer2.return_paths.stop(replaced=replaced)
     finally:
         await client.close()
@@ -108,7 +109,7 @@ class Speaker:
         }
 
     async def leave(self) -> bool:
-        """End the BGP sessions and hand over the layer 2 IPs. Return whether another speaker stands in."""
+        """End the BGP sessions and hand over the layer 2 IPs. Return True if they stay, because the Pod is replaced."""
         self.context.log.info("speaker_stopping")
         self.membership.health.before_closing_sessions()
         async with asyncio.TaskGroup() as group:
@@ -121,10 +122,11 @@ class Speaker:
         await self.membership.stop()
         return memberlist_task.result()
 
-    def attracts_shared_ips(self) -> bool:
+    def still_gets_direct_return_traffic(self) -> bool:
         """Return whether, after leave(), a router still sends this node packets that other nodes serve."""
         all_shares = self.layer2.direct_return.shares.values()
-        return self.bgp.routes_retained and any(shares.routed for shares in all_shares)
+        uses_bgp = any(shares.routed for shares in all_shares)
+        return uses_bgp and self.bgp.routes_retained
 
     def report(self) -> Mapping[str, Any]:
         """Return the body of /status."""

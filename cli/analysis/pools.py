@@ -220,7 +220,7 @@ def _describe_exhaustion(usage: PoolUsage) -> str:
 def _is_meant_to_be_full(usage: PoolUsage, facts: Facts) -> bool:
     """Return whether a full pool holds static IPs: it lists single IPs, or assigns only on request."""
     pool = compiled(facts).config.pools.get(PoolName(usage.name))
-    if pool is None:  # Only the controller's counts are known.
+    if pool is None:  # Only the controller's counts are known. A pool that one IP fills lists a single IP.
         return usage.in_use == 1
     if usage.auto_assign is False:
         return True

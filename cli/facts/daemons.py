@@ -39,7 +39,7 @@ UNREADY_TIMEOUT_S: Final = 2.0
 """The timeout for a daemon whose node may be down."""
 CONCURRENCY: Final = 16
 MAX_DAEMONS: Final = 200
-"""How many daemons are queried at most. For the others, their status objects are used."""
+"""How many daemons are queried at most. For the others, lbctl relies on the status objects in the API server."""
 
 
 async def query(client: KubeClient, facts: Facts) -> Facts:
@@ -86,7 +86,7 @@ def _can_be_queried(daemon: Daemon) -> bool:
 
 
 def _query_order(daemon: Daemon) -> tuple[bool, bool, str]:
-    """Sort controllers before speakers, and ready Pods before others. The last may be skipped."""
+    """Sort controllers before speakers, and ready Pods before others. Those beyond MAX_DAEMONS are skipped."""
     return daemon.component != "controller", not daemon.ready, daemon.node
 
 

@@ -1,8 +1,8 @@
 """Decides whether a node may attract an IP's traffic right now.
 
-The election and the BGP decision say which nodes should. admit() can delay or overrule the first,
-and admit_route() the second. Both make before they break: a node starts only when it can serve the
-IP, and one that still serves stops only when another has started. Every wait has a limit.
+The layer 2 election and the BGP decision say which nodes should. admit() can delay or overrule the
+election, and admit_route() the BGP decision. Both make before they break: a node starts only when
+it can serve the IP, and one that still serves stops only when another has started. Every wait has a limit.
 
 speaker/admission/ gathers the facts about this node. health/proxy_arp.py gathers those about a node
 whose speaker restarts.
@@ -216,12 +216,13 @@ def apply_verdicts(election: Decision, verdicts: Mapping[IPAddress, Verdict], be
         return election
 
     won_ips = election.announce.addresses
+    # AFTER_RULES is no refusal: the node takes the IP, and traffic steering delays its frames.
     refusals = {ip: verdicts[ip] for ip in won_ips if verdicts[ip].answer < Answer.AFTER_RULES}
     if not refusals:
         return election
 
     # The IPs of a dual-stack Service start together, because they have one status.
-    # So after a refusal, the other IP is announced only if it has been so far.
+    # So after a refusal, the other IP is announced only if this node announces it already.
     kept_ips: tuple[IPAddress, ...] = ()
     if before is not None:
         admitted_ips = [ip for ip in won_ips if ip not in refusals]

@@ -43,8 +43,11 @@ all of them whenever any node is lost.
 # Handicaps for the endpoints of Services with `externalTrafficPolicy: Local`. They are added to the
 # node's health penalty, which is from 1 (degraded) to 3 (broken) for each IP.
 _INCOMPLETE_HANDICAP = 2
+"""The node lacks a port or an IP family, so some requests fail now. This weighs like a health fault."""
 _TERMINATING_HANDICAP = 0.5
+"""The node serves, but will stop soon. This is below 1, so it only orders nodes that are otherwise as good."""
 _MISSING_POD_HANDICAP = 0.25
+"""The node serves, but the IP would move again when a crashed Pod recovers. This only breaks ties."""
 
 
 class Announce(msgspec.Struct, frozen=True, gc=False):
@@ -115,9 +118,9 @@ def decide(service: Service, world: World) -> Decision:
     return decision
 
 
-def _run_election(service: Service, world: World) -> Decision:
+def _run_election(observed: Service, world: World) -> Decision:
     # While `lbctl handover` moves an IP between two Services, the endpoints of both matter.
-    service = with_transfer_endpoints(service, world)
+    service = with_transfer_endpoints(observed, world)
     match = election.match_advertisements(service, world.cluster)
     if isinstance(match, Ineligible):
         return _without_winner(service, match)
@@ -125,15 +128,15 @@ def _run_election(service: Service, world: World) -> Decision:
     # Find the candidates.
     eligible = election.candidates(match, service, world.cluster)
     group = sharing.group_of(service, world)
-    service = maintenance.with_keepers(service, world, maintenance.layer2_keepers)
-    kept_in_maintenance = bool(service.kept_by)
+    # "Keepers" are nodes in maintenance that must go on announcing, because no other node can.
+    service_with_keepers = maintenance.with_keepers(service, world, maintenance.layer2_keepers)
+    kept_in_maintenance = bool(service_with_keepers.kept_by)
     if kept_in_maintenance:
-        # Only nodes in maintenance can serve the Service, so now this returns those.
-        candidates = election.candidates(match, service, world.cluster)
+        candidates = election.candidates(match, service_with_keepers, world.cluster)
     else:
         candidates = _best_for_group(group, eligible, world)
     if not candidates:
-        return _without_winner(service, _why_no_candidate(service, group, eligible, world))
+        return _without_winner(service, _why_no_candidate(service_with_keepers, group, eligible, world))
 
     # Rank them. The spread and sticky modes may choose any candidate, so they need the whole ranking.
     mode = _election_mode(match, world)
@@ -153,7 +156,7 @@ def _run_election(service: Service, world: World) -> Decision:
         if holder is not None and _may_keep_ip(holder, ranking, handicaps):
             scores = election.scores(match, world.cluster)
             if scores.get(ranking[0], 0) > scores.get(holder, 0):
-                preferred = ranking[0]
+                preferred = ranking[0]  # It takes over later; the holder stays for now.
             ranking = _move_to_front(holder, ranking)
     ranking = ranking[:NAMED_MAX]
     winner = ranking[0]
@@ -165,7 +168,7 @@ def _run_election(service: Service, world: World) -> Decision:
         outcome = _winner_outcome(service, match, ranking_text, world)
     else:
         demoted = handicaps.get(world.me, 0) > handicaps.get(winner, 0)
-        outcome = _loser_outcome(service, group, ranking_text, world, demoted=demoted)
+        outcome = _loser_outcome(service_with_keepers, group, ranking_text, world, demoted=demoted)
     detail = outcome.detail
     if kept_in_maintenance:
         detail += f"; {winner} is in maintenance, but no other node can serve the IP"
@@ -194,7 +197,7 @@ def _second_owner_warning(service: Service, world: World) -> str:
     Older speakers group Services only by their first IP. While the cluster has one, two Services
     that share an IP, but differ in their first, have separate elections.
     """
-    if sharing.elects_linked(world) or not sharing.is_shared(service, world):
+    if sharing.all_speakers_group_by_any_ip(world) or not sharing.is_shared(service, world):
         return ""
     for address in service.addresses:
         for sharer in sharing.services_at(address, world):
@@ -232,7 +235,7 @@ def _best_for_group(group: Group, eligible: tuple[NodeName, ...], world: World) 
 
 
 def _why_no_candidate(service: Service, group: Group, eligible: tuple[NodeName, ...], world: World) -> Ineligible:
-    if eligible:
+    if eligible:  # Then _best_for_group() has ruled them all out.
         sharers = [sharer.key for sharer in group.services if sharer.key != service.key]
         node_names = ", ".join(eligible[:NAMED_MAX])
         sharer_names = ", ".join(sharers[:NAMED_MAX])
@@ -258,7 +261,7 @@ def _rank(
 ) -> tuple[NodeName, ...]:
     """Order the candidates by handicap, and then as elect() does. Return at least the best `limit`."""
     if limit is not None:
-        limit += len(handicaps)  # That many may drop to the end.
+        limit += len(handicaps)  # Each node with a handicap may drop to the end, and another moves up.
     scores = election.scores(match, world.cluster)
     ranking = elect(group.first_ips[0], candidates, scores, limit)
     if not handicaps:
@@ -277,7 +280,7 @@ def _handicaps(group: Group, world: World) -> Mapping[NodeName, float]:
         handicaps[node] += _TERMINATING_HANDICAP
     for node in _incomplete_nodes(local_services, world):
         handicaps[node] += _INCOMPLETE_HANDICAP
-    for node, fraction in _nodes_without_crashed_pods(local_services, world).items():
+    for node, fraction in _missing_pod_fractions(local_services, world).items():
         handicaps[node] += _MISSING_POD_HANDICAP * fraction
     return handicaps
 
@@ -308,15 +311,16 @@ def _incomplete_nodes(services: Sequence[Service], world: World) -> set[NodeName
     return nodes
 
 
-def _nodes_without_crashed_pods(services: Sequence[Service], world: World) -> dict[NodeName, float]:
+def _missing_pod_fractions(services: Sequence[Service], world: World) -> dict[NodeName, float]:
     """Return, for each serving node, the fraction of the crashed Services that have no Pod on it.
 
-    A Service is crashed if it has Pods, but none is ready. The IP that it shares should stay on the
-    node with those Pods, or it would move away and back with every crash.
+    A Service is crashed if it has Pods, but none is ready. For example, `web` has Pods on nodes A
+    and B, and shares its IP with `dns`, whose only Pod has crashed on A. The result is {A: 0, B: 1}.
+    So the IP stays on A, and does not move away and back with every crash.
     """
     unready = [service for service in services if not service.ready]
     crashed = [service for service in unready if service.pod_nodes]
-    if not crashed or not sharing.elects_linked(world):
+    if not crashed or not sharing.all_speakers_group_by_any_ip(world):
         return {}
     serving_nodes: set[NodeName] = set()
     for service in services:
@@ -371,7 +375,7 @@ def _spread_owners(world: World) -> Mapping[IPAddress, NodeName]:
     choices_by_pool: dict[PoolName | None, dict[IPAddress, tuple[NodeName, ...]]] = defaultdict(dict)
     handled: set[ServiceKey] = set()
     for key in sorted(world.services):
-        if key in handled:  # With an earlier Service of its group.
+        if key in handled:  # An earlier Service stood for its whole group.
             continue
         service = with_transfer_endpoints(world.services[key], world)
         match = election.match_advertisements(service, world.cluster)

@@ -82,8 +82,8 @@ def is_shared(service: Service, world: World) -> bool:
     return any(len(world.sharers.get(address, ())) > 1 for address in service.addresses)
 
 
-def elects_linked(world: World) -> bool:
-    """Return whether all speakers group Services by any IP."""
+def all_speakers_group_by_any_ip(world: World) -> bool:
+    """Return whether every speaker is new enough to group Services by any IP, not only by the first."""
     return rules_in_effect(world.cluster) >= Rules.LINKED_SERVICES
 
 
@@ -110,7 +110,7 @@ def linked_group(service: Service, world: World) -> Group:
 def group_of(service: Service, world: World) -> Group:
     """Return the group of a Service's layer 2 election. Beside older speakers, that can be only a part of its linked_group()."""
     group = linked_group(service, world)
-    if len(group.first_ips) <= 1 or elects_linked(world):
+    if len(group.first_ips) <= 1 or all_speakers_group_by_any_ip(world):
         return group
     first_ip = service.addresses[0]
     groups = _cache(world).by_first_ip
@@ -152,7 +152,7 @@ def layer2_nodes(group: Group, world: World) -> frozenset[NodeName]:
         if nodes := election.candidates(match, sharer, world.cluster):
             candidates.append(nodes)
             addresses.update(sharer.addresses)
-    if elects_linked(world):
+    if all_speakers_group_by_any_ip(world):
         totals = penalties.penalties(group.services, world)
         broken = {node for node, total in totals.items() if total >= Penalty.BROKEN * len(addresses)}
         return best_nodes(candidates, broken)

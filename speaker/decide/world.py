@@ -72,7 +72,7 @@ class Service(msgspec.Struct, frozen=True, gc=False):
     """The requested BGP communities, by name or number."""
 
     transfer: TransferState | None = None
-    """Its role while `lbctl handover` moves an IP from one Service to another."""
+    """The Service's role while `lbctl handover` moves an IP from one Service to another."""
 
     probe_port: int = 0
     """The TCP port on which speakers test whether a node forwards its traffic; 0 if there is none."""

@@ -3,7 +3,8 @@
 A new speaker that knows no members would win every election. So it announces nothing until it is
 "released": it has joined, or is alone, or has given up waiting. If it gave up, the speakers that it
 could not reach may still be announcing. It then "defers" to them: admission/split_brain.py probes
-each IP, and takes it only if no other node answers.
+each IP, and takes it only if no other node answers. A speaker whose node has lost its address
+defers too, because the others have probably taken over its IPs.
 
 This module also reports speakers that respond but share no memberlist key with this one (key_mismatch.py).
 """
@@ -65,15 +66,15 @@ class Joiner:
         self._log = log
         self.released = False
         """Whether this speaker may announce. It stays true even if memberlist restarts."""
+        self._still_to_join: frozenset[NodeName] = frozenset()
+        """The speakers that ran when this one was released or lost its address. Each drops out once it is a member."""
         self.unreached: frozenset[NodeName] = frozenset()
-        """The speakers to which this one defers because it could not join them; see admission/split_brain.py."""
-        self.lost_address = ""
-        """Why they could not be joined, if the cause is this node's own address."""
-        self._never_joined: frozenset[NodeName] = frozenset()
-        """The speakers that ran when this one was released or lost its address, and were no members since."""
+        """Those of `_still_to_join` that may be announcing. This speaker defers to them."""
+        self.address_problem = ""
+        """A message, if the loss of this node's address is why speakers are `unreached`; otherwise empty."""
         self._logged_join_wait = ""
         self._logged_seeds: set[IPAddress] = set()
-        """The Pods that were logged as unresponsive since the Pods or the member count last changed."""
+        """The seeds (IPs of Pods to join through) that _log_unanswered() need not log again."""
         self._logged_member_count = 0
         self.key_mismatches = KeyMismatches(me)
         self.reset()
@@ -94,14 +95,11 @@ class Joiner:
         self._perform(effects, agent, group)
         self._log_join_wait()
 
-    def defer(self, lost_address: str) -> None:
-        """Defer to the other speakers if this node has lost its address, until they are joined again.
-
-        `lost_address` describes the loss. It is empty while the address is fine.
-        """
-        if lost_address and self.released:
-            self._never_joined |= _nodes_of(self._others())
-            self._update_unreached(lost_address)
+    def defer_if_address_lost(self, address_problem: str) -> None:
+        """Defer to the other speakers until they are joined again, unless `address_problem` is empty."""
+        if address_problem and self.released:
+            self._still_to_join |= _nodes_of(self._others())
+            self._update_unreached(address_problem)
 
     def release_if_alone(self) -> None:
         """Allow announcements even if memberlist is not running, provided that there is no other speaker."""
@@ -149,8 +147,8 @@ class Joiner:
                     self._release(effect)
                 case _:
                     assert_never(effect)
-        if self._never_joined:
-            self._update_unreached()
+        if self._still_to_join:
+            self._update_unreached(self.address_problem)
 
     def _release(self, effect: Released) -> None:
         gave_up = effect.cause is ReleaseCause.NOBODY_ANSWERED
@@ -158,17 +156,17 @@ class Joiner:
         emit("announcing_allowed", cause=effect.cause.value, detail=effect.detail)
         if not self.released:
             # Start with all speakers. _update_unreached() removes those that are members.
-            self._never_joined = _nodes_of(self._listed_pods)
+            self._still_to_join = _nodes_of(self._listed_pods)
         self.released = True
         self._dirty.set()
         self._wake.set()
 
-    def _update_unreached(self, lost_address: str = "") -> None:
-        """Work out to which speakers this one defers."""
+    def _update_unreached(self, address_problem: str) -> None:
+        """Work out to which speakers this one defers. Keep `address_problem` only while there are any."""
         members = self._members()
-        self._never_joined -= members
+        self._still_to_join -= members
         running = _nodes_of(self._listed_pods or self._others())
-        unreached = self._never_joined & running
+        unreached = self._still_to_join & running
 
         # A dead node's Pod stays listed, and deferring to it would delay every failover. So a
         # majority defers only if a key mismatch proves that a speaker outside it is alive.
@@ -176,15 +174,10 @@ class Joiner:
         if in_majority and not self.key_mismatches.count:
             unreached = frozenset()
 
-        # A lost address remains the explanation for as long as any speaker is unreached.
-        if not unreached:
-            lost_address = ""
-        elif not lost_address:
-            lost_address = self.lost_address
-
-        if unreached != self.unreached or lost_address != self.lost_address:
+        remaining_problem = address_problem if unreached else ""
+        if unreached != self.unreached or remaining_problem != self.address_problem:
             self.unreached = unreached
-            self.lost_address = lost_address
+            self.address_problem = remaining_problem
             self._dirty.set()
 
     async def _join(self, seed: IPAddress, limit_s: float, agent: Agent, group: asyncio.TaskGroup) -> None:
@@ -204,7 +197,10 @@ class Joiner:
         self._wake.set()
 
     def _report_key_mismatches(self) -> None:
-        """Report the speakers that have no key in common with this one."""
+        """Report the speakers whose key differs from that of the majority.
+
+        If this speaker is in the minority, it reports only itself.
+        """
         members = self._members()
         other_member_count = len(members) - 1
         responding_count = other_member_count + self.key_mismatches.count
@@ -214,7 +210,7 @@ class Joiner:
         for node in self.key_mismatches.take_unreported(members):
             message = mismatch_message(node)
             self._log.warning("speaker_with_other_key", node=node, detail=message)
-            # All members log it, but only the affected node and the first by name raise an Event.
+            # All members log it, but an Event comes only from `node` itself and from the first member by name.
             if self._me in {node, min(members)}:
                 self._on_key_mismatch(node, message)
 

@@ -161,7 +161,7 @@ class Membership:
     def speakers(self) -> Speakers:
         """The current snapshot; the same object as before if nothing has changed."""
         before, members, all_ours = self._speakers, self._speakers.members, self._speakers.all_ours
-        unreached, lost_address = self._joiner.unreached, self._joiner.lost_address
+        unreached, lost_address = self._joiner.unreached, self._joiner.address_problem
         if self._joiner.released and self._joiner.state.join_wait:  # After a restart, keep the old view until rejoined.
             unreached, lost_address = unreached | before.unreached, lost_address or before.lost_address
         else:
@@ -227,7 +227,7 @@ class Membership:
 
     def _defer_if_lost(self) -> None:
         moving = self._address.address != self._config.bind_address
-        self._joiner.defer(self._address.lost or (f"it is moving to {self._address.address}" if moving else ""))
+        self._joiner.defer_if_address_lost(self._address.lost or (f"it is moving to {self._address.address}" if moving else ""))
 
     def _may_move(self) -> bool:
         """Return whether to move to another address now. Peers accept that only after a leave or a death at the old one."""

@@ -22,6 +22,7 @@ class Marks(NamedTuple):
     """A layout of the bits in a mark.
 
     From high to low, a mark has a bit that is always set, the path's number, and the hairpin bit.
+    For example, with the mask 0x7F, path 3 has the mark 0b1_00011_0.
     """
 
     mask: int

@@ -1,7 +1,7 @@
 """Keeps the shares of the Services with direct server return up to date, and reports them.
 
 A share is the part of an IP's new connections that one node serves. decide/shares.py computes them
-for layer 2, bgp/shares.py for BGP, and traffic steering applies both alike.
+for layer 2, steering/bgp/shares.py for BGP, and traffic steering applies both alike.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ class _Division(msgspec.Struct):
     """The shares of one Service's IPs. `obstacle` says why some or all of its IPs have none."""
 
     inputs: object
-    """What it was computed from."""
+    """What the shares were computed from. They are reused while this stays equal."""
     by_ip: dict[IPAddress, Shares] = {}
     obstacle: str = ""
     warning: str = ""
     """The Event that this speaker writes about the obstacle, if any."""
     reported_here: bool = False
-    """Whether this is the one speaker that exports the shares."""
+    """Whether this is the one speaker that exports the shares as metrics."""
 
 
 class DirectReturn:
@@ -50,21 +50,24 @@ class DirectReturn:
         self, plan: Plan, is_ready: Callable[[Service], bool], warn: Callable[[ServiceKey, str, str], None], gauge: Gauge
     ) -> None:
         self.shares: Mapping[IPAddress, Shares] = {}
-        """Replaced when it changes."""
+        """The shares of each IP. The mapping stays the same object until its content changes."""
         self._plan = plan
         self._is_ready = is_ready
         self.warn = warn
         self._gauge = gauge
         self._world = World(NodeName(""))
         self._annotated: list[Service] = []
+        """The Services whose annotation asks for direct server return."""
         self._bgp_inputs: dict[ServiceKey, bgp_shares.Inputs] = {}
+        """Has an entry for each of those Services that only BGP advertises."""
         self._divisions: dict[ServiceKey, _Division] = {}
+        # What was last reported, so that only changes cause Events and metric updates.
         self._warned: set[tuple[ServiceKey, str]] = set()
-        self._unrouted: set[tuple[ServiceKey, IPAddress, NodeName]] = set()
+        self._without_return_route: set[tuple[ServiceKey, IPAddress, NodeName]] = set()
         self._exported: dict[tuple[str, str, str], float] = {}
 
     def sync(self, world: World) -> None:
-        """Follow the world and the plan."""
+        """Recompute the shares from the world and the plan, and report what has changed."""
         if world.services is not self._world.services:
             self._annotated = [service for service in world.services.values() if service.direct_return]
         if world is not self._world:
@@ -95,26 +98,28 @@ class DirectReturn:
                 yield service.key, division
 
     def _reusable(self, service: Service, inputs: object) -> _Division | None:
-        """sync() runs after every batch of decisions, and mostly nothing has changed."""
+        """Return the Service's last division if its inputs are unchanged, as they are in most calls of sync()."""
         previous = self._divisions.get(service.key)
         if previous is not None and previous.inputs == inputs:
             return previous
         return None
 
     def _divide_for_layer2(self, service: Service) -> _Division | None:
-        """Return None while no node announces the Service. The node that does also reports."""
+        """Compute a layer 2 Service's shares, which the announcing node reports. None means nothing to apply or show."""
         world = self._world
         decision = self._plan.decisions.get(service.key)
         if decision is None or decision.addresses != service.addresses:
             return None
         if decision.winner is None:
             is_unselected = decision.reason is Reason.NO_MATCHING_ADVERTISEMENT
-            return _Division(None, obstacle=NOT_SELECTED) if is_unselected else None
+            return _Division(inputs=None, obstacle=NOT_SELECTED) if is_unselected else None
         inputs = (world, decision)
         if previous := self._reusable(service, inputs):
             return previous
         winner = decision.winner
-        if winner not in world.cluster.health:  # It is lost, and a later batch replaces it. The shares must not lapse.
+        if winner not in world.cluster.health:
+            # The winner is no longer a member, and the plan catches up only in a later batch.
+            # Elect its successor here, so that the shares do not lapse meanwhile.
             winner = decide(service, world).winner or winner
         division = _Division(inputs, reported_here=decision.announce is not None)
         division.obstacle = layer2_shares.obstacle(service, winner, world)
@@ -125,7 +130,11 @@ class DirectReturn:
         return division
 
     def _divide_for_bgp(self, service: Service) -> _Division:
-        """No node is elected, so the first holder by name exports the shares, and the first speaker warns."""
+        """Compute a BGP Service's shares.
+
+        BGP elects no node that could report them. So the first node by name that has a share exports
+        the metrics, and the first that has a BGPPeer writes the Event.
+        """
         inputs = self._bgp_inputs[service.key]
         if previous := self._reusable(service, inputs):
             return previous
@@ -138,13 +147,14 @@ class DirectReturn:
             division.by_ip[ip] = shares
             division.reported_here = inputs.me == min(shares.weights)
         is_first_speaker = inputs.me == bgp_shares.first_speaker(inputs.cluster)
-        # The probes begin only with the annotation. One that fails has an Event of its own.
+        # NO_PROBE_PASSED is normal at first: the probes that test forwarding between nodes start only
+        # once a Service is annotated. A probe that fails has an Event of its own.
         if is_first_speaker and division.obstacle not in {"", bgp_shares.NO_PROBE_PASSED}:
             division.warning = f"Connections break when the router chooses another node: {division.obstacle}"
         return division
 
     def _shares_by_ip(self) -> dict[IPAddress, Shares]:
-        """An IP that several Services share waits for kube-proxy to serve each of them."""
+        """Merge the divisions. An IP is `waiting` until the local kube-proxy serves all its Services with a Pod here."""
         by_ip: dict[IPAddress, Shares] = {}
         for key, division in self._divisions.items():
             service = self._world.services[key]
@@ -169,14 +179,14 @@ class DirectReturn:
         self._warned = warnings
 
     def _warn_about_return_routes(self) -> None:
-        unrouted = set()
+        without_return_route = set()
         for key, ip, shares in self._reported_shares():
             for node, reason in shares.left_out.items():
                 if reason == NO_RETURN_ROUTE:
-                    unrouted.add((key, ip, node))
-        for key, ip, node in unrouted - self._unrouted:
+                    without_return_route.add((key, ip, node))
+        for key, ip, node in without_return_route - self._without_return_route:
             self.warn(key, "NoReturnRoute", f"{node} takes no share of {ip}: {NO_RETURN_ROUTE}")
-        self._unrouted = unrouted
+        self._without_return_route = without_return_route
 
     def _export(self) -> None:
         exported = {}
@@ -194,7 +204,7 @@ class DirectReturn:
         """Return the shares of each IP, and why annotated Services have none, for /status."""
         return {
             "obstacles": {key: division.obstacle for key, division in self._divisions.items() if division.obstacle},
-            "no_return_route": sorted({(node, ip.version) for _, ip, node in self._unrouted}),
+            "no_return_route": sorted({(node, ip.version) for _, ip, node in self._without_return_route}),
             "shares": {str(ip): shares.ratios for ip, shares in self.shares.items()},
             "left_out": {str(ip): dict(islice(shares.left_out.items(), NAMED_MAX)) for ip, shares in self.shares.items()},
         }

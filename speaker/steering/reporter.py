@@ -53,7 +53,11 @@ class Reporter:
         self._last_warning = warning
 
     def avoided_nodes(self, avoided: Mapping[NodeName, str], redirects: Redirects, *, with_event: bool) -> None:
-        """Report the nodes whose endpoints are avoided, each with the reason."""
+        """Report the nodes whose endpoints are avoided, each with the reason.
+
+        `redirects` has the affected Services: those `steered` to other endpoints, and those `skipped`,
+        which are left to kube-proxy.
+        """
         affects_a_service = redirects.steered or redirects.skipped
         if not affects_a_service:
             avoided = {}

@@ -99,6 +99,7 @@ class ApiSubsystem:
             slices = cache_transform.ENDPOINT_SLICES_WITH_ADDRESSES
         else:
             slices = cache_transform.ENDPOINT_SLICES
+        # Services and EndpointSlices change most often, so their events are read in batches, to save CPU.
         watches = {
             "services": self.watch(cache_transform.SERVICES, stores.services, service_fingerprint, batched=True),
             "endpointslices": self.watch(slices, stores.slices, slice_fingerprint, batched=True),
@@ -143,6 +144,7 @@ class ApiSubsystem:
 
         `fingerprint` extracts the fields of an object that matter. When they change, the reflector
         sets the event `dirty`, by default the one that wakes the reconcile loop.
+        With `batched`, watch events may wait 50 ms under load, so that several are read at once.
         """
         return Reflector(
             self._context.client,

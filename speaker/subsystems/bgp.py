@@ -90,9 +90,11 @@ class BgpSubsystem:
         peerings = self.announcer.peering_set.peerings
         graceful_restart = any(peering.neighbor.graceful_restart_s for peering in peerings)
         if graceful_restart and not await self._is_restarting(deletion_seen):
-            # BFD sends no AdminDown, so a router that misses the withdrawals still notices that the node is gone.
+            # The node is going away, so the routers must not retain its routes. Skip bfd.leave(): without
+            # its AdminDown, a router that misses the withdrawals still sees BFD fail.
             await self.announcer.leave(restarting=False)
             return
+        # Either only the speaker restarts, or no router retains routes anyway.
         self.routes_retained = graceful_restart
         # A router that retains routes for a graceful restart would drop them if BFD went down first.
         await self.announcer.leave(restarting=True)
@@ -117,5 +119,6 @@ class BgpSubsystem:
         except NotFound:
             return True
         except (KubeError, TimeoutError):
+            # The watch may yet show the deletion.
             return await becomes_true(deletion_seen, DELETION_S)
         return bool(pod.metadata.deletion_timestamp)

@@ -97,7 +97,7 @@ class Layer2Subsystem:
             membership.health.follow_gateways,
         )
         if membership.memberlist is not None:
-            # Joining wins IPs, so wait until their replies can be routed.
+            # A node wins IPs as soon as it joins memberlist, so it must first be able to route their replies.
             membership.memberlist.prerequisites.append(self.return_paths.settled)
         self.probe_api = ProbeApi(
             api.stores.services,

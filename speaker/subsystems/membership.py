@@ -49,9 +49,11 @@ class MembershipSubsystem:
         self._context = context
         self._api = api
         self._pods: Store[Any] = Store()
+        """The cache of speaker Pods."""
         self._pods_changed = asyncio.Event()
         self._failover: FastFailover | None = None
         self._address_inputs: tuple[object, ...] = ()
+        """What _follow_address() last saw, so that it can skip unchanged inputs."""
         self.sticky_table = StickyTable(context.me)
         self.memberlist = self._new_memberlist()
         self.hosts = self._new_hosts()
@@ -104,6 +106,7 @@ class MembershipSubsystem:
                 self.memberlist, self.hosts, context.links, context.plan, context.dirty, stand_in=settings.stand_in
             )
         elif settings.pod_name:
+            # Without memberlist, health is derived from the Pods and Nodes in the API server.
             monitor.use_api(self._pods_changed, context.dirty)
         return monitor
 
@@ -116,7 +119,7 @@ class MembershipSubsystem:
         if address_inputs == self._address_inputs:
             return
         self._address_inputs = address_inputs
-        self._pods_changed.set()  # Another node's address may have changed too.
+        self._pods_changed.set()  # Wake memberlist, because another node's address may have changed too.
         address = own_address(self.memberlist.configured_address, world, links.links, links.addresses)
         self.memberlist.set_address(address)
 

@@ -26,13 +26,15 @@ class SteeringSubsystem:
             self._reporter.problems(forwarding_problem="it needs memberlist", avoidance_problem="it needs memberlist")
             return
         health = membership.health
+        # The other speakers learn from this node's health report whether its steering works.
+        publish_steering_state = health.publish_steers
         self.steering = Steering(
             api.observer,
             context.plan,
             membership.memberlist,
             membership.hosts,
             self._reporter,
-            health.publish_steers,
+            publish_steering_state,
             probing=context.settings.steering_probes,
         )
         kernel = self.steering.kernel
@@ -52,7 +54,11 @@ class SteeringSubsystem:
         return self._tasks
 
     async def stop(self, *, replaced: bool) -> None:
-        """Stop acting; call it after the tasks are cancelled."""
+        """Stop acting; call it after the tasks are cancelled.
+
+        `replaced` means that this node keeps getting traffic until a new speaker Pod starts, as in a
+        rollout. The forwarding rules then stay in the kernel.
+        """
         if self.steering is not None:
             await self.steering.stop(replaced=replaced)
 

@@ -144,7 +144,7 @@ class _Port(msgspec.Struct):
 
     state: InterfaceState
 
-    replies: dict[bytes, IPAddress] = msgspec.field(default_factory=dict)
+    answered_ips: dict[bytes, IPAddress] = msgspec.field(default_factory=dict)
     """The IPs that it replies for. The key is the packed address, as it appears in a request."""
 
     queue: list[_Due] = msgspec.field(default_factory=list)
@@ -205,7 +205,7 @@ class Responder:
     def answering(self, interface: InterfaceName) -> Iterable[bytes]:
         """Return the packed addresses that an interface answers for."""
         port = self._ports.get(interface)
-        return () if port is None else port.replies.keys()
+        return () if port is None else port.answered_ips.keys()
 
     def tick(self, now: float) -> list[SendFrame]:
         """Send the announcements that are due, up to STEP_ADDRESSES per interface."""
@@ -224,7 +224,7 @@ class Responder:
     def check_invariants(self) -> None:
         """Assert that replies and announcements exist exactly for owned addresses."""
         for name, port in self._ports.items():
-            answered = set(port.replies.values())
+            answered = set(port.answered_ips.values())
             wanted = {address for address in self._owned_on(name) if port.serves(address)}
             announced = port.next_announcement.keys()
             assert answered == wanted, f"{name} answers {answered}"
@@ -260,7 +260,7 @@ class Responder:
 
     def _detect_claim(self, name: InterfaceName, port: _Port, ip: bytes, mac: bytes, destination_mac: bytes) -> list[Effect]:
         """Check a message that says "`ip` is at `mac`". Report it if the IP is ours and the MAC is not."""
-        address = port.replies.get(ip)
+        address = port.answered_ips.get(ip)
         if address is None or mac in self._own_macs:
             return []
         to_all = bool(destination_mac[0] & _MULTICAST_BIT)
@@ -283,7 +283,7 @@ class Responder:
         # A single announcement is a burst that starts at its last round.
         first_round = ANNOUNCE_ROUNDS - 1 if event.once else 0
         for name, port in self._ports.items():
-            for address in port.replies.values():
+            for address in port.answered_ips.values():
                 if address not in event.addresses:
                     continue
                 if event.once and port.is_in_burst(address):
@@ -317,7 +317,7 @@ class Responder:
         if link_local_changed:
             self._follow_link_local(name, port, now)
         if regained_carrier:
-            for address in port.replies.values():
+            for address in port.answered_ips.values():
                 self._start_burst(name, port, address, now)
 
     def _follow_link_local(self, name: InterfaceName, port: _Port, now: float) -> None:
@@ -327,7 +327,7 @@ class Responder:
                 continue
             if port.state.link_local is None:
                 self._withdraw(name, address)
-            elif address.packed not in port.replies:
+            elif address.packed not in port.answered_ips:
                 self._take(name, address, now)
 
     def _take(self, name: InterfaceName, address: IPAddress, now: float) -> None:
@@ -335,13 +335,13 @@ class Responder:
         port = self._ports.get(name)
         if port is None or not port.serves(address):
             return  # Announced later, when the interface or its link-local address appears.
-        port.replies[address.packed] = address
+        port.answered_ips[address.packed] = address
         self._start_burst(name, port, address, now)
 
     def _withdraw(self, name: InterfaceName, address: IPAddress) -> None:
         port = self._ports.get(name)
         if port is not None:
-            port.replies.pop(address.packed, None)
+            port.answered_ips.pop(address.packed, None)
             port.next_announcement.pop(address, None)
 
     def _start_burst(self, name: InterfaceName, port: _Port, address: IPAddress, now: float, first_round: int = 0) -> None:
@@ -356,15 +356,15 @@ class Responder:
 
     def _announce_due(self, port: _Port, now: float) -> list[SendFrame]:
         frames: list[SendFrame] = []
-        announced = 0
+        announced_count = 0
         while port.queue and port.queue[0].at <= now:
-            if announced == STEP_ADDRESSES:
+            if announced_count == STEP_ADDRESSES:
                 port.resume_at = now + STEP_GAP_S
                 break
             due = heapq.heappop(port.queue)
             if port.next_announcement.get(due.address) is not due:
                 continue  # The IP was withdrawn, or its burst was restarted.
-            announced += 1
+            announced_count += 1
             for kind, frame in _announcements(port, due.address):
                 frames.append(SendFrame(due.interface, frame, due.address, kind, due.round, due.at))
 
@@ -391,7 +391,7 @@ def _announcements(port: _Port, address: IPAddress) -> list[tuple[FrameKind, byt
 
 def _reply_to_arp(name: InterfaceName, port: _Port, request: arp.ArpRequest) -> list[Effect]:
     own_mac = port.state.mac
-    address = port.replies.get(request.target)
+    address = port.answered_ips.get(request.target)
     if address is None or request.sender_mac == own_mac:
         return []
     if request.destination not in {arp.BROADCAST, own_mac}:
@@ -402,7 +402,7 @@ def _reply_to_arp(name: InterfaceName, port: _Port, request: arp.ArpRequest) -> 
 
 def _reply_to_ndp(name: InterfaceName, port: _Port, solicitation: ndp.Solicitation) -> list[Effect]:
     own_mac = port.state.mac
-    address = port.replies.get(solicitation.target)
+    address = port.answered_ips.get(solicitation.target)
     if address is None or solicitation.sender_mac == own_mac:
         return []
     is_multicast = solicitation.destination_mac[0] & _MULTICAST_BIT
