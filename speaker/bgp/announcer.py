@@ -7,6 +7,10 @@ In each pass, the reconcile loop calls:
 3. flush(), which hands the sessions and routes to the supervisor.
 
 ExaBGP starts only once there is a session.
+
+After a restart, End-of-RIB makes a router drop the routes that it kept from the previous speaker.
+So it is sent only when the table is "complete": every Service has been decided once, which may
+take several passes, and none of those initial routes is still delayed by admission.
 """
 
 from __future__ import annotations
@@ -98,9 +102,10 @@ def _notification_report(notification: PeerNotification | None) -> Mapping[str, 
 
 
 class Announcer:
-    """Owns the routes of this node. `node_facts` returns the current NodeFacts; `watch` discovers unnumbered peers.
+    """Owns the routes of this node. `node_facts` returns the current NodeFacts.
 
-    `paths` is called with the peerings whenever they change, for BFD.
+    `router_watch` discovers the routers of unnumbered peers.
+    `on_peerings` is called with the peerings whenever they change, for BFD.
     """
 
     def __init__(
@@ -108,14 +113,14 @@ class Announcer:
         supervisor: Supervisor,
         node_facts: Callable[[], NodeFacts],
         listener: Listener,
-        watch: RouterWatch,
-        paths: Callable[[Sequence[Peering]], None] = lambda _: None,
+        router_watch: RouterWatch,
+        on_peerings: Callable[[Sequence[Peering]], None] = lambda _: None,
         admission: Admission | None = None,
     ) -> None:
         self._admission = admission
         self._supervisor = supervisor
-        self._router_watch = watch
-        self._on_peerings = paths
+        self._router_watch = router_watch
+        self._on_peerings = on_peerings
         self._node_facts = node_facts
         self._listener = listener
 
@@ -129,19 +134,21 @@ class Announcer:
         self._synced_config: Config | None = None
         self._synced_facts: NodeFacts | None = None
         self._learned_asns: dict[PeerName, int] = {}
+        """The ASN in each router's last OPEN, for peers with dynamicASN."""
         self._exabgp_needed = asyncio.Event()
 
-        self._first_pass = True
+        self._deciding_initial = True
         """True until every Service has been decided once."""
-        self._delayed: set[ServiceKey] = set()
-        """The Services of the first pass that still wait for kube-proxy or traffic steering."""
+        self._delayed_initial: set[ServiceKey] = set()
+        """The Services whose initial routes still wait for kube-proxy or traffic steering."""
         self._complete = False
         """Whether the table has all initial routes, so that End-of-RIB may be sent."""
 
         self._dirty = False
         """Whether the next flush() has changes for the supervisor."""
         self._withdraw_gracefully = False
-        self._submitted = asyncio.Event()
+        """Whether the next flush() has removed routes tagged GRACEFUL_SHUTDOWN before their withdrawal."""
+        self._change_to_measure = asyncio.Event()
         """Set when flush() has submitted a change that measure() has yet to time."""
         self._submitted_at = 0.0
         self._route_count = 0
@@ -196,9 +203,9 @@ class Announcer:
         after = self._admitted_decision(key, service, world)
         is_delayed = after is not None and after.reason in {Reason.WAITING_FOR_KUBE_PROXY, Reason.WAITING_FOR_STEERING}
         if not is_delayed:
-            self._delayed.discard(key)
-        elif self._first_pass:
-            self._delayed.add(key)
+            self._delayed_initial.discard(key)
+        elif self._deciding_initial:
+            self._delayed_initial.add(key)
         self._listener.decided(key, service, before, after)
         if after == before:
             return
@@ -253,22 +260,22 @@ class Announcer:
             self._reported_peers.pop(service, None)
 
     def flush(self, *, all_decided: bool, configured: bool = True) -> None:
-        """Pass changes to the supervisor, once the whole configuration is known.
+        """Pass changes to the supervisor, even if the table is not complete yet.
 
-        The first routes are sent while other Services are still being decided, or are delayed. Only End-of-RIB waits
-        for all of them, because it makes a router drop the stale routes of the previous speaker.
+        `configured` says that the whole BGP configuration is known; nothing is sent before that.
+        `all_decided` says that no Service is waiting for decide().
         """
         if not self._complete:
             if not configured:
                 return
             if all_decided:
-                self._finish_first_pass()
+                self._deciding_initial = False
+                self._complete_unless_delayed()
         if self._dirty:
             self._submit()
 
-    def _finish_first_pass(self) -> None:
-        self._first_pass = False
-        if not self._delayed:
+    def _complete_unless_delayed(self) -> None:
+        if not self._delayed_initial:
             self._complete = True
             self._dirty = True
             self._listener.complete()
@@ -281,14 +288,14 @@ class Announcer:
         self._supervisor.want(
             neighbors,
             self.table.routes,
-            self.table.touched(),
+            self.table.take_touched(),
             graceful=graceful,
             complete=self._complete,
         )
         self._check_route_count()
-        if not self._submitted.is_set():
+        if not self._change_to_measure.is_set():
             self._submitted_at = time.monotonic()
-            self._submitted.set()
+            self._change_to_measure.set()
 
     def _check_route_count(self) -> None:
         already_warned = self._route_count > ROUTE_WARNING_THRESHOLD
@@ -299,9 +306,9 @@ class Announcer:
     async def measure(self, observe: Callable[[float], None]) -> None:
         """Report how many seconds each change takes until ExaBGP has acknowledged it. Runs until cancelled."""
         while True:
-            await self._submitted.wait()
+            await self._change_to_measure.wait()
             started = self._submitted_at
-            self._submitted.clear()
+            self._change_to_measure.clear()
             if any(state.up for state in self._supervisor.sessions.states.values()):
                 await self._supervisor.settled()
                 observe(time.monotonic() - started)

@@ -47,7 +47,7 @@ class Route(msgspec.Struct, frozen=True):
 
 
 def with_graceful_shutdown(route: Route) -> Route:
-    """Return the route tagged GRACEFUL_SHUTDOWN; the low LOCAL_PREF is for iBGP peers."""
+    """Return the route tagged GRACEFUL_SHUTDOWN; iBGP peers also get the lowest LOCAL_PREF (0 would mean unset)."""
     communities = sorted({*route.communities, GRACEFUL_SHUTDOWN})
     return replace(route, local_pref=1, communities=tuple(communities))
 

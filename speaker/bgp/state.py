@@ -26,7 +26,9 @@ class State(msgspec.Struct):
     """The negotiated address families."""
     hold_time_s: int | None = None
     peer: PeerOpen | None = None
+    """The router's last OPEN message."""
     notification: PeerNotification | None = None
+    """The last NOTIFICATION, sent or received."""
     down_reason: str = ""
     """Why the last connection ended."""
     lost_reason: str = ""
@@ -38,7 +40,7 @@ class State(msgspec.Struct):
     messages: Counter[str] = msgspec.field(default_factory=Counter)
     """BGP messages of all connections to this neighbor, by names such as `send-open` or `receive-update`."""
 
-    # The Adj-RIB-Out.
+    # The Adj-RIB-Out: the routes sent to this neighbor. exabgp/rib.py describes the stages of a prefix.
     sent: dict[Prefix, Route] = msgspec.field(default_factory=dict)
     uncertain: set[Prefix] = msgspec.field(default_factory=set)
     """The prefixes that the router may or may not have: from an earlier session, or from a rejected command."""
@@ -51,6 +53,7 @@ class State(msgspec.Struct):
     deferred: set[Prefix] = msgspec.field(default_factory=set)
     """In-flight prefixes that need another command. It must wait, because ExaBGP may reorder two changes to one prefix."""
     end_of_rib_due: bool = False
+    """Whether End-of-RIB is still to be sent, after the routes."""
     tries: dict[Prefix, int] = msgspec.field(default_factory=dict)
     """How often in a row ExaBGP has rejected each prefix."""
     retry_at: dict[Prefix, float] = msgspec.field(default_factory=dict)

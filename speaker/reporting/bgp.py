@@ -25,6 +25,7 @@ ROUTE_KB = 2
 
 
 EXTRAS = "bgpextras"
+"""The ConfigMap from which MetalLB reads raw FRR configuration."""
 EXTRAS_RETRY_S = 5.0
 
 
@@ -48,7 +49,7 @@ class BgpReport:
         self._namespace = namespace
         self._find = find
         self._announced: dict[ServiceKey, frozenset[IPAddress]] = {}
-        self._reported: frozenset[Problem] = frozenset()
+        self._reported_problems: frozenset[Problem] = frozenset()
 
     def decided(self, key: ServiceKey, service: Service | None, before: BgpDecision | None, after: BgpDecision | None) -> None:
         """Count and log advertised and withdrawn IPs; emit an Event when the advertisement changed."""
@@ -96,7 +97,7 @@ class BgpReport:
     def problems(self, problems: Sequence[Problem]) -> None:
         """Log new problems and emit them as Events on the BGPPeer, except for a router that is not discovered yet."""
         for problem in problems:
-            if problem in self._reported or problem.code == NO_ROUTER:
+            if problem in self._reported_problems or problem.code == NO_ROUTER:
                 continue
             if problem.severity is Severity.ERROR:
                 self._log.warning("bgp_peer_not_served", problem=str(problem))
@@ -104,7 +105,7 @@ class BgpReport:
             else:
                 self._log.warning("bgp_peer_differs", problem=str(problem))
                 self._emit(problem.object.name, "PeerDiffers", _event_note(problem))
-        self._reported = frozenset(problems)
+        self._reported_problems = frozenset(problems)
 
     def too_many_routes(self, routes: int) -> None:
         """Warn about the memory for many routes, with the remedy."""

@@ -2,7 +2,7 @@
 
 A terminating endpoint still serves. Once it exits, connections are refused until every router has processed the withdrawal, so
 the route is withdrawn first. In both cases a router loses the route only if another node may advertise the Service to that router.
-admission/routes.py then waits until it does.
+admission/routes.py then delays the withdrawal until that node advertises.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def _while_unhealthy(service: Service, cluster: Cluster, me: NodeName) -> Withdr
 
     def is_healthier(node: NodeName) -> bool:
         health = cluster.health.get(node)
-        if health is None or not health.bgp:
+        if health is None or not health.bgp:  # The node reports no established BGP session.
             return False
         return _penalty(health, service) < own_penalty
 
@@ -68,6 +68,7 @@ def _while_terminating(service: Service, cluster: Cluster, me: NodeName) -> With
         health = cluster.health.get(node)
         if health is None:
             return True
+        # A speaker names a stand-in node before it is replaced in a rollout.
         speaker_restarting = health.stand_in is not None
         return not health.faults and not speaker_restarting
 

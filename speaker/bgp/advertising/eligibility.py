@@ -21,7 +21,7 @@ _HOSTNAME_LABEL: Final = "kubernetes.io/hostname"
 
 
 def applicable_advertisements(service: Service, cluster: Cluster, node: NodeName) -> tuple[BgpAdvertisement, ...] | Ineligible:
-    """Return the BGPAdvertisements that apply to a Service on a node, by name. The checks are in MetalLB's order."""
+    """Return the BGPAdvertisements that apply to a Service on a node, sorted by name. The checks are in MetalLB's order."""
     advertisements = _matching_advertisements(service, cluster, node)
     if isinstance(advertisements, Ineligible):
         return advertisements
@@ -36,6 +36,7 @@ def applicable_advertisements(service: Service, cluster: Cluster, node: NodeName
     if not service.ready:
         detail = f"none of the endpoints of {service.key} is ready"
         return Ineligible(Reason.NO_READY_ENDPOINT, detail)
+    # Sharers are the Services on one IP. sharing.py leaves out the nodes that serve too few of them.
     if node in service.nodes_without_sharers:
         detail = f"another node serves more or older Services on the IP of {service.key}"
         return Ineligible(Reason.SHARERS_DISAGREE, detail)
@@ -63,7 +64,9 @@ def _matching_advertisements(service: Service, cluster: Cluster, node: NodeName)
     return for_service
 
 
-@lru_cache(maxsize=16)  # Clusters hash by identity. Other nodes are looked up as replacements.
+# A Cluster is an immutable snapshot that hashes by identity, so it is a cheap cache key.
+# The cache has room for several nodes, because replacements() also asks about other nodes.
+@lru_cache(maxsize=16)
 def advertisements_by_pool(cluster: Cluster, node: NodeName) -> Mapping[PoolName, tuple[BgpAdvertisement, ...]]:
     """Return the BGPAdvertisements of each pool that select a node, sorted by name."""
     labels = cluster.nodes.get(node, Node(node)).labels
@@ -178,7 +181,10 @@ def peers_of_node(cluster: Cluster, node: NodeName) -> tuple[Peer, ...]:
 
 @lru_cache(maxsize=2)
 def _sessions_by_router(cluster: Cluster) -> Mapping[object, list[tuple[NodeName, PeerName]]]:
-    """Return the sessions of each router with the nodes that may advertise anything, except those that a node reports as down."""
+    """Return the sessions of each router as (node, BGPPeer), keyed by router_of().
+
+    Sessions that are reported down are left out, and so are nodes that may advertise nothing.
+    """
     sessions: dict[object, list[tuple[NodeName, PeerName]]] = {}
     index = election.cluster_index(cluster)
     for node in (*index.candidates, *sorted(index.in_maintenance)):

@@ -1,9 +1,10 @@
 """Decides which routes this node advertises over BGP, and to which peers. No I/O.
 
 1. decide() turns a Service into offers: one for each of its IPs and BGPAdvertisements.
-2. RouteTable merges the offers of all Services into one route per prefix and session.
-3. peer_verdicts() explains for each peer what it gets of a Service, or why it gets nothing.
+2. peer_verdicts() explains for each peer what it gets of a Service, or why it gets nothing.
+3. RouteTable merges the offers of all Services into one route per prefix and session.
 
+A peer is a BGPPeer, and a Peering is its session on this node.
 peers/neighbors.py decides which sessions exist; exabgp/rib.py tracks what was actually sent.
 """
 
@@ -35,8 +36,7 @@ NO_WITHDRAWALS: Final[Withdrawals] = MappingProxyType({})
 class Offer(msgspec.Struct, frozen=True):
     """A prefix with the attributes that one BGPAdvertisement gives it; `peers` None means all peers.
 
-    Services in one aggregate make equal offers, so the route lasts as long as any of them. `endpoints` is the number of local
-    endpoints for weighted ECMP, else 0.
+    Services in one aggregate make equal offers, so the route lasts as long as any of them.
     """
 
     advertisement: str
@@ -45,7 +45,9 @@ class Offer(msgspec.Struct, frozen=True):
     communities: frozenset[Community]
     peers: frozenset[PeerName] | None
     endpoints: int = 0
+    """The number of endpoints on this node if the route is weighted for ECMP, else 0."""
     prepended: int = 0
+    """How many times to prepend our ASN to the AS_PATH."""
 
     def is_for(self, peer: PeerName) -> bool:
         """Return whether the BGPAdvertisement includes this peer."""
@@ -53,9 +55,10 @@ class Offer(msgspec.Struct, frozen=True):
 
 
 class BgpDecision(msgspec.Struct, frozen=True):
-    """The decision for one Service on this node, independent of peers. Without offers, `reason` and `detail` say why.
+    """The decision for one Service on this node, whichever sessions exist. Without offers, `reason` and `detail` say why.
 
-    `problems` lists the Service's requests that were rejected. `withdrawn` are the peers that this node leaves to others.
+    With offers, `reason` is normally BGP_OFFERED. But admission/routes.py may delay a withdrawal:
+    it then keeps the old offers, and puts the cause of the delay into `reason` and `detail`.
     """
 
     service: ServiceKey
@@ -63,15 +66,21 @@ class BgpDecision(msgspec.Struct, frozen=True):
     reason: Reason
     detail: str
     problems: tuple[Problem, ...] = ()
+    """The communities that the Service requested and does not get."""
     withdrawn: Withdrawals = msgspec.field(default_factory=lambda: NO_WITHDRAWALS)
+    """The peers that should get the route from another node instead, each with the reason (draining.py)."""
     kept_in_maintenance: bool = False
+    """Whether this node advertises in spite of maintenance, because no other node can."""
 
     def reaches(self, peer: PeerName) -> bool:
         """Return whether any offer is for this peer."""
         return any(offer.is_for(peer) for offer in self.offers)
 
     def advertises(self, addresses: Sequence[IPAddress]) -> bool:
-        """Return whether an offer covers the first IP of a Service. A second one may come and go without interrupting it."""
+        """Return whether the Service with these IPs is advertised.
+
+        Only the first IP counts, so a Service that becomes dual-stack is not taken for a new one.
+        """
         if not addresses:
             return False
         return any(addresses[0] in offer.prefix for offer in self.offers)
@@ -97,6 +106,7 @@ def decide(service: Service, cluster: Cluster, me: NodeName) -> BgpDecision:
         own_peers = frozenset(peer.name for peer in peers_of_node(cluster, me))
         advertisements = _limited_to(advertisements, own_peers.difference(withdrawn))
         if not advertisements:
+            # No peer is left. A decision has only one reason, so take that of the first by name.
             first_peer = min(withdrawn)
             cause = withdrawn[first_peer]
             return BgpDecision(service.key, (), cause.reason, cause.detail, withdrawn=withdrawn)
@@ -163,6 +173,7 @@ def _filter_reason(offer: Offer, peering: Peering) -> Reason | None:
     family = Family.of(offer.prefix)
     if not offer.is_for(peering.peer):
         return Reason.PEER_NOT_LISTED
+    # peers/peering.py sets this ASN to refuse a router whose own ASN does not fit dynamicASN.
     if peering.neighbor.peer_as == RESERVED_AS:
         return Reason.PEER_AS_UNKNOWN
     if family not in peering.neighbor.families:
@@ -170,6 +181,72 @@ def _filter_reason(offer: Offer, peering: Peering) -> Reason | None:
     if family not in peering.next_hops:
         return Reason.NO_NEXT_HOP
     return None
+
+
+def peer_verdicts(decision: BgpDecision, peering_set: PeeringSet) -> tuple[Verdict, ...]:
+    """Return a Service's verdict for each peer, sorted by name, including peers without a session on this node."""
+    verdicts = [_verdict_with_session(decision, peering) for peering in peering_set.peerings]
+    for peer in peering_set.elsewhere:
+        detail = f"the nodeSelectors of BGPPeer {peer} do not match this node"
+        verdicts.append(_verdict_without_session(decision, peer, Reason.PEER_ELSEWHERE, detail))
+    for problem in peering_set.problems:
+        if problem.severity is Severity.ERROR:
+            detail = f"{problem.path}: {problem.message}"
+            verdicts.append(_verdict_without_session(decision, PeerName(problem.object.name), Reason.PEER_REFUSED, detail))
+    return tuple(sorted(verdicts, key=lambda verdict: verdict.peer))
+
+
+def _verdict_without_session(decision: BgpDecision, peer: PeerName, reason: Reason, detail: str) -> Verdict:
+    """Return the verdict for a peer that has no session on this node for the given reason.
+
+    Two other reasons take precedence, because a session would not bring the route either.
+    """
+    # This node advertises the Service to no peer at all.
+    if not decision.offers:
+        return Verdict(peer, (), decision.reason, decision.detail)
+    # The BGPPeer has an error, but the Service does not use that peer.
+    # PEER_ELSEWHERE is no error, and is reported whether or not the Service uses the peer.
+    if reason is Reason.PEER_REFUSED and not decision.reaches(peer):
+        return Verdict(peer, (), Reason.PEER_NOT_LISTED, Reason.PEER_NOT_LISTED.sentence)
+    return Verdict(peer, (), reason, detail)
+
+
+def _verdict_with_session(decision: BgpDecision, peering: Peering) -> Verdict:
+    """Return the verdict for a peer that has a session on this node."""
+    withdrawal = decision.withdrawn.get(peering.peer)
+    if withdrawal is not None:
+        return Verdict(peering.peer, (), withdrawal.reason, withdrawal.detail)
+    if decision.offers:
+        return _verdict_on_offers(decision, peering)
+    if decision.withdrawn:
+        # The Service was withdrawn from all of its peers, and this is not one of them.
+        return Verdict(peering.peer, (), Reason.PEER_NOT_LISTED, Reason.PEER_NOT_LISTED.sentence)
+    return Verdict(peering.peer, (), decision.reason, decision.detail)
+
+
+def _verdict_on_offers(decision: BgpDecision, peering: Peering) -> Verdict:
+    advertised: list[Prefix] = []
+    filtered: dict[Prefix, Reason] = {}
+    for offer in decision.offers:
+        if offer.prefix in advertised:
+            continue
+        reason = _filter_reason(offer, peering)
+        if reason is None:
+            advertised.append(offer.prefix)
+            filtered.pop(offer.prefix, None)  # One accepted offer is enough for a prefix.
+        else:
+            filtered[offer.prefix] = reason
+
+    omissions = [f"{prefix} is not advertised: {why.sentence}" for prefix, why in filtered.items()]
+    if not advertised:
+        first_reason = next(iter(filtered.values()))
+        return Verdict(peering.peer, (), first_reason, "; ".join(omissions))
+    details = [_format_prefixes(advertised), *omissions]
+    # decide() gives offers no other reason, but admission/routes.py does; see BgpDecision.
+    withdrawal_delayed = decision.reason is not Reason.BGP_OFFERED
+    if withdrawal_delayed:
+        details.append(decision.detail)
+    return Verdict(peering.peer, tuple(advertised), Reason.BGP_ANNOUNCED, "; ".join(details))
 
 
 def _route(prefix: Prefix, offers: Mapping[Offer, int], peering: Peering) -> Route | None:
@@ -202,65 +279,6 @@ def _route(prefix: Prefix, offers: Mapping[Offer, int], peering: Peering) -> Rou
     )
 
 
-def peer_verdicts(decision: BgpDecision, peering_set: PeeringSet) -> tuple[Verdict, ...]:
-    """Return a Service's verdict for each peer, sorted by name, including peers without a session on this node."""
-    verdicts = [_verdict(decision, peering) for peering in peering_set.peerings]
-    for peer in peering_set.elsewhere:
-        detail = f"the nodeSelectors of BGPPeer {peer} do not match this node"
-        verdicts.append(_without_session(decision, peer, Reason.PEER_ELSEWHERE, detail))
-    for problem in peering_set.problems:
-        if problem.severity is Severity.ERROR:
-            detail = f"{problem.path}: {problem.message}"
-            verdicts.append(_without_session(decision, PeerName(problem.object.name), Reason.PEER_REFUSED, detail))
-    return tuple(sorted(verdicts, key=lambda verdict: verdict.peer))
-
-
-def _without_session(decision: BgpDecision, peer: PeerName, reason: Reason, detail: str) -> Verdict:
-    """Return the verdict for a peer without a session, which is to blame only if nothing else is."""
-    if not decision.offers:
-        return Verdict(peer, (), decision.reason, decision.detail)
-    if reason is Reason.PEER_REFUSED and not decision.reaches(peer):
-        return Verdict(peer, (), Reason.PEER_NOT_LISTED, Reason.PEER_NOT_LISTED.sentence)
-    return Verdict(peer, (), reason, detail)
-
-
-def _verdict(decision: BgpDecision, peering: Peering) -> Verdict:
-    """Return the verdict for a peer that has a session on this node."""
-    withdrawal = decision.withdrawn.get(peering.peer)
-    if withdrawal is not None:
-        return Verdict(peering.peer, (), withdrawal.reason, withdrawal.detail)
-    if decision.offers:
-        return _verdict_on_offers(decision, peering)
-    if decision.withdrawn:
-        # The Service was withdrawn from all of its peers, and this is not one of them.
-        return Verdict(peering.peer, (), Reason.PEER_NOT_LISTED, Reason.PEER_NOT_LISTED.sentence)
-    return Verdict(peering.peer, (), decision.reason, decision.detail)
-
-
-def _verdict_on_offers(decision: BgpDecision, peering: Peering) -> Verdict:
-    advertised: list[Prefix] = []
-    filtered: dict[Prefix, Reason] = {}
-    for offer in decision.offers:
-        if offer.prefix in advertised:
-            continue
-        reason = _filter_reason(offer, peering)
-        if reason is None:
-            advertised.append(offer.prefix)
-            filtered.pop(offer.prefix, None)  # One accepted offer is enough for a prefix.
-        else:
-            filtered[offer.prefix] = reason
-
-    omissions = [f"{prefix} is not advertised: {why.sentence}" for prefix, why in filtered.items()]
-    if not advertised:
-        first_reason = next(iter(filtered.values()))
-        return Verdict(peering.peer, (), first_reason, "; ".join(omissions))
-    details = [_format_prefixes(advertised), *omissions]
-    withdrawal_delayed = decision.reason is not Reason.BGP_OFFERED
-    if withdrawal_delayed:
-        details.append(decision.detail)
-    return Verdict(peering.peer, tuple(advertised), Reason.BGP_ANNOUNCED, "; ".join(details))
-
-
 class RouteTable:
     """The current decisions of this node, and the resulting routes of each session.
 
@@ -270,9 +288,11 @@ class RouteTable:
     def __init__(self) -> None:
         self._peering_set = PeeringSet()
         self._decisions: dict[ServiceKey, BgpDecision] = {}
-        self._offers: dict[Prefix, dict[Offer, int]] = {}
+        self._offer_counts: dict[Prefix, dict[Offer, int]] = {}
+        """For each prefix, its offers and the number of Services that make each."""
         self._routes: dict[PeerName, dict[Prefix, Route]] = {}
         self._touched: set[Prefix] = set()
+        """The prefixes whose offers changed since the last take_touched()."""
 
     @property
     def decisions(self) -> Mapping[ServiceKey, BgpDecision]:
@@ -297,7 +317,7 @@ class RouteTable:
         self._routes = routes
 
     def _build_routes(self, peering: Peering) -> Iterator[tuple[Prefix, Route]]:
-        for prefix, offers in self._offers.items():
+        for prefix, offers in self._offer_counts.items():
             route = _route(prefix, offers, peering)
             if route is not None:
                 yield prefix, route
@@ -328,20 +348,20 @@ class RouteTable:
         return frozenset(changed_peers)
 
     def _add(self, offer: Offer) -> None:
-        counts = self._offers.setdefault(offer.prefix, {})
+        counts = self._offer_counts.setdefault(offer.prefix, {})
         counts[offer] = counts.get(offer, 0) + 1
 
     def _drop(self, offer: Offer) -> None:
-        counts = self._offers[offer.prefix]
+        counts = self._offer_counts[offer.prefix]
         counts[offer] -= 1
         if not counts[offer]:
             del counts[offer]
         if not counts:
-            del self._offers[offer.prefix]
+            del self._offer_counts[offer.prefix]
 
     def _recompute(self, prefix: Prefix) -> set[PeerName]:
         """Update the route to a prefix in every session; return the peers for which it changed."""
-        offers = self._offers.get(prefix, {})
+        offers = self._offer_counts.get(prefix, {})
         changed = set[PeerName]()
         for peering in self._peering_set.peerings:
             table = self._routes[peering.peer]
@@ -355,7 +375,7 @@ class RouteTable:
                 table[prefix] = route
         return changed
 
-    def touched(self) -> frozenset[Prefix]:
+    def take_touched(self) -> frozenset[Prefix]:
         """Return the prefixes whose routes may have changed in place since the last call, for Supervisor.want()."""
         touched = frozenset(self._touched)
         self._touched.clear()
@@ -388,6 +408,6 @@ class RouteTable:
             for offer in decision.offers:
                 of_prefix = counts.setdefault(offer.prefix, {})
                 of_prefix[offer] = of_prefix.get(offer, 0) + 1
-        assert counts == self._offers, "the count of offers does not match the decisions"
+        assert counts == self._offer_counts, "the count of offers does not match the decisions"
         expected = {peering.peer: dict(self._build_routes(peering)) for peering in self._peering_set.peerings}
         assert expected == self._routes, "the routes do not match the offers"

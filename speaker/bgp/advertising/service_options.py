@@ -17,10 +17,11 @@ from config.values import COMMUNITY_REMEDY, parse_community
 from speaker.bgp.model import Neighbor
 from speaker.decide.world import Service
 
-PATH: Final = f'metadata.annotations["{OWN_PREFIX}bgp-communities"]'
+_ANNOTATION_PATH: Final = f'metadata.annotations["{OWN_PREFIX}bgp-communities"]'
 LINK_BANDWIDTH: Final = 0x0004
-"""The extended community type (draft-ietf-idr-link-bandwidth); NOT_TRANSITIVE keeps it inside the AS (RFC 4360 section 2)."""
+"""The extended community type (draft-ietf-idr-link-bandwidth)."""
 NOT_TRANSITIVE: Final = 0x4000
+"""The bit of the type that keeps an extended community inside the AS (RFC 4360 section 2)."""
 AS_TRANS: Final = 23456
 """Stands for an AS number that does not fit into two octets (RFC 6793)."""
 ENDPOINT_BYTES_PER_S: Final = 125_000
@@ -60,7 +61,9 @@ def _not_allowed(service: Service, advertisements: Sequence[BgpAdvertisement], c
 
 def _problem(service: Service, message: str, remedy: str, value: str) -> Problem:
     namespace, _, name = service.key.partition("/")
-    return Problem(ObjectRef("Service", namespace, name), PATH, "community", message, remedy, value, Severity.WARNING)
+    return Problem(
+        ObjectRef("Service", namespace, name), _ANNOTATION_PATH, "community", message, remedy, value, Severity.WARNING
+    )
 
 
 def link_bandwidth(endpoints: int, neighbor: Neighbor) -> int:

@@ -33,14 +33,15 @@ def with_shared_endpoints(service: Service, world: World) -> Service:
     group = sharing.linked_group(service, world)
     # `kept_by` are nodes that must keep the route in spite of maintenance. They take precedence.
     best = service.kept_by or sharing.serving_nodes(group, world, _best_nodes)
+    # If no node qualifies, none is left out.
     left_out = frozenset(service.ready_nodes) - best if best else NO_NODES
-    # The Services have one route, so it leaves a node for the terminating Pods of any of them.
+    # The Services have one route, so a node withdraws it when the Pods of any of them terminate there.
     leaving = best & sharing.serving_nodes(group, world, _leaving_nodes)
     return replace(
         service,
         nodes_without_sharers=left_out,
         terminating_nodes=leaving,
-        announce_while_terminating=False,
+        announce_while_terminating=False,  # `leaving` already respects each Service's own setting.
     )
 
 
@@ -86,7 +87,7 @@ def _is_broken(cluster: Cluster, group: Group, node: NodeName) -> bool:
     health = cluster.health.get(node)
     if health is None:
         return False
-    if not health.bgp:
+    if not health.bgp:  # The node reports no established BGP session.
         speaker_restarting = health.stand_in is not None or health.bgp_starting
         graceful_restart = any(peer.graceful_restart for peer in peers_of_node(cluster, node))
         routers_retain_routes = speaker_restarting and graceful_restart

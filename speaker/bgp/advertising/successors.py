@@ -31,6 +31,7 @@ def predecessor(service: Service, world: World) -> NodeName | None:
     for node in nodes:
         health = world.cluster.health.get(node)
         # An older speaker withdraws as soon as this node has an endpoint, so a wait would leave the router without a route.
+        # `rules` is the version of the decision rules that the node's speaker follows.
         withdraws_early = health is not None and health.rules < Rules.ROUTE_HANDOVER
         if node != world.me and not withdraws_early and still_serves(node, service.addresses[0], world):
             return node
@@ -71,7 +72,7 @@ def awaited(
 
 
 def _other_sessions(service: Service, world: World) -> Iterator[_Session]:
-    """Yield the sessions over which other nodes with a lasting endpoint may advertise the Service."""
+    """Yield the sessions over which other nodes may advertise the Service, unless their endpoints terminate."""
     other_nodes = service.ready_nodes.keys() - service.leaving_nodes - {world.me}
     for node in sorted(other_nodes):
         if still_serves(node, service.addresses[0], world):

@@ -18,6 +18,7 @@ from speaker.bgp.model import Family, NeighborKey, PeerNotification, PeerOpen, P
 PREFIXES_PER_LINE: Final = 49
 """The most that ExaBGP processes in one iteration of its loop; see MAX_QUEUED_STEPS in rib.py."""
 CEASE: Final = 6
+"""The NOTIFICATION code for ending a session without a protocol error (RFC 4271 section 6.7)."""
 _GRACEFUL_RESTART_CAPABILITY: Final = "64"
 _FOUR_OCTET_AS_CAPABILITY: Final = "65"
 LINE_MAX: Final = 1024 * 1024

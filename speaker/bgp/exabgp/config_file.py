@@ -15,6 +15,7 @@ from config.problem import Finding
 from speaker.bgp.model import Family, Neighbor
 
 _GRACEFUL_RESTART_MAX_S: Final = 4095
+"""The restart time has 12 bits (RFC 4724 section 3)."""
 PROCESS: Final = "speaker"
 
 
@@ -74,7 +75,8 @@ def _neighbor_section(neighbor: Neighbor, generation: int) -> str:
 
 def _settings(neighbor: Neighbor, generation: int) -> list[str]:
     lines = [
-        # ExaBGP has no settings for these two values. supervisor.py and dialing.py read them back.
+        # ExaBGP has no settings for the generation and the connect time, so the description
+        # carries them. supervisor.py and dialing.py read them back.
         f'description "{generation_tag(generation)}retry={neighbor.connect_time_s:g}"',
         f"router-id {neighbor.router_id}",
         f"local-address {neighbor.local or 'auto'}",
@@ -83,7 +85,7 @@ def _settings(neighbor: Neighbor, generation: int) -> list[str]:
         f"hold-time {neighbor.hold_time_s}",
         "adj-rib-in false",
         "adj-rib-out true",
-        "manual-eor true",
+        "manual-eor true",  # rib.py decides when to send End-of-RIB.
         f"connect {neighbor.port}",
     ]
     if neighbor.interface:
@@ -99,6 +101,10 @@ def _settings(neighbor: Neighbor, generation: int) -> list[str]:
 
 
 def _uses_extended_next_hop(neighbor: Neighbor) -> bool:
+    """Return whether to offer IPv6 next hops for IPv4 routes (RFC 8950).
+
+    ExaBGP ignores the setting unless the neighbor has both families: the route's and the next hop's.
+    """
     dual_stack = set(neighbor.families) == set(Family)
     return neighbor.extended_next_hop and dual_stack
 

@@ -92,7 +92,7 @@ class DialingPeer(Peer):  # type: ignore[misc]  # ExaBGP has no type annotations
             yield action
             if self._teardown == ADMINISTRATIVE_SHUTDOWN:
                 # With graceful restart, ExaBGP would send no NOTIFICATION. Raising Notify sends one.
-                self._restart = False
+                self._restart = False  # Do not connect again.
                 raise Notify(CEASE, ADMINISTRATIVE_SHUTDOWN)
 
     def _reset(self, message: str = "", error: object = "") -> None:
@@ -122,6 +122,7 @@ class DialingPeer(Peer):  # type: ignore[misc]  # ExaBGP has no type annotations
         """End the session if its connection is dead."""
         if self._liveness is None or self.socket() == _NO_SOCKET:
             return
+        # If the session has a hold timer, that timer limits the silence.
         silence_max_s = math.inf if self.proto.negotiated.holdtime else SILENCE_MAX_S
         if self._liveness.is_dead(silence_max_s):
             self._give_up(reasons.UNANSWERED)
@@ -133,7 +134,10 @@ class DialingPeer(Peer):  # type: ignore[misc]  # ExaBGP has no type annotations
         raise NetworkError(reason)
 
     def _test_connection(self) -> Iterator[bool]:
-        """Yield False until the router has accepted a second connection, which is closed at once."""
+        """Yield False until the router has accepted a second connection, which is closed at once.
+
+        liveness.py uses this to tell an unreachable router from one that has forgotten the session.
+        """
         while True:
             next_attempt_at = time.monotonic() + ATTEMPT_S
             if not self._other_program_has_session():

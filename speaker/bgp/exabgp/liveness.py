@@ -22,6 +22,7 @@ SUSPECT_AFTER_S: Final = SEGMENT_INTERVAL_S + 1.5
 VERDICT_AFTER_S: Final = SEGMENT_INTERVAL_S + 1.0
 """How long the old connection may stay silent once the router has accepted a new one."""
 _KEEPALIVE_PROBES_MAX: Final = 127
+"""The most that Linux allows, so that the kernel gives the connection up as late as possible."""
 _TCP_INFO: Final = struct.Struct("=2xB49xII")
 """tcpi_retransmits, tcpi_last_data_recv and tcpi_last_ack_recv of linux/tcp.h."""
 
@@ -35,9 +36,9 @@ class Liveness:
 
     def __init__(self, connection: socket.socket, test_connection: Callable[[], Iterator[bool]]) -> None:
         self._connection = connection
-        self._test_connection = test_connection
+        self._start_test = test_connection
         self._test: Iterator[bool] | None = None
-        self._accepted_at: float | None = None
+        self._test_accepted_at: float | None = None
         self._retransmitting_since: float | None = None
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, SEGMENT_INTERVAL_S)
@@ -45,7 +46,10 @@ class Liveness:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, _KEEPALIVE_PROBES_MAX)
 
     def is_dead(self, silence_max_s: float) -> bool:
-        """Return whether to give the connection up. Call it several times a second."""
+        """Return whether to give the connection up. Call it several times a second.
+
+        After `silence_max_s` without a segment from the router, no proof is needed.
+        """
         now = time.monotonic()
         info = self._connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
         retransmits, since_data_ms, since_ack_ms = _TCP_INFO.unpack(info)
@@ -53,15 +57,15 @@ class Liveness:
         silent_s: float = min(since_data_ms, since_ack_ms) / 1000
         if silent_s < SUSPECT_AFTER_S:
             self._test = None
-            self._accepted_at = None
+            self._test_accepted_at = None
             return False
-        if self._accepted_at is not None:
-            return now - self._accepted_at > VERDICT_AFTER_S
+        if self._test_accepted_at is not None:
+            return now - self._test_accepted_at > VERDICT_AFTER_S
         if self._test is None:
-            self._test = self._test_connection()
-        accepted = next(self._test, True)
+            self._test = self._start_test()
+        accepted = next(self._test, True)  # The iterator ends when the router accepts.
         if accepted:
-            self._accepted_at = now
+            self._test_accepted_at = now
         return silent_s > silence_max_s
 
     def _limit_backoff(self, now: float, *, retransmitting: bool) -> None:

@@ -27,10 +27,11 @@ from speaker.bgp.model import Neighbor, NeighborKey, PeerNotification, PeerOpen,
 from speaker.bgp.state import Routes, State
 
 MAX_QUEUED_STEPS: Final = 150
-"""How many steps ExaBGP may have queued; a step is a prefix, or the end of a command.
+"""How much unacknowledged work ExaBGP may have. A command costs one step per prefix, plus one.
 
-ExaBGP runs 50 per loop iteration (asynchronous.py), then sleeps for 0.07 s unless another command has arrived. So a command
-fits into one iteration, and each acknowledgement triggers the next command.
+ExaBGP runs 50 steps per iteration of its loop, and then sleeps for 0.07 s unless another command
+has arrived. So we queue only three full commands (api.PREFIXES_PER_LINE), and hold back the rest.
+Each iteration then acknowledges a command, and the one that we send in return keeps ExaBGP awake.
 """
 RETRY_S: Final = (1.0, 2.0, 5.0, 15.0, 60.0)
 """The backoff before each retry of a rejected prefix."""
@@ -91,7 +92,10 @@ class Sessions:
     def __init__(self) -> None:
         self._states: dict[NeighborKey, State] = {}
         self._removed: dict[NeighborKey, State] = {}
-        """Removed neighbors. If one returns, ExaBGP may have missed the removal, or may replay its old routes."""
+        """The states of removed neighbors, kept in case they are added again.
+
+        ExaBGP may then still have the session, or may replay its old routes.
+        """
         self._pending: deque[_PendingCommand] = deque()
         self._queued_steps = 0
         self._running = False
@@ -139,9 +143,9 @@ class Sessions:
         self.complete = complete
         by_key = {neighbor.key: neighbor for neighbor in neighbors}
         for key in self._states.keys() - by_key.keys():
-            state = self._states.pop(key)
-            state.desired = {}
-            self._removed[key] = state
+            removed = self._states.pop(key)
+            removed.desired = {}
+            self._removed[key] = removed
             self._neighbor_queue.pop(key, None)
 
         for key, neighbor in by_key.items():
@@ -179,7 +183,10 @@ class Sessions:
             self._neighbor_queue[state.neighbor.key] = None
 
     def leave(self, now: float, *, restarting: bool = True) -> list[Effect]:
-        """Start withdrawing all routes gracefully; `left` says when that is done. A restart spares graceful restart peers."""
+        """Start withdrawing all routes gracefully; `left` says when that is done.
+
+        If the speaker is `restarting`, routers with graceful restart keep their routes.
+        """
         self.ending = []
         for state in self._states.values():
             if restarting and state.keeps_routes:
@@ -225,7 +232,10 @@ class Sessions:
         return effects
 
     def pause(self) -> None:
-        """Pause commands until resume(): a command that is acknowledged immediately must not overtake queued ones."""
+        """Issue no commands until resume(), so that supervisor.py can make a request of its own.
+
+        An acknowledgement does not name its command, so the two kinds must not be mixed.
+        """
         self._paused = True
 
     def resume(self) -> list[Effect]:
@@ -289,7 +299,7 @@ class Sessions:
         state.up = True
         state.down_reason = ""
         state.established += 1
-        state.uncertain |= state.sent.keys()
+        state.uncertain |= state.sent.keys()  # ExaBGP may replay the routes of the last session.
         state.sent.clear()
         state.tries.clear()
         state.retry_at.clear()
@@ -424,7 +434,7 @@ class Sessions:
             elif route is not None and route != state.sent.get(prefix):
                 batch.announce[prefix] = route
             else:
-                del state.dirty[prefix]
+                del state.dirty[prefix]  # The router is up to date.
         return batch
 
     def _send_end_of_rib_if_due(self, state: State, effects: list[Effect]) -> None:

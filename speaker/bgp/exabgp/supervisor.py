@@ -58,7 +58,9 @@ class Supervisor:
         self._log = log
         self._on_change = on_change
         self.sessions = Sessions()
+        """The state and the routes of every neighbor."""
         self.active = ActiveNeighbors()
+        """The neighbors for the configuration file: those that BFD does not block."""
         self._timer = Timer(self._tick)
 
         # The process.
@@ -84,7 +86,7 @@ class Supervisor:
         """Set while every route command is acknowledged."""
 
         # The current request.
-        self._exclusive_lock = asyncio.Lock()
+        self._request_lock = asyncio.Lock()
         self._response: list[str] | None = None
         """The lines of the response so far; None while there is no request."""
         self._responded = asyncio.Event()
@@ -164,7 +166,7 @@ class Supervisor:
 
         await asyncio.sleep(FLUSH_S)
         commands = [api.teardown(state.neighbor.key) for state in established]
-        await self._run_exclusive(*commands)
+        await self._run_requests(*commands)
         await self._wait_for_output(all_down)
 
     async def _wait_for_output(self, condition: Callable[[], bool]) -> None:
@@ -219,7 +221,7 @@ class Supervisor:
         except TimeoutError:
             raise LostError(f"API helper did not start within {READY_TIMEOUT_S:g} s") from None
         helper = opened.enter_context(socket.socket(fileno=helper_fd))
-        with contextlib.suppress(OSError):  # Above the user's limit: the default size works too, with less headroom.
+        with contextlib.suppress(OSError):  # The kernel may refuse. The default size works too, with less headroom.
             fcntl.fcntl(read_fd, fcntl.F_SETPIPE_SZ, _PIPE_BYTES)
         reader, writer = await streams(read_fd, write_fd, api.LINE_MAX, opened)
         return helper, reader, writer
@@ -303,12 +305,12 @@ class Supervisor:
         finally:
             self._response = None
 
-    async def _run_exclusive(self, *lines: str) -> list[str]:
+    async def _run_requests(self, *lines: str) -> list[str]:
         """Run requests, and return the response to the last one.
 
         Route commands are paused meanwhile, because their acknowledgements look the same.
         """
-        async with self._exclusive_lock:
+        async with self._request_lock:
             self.sessions.pause()
             try:
                 await self._until_idle()
@@ -362,18 +364,18 @@ class Supervisor:
     async def _try_reload(self, neighbors: tuple[Neighbor, ...]) -> bool:
         """Request one reload; return whether ExaBGP then shows the new file."""
         if not neighbors:
-            shown = await self._run_exclusive("reload", "show neighbor configuration")
-            return not shown
+            shown = await self._run_requests("reload", "show neighbor configuration")
+            return not shown  # The new file has no neighbors, so none may be shown.
         # Every neighbor carries the generation, so looking at one is enough.
         tag = config_file.generation_tag(self._generation)
-        shown = await self._run_exclusive("reload", f"show neighbor configuration {neighbors[0].peer}")
+        shown = await self._run_requests("reload", f"show neighbor configuration {neighbors[0].peer}")
         return any(tag in line for line in shown)
 
     async def _ping(self) -> None:
         """Poll the message counters. This is also the liveness check: an ExaBGP that does not answer sends no keepalives."""
         while True:
             await asyncio.sleep(PING_INTERVAL_S)
-            await self._run_exclusive("counters")
+            await self._run_requests("counters")
 
     def _tick(self) -> None:
         now = asyncio.get_running_loop().time()

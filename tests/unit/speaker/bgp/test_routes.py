@@ -348,10 +348,10 @@ def test_prepending_applies_only_to_ebgp() -> None:
 def test_a_service_that_changes_its_address_moves_its_route() -> None:
     cluster = a_cluster(an_ad())
     table = a_table([web()], cluster, peering_set(ONE))
-    assert {str(prefix) for prefix in table.touched()} == {"198.51.100.7/32"}
+    assert {str(prefix) for prefix in table.take_touched()} == {"198.51.100.7/32"}
     assert table.adopt(decide(web("198.51.100.8"), cluster, ME)) == {"one"}
-    assert {str(prefix) for prefix in table.touched()} == {"198.51.100.7/32", "198.51.100.8/32"}
-    assert not table.touched()
+    assert {str(prefix) for prefix in table.take_touched()} == {"198.51.100.7/32", "198.51.100.8/32"}
+    assert not table.take_touched()
     assert advertised(table)["192.0.2.1"].keys() == {"198.51.100.8/32"}
     assert table.adopt(decide(web("198.51.100.8"), cluster, ME)) == frozenset()
 
@@ -438,7 +438,7 @@ def test_adopting_a_service_costs_no_more_on_a_large_aggregate() -> None:
     """Equal offers are counted, not collected: 300 Services of one aggregate are one offer."""
     cluster = a_cluster(an_ad(aggregation_length=24))
     table = a_table([a_service(f"s{n}", f"198.51.100.{n % 250}") for n in range(300)], cluster, peering_set(ONE))
-    assert [list(counts.values()) for counts in table._offers.values()] == [[300]]
+    assert [list(counts.values()) for counts in table._offer_counts.values()] == [[300]]
 
 
 EXABGP: Final = """
