@@ -111,7 +111,7 @@ class Configuration:
         self._report()
         return limits
 
-    def report_unusable(self, found: unusable.UnusableByPool) -> None:
+    def report_unusable(self, found: unusable.ProblemIPsByPool) -> None:
         """Report the unusable IPs of pools."""
         problems = tuple(unusable.problems(found, self.namespace))
         if problems != self._unusable:

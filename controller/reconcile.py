@@ -139,7 +139,7 @@ class Reconciler:
             )
         change, moved = self._change()
         self._apply(self.planner.handle(change))
-        self.configuration.report_unusable(self.planner.ledger.unusable)
+        self.configuration.report_unusable(self.planner.ledger.problem_ips)
         self.retention_store.mark_applied()
         for key, version in moved.items():
             self._apply(self.planner.refresh(key, version))

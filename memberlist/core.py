@@ -78,9 +78,9 @@ from memberlist.safeguards import Safeguards
 from memberlist.suspicion_resolver import SuspicionResolver
 
 _CRC_SINCE: Final = 5  # the first protocol version with checksums
-_REPORT_GAP_S: Final = 10.0
+_REPORT_GAP_S: Final = 10.0  # the minimum interval between reports of one kind of rejection
 _NOTED_LAG_SHARE: Final = 0.1  # fraction of the probe interval; shorter stalls are ignored
-_ADDRESS_LENGTHS: Final = (4, 16)
+_ADDRESS_LENGTHS: Final = (4, 16)  # IPv4 and IPv6, in bytes
 
 
 class Core:
@@ -112,8 +112,8 @@ class Core:
         self._rng = rng
 
         # The profile.
-        self._configured = config
-        self._config = config  # The configuration in effect, with the active profile's timings.
+        self._base_config = config  # As the application passed it; never changes.
+        self._active_config = config  # The same, but with the active profile's timings.
         self.profile = config.profile
         """The active profile; "" for fixed timings."""
         self._patience_reason = ""  # Why the application wants slow timings; "" if it does not.
@@ -124,12 +124,12 @@ class Core:
         self.lag = LagGuard()
         self._queue = BroadcastQueue(bytes_max=room_for_gossip(config, envelope) - PART_OVERHEAD)
         self._awareness = Awareness(config.awareness_max)
-        mixed_keys = keyring is not None and keyring.per_member
+        several_keys = keyring is not None and keyring.per_member
         own_port = config.advertise_port or port
-        members = Members(config, own_port, self._queue, self._awareness, vetoes, any_key=mixed_keys)
+        members = Members(config, own_port, self._queue, self._awareness, vetoes, any_key=several_keys)
         self.members = members
         self._keying = Keying(keyring, members)
-        self._prober = Prober(config, members, self._awareness, rng, self.lag, several_keys=mixed_keys)
+        self._prober = Prober(config, members, self._awareness, rng, self.lag, several_keys=several_keys)
         self._resolver = SuspicionResolver(config, members, self.lag)
         self._safeguards = Safeguards(config, members) if config.safeguards else None
         self._exchanges = Exchanges(config, members, self._prober, envelope, nonces, self._keying)
@@ -141,28 +141,29 @@ class Core:
         self._wake_due: float | None = None  # The last result of wake_at().
         self._last_call_at = 0.0
 
-        # The state to which _with_consequences() has already reacted.
-        self._seen_changes = -1
-        self._seen_lossy = False
-        self._seen_backing_off = False
-        self._leave_unreported = False
+        # Each handle() and tick() ends by reacting to what has changed since these values were seen.
+        self._seen_changes = -1  # The member table's change counter.
+        self._seen_lossy = False  # Whether too many pings get lost for fast timings.
+        self._seen_backing_off = False  # Whether a wrongly declared death calls for slow timings.
+        self._leave_unreported = False  # Whether we are leaving, and have yet to emit LeaveSpread.
 
         # Defences against unknown senders and bad packets.
         self._source_limit = SourceLimit()
         self._reply_budget: int | None = None
-        """How many more bytes we may send in reply to the current packet; None for no limit."""
+        """How many more bytes we may send in reply to the current packet. None (no limit) if we
+        trust its sender, because that is a known member or has the key."""
         self.rejections: Counter[str] = Counter()  # By kind: the reason's text up to the colon.
         self._reported_at: dict[str, float] = {}  # When each kind was last reported.
 
     @property
     def probes_answered(self) -> int:
-        """How many probes of this member were answered since it started."""
+        """How many of our probes were answered since the start."""
         return self._prober.answered
 
     @property
     def probes_voided(self) -> int:
         """How many probes were discarded because this process stalled."""
-        return self._prober.voided
+        return self._prober.discarded
 
     @property
     def pings_lost(self) -> float | None:
@@ -192,14 +193,14 @@ class Core:
         self.members.announce()
         self._prober.start(now)
         self._start_gossip(now)
-        if self._config.push_pull_interval_s > 0:
-            self._push_pull_at = now + self._rng.random() * self._config.push_pull_interval_s
+        if self._active_config.push_pull_interval_s > 0:
+            self._push_pull_at = now + self._rng.random() * self._active_config.push_pull_interval_s
         return []
 
     def _start_gossip(self, now: float) -> None:
         self._gossip_at = None
-        if self._config.gossip_interval_s > 0:
-            self._gossip_at = now + self._rng.random() * self._config.gossip_interval_s
+        if self._active_config.gossip_interval_s > 0:
+            self._gossip_at = now + self._rng.random() * self._active_config.gossip_interval_s
 
     def handle(self, event: Input, now: float) -> list[Effect]:
         """Handle an input and return its effects."""
@@ -259,10 +260,10 @@ class Core:
         if self._safeguards is not None:
             effects += self._safeguards.tick(now)
         if self._gossip_at is not None and now >= self._gossip_at:
-            self._gossip_at = next_tick(self._gossip_at, self._config.gossip_interval_s, now)
+            self._gossip_at = next_tick(self._gossip_at, self._active_config.gossip_interval_s, now)
             effects += self._gossip(now)
         if self._push_pull_at is not None and now >= self._push_pull_at:
-            interval_s = push_pull.interval_s(self._config.push_pull_interval_s, len(self.members))
+            interval_s = push_pull.interval_s(self._active_config.push_pull_interval_s, len(self.members))
             self._push_pull_at = now + interval_s
             effects += self._push_pull(now)
         return self._with_consequences(effects, now)
@@ -288,11 +289,11 @@ class Core:
 
     def _measure_lag(self, now: float) -> float:
         """Record how late this call is, and return a time that never goes backwards."""
-        extensions = self._config.extensions
+        extensions = self._active_config.extensions
         if not extensions.loop_guard:
             return now
         # Stalls are measured against the interval of the most frequent probes.
-        interval_s = self._config.probe_interval_s
+        interval_s = self._active_config.probe_interval_s
         if extensions.watchers:
             interval_s = extensions.watch_interval_s
         now = self.lag.clamped(now, interval_s)
@@ -343,7 +344,7 @@ class Core:
         # Replay the failures one by one, each with the number of members that lived before it.
         living = self.members.living() + len(failures)
         for _ in failures:
-            window_s = lone_detection_time_max_s(self._config, living)
+            window_s = lone_detection_time_max_s(self._active_config, living)
             isolated = self.isolation.failed(living, window_s, now, hears_nobody=hears_nobody)
             reports += [Notify(event) for event in isolated]
             living -= 1
@@ -354,13 +355,13 @@ class Core:
 
     def _choose_profile(self, now: float) -> list[Effect]:
         """Switch to a slower profile, or back to the configured one, if the conditions call for it."""
-        configured = self._configured.profile
+        configured = self._base_config.profile
         if not configured:
             return []
         chosen, reason = in_effect(
             configured,
             foreign=self.members.foreign(),  # A member that runs another implementation.
-            lossy=self._seen_lossy and self._configured.extensions.loss_fall_back,
+            lossy=self._seen_lossy and self._base_config.extensions.loss_fall_back,
             backing_off=self._seen_backing_off,
             patience=self._patience_request(),
         )
@@ -371,7 +372,7 @@ class Core:
 
     def _patience_request(self) -> str:
         """Return why the application or another member wants slow timings; "" if none does."""
-        if not self._configured.grants_patience:
+        if not self._base_config.grants_patience:
             return ""
         if self._patience_reason:
             return self._patience_reason
@@ -381,15 +382,15 @@ class Core:
 
     def _apply_profile(self, profile: str, now: float) -> None:
         self.profile = profile
-        if profile == self._configured.profile:
-            self._config = self._configured
+        if profile == self._base_config.profile:
+            self._active_config = self._base_config
         else:
-            self._config = PROFILES[profile].applied(self._configured)
-        self.members.retune(self._config)
-        self._resolver.retune(self._config)
+            self._active_config = PROFILES[profile].applied(self._base_config)
+        self.members.retune(self._active_config)
+        self._resolver.retune(self._active_config)
         if self._safeguards is not None:
-            self._safeguards.retune(self._config)
-        self._prober.retune(self._config, now)
+            self._safeguards.retune(self._active_config)
+        self._prober.retune(self._active_config, now)
         self._start_gossip(now)
 
     def _send_urgent(self, now: float) -> list[Effect]:
@@ -420,15 +421,15 @@ class Core:
         def gets_gossip(record: Record) -> bool:
             if record.state is State.DEAD:
                 # A member that was declared dead only recently may still refute.
-                return now - record.since <= self._config.gossip_to_the_dead_s
+                return now - record.since <= self._active_config.gossip_to_the_dead_s
             return record is not own and record.state is not State.LEFT
 
         effects: list[Effect] = []
-        for record in pick(self._rng, self.members, self._config.gossip_nodes, gets_gossip):
+        for record in pick(self._rng, self.members, self._active_config.gossip_nodes, gets_gossip):
             checksum = record.protocol_max() >= _CRC_SINCE
             packets = self._outbox.gossip(record.endpoint, now, checksum=checksum)
             if not packets:
-                break
+                break  # No gossip is left to send.
             effects += packets
         return effects
 
@@ -491,9 +492,9 @@ class Core:
             if we_were_isolated:
                 # Fetch the gossip that we missed meanwhile.
                 effects += self._exchanges.push_pull(sender.endpoint, now)
-        if self._config.extensions.evidence_hold and sender.suspicion is not None:
+        if self._active_config.extensions.evidence_hold and sender.suspicion is not None:
             # The suspect shows a sign of life, so probe it once more before it can be declared dead.
-            sender.suspicion.heard(now, self._prober.round_s())
+            sender.suspicion.heard(now, self._prober.extra_round_s())
             effects += self._encode(self._prober.verify(sender, now), now)
         return effects
 
@@ -526,22 +527,22 @@ class Core:
         return []
 
     def _handle_alive(self, message: Alive, now: float) -> list[Effect]:
-        port = self._config.port_of(message.port)  # Port 0 stands for the port that we use.
+        port = self._active_config.port_of(message.port)  # Port 0 stands for the port that we use.
         if port != message.port:
             message = replace(message, port=port)
         return self.members.alive(message, now)
 
     def _handle_dead(self, message: Dead, now: float) -> list[Effect]:
-        """Apply a dead message, unless there is a reason to distrust its sender."""
+        """Apply a dead message, unless there is a reason to distrust the accuser."""
         accused = self.members.get(message.node)
         if accused is None:
             return []
         if self._keying.passed_on(message, now):
-            # The two may just lack a common key, so Keying has forwarded the message for the
-            # accused to refute. Also fetch its state, in case the refutation gets lost.
+            # Accuser and accused may just lack a common key, so passed_on() has forwarded the
+            # message to the accused. Also fetch its state, in case its refutation gets lost.
             return self._exchanges.push_pull(accused.endpoint, now)
         if self._safeguards is not None and self._safeguards.doubts(message, now):
-            # The sender may have been isolated itself. Only suspect the accused, and check its host.
+            # The accuser may have been isolated itself. Only suspect the accused, and check its host.
             accusation = Suspect(message.incarnation, message.node, message.accuser)
             effects = self._handle_suspect(accusation, now)
             if message.incarnation >= accused.incarnation:
@@ -555,14 +556,14 @@ class Core:
         if accused is None:
             return []
         if self._keying.passed_on(message, now):
-            # The two may just lack a common key, so believe only a probe of our own.
+            # Accuser and accused may just lack a common key, so believe only a probe of our own.
             return self._encode(self._prober.heard_rumour(accused, now), now)
         is_new_suspicion = accused.suspicion is None
         confirmations_before = accused.suspicion.confirmations if accused.suspicion else 0
         effects = self.members.suspect(message, now)
 
         suspicion = accused.suspicion
-        if suspicion is None or not self._config.extensions.probe_on_rumour:
+        if suspicion is None or not self._active_config.extensions.probe_on_rumour:
             return effects
         # Gossip repeats each message many times, so react only to a new accuser.
         has_new_accuser = suspicion.confirmations > confirmations_before
@@ -580,13 +581,13 @@ class Core:
         (ack,) = replies
         if self._reply_budget is not None:
             return self._ack_within_budget(ack, now, key)
-        if self._config.extensions.sync_probes:
+        if self._active_config.extensions.sync_probes:
             return self._ack_and_probe(ack, now, key)
         return self._encode([ack], now, key)
 
     def _ack_and_probe(self, ack: Transmit, now: float, key: bytes | None) -> list[Effect]:
         """Send an ack. If our own next ping is due soon, send that too, which saves a wake-up."""
-        own_pings = self._prober.join_in(now)
+        own_pings = self._prober.probe_early(now)
         if not own_pings:
             return self._encode([ack], now, key)
         (own_ping,) = own_pings
@@ -617,7 +618,7 @@ class Core:
         """Ping a target on another member's behalf. Without encryption, both must be known members."""
         if len(request.target) not in _ADDRESS_LENGTHS:
             return []
-        request = replace(request, port=self._config.port_of(request.port))
+        request = replace(request, port=self._active_config.port_of(request.port))
         target = Endpoint.of(request.target, request.port)
         sender_is_untrusted = self._reply_budget is not None
         if sender_is_untrusted or not self._may_send_to(target):

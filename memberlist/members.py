@@ -9,6 +9,10 @@ With a known incarnation i and a received one j, a message applies if:
     suspect i        j > i                        j >= i confirms              j >= i
     dead, left i     j > i, or address reclaim    never                        never
 
+An address reclaim is an alive message with a new address for a member that is gone. A member
+"refutes" a wrong message about itself by announcing a higher incarnation. To "reap" a member is to
+delete its record. A "statement" is any of the three messages.
+
 Methods queue broadcasts and return events. "Go" below means hashicorp/memberlist. We add to it:
 
 * Urgent messages are sent directly, without waiting for gossip. core.py calls take_urgent().
@@ -58,6 +62,7 @@ class Record:
 
     Attributes:
         address: its IP, in wire format.
+        versions: six version numbers; the first two are its lowest and highest protocol version.
         since: the time of the last state change.
         key: the encryption key that the member last used (keying.py).
         missed: whether it has missed a ping since it used that key.
@@ -84,7 +89,7 @@ class Record:
         return self.versions[1]
 
     def profile(self) -> str:
-        """The member's configured profile; "" for other implementations."""
+        """The member's configured profile, or ASKS_PATIENCE in its place; "" if it is foreign."""
         profile, _ = read_mark(self.meta)
         return profile
 
@@ -304,7 +309,7 @@ class Members:
         if reason := self._rejection_reason(heard, new_address=moved):
             self.refused[reason] += 1
             return []
-        if moved and not self._may_move(record, now):
+        if moved and not self._may_reclaim(record, now):
             return [_name_conflict(record, heard)]
         return self._update(record, heard, now, moved=moved)
 
@@ -374,7 +379,7 @@ class Members:
             return "veto"
         return None
 
-    def _may_move(self, record: Record, now: float) -> bool:
+    def _may_reclaim(self, record: Record, now: float) -> bool:
         """Return whether another address may reclaim this member's name."""
         if record.state is State.LEFT:
             return True
@@ -455,7 +460,7 @@ class Members:
     # The results of our own failure detection.
 
     def accuse(self, record: Record, now: float) -> list[Effect]:
-        """Suspect a member that failed this member's probe."""
+        """Suspect a member that failed our own probe."""
         accusation = Suspect(record.incarnation, record.name, self._config.name)
         was_suspect = record.suspicion is not None
         effects = self.suspect(accusation, now)
@@ -497,7 +502,7 @@ class Members:
         if now - self._refuted_at < _REFUTATION_GAP_S:
             return
         self._refuted_at = now
-        if len(self) <= FLAT_UP_TO:
+        if self._is_small_cluster():
             self._send_to_all(self.own_alive())
         else:
             self._send_refutation_to(accuser)
@@ -529,10 +534,13 @@ class Members:
         """Queue a message for gossip; return its ID in the queue."""
         return self._queue.enqueue(statement.node, wire.encode(statement))
 
+    def _is_small_cluster(self) -> bool:
+        """Return whether there are few enough members to send an urgent message to each."""
+        return len(self) <= FLAT_UP_TO
+
     def _send_to_all(self, statement: Gossip) -> None:
         """Send an urgent message to all members, if that is enabled and the cluster is small."""
-        is_small_cluster = len(self) <= FLAT_UP_TO
-        if self._config.extensions.direct_sends and is_small_cluster:
+        if self._config.extensions.direct_sends and self._is_small_cluster():
             self._urgent.append(Urgent(statement))
 
     def tell_now(self, statement: Gossip, to: Endpoint) -> None:

@@ -7,6 +7,10 @@ One probe of one member is a "round". An ack by UDP ends it at any point:
     probe_timeout_s       escalate: ask other members for indirect pings, and ping by TCP ("stream")
     probe_interval_s x h  suspect the target; h grows while we seem slow ourselves (awareness.py)
 
+The members that we ask for indirect pings are "helpers". A helper that gets no ack either replies
+with a "nack". If this process stalls during a round, a missing ack proves nothing, so the round is
+"discarded": it ends without a suspicion, and is repeated.
+
 As in SWIM, one regular round runs per interval. Optional extensions (extensions.py) add to that:
 
 * Successors: members form a hash ring (watch.py), and every second regular round probes the next
@@ -46,10 +50,13 @@ _CRC_SINCE: Final = 5
 
 _RELAYS_MAX: Final = 1024
 _WATCH_TIMEOUT_S: Final = 0.08
+"""The longest that a watch waits for an ack before it escalates."""
+_WATCH_USUAL_WAIT_S: Final = _WATCH_TIMEOUT_S / 2
+"""How long a watch waits for the ack of one ping: its timeout covers a ping and a retry."""
 _TIMEOUT_SHARE_MAX: Final = 0.45
 """The most of a probe interval that a direct ping may take: indirect pings need as long again."""
 _DISCARDS_MAX: Final = 3
-"""How often a round is repeated because this process stalled during it."""
+"""How many times in a row a discarded round is repeated."""
 _RUMOUR_PROBERS: Final = 5
 """How many members probe a new suspect on average, at any cluster size."""
 REST_AFTER_S: Final = 5.0
@@ -92,12 +99,12 @@ class StreamOutcome(Enum):
 class Reason(Enum):
     """Why this member probes another."""
 
-    TURN = auto()
+    REGULAR = auto()
     """The regular round of this probe interval."""
     WATCHED = auto()
     """The target is one of the successors that we watch."""
-    RUMOUR = auto()
-    """An extra round: for a suspect, or in place of a discarded round."""
+    EXTRA = auto()
+    """An unscheduled round: it checks a suspect, or repeats a discarded round."""
 
 
 class Round(msgspec.Struct):
@@ -107,9 +114,10 @@ class Round(msgspec.Struct):
         incarnation: the target's incarnation at the start of the round.
         sequence: the sequence number of the first ping, which indirect and TCP pings reuse.
         lag_allowed_s: if this process stalls for longer, a missing ack proves nothing.
-        voided: how many rounds before this one were discarded because of such a stall.
-        asked: the names of the members that we asked for indirect pings.
-        nacks: how many of them replied that they got no ack either.
+        earlier_discards: how many rounds before this one were discarded because of such a stall.
+        asked: the names of the helpers.
+        nacks_expected: how many helpers we can rely on to send a nack in time.
+        nacks: how many nacks arrived, including those of helpers that we did not rely on.
     """
 
     target: str
@@ -122,7 +130,7 @@ class Round(msgspec.Struct):
     escalate_at: float | None  # when to send indirect pings; None once they are sent
     deadline: float
     lag_allowed_s: float
-    voided: int = 0
+    earlier_discards: int = 0
     pings: dict[int, float] = msgspec.field(default_factory=dict)  # sequence number -> send time
     asked: dict[Endpoint, str] = msgspec.field(default_factory=dict)
     nacks_expected: int = 0
@@ -168,7 +176,9 @@ def _health_penalty(failed: Round) -> int:
     """
     if failed.nacks_expected:
         return max(0, failed.nacks_expected - failed.nacks)
-    return 0 if failed.nacks else 1
+    # We relied on no helper, but one may have sent a nack all the same.
+    our_network_works = failed.nacks > 0
+    return 0 if our_network_works else 1
 
 
 def next_tick(due: float, interval_s: float, now: float) -> float:
@@ -185,7 +195,7 @@ class Rotation:
         self._rng = rng
         self._names: list[str] = []
         self._index = 0
-        self._generation = -1
+        self._generation = -1  # The value of Members.generation that `_names` reflects.
 
     def next(self, now: float) -> Record | None:
         """Return the next member to probe, if any. Dead members are reaped at the end of each pass."""
@@ -249,8 +259,8 @@ class Prober:
         # The schedule.
         self._rotation = Rotation(members, rng)
         self._next_probe_at: float | None = None  # None while probing is off.
-        self._rests_from = 0.0
-        self._turns = 0
+        self._rests_from = 0.0  # When resting begins, unless the membership changes first.
+        self._turns = 0  # Counts regular rounds, so that the successor gets every second one.
         self._successor = ""
         self._watch_at: dict[str, float] = {}  # When to probe each watched member next.
         # The values of Members.changes for which the successor and the watches were computed.
@@ -259,10 +269,10 @@ class Prober:
 
         # The results of earlier rounds.
         self._round_trips: dict[str, RoundTrip] = {}
-        self._known_nack_senders: set[str] = set()
+        self._known_nack_senders: set[str] = set()  # Helpers whose nack has once arrived in time.
         self.loss = LossMeter()
         self.answered = 0
-        self.voided = 0
+        self.discarded = 0
 
     def start(self, now: float) -> None:
         """Start probing at a random phase, so that members started together do not probe together."""
@@ -282,7 +292,7 @@ class Prober:
     def round(self) -> Round | None:
         """The regular round, if one is running."""
         for probe in self.rounds:
-            if probe.reason is Reason.TURN:
+            if probe.reason is Reason.REGULAR:
                 return probe
         return None
 
@@ -316,7 +326,7 @@ class Prober:
             effects += self._escalate(probe, now)
         # _escalate() may have closed the round.
         if now >= probe.deadline and probe in self.rounds:
-            effects += self._end(probe, now)
+            effects += self._expire(probe, now)
         return effects
 
     def _tick_schedule(self, now: float) -> list[Transmit]:
@@ -331,9 +341,9 @@ class Prober:
         target = self._next_target(now)
         if target is None:
             return []
-        return self._begin(target, Reason.TURN, now)
+        return self._begin(target, Reason.REGULAR, now)
 
-    def join_in(self, now: float) -> list[Transmit]:
+    def probe_early(self, now: float) -> list[Transmit]:
         """Start the next regular round early, if it is due soon. Called when we answer a ping.
 
         This synchronizes the members' probes (Mirollo and Strogatz 1990), so that each process
@@ -441,15 +451,15 @@ class Prober:
         """Probe a member at once, unless it is being probed or probing is off."""
         if self._next_probe_at is None or target.name in self.probing:
             return []
-        return self._begin(target, Reason.RUMOUR, now)
+        return self._begin(target, Reason.EXTRA, now)
 
-    def round_s(self) -> float:
+    def extra_round_s(self) -> float:
         """Return the maximum duration of an extra round that starts now."""
-        return self._awareness.scaled(self._duration_s(Reason.RUMOUR))
+        return self._awareness.scaled(self._duration_s(Reason.EXTRA))
 
     def _uses_watch_timings(self, reason: Reason) -> bool:
-        """With watches enabled, all rounds but the regular one use their short timings."""
-        return self._config.extensions.watchers > 0 and reason is not Reason.TURN
+        """With watches enabled, extra rounds use the short timings of watches too."""
+        return self._config.extensions.watchers > 0 and reason is not Reason.REGULAR
 
     def _duration_s(self, reason: Reason) -> float:
         if self._uses_watch_timings(reason):
@@ -473,10 +483,10 @@ class Prober:
         """Return the longest harmless stall of this process: a quarter of the usual wait for an ack."""
         usual_wait_s = self._config.probe_timeout_s
         if self._uses_watch_timings(reason):
-            usual_wait_s = _WATCH_TIMEOUT_S / 2
+            usual_wait_s = _WATCH_USUAL_WAIT_S
         return self._awareness.scaled(usual_wait_s) / 4
 
-    def _begin(self, target: Record, reason: Reason, now: float, voided: int = 0) -> list[Transmit]:
+    def _begin(self, target: Record, reason: Reason, now: float, earlier_discards: int = 0) -> list[Transmit]:
         timeout_s = self._timeout_s(target, reason)
         ping = self._new_ping(target.name)
         probe = Round(
@@ -490,7 +500,7 @@ class Prober:
             escalate_at=now + timeout_s,
             deadline=now + self._awareness.scaled(self._duration_s(reason)),
             lag_allowed_s=self._lag_allowed_s(reason),
-            voided=voided,
+            earlier_discards=earlier_discards,
         )
         self.rounds.append(probe)
         return [self._send_ping(probe, target, ping, now)]
@@ -561,20 +571,21 @@ class Prober:
         return Transmit(helper.endpoint, (request,))
 
     def _close(self, probe: Round) -> None:
+        """Forget a round, so that late acks for it are ignored."""
         self.rounds.remove(probe)
         for sequence in probe.pings:
             self._rounds_by_sequence.pop(sequence, None)
 
-    def _succeed(self, probe: Round, now: float, *, first_answered: bool) -> None:
+    def _succeed(self, probe: Round, now: float, *, first_ping_answered: bool) -> None:
         self._close(probe)
         self.answered += 1
-        self._awareness.adjust(-1)
-        self.loss.note(now, answered=first_answered)
+        self._awareness.adjust(-1)  # A lower score is healthier.
+        self.loss.note(now, answered=first_ping_answered)
 
-    def _end(self, probe: Round, now: float) -> list[ProbeEffect]:
+    def _expire(self, probe: Round, now: float) -> list[ProbeEffect]:
         """Finish a round that got no ack by UDP."""
         if probe.stream is StreamOutcome.ANSWERED:
-            self._succeed(probe, now, first_answered=False)
+            self._succeed(probe, now, first_ping_answered=False)
             return []
         self._close(probe)
         target = self._members.get(probe.target)
@@ -594,14 +605,14 @@ class Prober:
 
     def _discard(self, probe: Round, target: Record | None, now: float) -> list[ProbeEffect]:
         """Discard and repeat a round because this process stalled: its ack may just be unread."""
-        self.voided += 1
+        self.discarded += 1
         self._awareness.adjust(1)
         if target is None or target.state in GONE:
             return []
         is_probed_anyway = probe.reason is Reason.WATCHED or probe.target in self.probing
-        if is_probed_anyway or probe.voided >= _DISCARDS_MAX:
+        if is_probed_anyway or probe.earlier_discards >= _DISCARDS_MAX:
             return []
-        return list(self._begin(target, Reason.RUMOUR, now, voided=probe.voided + 1))
+        return list(self._begin(target, Reason.EXTRA, now, earlier_discards=probe.earlier_discards + 1))
 
     def _tick_relays(self, now: float) -> list[ProbeEffect]:
         effects: list[ProbeEffect] = []
@@ -654,10 +665,10 @@ class Prober:
         has_escalated = probe.escalate_at is None
         was_relayed = has_escalated and source != probe.endpoint
         if was_relayed:
-            self._succeed(probe, now, first_answered=False)
+            self._succeed(probe, now, first_ping_answered=False)
             return []
         answers_first_ping = sequence == probe.sequence
-        self._succeed(probe, now, first_answered=answers_first_ping)
+        self._succeed(probe, now, first_ping_answered=answers_first_ping)
         round_trip_s = now - probe.pings[sequence]
         return self._record_round_trip(probe, round_trip_s, payload)
 
@@ -692,7 +703,7 @@ class Prober:
         self._known_nack_senders &= in_table
 
     def nacked(self, sequence: int, source: Endpoint | None = None) -> None:
-        """Count a nack. It proves that this member is reachable, and does not end the round."""
+        """Count a nack. It proves that our own network works, and does not end the round."""
         probe = self._rounds_by_sequence.get(sequence)
         if probe is None:
             return

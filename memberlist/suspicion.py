@@ -36,7 +36,8 @@ class Suspicion:
     Args:
         accuser: the first accuser.
         needed: how many confirmations reduce the timeout from `maximum_s` to `minimum_s`.
-        window_s: if set, the suspect instead has this long from the last needed confirmation.
+        window_s: if not 0, the last needed confirmation sets the timer to expire this much later,
+            whatever `minimum_s` is.
         quorum: how many accusers suffice to skip the timer if the suspect's host refuses
             connections, which shows that its process is gone.
     """
@@ -59,7 +60,8 @@ class Suspicion:
         self._minimum_s = minimum_s
         self._maximum_s = maximum_s
         self._window_s = window_s
-        # Accusers count towards two limits. Each set stops at its own, since names can be forged.
+        # Accusers are counted twice: for `needed`, and for `quorum`. Each set stops growing once it
+        # has enough, so that forged names cannot fill the memory.
         self._timer_accusers = {accuser}
         self._quorum_accusers = {accuser}
 

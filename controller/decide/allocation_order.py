@@ -61,6 +61,7 @@ class AllocationOrder:
             turn = min(queues)
             for service in sorted(queues.pop(turn), key=lambda service: service.age):
                 # Its previous IP may just have gone to another Service, which ends its claim.
+                # The last turn has no claim to lose, so it needs no second look.
                 turn_now = Turn.REST if turn is Turn.REST else self._turn(service)
                 if turn_now > turn:
                     queues[turn_now].append(service)

@@ -10,6 +10,7 @@ in a pass of three steps:
 
 Terms:
     ledger     The record of which Service holds which IP (ipam/ledger.py).
+    waiting    A Service that lacks an IP, or the second one of a dual-stack pair.
     assumed    A Service's status as it will be once our pending write has succeeded.
     retention  Remembers IPs, to give them back: the "retained" IPs of a deleted Service, and the
                "previous" IPs that an existing Service has lost (retention.py).
@@ -65,7 +66,7 @@ from controller.decide.ipam.allocate import (
 )
 from controller.decide.ipam.free_ips import FreeIPs
 from controller.decide.ipam.ledger import Ledger
-from controller.decide.ipam.unusable import find_unusable
+from controller.decide.ipam.unusable import find_problem_ips
 from controller.decide.overwritten import overwritten_ips
 from controller.decide.pool_changes import NO_DOUBT, Doubt
 from controller.decide.reason import Reason, ServiceEvent
@@ -92,7 +93,7 @@ Warnings = tuple[tuple[Reason, str], ...]
 
 
 CONTENTION: Final = frozenset({Reason.POOL_EXHAUSTED, Reason.ADDRESS_IN_USE, Reason.ADDRESS_KEPT})
-"""Reasons that depend on other Services."""
+"""The reasons for a refusal that depend on which IPs other Services have."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -242,6 +243,7 @@ class Planner:
         """Apply configuration and node changes; return whether they required a new, empty ledger."""
         old_config = self.config
         old_doubt = self.ledger.doubt
+        # In a Change, None stands for an unchanged value.
         self.nodes = change.nodes or self.nodes
         self.config = change.config or old_config
         self.ledger.doubt = change.doubt or old_doubt
@@ -252,10 +254,11 @@ class Planner:
             return False
         if self.config.pools or self.config.broken_pools:
             self._pool_seen = True
-        unusable = find_unusable(self.config, self.nodes)
-        if _same_pools(old_config, self.config) and unusable == self.ledger.unusable and same_doubt:
+        problem_ips = find_problem_ips(self.config, self.nodes)
+        same_problem_ips = problem_ips == self.ledger.problem_ips
+        if _same_pools(old_config, self.config) and same_problem_ips and same_doubt:
             return False
-        self.ledger = Ledger(self.config, unusable, self.ledger.doubt)
+        self.ledger = Ledger(self.config, problem_ips, self.ledger.doubt)
         return True
 
     # A pass.
@@ -322,27 +325,34 @@ class Planner:
         return (not is_holder, service.age)
 
     def _settle(self, service: Service) -> Decision | NeedsAllocation:
-        """Decide whether a Service keeps the IPs in its status."""
+        """Decide whether a Service keeps the IPs in its status.
+
+        If it needs new IPs, return NeedsAllocation, which is a tuple of Events for step 2 to emit.
+        """
         status = self._writes.assumed(service)
         retention.follow_request(service, status, self.retention, self.ledger)
         is_managed = service.load_balancer and serves(self.lb_class, service.load_balancer_class)
         if not is_managed:
-            return self.transfers.settle(service, status, self.ledger, self.lb_class)
+            return self._keep_or_release(service, status)
         if status.addresses and self._all_pools_missing_by_accident(status):
-            return freeze(service, status, self.ledger)
+            return freeze(service, status, self.ledger)  # It keeps its IPs.
 
         overwritten = self._overwritten_ips(service)
         if overwritten:
             # Decide as if the status still had our IPs, so that they are written back.
             status = msgspec.structs.replace(status, addresses=overwritten, plain=True)
-        # Unless the Service is in a transfer, this calls current_ips.settle.
-        result = self.transfers.settle(service, status, self.ledger, self.lb_class)
+        result = self._keep_or_release(service, status)
         if status.addresses != self.ledger.addresses_of(service.key):
             self._note_lost_ips(service, status)
         if overwritten and isinstance(result, Decision):
             gets_them_back = result.recorded.addresses == overwritten
             return replace(result, reverts=gets_them_back)
         return result
+
+    def _keep_or_release(self, service: Service, status: Recorded) -> Decision | NeedsAllocation:
+        """Claim the IPs of `status` in the ledger if the Service may keep them, or else release them."""
+        # Unless the Service is in a transfer, this just calls current_ips.settle.
+        return self.transfers.settle(service, status, self.ledger, self.lb_class)
 
     def _all_pools_missing_by_accident(self, status: Recorded) -> bool:
         """Return whether there is no pool, although the last one was not removed on purpose."""
@@ -369,7 +379,8 @@ class Planner:
 
     def _allocate_all(self, progress: _Pass) -> None:
         """Allocate until no waiting Service can get an IP."""
-        retried = self._waiting if self.ledger.has_freed else self._affected_waiters()
+        affects_all = self.ledger.changes.affect_all_waiting
+        retried = self._waiting if affects_all else self._with_stale_refusal()
         self._allocate_waiting(progress.needs_ip.keys() | retried, progress)
         any_served = True
         while any_served:
@@ -378,7 +389,7 @@ class Planner:
                 self._allocate_waiting(self._waiting, progress)
             # Update the refusals to match the final state. This can serve a Service too: one at
             # its quota may only now find an IP of its namespace to share.
-            any_served = self._allocate_waiting(self._affected_waiters(), progress)
+            any_served = self._allocate_waiting(self._with_stale_refusal(), progress)
         self.ledger.reset_changes()
 
     def _allocate_waiting(self, keys: AbstractSet[ServiceKey], progress: _Pass) -> bool:
@@ -390,7 +401,8 @@ class Planner:
         for service in self._in_order(keys):
             key = service.key
             # Check this for each Service, because those before it may have taken all freed IPs.
-            may_change = key in progress.needs_ip or self.ledger.has_freed or self._is_affected(service)
+            affects_all = self.ledger.changes.affect_all_waiting
+            may_change = key in progress.needs_ip or affects_all or self._refusal_may_be_stale(service)
             if not may_change:
                 continue
             held_before = self.ledger.addresses_of(key)
@@ -426,16 +438,17 @@ class Planner:
 
         return FreeIPs(self.ledger, requested(), previous())
 
-    def _affected_waiters(self) -> frozenset[ServiceKey]:
+    def _with_stale_refusal(self) -> frozenset[ServiceKey]:
         """Return the waiting Services whose refusal may be out of date although no IP was freed."""
         quota_usage_changed = any(name in self.quotas for name in self.ledger.namespaces.changed)
-        if self.ledger.holders_changed or self.ledger.pool_ran_out or quota_usage_changed:
-            return frozenset(key for key in self._waiting if self._is_affected(self.services[key]))
+        changes = self.ledger.changes
+        if changes.new_claimant or changes.pool_ran_out or quota_usage_changed:
+            return frozenset(key for key in self._waiting if self._refusal_may_be_stale(self.services[key]))
         return frozenset()
 
-    def _is_affected(self, service: Service) -> bool:
+    def _refusal_may_be_stale(self, service: Service) -> bool:
         # The refusal of a requested IP names its holders.
-        if service.wanted_addresses and self.ledger.holders_changed:
+        if service.wanted_addresses and self.ledger.changes.new_claimant:
             return True
         if service.namespace in self.quotas and service.namespace in self.ledger.namespaces.changed:
             return True
@@ -443,8 +456,8 @@ class Planner:
         if not needs_pair:
             return False
         # The refusal of a pair names the exhausted family, so it changes when the other runs out too.
-        shareable_ips_changed = bool(service.sharing.key) and self.ledger.holders_changed
-        return self.ledger.pool_ran_out or shareable_ips_changed
+        shareable_ips_changed = bool(service.sharing.key) and self.ledger.changes.new_claimant
+        return self.ledger.changes.pool_ran_out or shareable_ips_changed
 
     def _allocate(self, service: Service, events: tuple[ServiceEvent, ...], free: FreeIPs) -> Decision:
         """Allocate IPs to the Service, or record why that failed and add it to the waiting set."""
@@ -531,7 +544,7 @@ class Planner:
             sharing=service.sharing,
             retained=self.retention.retained_for(service.key),
             quota_left=self._quota_left(service),
-            held=self._displaced.get(service.key, ()),
+            displaced=self._displaced.get(service.key, ()),
             previous=self.retention.previous(service.key),
             awaited=self.retention.awaited(service.key),
             given_up=self.retention.has_given_up(service.key),
@@ -564,7 +577,7 @@ class Planner:
             assert not isinstance(wanted, Refusal), "allocate() would have returned it"
             needed = self.ledger.namespaces.count_more(service.namespace, wanted, request.retained)
         elif request.fallback_versions:
-            needed = 1
+            needed = 1  # With PreferDualStack, a single IP will do.
         else:
             needed = len(service.cluster_ips)
         return self._over_quota(service, needed)
@@ -596,6 +609,7 @@ class Planner:
     def _record(self, service: Service, decision: Decision) -> Decision:
         """Complete the decision with its condition and Events, store it, and register the write."""
         key = service.key
+        # How long its IPs will be retained if the Service is deleted.
         keep_for_s, retention_note = retention.period(service, decision.recorded.pool, self.ledger)
         if key in self.transfers.released_sources():
             keep_for_s = 0.0  # Its IPs now belong to the target of the transfer.
@@ -606,7 +620,7 @@ class Planner:
             if warnings != decision.warnings:
                 decision = replace(decision, warnings=warnings)
             decision = self._with_condition(service, decision, retention_note)
-            # This comes last, because the condition depends on whether step 1 or 2 set an Event.
+            # Add the Event only now: the condition must see only a problem_event of step 1 or 2.
             if warning_event and not decision.problem_event:
                 decision = replace(decision, problem_event=warning_event)
             self._writes.set_desired(service, decision, self.ledger.addresses_of(key))
@@ -695,6 +709,7 @@ class Planner:
         self.refresh(fresh.key, fresh.version)
         latest = self.services[fresh.key]
         if latest.version == fresh.version:
+            # The read is up to date and shows no change, so our write did not take effect.
             self._writes.not_arrived(latest)
         return True
 

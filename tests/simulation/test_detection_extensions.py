@@ -204,7 +204,7 @@ def test_confirmations_trigger_probes_while_more_are_needed() -> None:
     for seed in range(100):
         harness = CoreHarness(99, seed=seed)
         harness.hear(Suspect(1, "m1", "m2"))
-        harness.core._prober.rounds = [one for one in harness.core._prober.rounds if one.reason is not Reason.RUMOUR]
+        harness.core._prober.rounds = [one for one in harness.core._prober.rounds if one.reason is not Reason.EXTRA]
         harness.hear(Suspect(1, "m1", "m2"))
         assert harness.core._prober.probing == ()
         harness.hear(Suspect(1, "m1", "m3"))
@@ -361,11 +361,11 @@ def test_foreign_member_triggers_a_fallback_until_it_leaves() -> None:
     assert events(effects, ProfileChanged) == [
         ProfileChanged("balanced", "subsecond", "m9 runs another memberlist implementation")
     ]
-    assert harness.core._config == replace(PROFILES["balanced"].applied(harness.config), profile="subsecond")
+    assert harness.core._active_config == replace(PROFILES["balanced"].applied(harness.config), profile="subsecond")
     assert events(harness.hear(Suspect(1, "m9", "m1")), ProfileChanged) == []
     effects = harness.hear(Dead(1, "m9", "m9"))
     assert events(effects, ProfileChanged) == [ProfileChanged("subsecond", "subsecond", "all members support this profile")]
-    assert harness.core._config == harness.config
+    assert harness.core._active_config == harness.config
 
 
 @pytest.mark.parametrize("profile", ["compat", "balanced"])
@@ -379,7 +379,7 @@ def test_custom_timings_have_no_fallback_or_marker() -> None:
     harness = CoreHarness(2, "")
     harness.hear(alive(9, profile=""))
     assert (harness.core.profile, harness.core.members.own.meta) == ("", b"")
-    assert harness.core._config == harness.config
+    assert harness.core._active_config == harness.config
 
 
 def test_marker_is_gossiped_but_hidden_from_the_application() -> None:

@@ -26,7 +26,7 @@ from controller.decide import host_parts
 from controller.decide.ipam.free_ips import FreeIPs
 from controller.decide.ipam.ledger import Ledger
 from controller.decide.ipam.ranges import is_buggy
-from controller.decide.ipam.unusable import ALL_USABLE, EXPLANATIONS
+from controller.decide.ipam.unusable import EXPLANATIONS, NO_PROBLEM_IPS
 from controller.decide.reason import Reason
 from controller.decide.sharing import NOT_SHARED, Sharing
 from controller.decide.world import Family, family_of, first_of_each_family, other_version
@@ -60,11 +60,12 @@ class Request(msgspec.Struct, frozen=True):
             has a dual-stack pair.
         retained: the IPs that were kept for the Service while it was deleted.
         quota_left: how many more IPs its namespace may hold; None for no limit.
-        held: the IPs in its status, if it cannot keep them as they are.
+        displaced: the IPs in its status, if it cannot keep them as they are: for example, the pair
+            of a Service that has become single-stack.
         previous: the IPs that it lost earlier.
         awaited: those previous IPs that it lost only because their pool disappeared.
         given_up: whether the user has changed the request since it had the previous IPs.
-        last_pool: the pool that assigned the `held` IPs.
+        last_pool: the pool that assigned the `displaced` IPs.
         host_part: the requested IPv6 address, if it has no prefix, such as ::1080.
     """
 
@@ -77,7 +78,7 @@ class Request(msgspec.Struct, frozen=True):
     sharing: Sharing = NOT_SHARED
     retained: tuple[IPAddress, ...] = ()
     quota_left: int | None = None
-    held: tuple[IPAddress, ...] = ()
+    displaced: tuple[IPAddress, ...] = ()
     previous: tuple[IPAddress, ...] = ()
     awaited: tuple[IPAddress, ...] = ()
     given_up: bool = False
@@ -98,7 +99,7 @@ class Request(msgspec.Struct, frozen=True):
     @property
     def own(self) -> tuple[IPAddress, ...]:
         """All IPs that the Service has or had, latest first."""
-        return self.held + self.retained + self.previous
+        return self.displaced + self.retained + self.previous
 
     def fits_quota(self, addresses: tuple[IPAddress, ...], ledger: Ledger) -> bool:
         """Return whether these IPs fit into the namespace's quota."""
@@ -193,7 +194,7 @@ def assign(
     *,
     already_assigned: bool = False,
 ) -> Allocation | Refusal:
-    """Allocate exactly these IPs, if their pool allows the Service and their holders can share.
+    """Return an Allocation of exactly these IPs, if their pool allows the Service and their holders can share.
 
     Reservations and retention do not apply to IPs that are `already_assigned` to the Service.
     """
@@ -281,11 +282,11 @@ def own_ips(request: Request, ledger: Ledger) -> dict[PoolName, tuple[IPAddress,
     """Return, by pool, the Service's own IPs that are available to it: the latest of each family."""
     previous = [address for address in request.previous if _may_get_back(address, request, ledger)]
     by_pool: dict[PoolName, tuple[IPAddress, ...]] = {}
-    for address in (*request.held, *request.retained, *previous):
+    for address in (*request.displaced, *request.retained, *previous):
         if address.version not in VERSIONS_OF[request.family]:
             continue
-        is_held = address in request.held
-        if not is_held and ledger.unusable_reason(address):
+        is_in_status = address in request.displaced
+        if not is_in_status and ledger.unusable_reason(address):
             continue
         result = assign(
             request.service,
@@ -293,7 +294,7 @@ def own_ips(request: Request, ledger: Ledger) -> dict[PoolName, tuple[IPAddress,
             (address,),
             ledger,
             request.sharing,
-            already_assigned=is_held,
+            already_assigned=is_in_status,
         )
         if isinstance(result, Refusal):
             continue
@@ -308,10 +309,11 @@ def _may_get_back(address: IPAddress, request: Request, ledger: Ledger) -> bool:
     pool = ledger.pool_of(address)
     if pool is None:
         return False
-    # A deleted Service held the IP more recently, unless the two shared it.
+    # A retained IP belongs to a deleted Service, which had it after this one. With a sharing key,
+    # however, both may have had it at the same time.
     if ledger.is_retained(address) and not request.sharing.key:
         return False
-    # It would still have the IP if the pool had not disappeared for a while.
+    # The Service would still have the IP if the pool had not disappeared for a while.
     if address in request.awaited:
         return True
     # Otherwise it may get only what a new Service with the same request could get.
@@ -322,8 +324,10 @@ def _may_get_back(address: IPAddress, request: Request, ledger: Ledger) -> bool:
 
 def _awaits_pool(request: Request, ledger: Ledger) -> Refusal | None:
     """Return a Refusal if the Service should wait, because the pool of its own IPs may return."""
-    own_ip = (request.retained or request.held or request.previous)[0]
-    wants_other_ips = request.given_up or request.pool in ledger.pools
+    own = request.retained or request.displaced or request.previous
+    own_ip = own[0]
+    requests_existing_pool = request.pool in ledger.pools
+    wants_other_ips = request.given_up or requests_existing_pool
     if wants_other_ips or ledger.pool_of(own_ip) is not None:
         return None
     pools_just_changed = ledger.doubt.unconfirmed
@@ -383,7 +387,8 @@ def _auto_assign(request: Request, ledger: Ledger, free: FreeIPs) -> Allocation 
         return Refusal(_reason_for_no_offer(request, ledger), detail)
     if free.penalty(best.addresses) == 0:
         return best
-    # A pending Service is waiting for one of these IPs. Another pool may have as many to spare.
+    # A pending Service is waiting for one of these IPs. Prefer an offer that harms pending
+    # Services less, but never trade a dual-stack pair for a single IP.
     alternatives = [offer for offer in offers if len(offer.addresses) >= len(best.addresses)]
     return min((best, *alternatives), key=lambda offer: free.penalty(offer.addresses))
 
@@ -434,8 +439,9 @@ def next_free(
     if request.fits_quota(tuple(addresses), ledger):
         return tuple(addresses)
     # The namespace is at its quota, but sharing an IP that it already holds costs nothing.
+    # Replace the free IPs by shared ones, one family at a time, until they fit.
     for index, version in enumerate(VERSIONS_OF[family]):
-        shareable = ledger.lowest_held(request.namespace, name, version, request.sharing)
+        shareable = ledger.lowest_shareable_in_namespace(request.namespace, name, version, request.sharing)
         if shareable is not None:
             addresses[index] = shareable
         if request.fits_quota(tuple(addresses), ledger):
@@ -480,11 +486,11 @@ def _with_same_host_part(
     if host_part is None:
         return None
     for address in host_parts.in_pools(host_part, [ledger.pools[name]]):
-        only_on_request = not ledger.auto_assign_pool(address) or ledger.is_retained(address)
+        skipped_or_retained = not ledger.pool_unless_skipped(address) or ledger.is_retained(address)
         in_use = ledger.conflict(request.service, (address,), request.sharing)
         # Leave the IP to a pending Service that requests it, unless the two might share it.
         requested = address in free.requested and not request.sharing.key
-        if not (only_on_request or in_use or requested):
+        if not (skipped_or_retained or in_use or requested):
             return address
     return None
 
@@ -581,7 +587,7 @@ def exhausted_message(
     usable = ledger.size(name, version)
     if usable == 0:
         message = f'pool "{name}" has no IPv{version} addresses'
-        for address, reason in ledger.unusable.get(name, ALL_USABLE).unusable.items():
+        for address, reason in ledger.problem_ips.get(name, NO_PROBLEM_IPS).unusable.items():
             if address.version == version:
                 return f"{message} that can be assigned ({address}: {EXPLANATIONS[reason]})"
         return message

@@ -21,8 +21,8 @@ from controller.decide.sharing import Sharing
 class FreeIPs:
     """A view of the ledger's free IPs. It is valid until the ledger releases an IP.
 
-    `requested` and `previous` are the IPs of groups 3 and 2. They are read only once a free IP has
-    been found, so that many Services pending on a full pool cost nothing.
+    `requested` and `previous` are the IPs that pending Services request and had. They are not read
+    until a free IP is found, so that many Services pending on a full pool cost nothing.
     """
 
     def __init__(
@@ -45,17 +45,20 @@ class FreeIPs:
             address = search()
             if address is not None:
                 return address
-        return lowest
+        return lowest  # Only requested IPs are left.
 
     def penalty(self, addresses: tuple[IPAddress, ...]) -> int:
-        """Return 2 if one of these IPs is requested, 1 if one is a previous IP, and otherwise 0."""
-        if not self._awaited:
+        """Return how much it would harm pending Services to hand out these IPs.
+
+        That is 2 if one of the IPs is requested, 1 if one is a previous IP, and otherwise 0.
+        """
+        if not self._spared:
             return 0
         # Sharing an IP that already has a holder uses up no free IP.
         free = [address for address in addresses if not self._ledger.holders_of(address)]
         if self.requested.intersection(free):
             return 2
-        if self._awaited.intersection(free):
+        if self._spared.intersection(free):
             return 1
         return 0
 
@@ -65,19 +68,19 @@ class FreeIPs:
         return frozenset(self._requested)
 
     @cached_property
-    def _awaited(self) -> frozenset[IPAddress]:
+    def _spared(self) -> frozenset[IPAddress]:
         """All IPs that Services are waiting for: the requested and the previous ones."""
-        awaited = self.requested.union(self._previous)
-        return awaited | self._under_new_prefixes(awaited)
+        spared = self.requested.union(self._previous)
+        return spared | self._under_new_prefixes(spared)
 
-    def _under_new_prefixes(self, awaited: frozenset[IPAddress]) -> set[IPAddress]:
+    def _under_new_prefixes(self, spared: frozenset[IPAddress]) -> set[IPAddress]:
         """Return the IPs to which Services may move after a change of the IPv6 prefix.
 
         Such a change leaves IPs orphaned, that is, in no pool. Their Services should keep the
         host part (the low 64 bits), so it counts as a previous IP in every pool.
         """
         orphaned_host_parts = set(self._ledger.orphaned_host_parts)
-        for address in awaited:
+        for address in spared:
             if self._ledger.is_orphaned(address):
                 orphaned_host_parts.add(host_parts.host_part_of(address))
         addresses: set[IPAddress] = set()
@@ -86,12 +89,12 @@ class FreeIPs:
         return addresses
 
     def _searches_in(self, pool: PoolName, version: int) -> list[Search]:
-        """Return the searches for an IP of group 1, and then of group 2.
+        """Return the searches for an IP that no Service waits for, and then for one that none requests.
 
         They are cached, so that each continues where it stopped for the last Service.
         """
         if (pool, version) not in self._searches:
-            searches = [self._ledger.search_without(self._awaited, pool, version)]
+            searches = [self._ledger.search_without(self._spared, pool, version)]
             if self.requested:
                 searches.append(self._ledger.search_without(self.requested, pool, version))
             self._searches[pool, version] = searches

@@ -8,6 +8,9 @@ Terms:
     retained  An IP that is kept for a deleted Service, in case that is recreated (retention.py).
     reserved  An IP that the pool's configuration excludes from auto-assignment.
     unusable  An IP that cannot work, such as a node's own (unusable.py).
+    skipped   Reserved or unusable: the search for a free IP passes over it.
+    taken     Held or retained.
+    space     The state of the search for free IPs in one family of a pool (ranges.py).
     orphaned  An IPv6 address that is in no pool, as after a change of the prefix.
     number    An IP as an integer, which hashes much faster. Its `version` is 4 or 6.
 """
@@ -26,8 +29,8 @@ from config.model import AddressRange, Config, IPAddress, Pool, PoolName, Servic
 from controller.decide.host_parts import host_part_of
 from controller.decide.ipam.pool_index import Position, RangeIndex, ShareableAddresses
 from controller.decide.ipam.quota_usage import NamespaceUsage
-from controller.decide.ipam.ranges import PoolSpace, Reserved, is_buggy
-from controller.decide.ipam.unusable import ALL_USABLE, NO_UNUSABLE, Unusable, UnusableByPool
+from controller.decide.ipam.ranges import PoolSpace, SkippedIPs, is_buggy
+from controller.decide.ipam.unusable import NO_PROBLEM_IPS, NONE_IN_ANY_POOL, ProblemIPs, ProblemIPsByPool
 from controller.decide.pool_changes import NO_DOUBT, Doubt
 from controller.decide.reason import Reason
 from controller.decide.sharing import NOT_SHARED, Conflict, Sharing, conflict
@@ -47,6 +50,29 @@ class Usage(msgspec.Struct, frozen=True):
 
     usable: int
     in_use: int
+
+
+class Changes(msgspec.Struct):
+    """What has happened in the ledger since the planner last tried the Services that wait for an IP.
+
+    The planner tries such a Service again if it may get an IP now, or if the message that explains
+    its refusal may be out of date.
+    """
+
+    freed: set[tuple[int, int]] = msgspec.field(default_factory=set)
+    """The (version, number) of each IP that was released, and is still free or shareable."""
+    retaining_pools_changed: bool = False
+    """A pool got its first retained IP or lost its last. Refusals say whether a pool has any."""
+    new_claimant: bool = False
+    """An IP got an additional holder, was claimed again after its release, or was retained. The
+    refusal of a requested IP says who has it."""
+    pool_ran_out: bool = False
+    """The last free IP in one family of a pool was taken. Refusals name the exhausted families."""
+
+    @property
+    def affect_all_waiting(self) -> bool:
+        """Whether every waiting Service must be tried again. The other changes affect only some."""
+        return bool(self.freed) or self.retaining_pools_changed
 
 
 class _Union:
@@ -72,11 +98,12 @@ class Ledger:
     def __init__(
         self,
         config: Config,
-        unusable: UnusableByPool = NO_UNUSABLE,
+        problem_ips: ProblemIPsByPool = NONE_IN_ANY_POOL,
         doubt: Doubt = NO_DOUBT,
     ) -> None:
         # The configuration.
-        self.unusable = unusable
+        self.problem_ips = problem_ips
+        """The IPs of each pool that are unusable, or outside the nodes' subnets."""
         self.pools: Mapping[PoolName, Pool] = config.pools
         self.broken_pools = config.broken_pools
         self.doubt = doubt
@@ -94,14 +121,15 @@ class Ledger:
         self._holders: dict[int, dict[int, tuple[ServiceKey, ...]]] = {4: {}, 6: {}}
         """The holders of each IP, by version and number."""
         self._shareable: dict[SharingGroup, ShareableAddresses] = {}
+        """The held IPs that auto-assignment may give to further Services with the same sharing key."""
 
         # Retained IPs. A shared IP can be retained for several Services.
         self._retained: dict[int, Counter[int]] = {4: Counter(), 6: Counter()}
         """For how many Services each IP is retained, by version and number."""
-        self._retained_for: dict[IPAddress, Counter[str]] = {}
+        self._retained_by_namespace: dict[IPAddress, Counter[str]] = {}
         """The same count, by IP and namespace."""
 
-        # The search for free IPs. An IP is taken if it is held or retained.
+        # The search for free IPs.
         self._taken: dict[int, _Union] = {}
         self._spaces: dict[PoolFamily, PoolSpace] = {}
         for version in VERSIONS:
@@ -109,29 +137,28 @@ class Ledger:
             for pool in config.pools.values():
                 self._spaces[pool.name, version] = self._new_space(pool, version)
 
-        # Counters.
+        # Counters. "In use" means held.
         self._in_use: Counter[PoolFamily] = Counter()
         self._unusable_in_use: Counter[PoolFamily] = Counter()
-        self._retained_in: Counter[PoolFamily] = Counter()
+        self._retained_in_pool: Counter[PoolFamily] = Counter()
         self.namespaces = NamespaceUsage()
         self.orphaned_host_parts: Counter[IPAddress] = Counter()
         """The host parts (low 64 bits) of the orphaned IPs that are held or retained."""
 
-        # Recent changes, which tell the planner which waiting Services to try again.
-        self._freed: set[tuple[int, int]] = set()  # (version, number)
-        self._refusal_text_changed = False
-        self._holders_changed = False
-        self._pool_ran_out = False
+        # Recent changes.
+        self.changes = Changes()
         self._touched_pools: set[PoolName] = set(config.pools)
+        """The pools whose status may need new counters."""
 
     def _new_space(self, pool: Pool, version: int) -> PoolSpace:
         """Return the free space of one family of a pool, without reserved and unusable IPs."""
         ranges = tuple(ip_range for ip_range in pool.ranges if ip_range.first.version == version)
-        problematic = self.unusable.get(pool.name, ALL_USABLE)
-        unusable = [address for address in problematic.unusable if address.version == version]
+        problem_ips = self.problem_ips.get(pool.name, NO_PROBLEM_IPS)
+        unusable = [address for address in problem_ips.unusable if address.version == version]
         skipped = [ip_range for ip_range in pool.reserved if ip_range.first.version == version]
         skipped += [AddressRange(address, address) for address in unusable]
-        space = PoolSpace(ranges, avoid_buggy=pool.avoid_buggy_ips, reserved=Reserved(skipped))
+        space = PoolSpace(ranges, avoid_buggy=pool.avoid_buggy_ips, skipped=SkippedIPs(skipped))
+        # Reserved IPs still count as usable, because a Service can request them.
         for address in unusable:
             already_subtracted = pool.avoid_buggy_ips and is_buggy(address)
             if not already_subtracted:
@@ -155,33 +182,32 @@ class Ledger:
 
     def unusable_reason(self, address: IPAddress) -> Reason | None:
         """Return why the IP is unusable for every Service; None if it is usable."""
-        if not self.unusable:
+        if not self.problem_ips:
             return None
-        return self._problems_in_pool_of(address).unusable.get(address)
+        return self._problem_ips_in_pool_of(address).unusable.get(address)
 
     def warning_reason(self, address: IPAddress) -> Reason | None:
         """Return why a usable IP may be unreachable; None if there is no such concern."""
-        if not self.unusable:
+        if not self.problem_ips:
             return None
-        for ip_range in self._problems_in_pool_of(address).outside:
+        for ip_range in self._problem_ips_in_pool_of(address).outside:
             if address in ip_range:
                 return Reason.OUTSIDE_NETWORKS
         return None
 
-    def _problems_in_pool_of(self, address: IPAddress) -> Unusable:
+    def _problem_ips_in_pool_of(self, address: IPAddress) -> ProblemIPs:
         pool_range = self._find_range(address.version, int(address))
         if pool_range is None:
-            return ALL_USABLE
-        return self.unusable.get(pool_range.pool.name, ALL_USABLE)
+            return NO_PROBLEM_IPS
+        return self.problem_ips.get(pool_range.pool.name, NO_PROBLEM_IPS)
 
-    def auto_assign_pool(self, address: IPAddress) -> Pool | None:
+    def pool_unless_skipped(self, address: IPAddress) -> Pool | None:
         """Return the pool that contains this IP, unless the IP is reserved or unusable."""
         pool = self.pool_of(address)
         if pool is None:
             return None
         space = self._spaces[pool.name, address.version]
-        is_skipped = space.reserved.end(int(address)) is not None
-        return None if is_skipped else pool
+        return None if int(address) in space.skipped else pool
 
     def addresses_of(self, service: ServiceKey) -> tuple[IPAddress, ...]:
         """Return the addresses of the Service."""
@@ -224,14 +250,14 @@ class Ledger:
         return _address(version, free)
 
     def search_without(self, avoided: Iterable[IPAddress], pool: PoolName, version: int) -> Search:
-        """Return a search for the pool's free IPs other than these. It misses later releases."""
-        # A space does not return to IPs that it has skipped, so this search needs its own.
+        """Return a search for the pool's free IPs except the `avoided`. It ignores later releases."""
+        # A space does not return to IPs that it has passed, so this search needs its own.
         space = deepcopy(self._spaces[pool, version])
         avoided_numbers = {int(address) for address in avoided if address.version == version}
-        skipped = _Union(self._taken[version], avoided_numbers)
+        excluded = _Union(self._taken[version], avoided_numbers)
 
         def search() -> IPAddress | None:
-            number = space.lowest(skipped)
+            number = space.lowest(excluded)
             return None if number is None else _address(version, number)
 
         return search
@@ -250,7 +276,7 @@ class Ledger:
         shareable.search_from[sharing] = len(shareable.positions)
         return None
 
-    def lowest_held(
+    def lowest_shareable_in_namespace(
         self,
         namespace: str,
         pool: PoolName,
@@ -293,28 +319,29 @@ class Ledger:
     # Retained IPs.
 
     def retain(self, service: ServiceKey, addresses: tuple[IPAddress, ...]) -> None:
-        """Retain IPs for a deleted Service, which excludes them from auto-assignment. Reference-counted.
+        """Retain IPs for a deleted Service, which excludes them from auto-assignment.
 
-        They may still have holders, and count against the quota of the Service's namespace.
+        An IP stays retained until each retain() of it is undone. A shared IP may still have holders.
+        Retained IPs count against the quota of the Service's namespace.
         """
         namespace = _namespace(service)
         for address in addresses:
             if not self.is_retained(address):
-                self._retained_for[address] = Counter()
+                self._retained_by_namespace[address] = Counter()
                 self._count_retained(address, 1)
-            self._retained_for[address][namespace] += 1
+            self._retained_by_namespace[address][namespace] += 1
             self._retained[address.version][int(address)] += 1
             self.namespaces.add(namespace, address)
             self._count_orphaned(address, 1)
-            self._holders_changed = True
-            self._check_full(address)
+            self.changes.new_claimant = True
+            self._note_if_pool_ran_out(address)
 
     def release_retained(self, service: ServiceKey, addresses: tuple[IPAddress, ...]) -> None:
         """Undo one retain() of these IPs."""
         namespace = _namespace(service)
         for address in addresses:
             # Subtracting a Counter also removes a namespace whose count reaches 0.
-            self._retained_for[address] -= Counter({namespace: 1})
+            self._retained_by_namespace[address] -= Counter({namespace: 1})
             self.namespaces.remove(namespace, address)
             self._count_orphaned(address, -1)
             references = self._retained[address.version]
@@ -322,7 +349,7 @@ class Ledger:
             references[number] -= 1
             if references[number] == 0:
                 del references[number]
-                del self._retained_for[address]
+                del self._retained_by_namespace[address]
                 self._count_retained(address, -1)
                 self._make_available(address)
 
@@ -333,10 +360,9 @@ class Ledger:
             return
         pool = pool_range.pool.name
         had_retained = self.has_retained(pool, version)
-        self._retained_in[pool, version] += step
-        # The message about an exhausted pool says whether it has retained IPs.
+        self._retained_in_pool[pool, version] += step
         if self.has_retained(pool, version) != had_retained:
-            self._refusal_text_changed = True
+            self.changes.retaining_pools_changed = True
 
     def _make_available(self, address: IPAddress) -> None:
         """Make a formerly retained IP available for allocation or sharing."""
@@ -344,18 +370,18 @@ class Ledger:
         number = int(address)
         holders = self.holders_of(address)
         if not holders:
-            self._freed.add((version, number))
+            self.changes.freed.add((version, number))
             self._return_to_space(version, number)
             return
-        sharing = self._sharing[holders[0]]
+        sharing = self._sharing[holders[0]]  # All holders have the same sharing key.
         if sharing.key:
             # Other Services may share the IP again, as if one of its holders had left.
-            self._freed.add((version, number))
+            self.changes.freed.add((version, number))
             self._shareable_lost_holder(address, sharing, was_last=False)
 
     def is_retained(self, address: IPAddress) -> bool:
         """Return whether the IP is retained for a deleted Service."""
-        return address in self._retained_for
+        return address in self._retained_by_namespace
 
     def is_retained_for_others(self, namespace: str, address: IPAddress) -> bool:
         """Return whether the IP is retained for other namespaces, and its pool limits it to those."""
@@ -364,11 +390,11 @@ class Ledger:
         pool = self.pool_of(address)
         if pool is None or not pool.retention.own_namespace:
             return False
-        return namespace not in self._retained_for[address]
+        return namespace not in self._retained_by_namespace[address]
 
     def has_retained(self, pool: PoolName, version: int) -> bool:
         """Return whether a pool has retained IPs of this version (4 or 6)."""
-        return self._retained_in[pool, version] > 0
+        return self._retained_in_pool[pool, version] > 0
 
     # Held IPs.
 
@@ -400,21 +426,21 @@ class Ledger:
     def _add_holder(self, service: ServiceKey, address: IPAddress, sharing: Sharing) -> None:
         version = address.version
         number = int(address)
-        if not sharing.key and (version, number) in self._freed:
+        if not sharing.key and (version, number) in self.changes.freed:
             # The IP was freed a moment ago, but now no waiting Service can get it.
-            self._freed.discard((version, number))
-            self._holders_changed = True
+            self.changes.freed.discard((version, number))
+            self.changes.new_claimant = True
         holders = self._holders[version]
         if number in holders:
             holders[number] += (service,)
-            self._holders_changed = True
+            self.changes.new_claimant = True
         else:
             holders[number] = (service,)
             self._count_in_use(address, 1)
             self._add_shareable(address, sharing)
         self.namespaces.add(_namespace(service), address)
         self._count_orphaned(address, 1)
-        self._check_full(address)
+        self._note_if_pool_ran_out(address)
 
     def _remove_holder(self, service: ServiceKey, address: IPAddress, sharing: Sharing) -> None:
         version = address.version
@@ -428,7 +454,7 @@ class Ledger:
             self._count_in_use(address, -1)
             self._return_to_space(version, number)
         # Even if holders remain, this Service's ports are free now.
-        self._freed.add((version, number))
+        self.changes.freed.add((version, number))
         self.namespaces.remove(_namespace(service), address)
         self._count_orphaned(address, -1)
         self._shareable_lost_holder(address, sharing, was_last=not remaining)
@@ -440,20 +466,20 @@ class Ledger:
         if pool_range is not None:
             self._spaces[pool_range.pool.name, version].release(pool_range.index, number)
 
-    def _check_full(self, address: IPAddress) -> None:
+    def _note_if_pool_ran_out(self, address: IPAddress) -> None:
         """Record whether assigning or retaining this IP exhausted its pool."""
-        pool = self.auto_assign_pool(address)
+        pool = self.pool_unless_skipped(address)
         if pool is None:
             return
         space = self._spaces[pool.name, address.version]
         if space.lowest(self._taken[address.version]) is None:
-            self._pool_ran_out = True
+            self.changes.pool_ran_out = True
 
     def _sharing_group(self, address: IPAddress, sharing: Sharing) -> SharingGroup | None:
         """Return the IP's key in `_shareable`; None if auto-assignment may not share the IP."""
         if not sharing.key:
             return None
-        pool = self.auto_assign_pool(address)
+        pool = self.pool_unless_skipped(address)
         if pool is None:
             return None
         return (sharing.key, pool.name, address.version)
@@ -500,35 +526,10 @@ class Ledger:
         self._touched_pools.clear()
         return pools
 
-    @property
-    def has_freed(self) -> bool:
-        """Whether a change since reset_changes() calls for a retry of all waiting Services.
-
-        That is so if an IP was released and is still free or shareable. It is also so if a pool
-        started or stopped retaining IPs, because the message on waiting Services mentions that.
-        """
-        return bool(self._freed) or self._refusal_text_changed
-
-    @property
-    def holders_changed(self) -> bool:
-        """Whether the holders or the sharing of an IP changed since reset_changes().
-
-        That frees nothing, but the message on a Service waiting for this IP must name the new holder.
-        """
-        return self._holders_changed
-
-    @property
-    def pool_ran_out(self) -> bool:
-        """Whether a family of a pool was exhausted since reset_changes()."""
-        return self._pool_ran_out
-
     def reset_changes(self) -> None:
-        """Reset the change flags, after all waiting Services have been retried."""
-        self._freed.clear()
-        self._holders_changed = False
-        self._pool_ran_out = False
+        """Forget the changes, once the planner has tried the Services that they affect."""
+        self.changes = Changes()
         self.namespaces.changed.clear()
-        self._refusal_text_changed = False
 
     def holdings(self) -> Iterator[tuple[ServiceKey, tuple[IPAddress, ...]]]:
         """Yield every Service with its addresses."""
@@ -545,7 +546,7 @@ class Ledger:
                 holders[address].append(service)
         assert self._sharing.keys() == self._addresses.keys()
         assert self._in_use == self._count_by_pool(holders)
-        assert self._retained_in == self._count_by_pool(self._retained_references().keys())
+        assert self._retained_in_pool == self._count_by_pool(self._retained_references().keys())
         self._check_holders(holders)
         self._check_shareable(holders)
         self._check_free_ips()
@@ -577,7 +578,7 @@ class Ledger:
             for service in services:
                 sharing = self._sharing[service]
                 assert self.conflict(service, (address,), sharing) is None
-                if (address.version, int(address)) in self._freed:
+                if (address.version, int(address)) in self.changes.freed:
                     assert sharing.key, "a held IP counts as freed only if it can be shared"
 
     def _check_shareable(self, holders: Mapping[IPAddress, list[ServiceKey]]) -> None:
@@ -596,14 +597,14 @@ class Ledger:
             if free is not None:
                 assert not self.holders_of(free)
                 assert int(free) not in self._retained[version]
-                assert self.auto_assign_pool(free) == self.pools[pool]
+                assert self.pool_unless_skipped(free) == self.pools[pool]
 
     def _check_references(self) -> None:
         """Check the counters that include both held and retained IPs."""
         by_namespace: defaultdict[str, Counter[IPAddress]] = defaultdict(Counter)
         for service, addresses in self._addresses.items():
             by_namespace[_namespace(service)].update(addresses)
-        for address, namespaces in self._retained_for.items():
+        for address, namespaces in self._retained_by_namespace.items():
             for namespace, count in namespaces.items():
                 by_namespace[namespace][address] += count
         self.namespaces.check(by_namespace)

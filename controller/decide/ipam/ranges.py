@@ -1,7 +1,8 @@
 """Finds the lowest free IP of a pool, and counts its usable IPs, for the ledger.
 
 A range may have 2^64 IPs, so nothing iterates over a whole range. IPs are plain integers here,
-because hashing address objects would take most of the time.
+because hashing address objects would take most of the time. An IP is "taken" if a Service holds
+it, or if it is retained for a deleted Service.
 """
 
 from __future__ import annotations
@@ -36,12 +37,12 @@ def usable_count(ip_range: AddressRange, *, avoid_buggy: bool) -> int:
 
 def _count_buggy_up_to(address: int) -> int:
     """Return how many IPs from 0.0.0.0 up to and including this one end in .0 or .255."""
-    # Each last octet recurs every 256 IPs.
+    # Each last octet recurs every 256 IPs. Up to 0.0.1.0, two IPs end in .0 and one in .255.
     return sum((address - octet) // 256 + 1 for octet in BUGGY_OCTETS)
 
 
-class Reserved:
-    """The IPs of one family that auto-assignment skips, as sorted and merged ranges."""
+class SkippedIPs:
+    """The reserved and unusable IPs of one family of a pool, as sorted and merged ranges."""
 
     __slots__ = ("_firsts", "_lasts")
 
@@ -57,54 +58,57 @@ class Reserved:
                 self._firsts.append(first)
                 self._lasts.append(last)
 
-    def end(self, address: int) -> int | None:
-        """Return the last IP of the reserved range that contains this IP; None if none does."""
+    def __contains__(self, address: int) -> bool:
+        return self.end_of_range(address) is not None
+
+    def end_of_range(self, address: int) -> int | None:
+        """Return the last IP of the skipped range that contains this IP; None if none does."""
         index = bisect_right(self._firsts, address) - 1
         if index < 0 or address > self._lasts[index]:
             return None
         return self._lasts[index]
 
 
-NOTHING_RESERVED = Reserved(())
+NOTHING_SKIPPED = SkippedIPs(())
 
 
 class FreeAddresses:
     """Finds the lowest free IP of one range in amortized constant time.
 
-    The cursor `_next` only moves up, past the IPs that are in use. An IP that is released behind
-    the cursor goes into a heap, which is searched first. The caller tracks which IPs are in use,
+    The cursor `_next` only moves up, past the IPs that are taken. An IP that is released behind
+    the cursor goes into a heap, which is searched first. The caller tracks which IPs are taken,
     so claiming an IP needs no call here.
     """
 
-    __slots__ = ("_avoid_buggy", "_last", "_next", "_released", "_released_heap", "_reserved")
+    __slots__ = ("_avoid_buggy", "_last", "_next", "_released", "_released_heap", "_skipped")
 
     def __init__(
         self,
         ip_range: AddressRange,
         *,
         avoid_buggy: bool,
-        reserved: Reserved = NOTHING_RESERVED,
+        skipped: SkippedIPs = NOTHING_SKIPPED,
     ) -> None:
-        self._reserved = reserved
+        self._skipped = skipped
         self._next = int(ip_range.first)
         self._last = int(ip_range.last)
         self._avoid_buggy = avoid_buggy and ip_range.first.version == 4
         self._released: set[int] = set()
         self._released_heap: list[int] = []
 
-    def lowest(self, in_use: Container[int]) -> int | None:
-        """Return the lowest address that is usable and not in use; None if there is none."""
+    def lowest(self, taken: Container[int]) -> int | None:
+        """Return the lowest address that is usable and not taken; None if there is none."""
         while self._released_heap:
             candidate = self._released_heap[0]
-            if candidate not in in_use:
+            if candidate not in taken:
                 return candidate
             heappop(self._released_heap)
             self._released.discard(candidate)
         while self._next <= self._last:
-            reserved_to = self._reserved.end(self._next)
-            if reserved_to is not None:
-                self._next = reserved_to + 1
-            elif self._next in in_use or self._is_avoided(self._next):
+            skipped_to = self._skipped.end_of_range(self._next)
+            if skipped_to is not None:
+                self._next = skipped_to + 1
+            elif self._next in taken or self._is_avoided(self._next):
                 self._next += 1
             else:
                 return self._next
@@ -112,7 +116,7 @@ class FreeAddresses:
 
     def release(self, address: int) -> None:
         """Note that an address of the range is free again."""
-        if self._is_avoided(address) or self._reserved.end(address) is not None:
+        if self._is_avoided(address) or address in self._skipped:
             return
         behind_cursor = address < self._next
         if behind_cursor and address not in self._released:
@@ -130,27 +134,27 @@ class PoolSpace:
     Only open ranges are searched; a heap has their indexes.
     """
 
-    __slots__ = ("_open_heap", "_open_set", "ranges", "reserved", "usable")
+    __slots__ = ("_open_heap", "_open_set", "ranges", "skipped", "usable")
 
     def __init__(
         self,
         ranges: tuple[AddressRange, ...],
         *,
         avoid_buggy: bool,
-        reserved: Reserved = NOTHING_RESERVED,
+        skipped: SkippedIPs = NOTHING_SKIPPED,
     ) -> None:
-        self.reserved = reserved
-        self.ranges = [FreeAddresses(ips, avoid_buggy=avoid_buggy, reserved=reserved) for ips in ranges]
+        self.skipped = skipped
+        self.ranges = [FreeAddresses(ips, avoid_buggy=avoid_buggy, skipped=skipped) for ips in ranges]
         self.usable = sum(usable_count(ips, avoid_buggy=avoid_buggy) for ips in ranges)
         self._open_heap = list(range(len(self.ranges)))
         heapify(self._open_heap)
         self._open_set = set(self._open_heap)
 
-    def lowest(self, in_use: Container[int]) -> int | None:
+    def lowest(self, taken: Container[int]) -> int | None:
         """Return the first free address: ranges in order, lowest address first."""
         while self._open_heap:
             index = self._open_heap[0]
-            address = self.ranges[index].lowest(in_use)
+            address = self.ranges[index].lowest(taken)
             if address is not None:
                 return address
             heappop(self._open_heap)

@@ -1,7 +1,8 @@
 """Finds pool IPs that cannot work for any Service, such as a node's IP or a broadcast address.
 
-Allocation skips them, and rejects requests for them with a reason. The planner recomputes the
-result when the configuration or the nodes change, and the ledger stores it. Pure.
+Allocation skips them, and rejects requests for them with a reason. These "unusable" IPs, and those
+that only deserve a warning, are a pool's "problem IPs". The planner recomputes them
+when the configuration or the nodes change, and the ledger stores them. Pure.
 """
 
 from __future__ import annotations
@@ -23,8 +24,8 @@ from controller.decide.reason import Reason
 from controller.decide.world import Nodes
 
 
-class Unusable(msgspec.Struct, frozen=True):
-    """The problematic IPs of a pool.
+class ProblemIPs(msgspec.Struct, frozen=True):
+    """The problem IPs of a pool.
 
     Attributes:
         unusable: the IPs that are not assigned, sorted, each with its reason. As an exception, a
@@ -37,10 +38,10 @@ class Unusable(msgspec.Struct, frozen=True):
     outside: tuple[AddressRange, ...] = ()
 
 
-ALL_USABLE: Final = Unusable()
-UnusableByPool = Mapping[PoolName, Unusable]
-"""Pools without problematic IPs are omitted."""
-NO_UNUSABLE: Final[UnusableByPool] = MappingProxyType({})
+NO_PROBLEM_IPS: Final = ProblemIPs()
+ProblemIPsByPool = Mapping[PoolName, ProblemIPs]
+"""Pools without problem IPs are omitted."""
+NONE_IN_ANY_POOL: Final[ProblemIPsByPool] = MappingProxyType({})
 
 EXPLANATIONS: Final[Mapping[Reason, str]] = {
     # Do not reword the first one: lbctl up to 0.3 matches "of a Node".
@@ -64,17 +65,17 @@ def relevant(config: Config) -> object:
     return config.pools, config.broken_pools, layer2, bgp
 
 
-def find_unusable(config: Config, nodes: Nodes) -> UnusableByPool:
-    """Return the problematic IPs by pool."""
+def find_problem_ips(config: Config, nodes: Nodes) -> ProblemIPsByPool:
+    """Return the problem IPs by pool."""
     hosts = _HostIPs(nodes)
     subnets = _Layer2Subnets(config, nodes)
-    by_pool: dict[PoolName, Unusable] = {}
+    by_pool: dict[PoolName, ProblemIPs] = {}
     for pool in config.pools.values():
         reasons = hosts.in_pool(pool) | subnets.edges_in_pool(pool)
         outside = subnets.ranges_outside(pool)
         if reasons or outside:
             in_order = {address: reasons[address] for address in sorted(reasons, key=_sort_key)}
-            by_pool[pool.name] = Unusable(MappingProxyType(in_order), outside)
+            by_pool[pool.name] = ProblemIPs(MappingProxyType(in_order), outside)
     return MappingProxyType(by_pool)
 
 
@@ -88,7 +89,7 @@ class _HostIPs:
         self._api_ips = sorted(nodes.api_ips, key=_sort_key)
 
     def in_pool(self, pool: Pool) -> dict[IPAddress, Reason]:
-        """Return those in the pool. Of several reasons for an IP, the last one below wins."""
+        """Return the hosts' IPs that are in the pool. Of several reasons for an IP, the last one below wins."""
         reasons: dict[IPAddress, Reason] = {}
         for address in _within(self._gateways, pool.ranges):
             reasons[address] = Reason.ADDRESS_OF_GATEWAY
@@ -133,9 +134,12 @@ class _Layer2Subnets:
     def ranges_outside(self, pool: Pool) -> tuple[AddressRange, ...]:
         """Return the parts of a pool that are in no subnet, unless BGP advertises the pool too."""
         subnets = self._subnets_by_pool.get(pool.name)
-        if subnets is None or pool.name in self._bgp_pools or not self._all_speakers_reported:
+        if subnets is None or pool.name in self._bgp_pools:
             return ()
-        # Interfaces without a subnet, such as lo or a misspelt name, say nothing about the IPs.
+        if not self._all_speakers_reported:
+            return ()  # The pool may be in a subnet that we do not know yet.
+        # `subnets` is empty if the pool is announced only on interfaces without a subnet, such as
+        # lo or a misspelt name. Compare the pool with all subnets then.
         index = self._indexes[subnets or self._all_subnets]
         return tuple(gap for gap in index.gaps(pool) if not self._is_in_vlan(gap))
 
@@ -254,22 +258,22 @@ def _by_start_then_widest(subnet: Network) -> tuple[int, int]:
     return (int(subnet.network_address), subnet.prefixlen)
 
 
-def problems(by_pool: UnusableByPool, namespace: str) -> Iterator[Problem]:
-    """Yield the warnings for pools with problematic IPs.
+def problems(by_pool: ProblemIPsByPool, namespace: str) -> Iterator[Problem]:
+    """Yield the warnings for pools with problem IPs.
 
     Each names only one IP or range, so that it does not change whenever a node is added or removed.
     """
-    for pool, problematic in by_pool.items():
+    for pool, problem_ips in by_pool.items():
         first_by_reason: dict[Reason, IPAddress] = {}
-        for address, reason in problematic.unusable.items():
+        for address, reason in problem_ips.unusable.items():
             first_by_reason.setdefault(reason, address)
         for reason, address in first_by_reason.items():
             text = f"{address} cannot be assigned: {EXPLANATIONS[reason]}; all such IPs are skipped"
             remedy = "remove them from the pool, or ignore this warning"
             yield _problem(pool, namespace, reason, text, remedy)
-        if problematic.outside:
+        if problem_ips.outside:
             reason = Reason.OUTSIDE_NETWORKS
-            first_range = show_range(problematic.outside[0])
+            first_range = show_range(problem_ips.outside[0])
             text = f"{first_range} is announced only over layer 2, but {EXPLANATIONS[reason]}"
             remedy = "use IPs from the nodes' subnet, or advertise the pool over BGP"
             yield _problem(pool, namespace, reason, text, remedy)

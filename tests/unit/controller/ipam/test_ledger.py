@@ -57,14 +57,14 @@ def test_a_released_address_is_the_next_to_be_given_out() -> None:
 def test_freed_addresses_are_noted_until_claimed_or_forgotten() -> None:
     ledger = a_ledger()
     ledger.claim(A, addresses("10.0.0.0"))
-    assert not ledger.has_freed
+    assert not ledger.changes.affect_all_waiting
     ledger.release(A)
-    assert ledger.has_freed
+    assert ledger.changes.affect_all_waiting
     ledger.claim(B, addresses("10.0.0.0"))
-    assert not ledger.has_freed
+    assert not ledger.changes.affect_all_waiting
     ledger.release(B)
     ledger.reset_changes()
-    assert not ledger.has_freed
+    assert not ledger.changes.affect_all_waiting
 
 
 def test_usage_counts_each_family() -> None:

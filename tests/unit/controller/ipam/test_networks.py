@@ -9,7 +9,7 @@ import msgspec
 
 from config.model import BgpAdvertisement, Config, InterfaceName, L2Advertisement, PoolName
 from config.values import show_range
-from controller.decide.ipam.unusable import ALL_USABLE, Unusable, find_unusable, problems
+from controller.decide.ipam.unusable import NO_PROBLEM_IPS, ProblemIPs, find_problem_ips, problems
 from controller.decide.plan import Change, Decision, Outcome, Planner, plan
 from controller.decide.reason import Reason
 from controller.decide.world import Nodes, Service
@@ -39,8 +39,8 @@ def on(*networks: str, networks_complete: bool = True) -> Nodes:
 LAN = on("eth0=192.168.20.0/24")
 
 
-def limits(config: Config, nodes: Nodes) -> Unusable:
-    return find_unusable(config, nodes).get(MAIN, ALL_USABLE)
+def limits(config: Config, nodes: Nodes) -> ProblemIPs:
+    return find_problem_ips(config, nodes).get(MAIN, NO_PROBLEM_IPS)
 
 
 def planned(service: Service, config: Config, nodes: Nodes = LAN) -> Decision:
@@ -65,12 +65,12 @@ def test_pool_with_only_a_broadcast_address_is_refused() -> None:
 
 
 def test_bgp_only_pools_ignore_subnet_edges() -> None:
-    assert limits(announced("192.168.20.0/24", "10.0.0.0/24", bgp=True, layer2=False), LAN) == ALL_USABLE
+    assert limits(announced("192.168.20.0/24", "10.0.0.0/24", bgp=True, layer2=False), LAN) == NO_PROBLEM_IPS
 
 
 def test_edge_that_is_a_host_address_in_another_subnet_is_usable() -> None:
-    assert limits(announced("192.168.20.255/32"), on("eth0=192.168.20.0/24", "eth1=192.168.0.0/16")) == ALL_USABLE
-    assert limits(announced("192.0.2.0/31"), on("eth0=192.0.2.0/31")) == ALL_USABLE
+    assert limits(announced("192.168.20.255/32"), on("eth0=192.168.20.0/24", "eth1=192.168.0.0/16")) == NO_PROBLEM_IPS
+    assert limits(announced("192.0.2.0/31"), on("eth0=192.0.2.0/31")) == NO_PROBLEM_IPS
 
 
 def test_only_the_interfaces_of_the_advertisement_count() -> None:
@@ -81,7 +81,7 @@ def test_only_the_interfaces_of_the_advertisement_count() -> None:
 
 
 def test_an_interface_without_a_subnet_does_not_put_the_pool_outside_the_nodes_subnets() -> None:
-    assert limits(announced("192.168.20.0/24", interfaces="lo"), LAN) == ALL_USABLE
+    assert limits(announced("192.168.20.0/24", interfaces="lo"), LAN) == NO_PROBLEM_IPS
     assert [show_range(one) for one in limits(announced("198.51.100.0/24", interfaces="lo"), LAN).outside] == [
         "198.51.100.0/24"
     ]
@@ -90,7 +90,7 @@ def test_an_interface_without_a_subnet_does_not_put_the_pool_outside_the_nodes_s
 def test_a_pool_without_an_l2_advertisement_gets_no_warning_because_of_another_pool() -> None:
     elsewhere = L2Advertisement("ad", frozenset({"other"}), interfaces=frozenset({InterfaceName("lo")}))
     config = msgspec.structs.replace(announced("198.51.100.0/24"), l2_advertisements=(elsewhere,))
-    assert limits(config, LAN) == ALL_USABLE
+    assert limits(config, LAN) == NO_PROBLEM_IPS
 
 
 def test_ip_outside_node_subnets_is_assigned_with_a_warning() -> None:
@@ -111,17 +111,17 @@ def test_ip_outside_node_subnets_is_assigned_with_a_warning() -> None:
 
 
 def test_bgp_pool_needs_no_node_subnet() -> None:
-    assert limits(announced("198.51.100.0/24", bgp=True), LAN) == ALL_USABLE
+    assert limits(announced("198.51.100.0/24", bgp=True), LAN) == NO_PROBLEM_IPS
 
 
 def test_no_subnet_warning_until_all_speakers_report() -> None:
     config = announced("198.51.100.0/24", "192.168.20.255/32")
     assert limits(config, on("eth0=192.168.20.0/24", networks_complete=False)).outside == ()
-    assert limits(config, Nodes()) == ALL_USABLE
+    assert limits(config, Nodes()) == NO_PROBLEM_IPS
 
 
 def test_a_pool_has_one_warning_for_each_kind_of_address() -> None:
-    codes = [one.code for one in problems(find_unusable(announced("192.168.20.0-192.168.21.255"), LAN), NAMESPACE)]
+    codes = [one.code for one in problems(find_problem_ips(announced("192.168.20.0-192.168.21.255"), LAN), NAMESPACE)]
     assert codes == ["network-address", "broadcast-address", "outside-networks"]
 
 

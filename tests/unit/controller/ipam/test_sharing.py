@@ -89,9 +89,9 @@ def test_a_port_given_up_on_a_shared_address_counts_as_freed() -> None:
     ledger = a_ledger()
     claim(ledger, "ns/a", "10.0.0.8", a_use("k", ports="TCP/80"))
     claim(ledger, "ns/b", "10.0.0.8", a_use("k", ports="TCP/81"))
-    assert not ledger.has_freed
+    assert not ledger.changes.affect_all_waiting
     claim(ledger, "ns/a", "10.0.0.8", a_use("k", ports="TCP/82"))
-    assert ledger.has_freed
+    assert ledger.changes.affect_all_waiting
 
 
 def test_shared_ip_outside_pools_is_not_auto_assigned() -> None:

@@ -9,7 +9,7 @@ import pytest
 from config.model import Config, ServiceKey
 from config.problem import Severity
 from controller.decide.ipam.ledger import Ledger, Usage
-from controller.decide.ipam.unusable import find_unusable, problems
+from controller.decide.ipam.unusable import find_problem_ips, problems
 from controller.decide.plan import Change, Decision, Outcome, Planner, plan
 from controller.decide.reason import Reason
 from controller.decide.retention import RetentionEntry
@@ -86,7 +86,7 @@ def test_node_ips_outside_pools_trigger_no_replan() -> None:
 
 
 def test_usage_counts_unusable_ips_only_while_assigned() -> None:
-    ledger = Ledger(CONFIG, find_unusable(CONFIG, NODES))
+    ledger = Ledger(CONFIG, find_problem_ips(CONFIG, NODES))
     (main,) = CONFIG.pools
     assert ledger.usage(main, 4) == Usage(43, 0)
     ledger.claim(ServiceKey("default/web"), addresses("192.168.20.12"))
@@ -94,7 +94,7 @@ def test_usage_counts_unusable_ips_only_while_assigned() -> None:
     ledger.release(ServiceKey("default/web"))
     assert ledger.usage(main, 4) == Usage(43, 0)
     avoided = a_config(a_pool("main", "10.0.0.0/30", avoid_buggy_ips=True))
-    assert Ledger(avoided, find_unusable(avoided, Nodes(frozenset(addresses("10.0.0.0"))))).usage(main, 4) == Usage(3, 0)
+    assert Ledger(avoided, find_problem_ips(avoided, Nodes(frozenset(addresses("10.0.0.0"))))).usage(main, 4) == Usage(3, 0)
 
 
 def test_large_pool_with_node_ips_is_not_enumerated() -> None:
@@ -106,7 +106,7 @@ def test_large_pool_with_node_ips_is_not_enumerated() -> None:
 
 
 def test_one_warning_per_pool_for_many_unusable_ips() -> None:
-    (one,) = problems(find_unusable(CONFIG, NODES), NAMESPACE)
+    (one,) = problems(find_problem_ips(CONFIG, NODES), NAMESPACE)
     assert (str(one.object), one.severity, one.code) == (
         "IPAddressPool metallb-system/main",
         Severity.WARNING,
@@ -114,8 +114,8 @@ def test_one_warning_per_pool_for_many_unusable_ips() -> None:
     )
     assert "192.168.20.11" in one.message
     fewer = Nodes(frozenset(addresses("192.168.20.11")))
-    assert list(problems(find_unusable(CONFIG, fewer), NAMESPACE)) == [one]
-    assert list(problems(find_unusable(CONFIG, Nodes()), NAMESPACE)) == []
+    assert list(problems(find_problem_ips(CONFIG, fewer), NAMESPACE)) == [one]
+    assert list(problems(find_problem_ips(CONFIG, Nodes()), NAMESPACE)) == []
 
 
 ROUTED = Nodes(gateways=frozenset(addresses("192.168.20.10")))
