@@ -1,4 +1,4 @@
-"""The measurements. Each makes one run, and yields a row's title, a target and its value."""
+"""The measurements in layer 2 mode. Each makes one run, and yields a row's title, a target and its value."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ DOWNLOADS: Final = (
 )
 CONNECTIONS: Final = 24
 HELD: Final = 60
-WARM_UP_S, DOWNLOAD_S, POWER_OFF_S, IDLE_S = 1, 3, 8, 10
+WARM_UP_S, TRANSFER_S, POWER_OFF_S, IDLE_S = 1, 3, 8, 10
 ROUNDS: Final = 50
 UPLOAD: Final = bytes(1_000_000)
 _NETLINK_NETFILTER, _NFT_MSG_GETGEN, _NLM_F_REQUEST = 12, 0xA10, 1
@@ -49,17 +49,32 @@ def downloads(bed: Testbed) -> Values:
     _settle(bed)
     with ExitStack() as stack:
         for node in bed.cluster.nodes:
-            bed.cluster.run(node, "sh", "-c", "tc qdisc add dev eth0 root tbf rate 100mbit burst 128k latency 20ms")
-            stack.callback(bed.cluster.run, node, "sh", "-c", "tc qdisc delete dev eth0 root")
+            stack.enter_context(limited(bed, node, "eth0"))
         for title, kind, path in DOWNLOADS:
-            for target in _both(bed, kind):
-                with _connections(bed, target) as connections, ThreadPoolExecutor(CONNECTIONS) as pool:
-                    size = sum(pool.map(partial(_download, path, time.monotonic() + WARM_UP_S), connections))
-                yield f"downloads, {title}, Mbit/s", target, size * 8 / 1e6 / DOWNLOAD_S
+            for target in both(bed, kind):
+                yield f"downloads, {title}, Mbit/s", target, throughput_mbit(bed, target, partial(download, path))
 
 
-def _download(path: str, start: float, connection: HTTPConnection) -> int:
-    """Return the bytes that arrive within DOWNLOAD_S of `start`."""
+@contextmanager
+def limited(bed: Testbed, machine: str, interface: str) -> Iterator[None]:
+    """Let an interface send 100 Mbit/s within the context."""
+    bed.cluster.run(machine, "sh", "-c", f"tc qdisc add dev {interface} root tbf rate 100mbit burst 128k latency 20ms")
+    try:
+        yield
+    finally:
+        bed.cluster.run(machine, "sh", "-c", f"tc qdisc delete dev {interface} root")
+
+
+def throughput_mbit(bed: Testbed, target: str, transfer: Callable[[float, HTTPConnection], int]) -> float:
+    """Run a transfer on many connections at once. It gets the time from which to count, and returns its bytes."""
+    with _connections(bed, target) as connections, ThreadPoolExecutor(CONNECTIONS) as pool:
+        start = time.monotonic() + WARM_UP_S
+        size = sum(pool.map(partial(transfer, start), connections))
+    return size * 8 / 1e6 / TRANSFER_S
+
+
+def download(path: str, start: float, connection: HTTPConnection) -> int:
+    """Return the bytes that arrive within TRANSFER_S of `start`."""
     size = 0
     while True:
         connection.request("GET", path)
@@ -67,7 +82,7 @@ def _download(path: str, start: float, connection: HTTPConnection) -> int:
             if response.status != 200:
                 raise LabError(f"{connection.host}{path} answers with status {response.status}")
             while data := response.read1(1 << 16):
-                if (now := time.monotonic()) > start + DOWNLOAD_S:
+                if (now := time.monotonic()) > start + TRANSFER_S:
                     return size
                 size += len(data) if now > start else 0
 
@@ -77,16 +92,17 @@ def cost(bed: Testbed) -> Values:
     _settle(bed)
     for kind, title in KINDS.items():
         with ExitStack() as stack:
-            opened = {target: stack.enter_context(_connections(bed, target)) for target in _both(bed, kind)}
+            opened = {target: stack.enter_context(_connections(bed, target)) for target in both(bed, kind)}
             for row, body, rounds in ((f"request, {title}, µs", b"", ROUNDS), (f"upload, {title}, MB/s", UPLOAD, ROUNDS // 10)):
                 took_s = defaultdict[str, list[float]](list)
                 for target in list(opened) * rounds:
-                    took_s[target].append(mean(_timed(partial(_post, one, body)) for one in opened[target]))
+                    took_s[target].append(mean(_timed(partial(post, one, body)) for one in opened[target]))
                 for target, times in took_s.items():
                     yield row, target, len(body) / 1e6 / median(times) if body else median(times) * 1e6
 
 
-def _post(connection: HTTPConnection, body: bytes) -> None:
+def post(connection: HTTPConnection, body: bytes) -> None:
+    """Send a request, and read its answer."""
     connection.request("POST", "/", body)
     connection.getresponse().read()
 
@@ -94,7 +110,7 @@ def _post(connection: HTTPConnection, body: bytes) -> None:
 def packets(bed: Testbed) -> Values:
     """Time send() for a datagram to a paused Pod. All nodes share one kernel, which carries it to the Pod within that call."""
     _settle(bed)
-    targets = {target: bed.ips[target] for target in _both(bed, "l2-local" + UDP)}
+    targets = {target: bed.ips[target] for target in both(bed, "l2-local" + UDP)}
     with UdpFlows(bed.cluster.topology.netns(CLIENT), targets, UDP_SOURCES) as udp, ExitStack() as stack:
         wait_for(lambda: udp.all_answered(since=0), "the UDP flows")
         for _, pid in _pods(bed, "udp-echo"):
@@ -117,7 +133,7 @@ def idle(bed: Testbed) -> Values:
     time.sleep(IDLE_S)
     yield (
         f"nftables commits on all nodes in {IDLE_S} idle seconds",
-        _both(bed, "l2-local")[-1],
+        both(bed, "l2-local")[-1],
         sum(map(_generation, namespaces)) - before,
     )
 
@@ -132,7 +148,7 @@ def power(bed: Testbed) -> Values:
     """Cut the announcing node's power under open connections, and watch until its IPs have returned."""
     bed.wait_calm()
     _settle(bed)
-    ips = {target: bed.ips[target] for kind in KINDS for target in _both(bed, kind)}
+    ips = {target: bed.ips[target] for kind in KINDS for target in both(bed, kind)}
     client = bed.cluster.topology.machine(CLIENT).ip
     with OpenConnections(bed.cluster.topology.netns(CLIENT), ips, 1, count=HELD, every_s=1) as held:
         wait_for(lambda: held.all_answered(since=0), "the open connections")
@@ -171,12 +187,13 @@ def _pods(bed: Testbed, app: str) -> Iterator[tuple[str, int]]:
                 yield from ((node, pid) for pid in containers.values())
 
 
-def _both(bed: Testbed, kind: str) -> list[str]:
+def both(bed: Testbed, kind: str) -> list[str]:
+    """Return a target, and its twin with the annotation if the product has one."""
     return [target for target in (kind, DIRECT + kind) if target in bed.ips]
 
 
 def _settle(bed: Testbed) -> None:
-    with bed.traffic([target for kind in KINDS for target in _both(bed, kind)], clean_s=0.5):
+    with bed.traffic([target for kind in KINDS for target in both(bed, kind)], clean_s=0.5):
         pass
 
 

@@ -70,11 +70,12 @@ _PLAIN: Final = {
     "routed-local": Target("bgp", "Local", app="graceful-web"),
     "routed-cluster": Target("bgp", "Cluster", app="graceful-web"),
     DNS: Target("default", "Local", app="udp-echo"),
+    "bgp-files": Target("bgp", "Local", app="files"),
     "ingress": Target("default", "Local", app="ingress"),
     "files": Target("default", "Local", app="files"),
 }
 _PLAIN.update({name + UDP: replace(one, app="udp-echo") for name, one in _PLAIN.items() if name.startswith("l2-")})
-TARGETS: Final = _PLAIN | {DIRECT + name: one for name, one in _PLAIN.items() if (one.pool, one.policy) == ("default", "Local")}
+TARGETS: Final = _PLAIN | {DIRECT + name: target for name, target in _PLAIN.items()}
 
 
 def apply_manifests(cluster: Handle, *components: str, manifests: Path = MANIFESTS, tag: str = "") -> None:

@@ -6,7 +6,7 @@ Stale sockets are skipped.
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -68,6 +68,16 @@ def converged(found: Sequence[dict[str, Any]], nodes: frozenset[str]) -> bool:
     announcing = _announcers(found, nodes)
     busy = any(status["plan"]["pending"] or status["plan"]["handover"] for status in found if status["component"] == "speaker")
     return announcing is not None and not busy and all(len(owners) == 1 for owners in announcing.values())
+
+
+def shared_by(documents: Sequence[dict[str, Any]], ip: str, nodes: Collection[str]) -> bool:
+    """Return whether the speakers of these nodes all report that exactly they hold the shares of an IP."""
+    holders = {}
+    for status in documents:
+        if status["component"] == "speaker":
+            shares = status.get("direct_server_return", {}).get("shares", {})
+            holders[status["node"]] = set(shares.get(ip, ()))
+    return all(holders.get(node) == set(nodes) for node in nodes)
 
 
 def _announcers(found: Sequence[dict[str, Any]], nodes: frozenset[str]) -> dict[str, list[str]] | None:
