@@ -1,5 +1,6 @@
-"""The BGP demo (`make demo-bgp`): two routers learn a Service's route, then a node fails and the speakers restart.
+"""The BGP demo (`make demo-bgp`): two routers learn a Service's route.
 
+Then open connections survive a node's maintenance, a node fails, and the speakers restart.
 The last line is machine-readable: `demo-bgp: ok service=<ip> withdrawn_s=<seconds> restart_failed=<requests>`.
 """
 
@@ -8,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from lab.clients.kubectl import TUTORIAL
+from lab.demos import direct_return
 from lab.demos.runner import Demo, Reporter, StepError, curl_until, install, show_services
 from lab.routers.model import Kind
 from lab.scenarios import bgp
@@ -24,9 +26,10 @@ async def _run(stage: Stage, reporter: Reporter, keep: bool) -> str:  # noqa: FB
     async with behind_routers(stage, keep=keep) as fabric:
         for name, router in fabric.routers.items():
             reporter.print(f"{name} {stage.topology.machine(name).ip} runs {router.router.kind} in AS {router.router.asn}")
-        reporter.begin("Install metallb-py, an IPAddressPool, a BGPAdvertisement, BGPPeers and a LoadBalancer Service")
+        reporter.begin("Install metallb-py with traffic steering, an IPAddressPool, a BGPAdvertisement, BGPPeers and a Service")
         await install(stage, reporter, TUTORIAL / "bgp.yaml", TUTORIAL / "bgp_service.yaml")
         address = await _show_routes(fabric, reporter)
+        await direct_return.show_maintenance(fabric, reporter)
         death = await _show_failover(fabric, reporter, address)
         restart = await _show_restart(fabric, reporter, address)
     return f"service={address} withdrawn_s={death.seconds:.3f} restart_failed={len(restart.failed)}"
@@ -67,4 +70,4 @@ async def _show_restart(fabric: BgpStage, reporter: Reporter, address: str) -> b
     return restart
 
 
-DEMO: Final = Demo("demo-bgp", 6, _run)
+DEMO: Final = Demo("demo-bgp", 7, _run)

@@ -22,14 +22,11 @@ INGRESS_NAMESPACE: Final = "ingress-nginx"
 INGRESS_SERVICE: Final = "ingress-nginx-controller"
 HOST: Final = "cafe.example.com"
 CAFE_MANIFEST: Final = Path(__file__).with_name("ingress.yaml")
-WITH_STEERING: Final = Path(__file__).parent
 
 
 async def _run(stage: Stage, reporter: Reporter, keep: bool) -> str:  # noqa: FBT001 - Signature of Demo.run.
     reporter.begin("Install metallb-py with traffic steering, an IPAddressPool, an L2Advertisement and a LoadBalancer Service")
-    await install(
-        stage, reporter, TUTORIAL / "iptool.yaml", TUTORIAL / "test_service.yaml", namespace=SYSTEM, overlay=WITH_STEERING
-    )
+    await install(stage, reporter, TUTORIAL / "iptool.yaml", TUTORIAL / "test_service.yaml", namespace=SYSTEM)
     address = await _show_service(stage, reporter)
     ingress = await _show_ingress(stage, reporter)
     with ExitStack() as stack:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kube.errors import KubeError
-from lab.clients.kubectl import MANIFESTS, Kubectl
+from lab.clients.kubectl import Kubectl
 from lab.cluster import launch
 from lab.paths import LAB_COMMAND, REPO_ROOT, LabError, Paths
 from lab.scenarios.stage import Stage
@@ -23,6 +23,8 @@ from lab.waiting import until
 CRASH_LOOP_RESTARTS = 2
 """One restart is no crash: the demos cut a node's power."""
 LAST_LINES = 15
+WITH_STEERING = Path(__file__).parent
+"""A Kustomize overlay of the manifests."""
 
 
 class StepError(LabError):
@@ -117,13 +119,13 @@ def _message(error: BaseException) -> str:
     return str(error) or type(error).__name__
 
 
-async def install(stage: Stage, reporter: Reporter, *files: Path, namespace: str = "", overlay: Path | None = None) -> None:
-    """Apply the manifests, or a Kustomize overlay of them, and then the given files, printing the commands."""
+async def install(stage: Stage, reporter: Reporter, *files: Path, namespace: str = "") -> None:
+    """Apply the manifests with traffic steering, and then the given files, printing the commands."""
 
     def each(paths: Iterable[Path]) -> list[str | Path]:
         return [word for path in paths for word in ("-f", _short(path))]
 
-    product = each(MANIFESTS) if overlay is None else ["-k", _short(overlay)]
+    product: list[str | Path] = ["-k", _short(WITH_STEERING)]
     for words in (product, [*(("-n", namespace) if namespace else ()), *each(files)]):
         reporter.print(f"$ kubectl apply {' '.join(map(str, words))}")
         reporter.print(stage.user.run("apply", *words))
