@@ -5,6 +5,8 @@ Each row turns one feature on after the other, in both IP families. The oracle i
 * Every flow that has worked so far still works, including the node's other traffic. With the gateway, all clients get answers.
 * If a client fails, `lbctl doctor` names the interface. It never blames the network, which has no fault.
 * A fault of the announcing node moves its IPs, with all features on.
+
+With BGP, the VLAN's gateway is the router. Direct server return must break no flow there either, and keep connections through a rehash.
 """
 
 import asyncio
@@ -19,13 +21,27 @@ from config.gateway import GATEWAY
 from config.model import EXCLUDE_LABEL
 from lab.clients.kubectl import MANIFESTS, CommandError, custom_resource
 from lab.observation import daemons
+from lab.routers import fabric
+from lab.routers.model import IPV4, IPV6, Kind, Neighbor, Router
 from lab.scenarios.stage import SYSTEM
 from lab.waiting import wait_for
 from speaker.decide.shares import DIRECT_RETURN
 from tests.e2e.conftest import running_lab
 from tests.e2e.doctor import an_object, checks
 from tests.marks import long
-from tests.networks.vlan_site import GATEWAY_HOST, GATEWAYS, NEIGHBOR, VLAN, Site, all_flows, client_flows, in_vlan, pod_ips
+from tests.networks.vlan_site import (
+    GATEWAY_HOST,
+    GATEWAYS,
+    NEIGHBOR,
+    REMOTE,
+    VLAN,
+    Flow,
+    Site,
+    all_flows,
+    client_flows,
+    in_vlan,
+    pod_ips,
+)
 
 pytestmark = pytest.mark.needs("root", "nft", "iptables")
 LOCAL, CLUSTER = in_vlan(21), in_vlan(20)
@@ -57,11 +73,50 @@ ROWS = [
     pytest.param("second-nic no-address vxlan firewalld cilium", "no-service-rules", marks=long),
     pytest.param("bridge vxlan-in-vlan ufw rp_filter=1 tailscale", "no-service-rules", marks=long),
 ]
+ROUTED_LOCAL = ("203.0.113.21", "2001:db8:113::21")
+ROUTED_CLUSTER = ("203.0.113.20", "2001:db8:113::20")
+ROUTED_IPS = (*ROUTED_LOCAL, *ROUTED_CLUSTER)
+NODE_NETWORK = ("192.168.20.", "2001:db8:20::")
+BGP_ROWS = [
+    "bridge vxlan rpfilter-rule rp_filter=1 kubespan ethertype-filter",
+    pytest.param("bridge vxlan firewalld rp_filter=1 cilium", marks=long),
+    pytest.param("no-address ufw rp_filter=2 tailscale", marks=long),
+    pytest.param("second-nic pods-in-vlan calico", marks=long),
+    pytest.param("vxlan-in-vlan raw-rpfilter-rule rp_filter=2", marks=long),
+]
+"""They have every profile but "egress-gateway", whose replies need the gateway annotation of an L2Advertisement."""
 
 
 def eventually(check, what):
     """Wait until a function's assertions hold."""
     wait_for(lambda: check() or True, what, retry=(AssertionError, CommandError))
+
+
+def bgp_router(networks, nodes):
+    """Return BIRD with multipath, and a session with each node in each IP family."""
+    neighbors = []
+    for network, family in zip(networks, (IPV4, IPV6), strict=True):
+        for node in nodes:
+            address = f"{network}1{node[1]}"
+            neighbors.append(Neighbor(name=f"{node}-{family}", asn=fabric.SPEAKER_AS, address=address, families=(family,)))
+    return Router(kind=Kind.BIRD, asn=fabric.ROUTER_AS, router_id="192.168.20.4", neighbors=tuple(neighbors), paths=8)
+
+
+def bgp_resources(router_ips):
+    documents = [
+        custom_resource("IPAddressPool", "routed", addresses=["203.0.113.0/24", "2001:db8:113::/120"]),
+        custom_resource("BGPAdvertisement", "routed", ipAddressPools=["routed"]),
+    ]
+    for router_ip, family in zip(router_ips, (IPV4, IPV6), strict=True):
+        spec = {"myASN": fabric.SPEAKER_AS, "peerASN": fabric.ROUTER_AS, "peerAddress": router_ip}
+        documents.append(custom_resource("BGPPeer", family, "v1beta2", **spec))
+    return documents
+
+
+def use_all(opened):
+    """Send data both ways on open connections. One that is broken raises OSError."""
+    for connection in chain.from_iterable(opened.values()):
+        connection.exchange()
 
 
 class Cluster:
@@ -107,7 +162,6 @@ class Cluster:
             containers[0]["securityContext"]["capabilities"]["add"].append("NET_ADMIN")
         self._change_speakers(nodeSelector={"kubernetes.io/os": "linux"}, containers=containers)
         try:
-            self.wait_for_owner({"n1"})
             yield
         except Exception:
             print(*self.findings(), sep="\n")  # noqa: T201 - pytest shows it with the failure.
@@ -120,7 +174,49 @@ class Cluster:
         self._apply(advertisement)
         change = f"{GATEWAY}={GATEWAYS}" if gateway else f"{GATEWAY}-"
         self.user.run("annotate", "--overwrite", "l2advertisement/vlan", f"--namespace={SYSTEM}", change)
-        self.user.run("annotate", "--overwrite", "service/local", f"{DIRECT_RETURN}={str(direct_return).lower()}")
+        self.set_direct_return("local", enabled=direct_return)
+
+    def set_direct_return(self, *services, enabled):
+        self.user.run("annotate", "--overwrite", "service", *services, f"{DIRECT_RETURN}={str(enabled).lower()}")
+
+    @contextmanager
+    def with_bgp(self, *, over_vlan):
+        """Give both Services routed IPs, and advertise them only by BGP: over the VLAN, or over the nodes' own network."""
+        networks = VLAN if over_vlan else NODE_NETWORK
+        router_ips = [f"{network}{1 if over_vlan else 4}" for network in networks]
+        for node in self.site.nodes:  # The router is a stateful firewall, so replies must return on the same link.
+            for clients, router_ip in zip(("192.0.2.0/24", "2001:db8:2::/64"), router_ips, strict=True):
+                self.site.shell(node, f"ip route add {clients} via {router_ip} proto 99")
+        self.lab.handle.set_routers([bgp_router(networks, self.site.nodes)])
+        self.user.delete_documents([custom_resource("L2Advertisement", "vlan")])
+        self.set_direct_return("local", enabled=False)
+        documents = bgp_resources(router_ips)
+        try:
+            for document in documents:
+                self._apply(document)
+            self._expose("local", ROUTED_LOCAL, self.site.nodes)
+            self._expose("cluster", ROUTED_CLUSTER, ["n3"])
+            yield
+        finally:
+            self.set_direct_return("cluster", enabled=False)
+            self._expose("local", LOCAL, self.site.nodes)
+            self._expose("cluster", CLUSTER, ["n3"])
+            self.user.delete_documents(reversed(documents))
+            self.lab.handle.set_routers()
+
+    def wait_for_routes(self, nodes, *, shares):
+        """Wait until the router has a next hop for each of these nodes, and with `shares` until they are the holders."""
+        router = fabric.running(self.lab.topology)[GATEWAY_HOST]
+
+        def are_settled():
+            routes = router.kernel()
+            statuses = self.statuses()
+            for ip in ROUTED_IPS:
+                assert len(routes.get(str(ip_network(ip)), ())) == len(nodes), routes
+                if shares:
+                    assert daemons.shared_by(statuses, ip, nodes), [status["direct_server_return"] for status in statuses]
+
+        eventually(are_settled, f"routes through {nodes}")
 
     def findings(self):
         return [finding for result in checks(self.lab) for finding in (*result["findings"], *result["warnings"])]
@@ -174,11 +270,9 @@ class Cluster:
     def n1_in_maintenance(self):
         self.user.run("label", "node/n1", f"{EXCLUDE_LABEL}=")
         try:
-            self.wait_for_owner({"n2", "n3"})
             yield
         finally:
             self.user.run("label", "node/n1", f"{EXCLUDE_LABEL}-")
-        self.wait_for_owner({"n1"})
 
 
 @pytest.fixture(scope="module")
@@ -196,12 +290,14 @@ def test_no_feature_breaks_a_flow_or_hides_a_fault(cluster, names, fault):
     with site.nodes_with(names.split()):
         routes = site.foreign_routes()
         with cluster.speakers(steering=False):
+            cluster.wait_for_owner({"n1"})
             if "no-address" not in names:
                 cluster.wait_for_flows({flow for flow in client_flows(IPS) if flow.source == NEIGHBOR})
             flows = site.working(all_flows(IPS), 6)
             cluster.wait_for_diagnosis(clients_fail=not client_flows(IPS) <= flows)
 
         with cluster.speakers(steering=True):
+            cluster.wait_for_owner({"n1"})
             cluster.wait_for_steering()
             cluster.wait_for_flows(flows)
 
@@ -216,8 +312,9 @@ def test_no_feature_breaks_a_flow_or_hides_a_fault(cluster, names, fault):
             cluster.wait_for_diagnosis(clients_fail=False)
 
             with site.connections(client_flows(LOCAL), 6) as opened, cluster.n1_in_maintenance():
-                for connection in chain.from_iterable(opened.values()):
-                    connection.exchange()
+                cluster.wait_for_owner({"n2", "n3"})
+                use_all(opened)
+            cluster.wait_for_owner({"n1"})
 
             cluster.wait_for_data_path_probes()
             site.shell(*FAULTS[fault])
@@ -226,10 +323,11 @@ def test_no_feature_breaks_a_flow_or_hides_a_fault(cluster, names, fault):
 
 
 @long
-def test_a_dead_gateway_moves_nothing_and_a_node_outside_the_vlan_loses_its_share(cluster):
+def test_shares_survive_a_dead_gateway_but_not_a_lost_vlan(cluster):
     site = cluster.site
     cluster.configure(direct_return=True, gateway=True)
     with site.nodes_with(["no-address"]), cluster.speakers(steering=True):
+        cluster.wait_for_owner({"n1"})
         cluster.wait_for_shares(client_flows(LOCAL), site.nodes)
 
         def has_no_fault():
@@ -249,3 +347,28 @@ def test_a_dead_gateway_moves_nothing_and_a_node_outside_the_vlan_loses_its_shar
         cluster.wait_for_shares(client_flows(LOCAL), ["n1", "n2"])
         site.shell("sw", "ip link set n3-eth1 master vlan")
         cluster.wait_for_shares(client_flows(LOCAL), site.nodes)
+
+
+@pytest.mark.needs("bird")
+@pytest.mark.parametrize("names", BGP_ROWS)
+def test_bgp_connections_survive_a_rehash(cluster, names):
+    site = cluster.site
+    remote_flows = {Flow(REMOTE, ip) for ip in ROUTED_IPS}
+    with site.nodes_with(names.split()), cluster.with_bgp(over_vlan="no-address" not in names), cluster.speakers(steering=True):
+        cluster.wait_for_routes(site.nodes, shares=False)
+        cluster.wait_for_flows(remote_flows)
+        flows = site.working(all_flows(ROUTED_IPS), 6)
+
+        cluster.set_direct_return("local", "cluster", enabled=True)
+        cluster.wait_for_routes(site.nodes, shares=True)
+        cluster.wait_for_shares({Flow(REMOTE, ip) for ip in ROUTED_LOCAL}, site.nodes)
+        cluster.wait_for_flows(flows)
+        cluster.wait_for_diagnosis(clients_fail=False)
+
+        with site.connections(remote_flows, 15) as opened:
+            assert all(opened.values())
+            with cluster.n1_in_maintenance():
+                cluster.wait_for_routes(["n2", "n3"], shares=True)
+                use_all(opened)
+            cluster.wait_for_routes(site.nodes, shares=True)
+            use_all(opened)
