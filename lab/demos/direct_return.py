@@ -81,7 +81,9 @@ async def show_maintenance(fabric: BgpStage, reporter: Reporter) -> None:
         for action, in_service in (("start", others), ("stop", stage.nodes)):
             reporter.print(f"$ lbctl maintenance {action} {node}")
             output = stage.user.execute(["lbctl", "maintenance", action, node], check=True).stdout
-            reporter.print(output.splitlines()[0])  # The rest needs the speakers' status, which the lab's API server cannot get.
+            reporter.print(
+                output.splitlines()[0]
+            )  # The rest needs the speakers' status, which the lab's API server cannot get.
             await _until_routed_and_shared(fabric, address, in_service)
             for connection, server in held.nodes.items():
                 if not _still_served(connection, server):

@@ -1,4 +1,4 @@
-"""The set-ups: each is one Service, and they all share one lab and one event.
+"""The set-ups: each is one Service, and many share one lab and one event.
 
 To add a way of announcing, such as an annotation, add a Mode to MODES. It gets a pool and all the Services of IP_USERS.
 """
@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
+
+from speaker.decide.shares import DIRECT_RETURN
 
 HOLD_TIME_S: Final = 9
 BFD_INTERVAL_MS: Final = 300
@@ -38,6 +40,7 @@ class Mode:
     annotations: tuple[tuple[str, str], ...] = ()
 
 
+DIRECT: Final = (DIRECT_RETURN, "true")
 LAYER2: Final = Mode("layer2")
 BGP: Final = Mode("bgp", Peer("r2", 4))
 BGP_RECOMMENDED: Final = Mode("bgp-graceful", Peer("r1", 4, graceful_restart=True))
@@ -48,6 +51,11 @@ MODES: Final = (
     Mode("bgp-bfd", Peer("r2", 6, bfd=True)),
     Mode("bgp-graceful-bfd", Peer("r1", 6, graceful_restart=True, bfd=True)),
 )
+DIRECT_MODES: Final = (
+    Mode("bgp-direct", BGP.peer, (DIRECT,)),
+    Mode("bgp-direct-graceful-bfd", Peer("r1", 6, graceful_restart=True, bfd=True), (DIRECT,)),
+)
+"""BGP with direct server return. These have their own lab: with more Services in one, kube-proxy falls too far behind."""
 
 
 @dataclass(frozen=True, slots=True)

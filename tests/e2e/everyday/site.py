@@ -17,6 +17,7 @@ from lab.clients.kubectl import CommandError
 from lab.cluster.base_handle import Handle
 from lab.network import netns
 from lab.network.topology import CLIENT
+from lab.observation import daemons
 from lab.paths import Paths
 from lab.routers import fabric
 from lab.scenarios.stage import SYSTEM
@@ -25,7 +26,7 @@ from speaker.decide.election import elect
 from tests.e2e.everyday import objects, oracle
 from tests.e2e.everyday.client import ANSWERED, TIMEOUT_S, Client
 from tests.e2e.everyday.oracle import Cell, Event
-from tests.e2e.everyday.setups import IP_USERS, MAIL, MODES, WORKLOADS, IpUsers, Mode, Setup, Workload
+from tests.e2e.everyday.setups import DIRECT_MODES, IP_USERS, MAIL, MODES, WORKLOADS, IpUsers, Mode, Setup, Workload
 from tests.e2e.owners import until_healthy
 
 VICTIM: Final = "n1"
@@ -58,7 +59,7 @@ class Site(Handle):
     def networks(self, mode: Mode) -> list[str]:
         """Return the pool of a mode, IPv4 first."""
         if mode.peer is not None:
-            number = MODES.index(mode)
+            number = (*MODES, *DIRECT_MODES).index(mode)
             return [f"10.200.{number}.0/24", f"2001:db8:200:{number}::/120"]
         number = [other for other in MODES if other.peer is None].index(mode) + 1
         return [f"192.168.20.{64 * number}/26", f"2001:db8:20::{number}000/120"]
@@ -128,6 +129,7 @@ class Site(Handle):
         asyncio.run(until_healthy(self))
         wait_for(self._check_routes, "the usual routes", retry=AssertionError)
         wait_for(self._check_owners, "the usual layer 2 owners", retry=AssertionError)
+        wait_for(self._check_shares, "the usual shares", retry=AssertionError)
 
     def _check_routes(self) -> bool:
         next_hops = {}
@@ -148,6 +150,15 @@ class Site(Handle):
         for setup, ip in self.addresses(routed=False):
             expected = single_pods_node if setup.needs_one_node else VICTIM
             assert owners.get(ip) == expected, f"the client sends {ip} of {setup.name} to {owners.get(ip)}"
+        return True
+
+    def _check_shares(self) -> bool:
+        statuses = asyncio.run(daemons.statuses(self.paths))
+        single_pods_nodes = self.nodes_of(MAIL)
+        for setup, ip in self.addresses(routed=True):
+            if setup.mode in DIRECT_MODES:
+                holders = single_pods_nodes if setup.needs_one_node else self.nodes
+                assert daemons.shared_by(statuses, ip, holders), f"{holders} do not hold the shares of {ip} of {setup.name}"
         return True
 
     def addresses(self, *, routed: bool) -> list[tuple[Setup, str]]:

@@ -10,7 +10,7 @@ import pytest
 from lab.cluster.testbed import apply_manifests
 from tests.e2e.conftest import Lab, running_lab
 from tests.e2e.everyday import events
-from tests.e2e.everyday.setups import BGP, LAYER2, MODES
+from tests.e2e.everyday.setups import BGP, DIRECT_MODES, LAYER2, MODES
 from tests.e2e.everyday.site import SLOW_S, Site
 from tests.marks import LONG, long
 
@@ -30,15 +30,16 @@ EVENTS = [
 ]
 
 
-@pytest.fixture(scope="module", params=["default", pytest.param("recommended", marks=long)])
+@pytest.fixture(scope="module", params=["default", pytest.param("recommended", marks=long), pytest.param("direct", marks=long)])
 def install(request: pytest.FixtureRequest) -> str:
+    """The third is the recommended install again, for the set-ups with direct server return."""
     return request.param
 
 
 @pytest.fixture(scope="module")
 def lab(install: str) -> Iterator[Lab]:
     with running_lab(f"everyday-{install}") as made:
-        components = [] if install == "default" else [install]
+        components = [] if install == "default" else ["recommended"]
         apply_manifests(made.handle, *components)
         yield made
 
@@ -46,13 +47,15 @@ def lab(install: str) -> Iterator[Lab]:
 @pytest.fixture(scope="module")
 def site(lab: Lab, install: str) -> Site:
     modes = MODES if LONG else (LAYER2, BGP)
-    made = Site(lab.paths, modes, recommended=install == "recommended")
+    if install == "direct":
+        modes = DIRECT_MODES
+    made = Site(lab.paths, modes, recommended=install != "default")
     made.build()
     return made
 
 
 @pytest.mark.parametrize("event", EVENTS)
-def test_an_event_costs_only_what_the_manual_states(site: Site, event: Callable[[Site], None]) -> None:
+def test_outages_stay_within_documented_limits(site: Site, event: Callable[[Site], None]) -> None:
     """Kubernetes' own delay is the control: if a busy machine makes it longer than speakers wait, a loss proves nothing."""
     for _ in range(2):
         with site.traffic():
