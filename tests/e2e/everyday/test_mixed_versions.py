@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import subprocess
-import sysconfig
 import tempfile
 import threading
-import venv
 from collections import Counter
 from collections.abc import Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -26,7 +24,6 @@ from tests.e2e.everyday.setups import BGP, LAYER2, Setup
 from tests.e2e.everyday.site import OTHER, VICTIM, Site
 from tests.e2e.wire import questions
 from tests.marks import long
-from tests.programs import unpack_released
 
 pytestmark = [
     long,
@@ -34,7 +31,6 @@ pytestmark = [
     pytest.mark.offered("the history back to commit d77255b"),
 ]
 
-RELEASE = "96110a78"
 HANDOVER_ROUNDS = 2
 """In a handover both nodes answer, for less than a second. A round of ARP requests for all IPs takes 0.8 s."""
 
@@ -43,18 +39,6 @@ class MixedSite(Site):
     def must_recover(self, event: Event, setup: Setup) -> bool:
         """An old speaker takes a shared IP from a node in maintenance, although it can serve only some of its Services."""
         return not (event is Event.DRAIN and setup.is_shared)
-
-
-@pytest.fixture(scope="module")
-def old_release() -> Iterator[Path]:
-    """Yield the release's sources in a virtual environment, so that the programs which its speaker starts are old too."""
-    with tempfile.TemporaryDirectory() as name:
-        folder = unpack_released(Path(name), RELEASE)
-        folder.chmod(0o755)  # The bgp container runs as nobody.
-        venv.create(folder, symlinks=True)
-        (packages,) = folder.glob("lib/*/site-packages")
-        (packages / "release.pth").write_text(f"{folder}\n{sysconfig.get_path('purelib')}\n")
-        yield folder
 
 
 @pytest.fixture
