@@ -32,7 +32,7 @@ from kube.error_isolation import Failures
 from kube.event_reasons import EVENT_REASONS
 from release.product import CHART, ROOT
 from speaker import settings as speaker_settings
-from speaker.bgp.sessions import bfd_watch, session_metrics
+from speaker.bgp.sessions import bfd_metrics, session_metrics
 from speaker.reporting import metrics as speaker_metrics
 from telemetry.log import get_logger
 from telemetry.staleness_metrics import StaleViews
@@ -179,7 +179,7 @@ def metrics_page() -> str:
 
     bgp = [Metric(name, text, kind) for name, (kind, text, _) in session_metrics.SERIES.items()]
     bgp += (Metric(name, text, session_metrics.GAUGE) for name, text in session_metrics.EXTRA_GAUGES.items())
-    bfd = [Metric(name, text, "gauge" if name.endswith("_up") else "unknown") for name, (text, _) in bfd_watch.SERIES.items()]
+    bfd = [Metric(name, text, "gauge" if name.endswith("_up") else "unknown") for name, (text, _) in bfd_metrics.SERIES.items()]
     for series, labels in ((bgp, ("peer",)), (bfd, ("peer", "vrf"))):
         for one in series:
             one.add_sample(one.name, dict.fromkeys((*labels, *session_metrics.EXTRA_LABELS.get(one.name, ())), ""), 0)

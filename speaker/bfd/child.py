@@ -119,19 +119,27 @@ class BfdProcess:
                 notification = messages.decode_notification(line)
             except msgspec.DecodeError as error:
                 raise LostError(f"invalid output: {error}") from None
+            self._track_resumable(notification)
             if isinstance(notification, Ready):
-                self._writer = writer
-                self.pid = notification.pid
-                sessions = tuple(self._with_discriminators(session) for session in self._wanted)
-                self._send(Sessions(sessions))
+                self._on_ready(notification.pid, writer)
+            if isinstance(notification, Ready | Status):
                 self._responded.set()
-            elif isinstance(notification, Status):
-                up = [session for session in notification.sessions if session.state == "up"]
-                self._resumable = {session.path: session.discriminators for session in up}
-                self._responded.set()
-            elif isinstance(notification, StateChanged) and notification.state != "up":
-                self._resumable.pop(notification.path, None)
             self._on_notification(notification)
+
+    def _track_resumable(self, notification: Notification) -> None:
+        """Remember which sessions are up, in case the process dies."""
+        if isinstance(notification, Status):
+            up = [session for session in notification.sessions if session.state == "up"]
+            self._resumable = {session.path: session.discriminators for session in up}
+        elif isinstance(notification, StateChanged) and notification.state != "up":
+            self._resumable.pop(notification.path, None)
+
+    def _on_ready(self, pid: int, writer: asyncio.StreamWriter) -> None:
+        """Give a new process its sessions."""
+        self._writer = writer
+        self.pid = pid
+        sessions = tuple(self._with_discriminators(session) for session in self._wanted)
+        self._send(Sessions(sessions))
 
     def _with_discriminators(self, session: SessionSpec) -> SessionSpec:
         """Add the discriminators if the session was up in the previous process, so that the new one resumes it."""

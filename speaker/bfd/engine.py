@@ -23,7 +23,6 @@ from metallb_kernel.timer import Timer, wait_until
 from speaker.bfd.hub import (
     MULTIHOP_PORT,
     SINGLE_HOP_PORT,
-    Datagram,
     Forget,
     Hub,
     HubEffect,
@@ -34,7 +33,8 @@ from speaker.bfd.hub import (
 )
 from speaker.bfd.kernel_filter import ArrivalClock
 from speaker.bfd.packet import State
-from speaker.bfd.sockets import Listener, dial, vrf_of
+from speaker.bfd.sender import dial
+from speaker.bfd.sockets import Arrival, Listener, vrf_of
 
 _DEFAULT_VRF_INDEX = 0
 
@@ -142,8 +142,8 @@ class Engine:
     def _receive(self) -> list[HubEffect]:
         """Pass all queued packets to the hub."""
         readable = {descriptor for descriptor, _ in self._poller.poll(0)}
-        urgent: list[tuple[Datagram, float]] = []
-        routine: list[tuple[Datagram, float]] = []
+        urgent: list[Arrival] = []
+        routine: list[Arrival] = []
         for listener in self._listeners:
             if listener.urgent.fileno() in readable:
                 urgent += listener.read(listener.urgent)

@@ -3,6 +3,9 @@
 The hub assigns discriminators, finds the session of a packet (RFC 5880 section 6.8.6, RFC 5881 section 3, RFC 5883 section 3)
 and checks the TTL (RFC 5881 section 5).
 
+A discriminator is the number by which one end identifies a session; packets carry those of both ends.
+Jitter is the random share, up to 25%, by which a periodic packet is sent early.
+
 A wakeup costs more than a send. So when one session sends, all others whose jitter allows it send too, and then share the
 jitter for their next packet. Sessions with equal intervals soon run in step.
 """

@@ -3,6 +3,11 @@
 hub.py drives one per peer and passes it only valid packets of this session. Time and randomness are parameters. Demand mode is
 not supported: a peer that requests it keeps receiving packets. Echo is not supported either.
 
+Both ends start in Down. An end goes to Init when it hears the other, and to Up when it knows that it is heard too.
+It returns to Down if no packet arrives for the detection time. AdminDown tells the peer that the session ends on purpose.
+Each end identifies the session by a number of its own, its discriminator. To change its intervals, an end sets the
+Poll flag in its packets until the peer answers with the Final flag; that is a Poll Sequence.
+
 A stall is a time in which this process sent nothing for longer than the peer's detection time, for example because it got
 no CPU. The peer then takes the session down although the path may be fine, so such a change is marked `caused_by_stall`.
 """
@@ -140,12 +145,13 @@ class Session:
         # A Poll Sequence announces new intervals (RFC 5880 section 6.5). An old interval that must
         # stay in effect until the peer answers with Final is kept here; 0 means none.
         self._polling = False
-        self._old_tx_us = 0
-        self._old_rx_us = 0
+        self._tx_until_final_us = 0
+        self._rx_until_final_us = 0
 
         # Sending. The next packet is due at _next_send_at; the jitter allows it from _earliest_send_at.
         self._last_sent_at: float | None = None
         self._next_send_at: float | None = None if timers.passive else 0.0
+        """None while nothing is to be sent: we are passive and know no peer, the peer wants no packets, or we have ended."""
         self._earliest_send_at = 0.0
         self._scheduled_interval_us = 0
         """The interval from which _next_send_at was computed."""
@@ -163,13 +169,13 @@ class Session:
         """The interval of periodic packets before jitter; 0 when the peer wants none (RFC 5880 section 6.8.7)."""
         if self._peer_min_rx_us == 0:
             return 0
-        own_interval_us = self._old_tx_us or self.desired_min_tx_us
+        own_interval_us = self._tx_until_final_us or self.desired_min_tx_us
         return max(own_interval_us, self._peer_min_rx_us)
 
     @property
     def detection_time_us(self) -> int:
         """How long the peer may be silent before the session goes down (RFC 5880 section 6.8.4)."""
-        required = max(self.timers.required_min_rx_us, self._old_rx_us)
+        required = max(self.timers.required_min_rx_us, self._rx_until_final_us)
         return self._peer_multiplier * max(required, self._peer_desired_tx_us)
 
     def wake_at(self) -> float | None:
@@ -248,8 +254,8 @@ class Session:
 
     def _end_poll_sequence(self) -> None:
         self._polling = False
-        self._old_tx_us = 0
-        self._old_rx_us = 0
+        self._tx_until_final_us = 0
+        self._rx_until_final_us = 0
 
     def _is_stalled(self, now: float) -> bool:
         """Return whether this end sent nothing for the peer's detection time, because the process was not scheduled."""
@@ -292,11 +298,11 @@ class Session:
         # Two changes could cause a false timeout, so they wait for Final (RFC 5880 section 6.8.3).
         self._polling = True
         sends_slower = timers.desired_min_tx_us > before.desired_min_tx_us
-        if sends_slower and not self._old_tx_us:
-            self._old_tx_us = before.desired_min_tx_us
+        if sends_slower and not self._tx_until_final_us:
+            self._tx_until_final_us = before.desired_min_tx_us
         expects_faster = timers.required_min_rx_us < before.required_min_rx_us
         if expects_faster:
-            self._old_rx_us = max(self._old_rx_us, before.required_min_rx_us)
+            self._rx_until_final_us = max(self._rx_until_final_us, before.required_min_rx_us)
         return self._transmit(now)
 
     def _resume(self, peer_discriminator: int, now: float) -> list[Effect]:
@@ -364,11 +370,15 @@ class Session:
         if self._last_sent_at is None:
             self._next_send_at = now
             return
-        jitter_min = JITTER_MIN_MULTIPLIER_1 if self.timers.detect_multiplier == 1 else 0.0
-        jitter = jitter_min + self._jitter_at(now) * (JITTER_MAX - jitter_min)
-        pause_s = interval_us * (1 - jitter) / _US_PER_S
+        pause_s = interval_us * (1 - self._draw_jitter(now)) / _US_PER_S
+        shortest_pause_s = interval_us * (1 - JITTER_MAX) / _US_PER_S
         self._next_send_at = max(now, self._last_sent_at + pause_s)
-        self._earliest_send_at = self._last_sent_at + interval_us * (1 - JITTER_MAX) / _US_PER_S
+        self._earliest_send_at = self._last_sent_at + shortest_pause_s
+
+    def _draw_jitter(self, now: float) -> float:
+        """Return the share of its interval by which the next packet comes early."""
+        jitter_min = JITTER_MIN_MULTIPLIER_1 if self.timers.detect_multiplier == 1 else 0.0
+        return jitter_min + self._jitter_at(now) * (JITTER_MAX - jitter_min)
 
     def _packet(self, *, final: bool = False) -> ControlPacket:
         return ControlPacket(

@@ -1,26 +1,29 @@
-"""The UDP sockets of BFD, with the ports, TTLs and DSCP of RFC 5881 sections 4 and 5 and RFC 5883 sections 3 and 5."""
+"""The UDP sockets on which BFD receives. sender.py opens those from which it sends.
+
+Each port has two sockets, and kernel_filter.py sorts the packets between them:
+
+* A routine packet only says that an established session is still up. It stays queued until the
+  process wakes for another reason, so the kernel stamps it with its arrival time.
+* Every other packet is urgent. It wakes the process and is read at once, so it needs no timestamp.
+
+A packet's ingress is the interface and the VRF through which it arrived. Looking up their names
+takes system calls. Nearly all packets are routine, so for those the names are cached.
+"""
 
 from __future__ import annotations
 
-import secrets
 import socket
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache, lru_cache
-from ipaddress import IPv4Address, IPv6Address, ip_address
-from typing import Final
+from ipaddress import ip_address
+from typing import Final, NamedTuple
 
-from config.model import IPAddress
 from metallb_kernel.netlink import client
 from metallb_kernel.packets.sockets import attach
 from speaker.bfd import kernel_filter
-from speaker.bfd.hub import TTL, Datagram, Path
+from speaker.bfd.hub import Datagram, Path
 
-SOURCE_PORTS: Final = (49152, 65535)
-"""The source ports of our packets (RFC 5881 section 4)."""
-CONTROL_TRAFFIC: Final = 0xC0
-"""The DSCP class of network control, CS6."""
-_BIND_TRIES: Final = 20
 _READ_BATCH: Final = 256
 _DATAGRAM_MAX: Final = 512
 _ANCILLARY_MAX: Final = 256
@@ -41,6 +44,18 @@ class _Linux:
     SO_ATTACH_REUSEPORT_CBPF = 51
 
 
+class Arrival(NamedTuple):
+    """A received packet. `wall_time` is the kernel's timestamp, or 0 for an urgent packet."""
+
+    datagram: Datagram
+    wall_time: float
+
+
+class _Ingress(NamedTuple):
+    interface: str
+    vrf: str
+
+
 class Listener:
     """A port in one address family, with a socket for urgent packets and one for routine ones (kernel_filter.py).
 
@@ -54,6 +69,7 @@ class Listener:
         self._port = port
         self.resolve_vrfs = False
         """Look up each packet's VRF: with net.ipv4.udp_l3mdev_accept=1 the default listener also gets packets of VRFs."""
+        self._cached_ingress = cache(self._ingress)
         self.urgent = _open_listener(family)
         self.routine = _open_listener(family)
         try:
@@ -64,7 +80,7 @@ class Listener:
             raise
 
     def _bind_both(self, vrf: str) -> None:
-        """Bind the sockets to one port. Their order gives the indexes that the kernel filter returns."""
+        """Bind the sockets to one port. The urgent one goes first: the kernel filter picks a socket by bind order."""
         if vrf:
             for sock in (self.urgent, self.routine):
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, vrf.encode())
@@ -83,13 +99,13 @@ class Listener:
 
     def set_established(self, up: Iterable[int]) -> None:
         """Set the established sessions, by local discriminator, whose keepalives count as routine."""
-        # read() caches the interface names and VRFs of routine packets. They can be trusted only
-        # while the same sessions are up, so start with an empty cache.
-        self._cached_ingress = cache(self._ingress)
-        attach(self.urgent, kernel_filter.program(up), _Linux.SO_ATTACH_REUSEPORT_CBPF)
+        # A cached name goes stale when its interface is renamed or moves to another VRF.
+        # A session that has just come up must not have its packets discarded because of an old name.
+        self._cached_ingress.cache_clear()
+        attach(self.urgent, kernel_filter.program(up), _Linux.SO_ATTACH_REUSEPORT_CBPF)  # It applies to both sockets.
 
-    def read(self, sock: socket.socket) -> Iterator[tuple[Datagram, float]]:
-        """Yield the packets queued in a socket, each with its wall-clock arrival time, which is 0 for urgent ones."""
+    def read(self, sock: socket.socket) -> Iterator[Arrival]:
+        """Yield the packets queued in `sock`, which is `self.urgent` or `self.routine`."""
         ingress = self._cached_ingress if sock is self.routine else self._ingress
         for _ in range(_READ_BATCH):
             try:
@@ -98,16 +114,16 @@ class Listener:
                 return
             except OSError:  # An ICMP error of an earlier packet; the detection time decides.
                 continue
-            yield _datagram(data, ancillary, str(source[0]), self._port, ingress)
+            yield _parse_arrival(data, ancillary, str(source[0]), self._port, ingress)
 
-    def _ingress(self, index: int) -> tuple[str, str]:
+    def _ingress(self, index: int) -> _Ingress:
         """Return the names of an interface and of its VRF."""
         try:
             interface = socket.if_indextoname(index)
             vrf = _master(index) if self.resolve_vrfs else ""
         except OSError:
-            return "", ""
-        return interface, vrf
+            return _Ingress(interface="", vrf="")
+        return _Ingress(interface, vrf)
 
     def close(self) -> None:
         """Close the sockets."""
@@ -136,7 +152,7 @@ def vrf_of(path: Path) -> str:
         return path.vrf
     try:
         return _master(socket.if_nametoindex(path.interface))  # An unnumbered path names only its link.
-    except OSError:  # dial() reports a missing link.
+    except OSError:  # sender.dial() reports a missing link.
         return ""
 
 
@@ -150,9 +166,9 @@ def _master(index: int) -> str:
     return socket.if_indextoname(master_index)
 
 
-def _datagram(
-    data: bytes, ancillary: list[tuple[int, int, bytes]], source: str, port: int, ingress: Callable[[int], tuple[str, str]]
-) -> tuple[Datagram, float]:
+def _parse_arrival(
+    data: bytes, ancillary: list[tuple[int, int, bytes]], source: str, port: int, ingress: Callable[[int], _Ingress]
+) -> Arrival:
     """Return a datagram and its arrival time. `ingress` maps an interface index to its name and VRF."""
     ttl = 0
     index = 0
@@ -174,48 +190,4 @@ def _datagram(
     source_ip, _, _zone = source.partition("%")
     interface, vrf = ingress(index)
     datagram = Datagram(data, _parse_address(source_ip), _parse_address(destination), port, ttl, interface, vrf)
-    return datagram, arrived_at
-
-
-def dial(path: Path) -> socket.socket:
-    """Return a socket that sends to the peer of a path from a port of RFC 5881 section 4. OSError when none is free."""
-    family = socket.AF_INET6 if isinstance(path.peer, IPv6Address) else socket.AF_INET
-    sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-    try:
-        if isinstance(path.peer, IPv4Address):
-            sock.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, TTL)
-            sock.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, CONTROL_TRAFFIC)
-        else:
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, TTL)
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, CONTROL_TRAFFIC)
-        if path.interface:
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, path.interface.encode() + b"\0")
-        _bind_random_port(sock, path)
-        sock.connect(_sockaddr(path.peer, path.port, path.interface))
-    except OSError:
-        sock.close()
-        raise
-    return sock
-
-
-def _bind_random_port(sock: socket.socket, path: Path) -> None:
-    low, high = SOURCE_PORTS
-    for _ in range(_BIND_TRIES):
-        port = low + secrets.randbelow(high - low + 1)
-        try:
-            sock.bind(_sockaddr(path.local, port, path.interface))
-        except OSError as error:
-            last_error = error
-        else:
-            return
-    raise last_error
-
-
-def _sockaddr(address: IPAddress | None, port: int, interface: str) -> tuple[str, int] | tuple[str, int, int, int]:
-    """Return the argument for bind() or connect(); None is the wildcard address."""
-    if address is None:
-        return "", port
-    needs_scope = address.version == 6 and address.is_link_local
-    if needs_scope and interface:
-        return str(address), port, 0, socket.if_nametoindex(interface)
-    return str(address), port
+    return Arrival(datagram, arrived_at)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from kube.access_review import AccessReviewer
-from speaker.bgp.sessions.bfd_watch import PathMetrics
+from speaker.bgp.sessions.bfd_metrics import PathMetrics
 from speaker.bgp.sessions.session_metrics import SessionMetrics
 from speaker.reconcile import Reconciler
 from speaker.subsystems.bgp import BgpSubsystem

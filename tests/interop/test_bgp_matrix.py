@@ -17,7 +17,7 @@ from prometheus_client import CollectorRegistry
 
 from lab.routers.model import Kind
 from lab.waiting import wait_for
-from speaker.bgp.sessions.bfd_watch import PathMetrics
+from speaker.bgp.sessions.bfd_metrics import PathMetrics
 from speaker.bgp.sessions.health import likely_cause
 from speaker.bgp.sessions.probe import probe
 from speaker.bgp.sessions.session_metrics import SessionMetrics

@@ -9,7 +9,7 @@ from prometheus_client import CollectorRegistry
 
 from lab.routers.model import Bfd, Kind, Neighbor, Router
 from lab.routers.process import started
-from speaker.bgp.sessions.bfd_watch import PathMetrics
+from speaker.bgp.sessions.bfd_metrics import PathMetrics
 from speaker.bgp.sessions.session_metrics import SessionMetrics
 from tests.builders_speaker import a_service
 from tests.interop.node import speaking

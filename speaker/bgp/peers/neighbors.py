@@ -1,7 +1,8 @@
 """Decides which BGP sessions this node has. No I/O.
 
 Other packages import from here. peering.py builds the session of a single BGPPeer; this module
-selects the peers for this node, and keeps their sessions distinct for ExaBGP.
+selects the peers for this node, and router_ids.py keeps their sessions distinct for ExaBGP.
+A peering is a BGPPeer with the settings of its session. An unnumbered peer names an interface instead of an address.
 
 A peer that is invalid on this node gets a Problem and does not affect other peers.
 Its last valid version, with its password, stays in effect.
@@ -20,13 +21,12 @@ from config.model import Config, InterfaceName, ObjectRef, Peer, PeerName
 from config.problem import Finding, Problem, Severity
 from config.selectors import selects
 from speaker.bgp.exabgp.config_file import check
-from speaker.bgp.model import Neighbor, NeighborKey
 from speaker.bgp.peers.addresses import (
-    hashed_router_id,
     link_local_address,
 )
 from speaker.bgp.peers.model import Bfd, NodeFacts, Peering, PeeringSet
 from speaker.bgp.peers.peering import HOLD_TIME_S, NO_ROUTER, RECOMMENDED_HOLD_TIME_S, RESERVED_AS, Resolution, resolve_peer
+from speaker.bgp.peers.router_ids import with_distinct_router_ids
 
 __all__ = [
     "HOLD_TIME_S",
@@ -58,12 +58,13 @@ def resolve_peerings(
     findings: dict[str, list[Finding]] = {}
     elsewhere: set[PeerName] = set()
     unnumbered: dict[InterfaceName, IPv6Address] = {}
+    # A last valid version is remembered until a newer one gives a session, or the BGPPeer is deleted.
     valid = {peer.name: last_valid[peer.name] for peer in config.peers if peer.name in last_valid}
     for peer in sorted(config.peers, key=lambda peer: peer.name):
         if not selects(peer.node_selectors, facts.labels):
             elsewhere.add(peer.name)
             continue
-        resolution = _resolve_or_fall_back(peer, valid.get(peer.name), config, facts)
+        resolution = _resolve_or_fall_back(peer, last_valid.get(peer.name), config, facts)
         findings[peer.name] = resolution.findings
         if resolution.peering is not None:
             peerings.append(resolution.peering)
@@ -72,7 +73,7 @@ def resolve_peerings(
         unnumbered |= _discovery_interface(peer, facts)
         unnumbered |= _discovery_interface(resolution.peer, facts)
 
-    peerings = _disambiguate(peerings, running, config, facts)
+    peerings = with_distinct_router_ids(peerings, running, config, facts)
     duplicates = check([peering.neighbor for peering in peerings])
     for name, finding in duplicates.items():
         findings[name] = [finding]
@@ -91,7 +92,7 @@ def _resolve_or_fall_back(peer: Peer, last_valid: Peer | None, config: Config, f
     if current.peering is not None or last_valid is None:
         return current
     fallback = resolve_peer(last_valid, config, facts)
-    if fallback.peering is None:
+    if fallback.peering is None:  # Neither version gives a session, so the errors stay errors.
         return replace(fallback, findings=current.findings)
     warnings = [_as_warning(error) for error in current.findings]
     return replace(fallback, findings=warnings)
@@ -110,40 +111,6 @@ def _discovery_interface(peer: Peer, facts: NodeFacts) -> dict[InterfaceName, IP
     if own_address is None:
         return {}
     return {peer.interface: own_address}
-
-
-def _disambiguate(peerings: list[Peering], running: Sequence[Peering], config: Config, facts: NodeFacts) -> list[Peering]:
-    """Give different router IDs to sessions that ExaBGP could not tell apart.
-
-    ExaBGP identifies a session by its NeighborKey, which lacks the device and the port. So one
-    address in two VRFs, or one link-local address behind two interfaces, gives the same key.
-    The first such session keeps its router ID, and the others get a hashed one.
-
-    A configured router ID never changes. Nor does that of a running session, which would otherwise
-    restart just when the other link fails or returns.
-    """
-    with_configured_id = {peer.name for peer in config.peers if peer.router_id is not None}
-    running_keys = {peering.peer: peering.neighbor.key for peering in running}
-
-    def configured_then_running_first(peering: Peering) -> tuple[bool, bool]:
-        is_configured = peering.peer in with_configured_id
-        is_running = running_keys.get(peering.peer) == peering.neighbor.key
-        return not is_configured, not is_running
-
-    first_with_key: dict[NeighborKey, Neighbor] = {}
-    result = {peering.peer: peering for peering in peerings}
-    for peering in sorted(peerings, key=configured_then_running_first):
-        neighbor = peering.neighbor
-        first = first_with_key.setdefault(neighbor.key, neighbor)
-        if peering.peer in with_configured_id:
-            continue
-        # With the same device and port it is the first session itself, or a true duplicate, which check() rejects.
-        needs_own_id = neighbor.interface != first.interface or neighbor.port != first.port
-        with_hashed_id = replace(neighbor, router_id=hashed_router_id(f"{facts.node}/{peering.peer}"))
-        runs_with_hashed_id = running_keys.get(peering.peer) == with_hashed_id.key
-        if needs_own_id or runs_with_hashed_id:
-            result[peering.peer] = replace(peering, neighbor=with_hashed_id)
-    return list(result.values())
 
 
 def _problems(findings_by_peer: Mapping[str, list[Finding]], namespace: str) -> tuple[Problem, ...]:

@@ -2,6 +2,9 @@
 
 Each helper derives one setting. It appends warnings to `findings`, and raises _InvalidPeerError
 if the peer can have no session. Passwords never appear in a message.
+
+An unnumbered peer names an interface, on which the router's link-local address is discovered.
+With GTSM (RFC 5082), both ends send with TTL 255 and accept nothing less, which proves that they share a link.
 """
 
 from __future__ import annotations
@@ -101,9 +104,8 @@ def _peering(peer: Peer, config: Config, facts: NodeFacts, findings: list[Findin
     families = _families(peer, location)
     multihop = peer.ebgp_multi_hop or location.link is None
     external = peer_as != local_as  # Also if peer_as is None, which stands for dynamicASN: external.
-    undeclared_multihop = multihop and not peer.ebgp_multi_hop
-    expects_single_hop = external or peer.gtsm
-    if undeclared_multihop and expects_single_hop:
+    expects_shared_link = (external or peer.gtsm) and not peer.ebgp_multi_hop
+    if expects_shared_link and location.link is None:
         findings.append(_multihop_warning(location, peer))
     neighbor = Neighbor(
         name=peer.name,
@@ -227,6 +229,7 @@ def _peer_as(peer: Peer, local_as: int, facts: NodeFacts, findings: list[Finding
         return peer.peer_asn
     if peer.dynamic_asn == "internal":
         return local_as
+    # dynamicASN is external: any AS but our own. The router's AS is known only after it has connected once.
     learned = facts.asns.get(peer.name)
     if learned == local_as:
         message = f"the router uses the local ASN {learned}, but dynamicASN is external; the session is rejected"

@@ -1,18 +1,17 @@
 """Runs bfd_gate.py between the BFD process and the ExaBGP supervisor.
 
-It configures a BFD session for each peer with a BFDProfile, and tells the supervisor which BGP sessions to block. BFD state
-is exposed in /status, and as metrics with FRR's semantics.
+It configures a BFD session for each peer with a BFDProfile, and tells the supervisor which BGP sessions to block.
+A path is the pair of endpoints that one BFD session watches. While a path is blocked, its router is probed over TCP.
+BFD sessions that stay down are reported with their likely cause. bfd_metrics.py exports the metrics.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple, Protocol
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
-from prometheus_client.metrics_core import Metric
-from prometheus_client.registry import Collector
 
 from config.model import PeerName
 from metallb_kernel.timer import Timer
@@ -24,7 +23,6 @@ from speaker.bgp.peers.neighbors import Peering
 from speaker.bgp.sessions.bfd_gate import PROBE_INTERVAL_S, BfdGate
 from speaker.bgp.sessions.health import REPORT_INTERVAL_S, ConnectResult
 from speaker.bgp.sessions.probe import connect
-from speaker.bgp.sessions.session_metrics import COUNTER, FRR_K8S, GAUGE, SessionName, peer_labels
 from speaker.processes.child import Spawner
 from telemetry.log_protocol import Logger
 
@@ -86,11 +84,16 @@ class PathWatch:
         self._apply_gate()
 
     def _on_notification(self, notification: Notification) -> None:
+        if isinstance(notification, Status):
+            self.status = notification
+            self._report_down()
+        else:
+            self._log_notification(notification)
+            self._gate.handle(notification, asyncio.get_running_loop().time())
+            self._apply_gate()
+
+    def _log_notification(self, notification: Notification) -> None:
         match notification:
-            case Status():
-                self.status = notification
-                self._report_down()
-                return
             case Fault(path=path, problem=problem):
                 self._log.warning("bfd_cannot_send", peer=path.peer, problem=problem)
             case StateChanged(path=path) if "up" in {notification.state, notification.before}:
@@ -104,8 +107,6 @@ class PathWatch:
                 )
             case _:
                 pass
-        self._gate.handle(notification, asyncio.get_running_loop().time())
-        self._apply_gate()
 
     def sessions(self) -> dict[PathName, WatchedPath]:
         """Return the configured BFD sessions."""
@@ -118,19 +119,23 @@ class PathWatch:
     def _report_down(self) -> None:
         """Report the peers whose BFD session stays down: as soon as it is overdue, then every REPORT_INTERVAL_S."""
         now = asyncio.get_running_loop().time()
-        sessions = self.sessions()
-        self._down_causes = {}
-        for name in self._gate.overdue(self.status, now):
-            session = sessions[name]
-            for peering in session.peerings:
-                self._down_causes[peering.peer] = self._cause(session.status)
-
+        self._down_causes = self._overdue_causes(now)
         for recovered in self._next_report_at.keys() - self._down_causes.keys():
             del self._next_report_at[recovered]
         for peer, cause in self._down_causes.items():
             if self._next_report_at.get(peer, now) <= now:
                 self._next_report_at[peer] = now + REPORT_INTERVAL_S
                 self._on_down(peer, cause)
+
+    def _overdue_causes(self, now: float) -> dict[PeerName, str]:
+        """Return the likely cause for each peer whose BFD session has been down long enough to be reported."""
+        sessions = self.sessions()
+        causes = {}
+        for name in self._gate.overdue(self.status, now):
+            session = sessions[name]
+            for peering in session.peerings:
+                causes[peering.peer] = self._cause(session.status)
+        return causes
 
     def _cause(self, status: SessionStatus | None) -> str:
         if status is None:
@@ -167,55 +172,3 @@ class PathWatch:
             "waiting": sorted(str(key.peer) for key in self._blocked),
             **msgspec.to_builtins(self.status),
         }
-
-
-SERIES: Final[Mapping[str, tuple[str, Callable[[SessionStatus], int]]]] = {
-    "metallb_bfd_session_up": ("1 while the BFD session is up.", lambda session: int(session.state == "up")),
-    "metallb_bfd_control_packet_input": ("Control packets received.", lambda session: session.packets_in),
-    "metallb_bfd_control_packet_output": ("Control packets sent.", lambda session: session.packets_out),
-    "metallb_bfd_echo_packet_input": ("Always 0: echo mode is not supported.", lambda _: 0),
-    "metallb_bfd_echo_packet_output": ("Always 0: echo mode is not supported.", lambda _: 0),
-    "metallb_bfd_session_up_events": ("Number of times the BFD session came up.", lambda session: session.ups),
-    "metallb_bfd_session_down_events": ("Number of times the BFD session went down.", lambda session: session.downs),
-    "metallb_bfd_zebra_notifications": ("State changes reported to BGP.", lambda session: session.ups + session.downs),
-}
-"""MetalLB's names, each with the function that reads its value from a session."""
-
-
-class PathMetrics(Collector):
-    """The metrics of every configured BFD session, at most a second old. `bgp_type` frr-k8s adds the `frrk8s_bfd_*` names."""
-
-    def __init__(self, watch: PathWatch, bgp_type: str = "") -> None:
-        self._watch = watch
-        self._series = dict(SERIES)
-        if bgp_type == FRR_K8S:
-            self._series |= {name.replace("metallb_", "frrk8s_"): series for name, series in SERIES.items()}
-
-    def describe(self) -> Iterator[Metric]:
-        """The names, for the registry's check of duplicates."""
-        return self.collect()
-
-    def collect(self) -> Iterator[Metric]:
-        """Return the current values."""
-        names = []
-        statuses = []
-        for path, session in self._watch.sessions().items():
-            names.append(SessionName(path.peer, session.peerings[0].vrf, suffix=_our_end(path)))
-            statuses.append(session.status)
-        label_sets = peer_labels(names)
-
-        for name, (help_text, read) in self._series.items():
-            kind = GAUGE if name.endswith("_session_up") else COUNTER
-            metric = Metric(name, help_text, kind)
-            for labels, status in zip(label_sets, statuses, strict=True):
-                value = 0 if status is None else read(status)
-                metric.add_sample(name, labels, value)
-            yield metric
-
-
-def _our_end(path: PathName) -> str:
-    """Describe what distinguishes a path from others to the same router."""
-    words = [path.local, path.interface]
-    if path.multihop:
-        words.append("multihop")
-    return " ".join(word for word in words if word)

@@ -76,6 +76,7 @@ class SessionHealth:
 
     def __init__(self, report_after_s: float = REPORT_AFTER_S) -> None:
         self._report_after_s = report_after_s
+        self._first_diagnosis_s = min(FIRST_DIAGNOSIS_S, report_after_s)
         self._sessions: dict[PeerName, _Session] = {}
 
     def update(self, sessions: Mapping[PeerName, SessionSnapshot], now: float) -> list[Effect]:
@@ -96,14 +97,17 @@ class SessionHealth:
         # The counter reveals a session that went down and came up again between two snapshots.
         reestablished = snapshot.established > before.established
         changed = reestablished or snapshot.up != before.up
+        ended = changed and before.up
+        came_up = changed and snapshot.up
 
         effects: list[Effect] = []
-        if changed and before.up:
+        if ended:
             effects.append(Lost(peer, now - session.since, snapshot.reason))
-            session = self._new_down_session(now)
-            self._sessions[peer] = session
-        if changed and snapshot.up:
+            session.diagnose_at = now + self._first_diagnosis_s
+            session.earliest_report_at = now + self._report_after_s
+        if came_up:
             effects.append(Established(peer))
+        if ended or came_up:
             session.since = now
         session.snapshot = snapshot
         return effects
@@ -119,11 +123,11 @@ class SessionHealth:
         return [Diagnose(peer, now - session.since, report_due)]
 
     def _new_down_session(self, now: float) -> _Session:
-        """Return the record of a session that goes down now."""
+        """Return the record of a newly configured session, which counts as down from now."""
         return _Session(
             snapshot=SessionSnapshot(up=False),
             since=now,
-            diagnose_at=now + min(FIRST_DIAGNOSIS_S, self._report_after_s),
+            diagnose_at=now + self._first_diagnosis_s,
             earliest_report_at=now + self._report_after_s,
         )
 
@@ -197,11 +201,18 @@ def _cause_after_connect(neighbor: Neighbor, state: State) -> str:
     # The router names its prefix limit only when it ends the established session, not at later attempts.
     if state.lost_reason == reasons.PREFIX_LIMIT:
         return reasons.describe_down_reason(state.lost_reason)
+    return _cause_without_rejection(neighbor, state)
 
-    # With GTSM on one side only, that side drops the other's packets, so only one OPEN arrives.
+
+def _cause_without_rejection(neighbor: Neighbor, state: State) -> str:
+    """Infer the reason from how far the exchange of OPEN messages got.
+
+    A side with GTSM (RFC 5082) drops packets whose TTL is below 255. If only we use it, we never
+    see the router's OPEN. If only the router does, we see its OPEN, but it never sees ours.
+    """
     we_use_gtsm = neighbor.incoming_ttl is not None
-    open_received = peer_open is not None
-    closed_by_router = reason == reasons.CLOSED
+    open_received = state.peer is not None
+    closed_by_router = state.down_reason == reasons.CLOSED
     if we_use_gtsm and not open_received and not closed_by_router:
         return PEER_LACKS_GTSM
     never_established = state.established == 0

@@ -1,6 +1,10 @@
 """Reports BGP sessions that came up, were lost, or stay down, the last with the likely cause.
 
 The task runs the state machine in health.py whenever the announcer sets `changed`, and reports to a Listener.
+
+A session that stays down is diagnosed every 15 s, and the latest cause is stored in the announcer's `causes`.
+The Listener hears less often: it gets a periodic report, first after about 38 s and then every 5 minutes.
+Between two periodic reports, it gets each different cause once.
 """
 
 from __future__ import annotations
@@ -162,12 +166,11 @@ class SessionWatch:
 
     def _report_cause(self, request: Diagnose, cause: str) -> None:
         """Report the cause if a periodic report is due, or if it is new since the last periodic report."""
-        reported_causes = self._reported_causes.setdefault(request.peer, set())
+        peer = request.peer
+        had_first_report = peer in self._reported_causes
         if request.report_due:
-            reported_causes.clear()
-        elif not reported_causes:
-            return  # The session has not been down long enough for its first report.
-        elif cause in reported_causes:
-            return
-        reported_causes.add(cause)
-        self._listener.session_missing(request.peer, request.down_s, cause)
+            self._reported_causes[peer] = {cause}
+            self._listener.session_missing(peer, request.down_s, cause)
+        elif had_first_report and cause not in self._reported_causes[peer]:
+            self._reported_causes[peer].add(cause)
+            self._listener.session_missing(peer, request.down_s, cause)

@@ -11,7 +11,8 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 from speaker.bfd.messages import Fault, SessionStatus, Status
 from speaker.bgp.model import NeighborKey
-from speaker.bgp.sessions.bfd_watch import PathMetrics, PathWatch
+from speaker.bgp.sessions.bfd_metrics import PathMetrics
+from speaker.bgp.sessions.bfd_watch import PathWatch
 from speaker.processes.child import Spawner
 from tests.unit.speaker.bfd_path import KEY, PATH, PEERING, goes
 from tests.wires import Lines
