@@ -294,7 +294,8 @@ class Supervisor:
 
     async def _request(self, line: str) -> list[str]:
         """Send a command that ExaBGP answers immediately; return the lines before the acknowledgement."""
-        assert self._writer is not None
+        if self._writer is None:
+            raise LostError("not running")
         self._response = []
         self._responded.clear()
         try:

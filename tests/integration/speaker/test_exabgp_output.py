@@ -309,3 +309,18 @@ async def test_blocked_neighbor_is_removed_even_if_it_reconnects(tmp_path: Path,
         stage.supervisor.block(())
         await until(lambda: exabgp.commands.count("reload") == 2, "it is told to dial again")
         assert about in exabgp.shown()
+
+
+async def test_leave_finishes_if_exabgp_exits_before_the_cease(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "LEAVE_TIMEOUT_S", PATIENCE_S)
+    monkeypatch.setattr(module, "FLUSH_S", 1.0)  # ExaBGP exits during this pause.
+    async with scripted_exabgp(tmp_path, monkeypatch) as stage:
+        exabgp = await stage.next_process()
+        exabgp.write(UP)
+        await until(lambda: stage.state().up, "the session is up")
+        leaving = asyncio.create_task(stage.supervisor.leave(restarting=False))
+        await until(lambda: not stage.state().sent and stage.supervisor.sessions.idle, "the route is withdrawn")
+        monkeypatch.setattr(module, "READY_TIMEOUT_S", 0)  # No restart succeeds.
+        exabgp.end("crashed\n")
+        await leaving
+        assert not stage.state().up
