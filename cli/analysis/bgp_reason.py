@@ -13,7 +13,8 @@ from cli.facts.model import Facts
 from config.model import ServiceKey
 from controller import observe
 from controller.decide.announced import advertisements_of
-from speaker.bgp.advertising.routes import decide, peer_verdicts
+from speaker.bgp.advertising.routes import decide
+from speaker.bgp.advertising.verdicts import peer_verdicts
 from speaker.decide.reason import Reason
 
 SESSION_DOWN: Final = "SESSION_DOWN"

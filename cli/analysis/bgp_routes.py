@@ -23,8 +23,10 @@ from config.model import Config, InterfaceName, IPAddress, NodeName, ObjectRef, 
 from config.problem import Problem, Severity
 from config.selectors import selects
 from kube import objects
-from speaker.bgp.advertising.routes import RouteTable, decide, peer_verdicts
+from speaker.bgp.advertising.route_table import RouteTable
+from speaker.bgp.advertising.routes import decide
 from speaker.bgp.advertising.sharing import with_shared_endpoints
+from speaker.bgp.advertising.verdicts import peer_verdicts
 from speaker.bgp.peers import node_facts_status
 from speaker.bgp.peers.neighbors import LAST_VALID_STAYS, NodeFacts, PeeringSet, resolve_peerings
 from speaker.decide import election

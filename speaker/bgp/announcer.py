@@ -3,7 +3,7 @@
 In each pass, the reconcile loop calls:
 
 1. sync(), which turns the BGPPeers into this node's sessions, called peerings (peers/neighbors.py);
-2. decide() for each affected Service, which updates the route table (advertising/routes.py);
+2. decide() for each affected Service, which updates the route table (advertising/route_table.py);
 3. flush(), which hands the sessions and routes to the supervisor.
 
 ExaBGP starts only once there is a session.
@@ -23,7 +23,8 @@ from typing import Any, Final, Protocol
 
 from config.model import Config, PeerName, ServiceKey
 from config.problem import Problem
-from speaker.bgp.advertising.routes import BgpDecision, RouteTable, decide
+from speaker.bgp.advertising.route_table import RouteTable
+from speaker.bgp.advertising.routes import BgpDecision, decide
 from speaker.bgp.advertising.sharing import with_shared_endpoints
 from speaker.bgp.exabgp.reasons import describe_down_reason
 from speaker.bgp.exabgp.supervisor import Supervisor
@@ -101,6 +102,24 @@ def _notification_report(notification: PeerNotification | None) -> Mapping[str, 
     }
 
 
+class _InitialRoutes:
+    """Tracks the routes that End-of-RIB waits for: those decided at startup. Later ones do not hold it back."""
+
+    def __init__(self) -> None:
+        self.all_known = False
+        """Whether every Service has been decided once."""
+        self.delayed: set[ServiceKey] = set()
+        """The Services whose initial routes still wait for kube-proxy or traffic steering."""
+
+    def record(self, key: ServiceKey, decision: BgpDecision | None) -> None:
+        """Take note of a Service's new decision; None if it was deleted."""
+        is_delayed = decision is not None and decision.reason in {Reason.WAITING_FOR_KUBE_PROXY, Reason.WAITING_FOR_STEERING}
+        if not is_delayed:
+            self.delayed.discard(key)
+        elif not self.all_known:
+            self.delayed.add(key)
+
+
 class Announcer:
     """Owns the routes of this node. `node_facts` returns the current NodeFacts.
 
@@ -137,17 +156,14 @@ class Announcer:
         """The ASN in each router's last OPEN, for peers with dynamicASN."""
         self._exabgp_needed = asyncio.Event()
 
-        self._deciding_initial = True
-        """True until every Service has been decided once."""
-        self._delayed_initial: set[ServiceKey] = set()
-        """The Services whose initial routes still wait for kube-proxy or traffic steering."""
+        self._initial_routes = _InitialRoutes()
         self._complete = False
         """Whether the table has all initial routes, so that End-of-RIB may be sent."""
 
         self._dirty = False
         """Whether the next flush() has changes for the supervisor."""
         self._withdraw_gracefully = False
-        """Whether the next flush() has removed routes tagged GRACEFUL_SHUTDOWN before their withdrawal."""
+        """Whether the routes that the next flush() withdraws are first tagged GRACEFUL_SHUTDOWN."""
         self._change_to_measure = asyncio.Event()
         """Set when flush() has submitted a change that measure() has yet to time."""
         self._submitted_at = 0.0
@@ -201,11 +217,7 @@ class Announcer:
         """Decide one Service, or forget it if it was deleted."""
         before = self.table.decisions.get(key)
         after = self._admitted_decision(key, service, world)
-        is_delayed = after is not None and after.reason in {Reason.WAITING_FOR_KUBE_PROXY, Reason.WAITING_FOR_STEERING}
-        if not is_delayed:
-            self._delayed_initial.discard(key)
-        elif self._deciding_initial:
-            self._delayed_initial.add(key)
+        self._initial_routes.record(key, after)
         self._listener.decided(key, service, before, after)
         if after == before:
             return
@@ -265,20 +277,20 @@ class Announcer:
         `configured` says that the whole BGP configuration is known; nothing is sent before that.
         `all_decided` says that no Service is waiting for decide().
         """
-        if not self._complete:
-            if not configured:
-                return
-            if all_decided:
-                self._deciding_initial = False
-                self._complete_unless_delayed()
+        starting = not self._complete
+        if starting and not configured:
+            return
+        if starting and all_decided:
+            self._initial_routes.all_known = True
+            if not self._initial_routes.delayed:
+                self._mark_complete()
         if self._dirty:
             self._submit()
 
-    def _complete_unless_delayed(self) -> None:
-        if not self._delayed_initial:
-            self._complete = True
-            self._dirty = True
-            self._listener.complete()
+    def _mark_complete(self) -> None:
+        self._complete = True
+        self._dirty = True  # The supervisor must learn that it may send End-of-RIB.
+        self._listener.complete()
 
     def _submit(self) -> None:
         graceful = self._withdraw_gracefully

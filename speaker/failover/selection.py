@@ -17,7 +17,8 @@ from config.model import NodeName, ServiceKey
 from config.rules import OWN_PREFIX
 from config.text import sanitize
 from kube.objects import Endpoint, EndpointSlice, ObjectKey, Pod, Service
-from speaker.bgp.advertising.eligibility import listed_peers, replacements
+from speaker.bgp.advertising.eligibility import listed_peers
+from speaker.bgp.advertising.replacements import replacements
 from speaker.decide import election, sharing
 from speaker.decide.failover_scope import Scope
 from speaker.decide.health import Penalty

@@ -181,5 +181,6 @@ async def _check_bgpextras(client: KubeClient, namespace: str, log: Logger) -> N
     try:
         await read_and_warn()
     except Forbidden:
-        # The denial may be temporary. This call retries; if RBAC really forbids the read, we go without.
+        # An API server that is starting may deny everything. Then this raises KubeError, and the caller retries.
+        # Otherwise it reads once more. The result is unused: without the permission, there is just no warning.
         await lacks_permission(client, namespace, read_and_warn)

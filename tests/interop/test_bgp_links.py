@@ -18,7 +18,8 @@ from config.model import BgpAdvertisement, Config, InterfaceAddress, InterfaceNa
 from lab.routers.model import EXTERNAL, Kind, Router
 from lab.routers.model import Neighbor as Speaker
 from lab.routers.process import Daemon, started
-from speaker.bgp.advertising.routes import RouteTable, decide
+from speaker.bgp.advertising.route_table import RouteTable
+from speaker.bgp.advertising.routes import decide
 from speaker.bgp.model import Neighbor, NeighborKey, Prefix, Route
 from speaker.bgp.peers.neighbors import NodeFacts, resolve_peerings
 from speaker.bgp.peers.router_watch import RouterWatch

@@ -16,7 +16,8 @@ from config.model import InterfaceName, NodeName, PeerName
 from config.yaml_text import load_all
 from lab.routers.model import Kind, Neighbor, Router
 from lab.routers.process import Daemon, started
-from speaker.bgp.advertising.routes import RouteTable, decide
+from speaker.bgp.advertising.route_table import RouteTable
+from speaker.bgp.advertising.routes import decide
 from speaker.bgp.model import Prefix, Route
 from speaker.bgp.peers.neighbors import NodeFacts, PeeringSet, resolve_peerings
 from speaker.decide.reason import Reason

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from config.model import NodeName, PeerName
-from speaker.bgp.advertising.eligibility import replacements
+from speaker.bgp.advertising.replacements import replacements
 from speaker.decide.election import Ineligible
 from speaker.decide.health import NodeHealth
 from speaker.decide.reason import Reason

@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from itertools import combinations
 from operator import attrgetter
-from typing import Final
 
 from config.eligibility import selecting
 from config.model import BgpAdvertisement, NodeName, Peer, PeerName, PoolName
 from config.selectors import selects
 from speaker.decide import election
 from speaker.decide.election import Ineligible
-from speaker.decide.health import peer_id
 from speaker.decide.reason import Reason
-from speaker.decide.world import Cluster, Node, Service, TrafficPolicy
-
-_HOSTNAME_LABEL: Final = "kubernetes.io/hostname"
+from speaker.decide.world import Cluster, Node, Service
 
 
 def applicable_advertisements(service: Service, cluster: Cluster, node: NodeName) -> tuple[BgpAdvertisement, ...] | Ineligible:
@@ -65,7 +61,7 @@ def _matching_advertisements(service: Service, cluster: Cluster, node: NodeName)
 
 
 # A Cluster is an immutable snapshot that hashes by identity, so it is a cheap cache key.
-# The cache has room for several nodes, because replacements() also asks about other nodes.
+# The cache has room for several nodes, because replacements.py also asks about other nodes.
 @lru_cache(maxsize=16)
 def advertisements_by_pool(cluster: Cluster, node: NodeName) -> Mapping[PoolName, tuple[BgpAdvertisement, ...]]:
     """Return the BGPAdvertisements of each pool that select a node, sorted by name."""
@@ -106,47 +102,16 @@ def _conflict(first: BgpAdvertisement, second: BgpAdvertisement, ip_versions: fr
     return ""
 
 
-def replacements(
-    service: Service, cluster: Cluster, node: NodeName, accept: Callable[[NodeName], bool]
-) -> Mapping[PeerName, NodeName | None]:
-    """Map each BGPPeer to which `node` may advertise a Service to a replacement node, or to None.
-
-    A replacement may advertise the Service to the same router, and passes the caller's test `accept`.
-    For a Local Service, it also has an endpoint that is not terminating.
-    """
-
-    def can_replace(other: NodeName, its_peer: PeerName) -> bool:
-        if other == node:
-            return False
-        has_lasting_endpoint = other in service.ready_nodes and other not in service.terminating_nodes
-        if service.policy is TrafficPolicy.LOCAL and not has_lasting_endpoint:
-            return False
-        if not accept(other):
-            return False
-        advertisements = applicable_advertisements(service, cluster, other)
-        if isinstance(advertisements, Ineligible):
-            return False
-        return _includes_peer(advertisements, its_peer)
-
-    def replacement_for(peer: Peer) -> NodeName | None:
-        sessions = _sessions_by_router(cluster).get(router_of(peer), ())
-        for other, its_peer in sessions:
-            if can_replace(other, its_peer):
-                return other
-        return None
-
-    return {peer.name: replacement_for(peer) for peer in listed_peers(service, cluster, node)}
-
-
 def listed_peers(service: Service, cluster: Cluster, node: NodeName) -> list[Peer]:
     """Return the BGPPeers to which a node may advertise a Service."""
     advertisements = applicable_advertisements(service, cluster, node)
     if isinstance(advertisements, Ineligible):
         return []
-    return [peer for peer in peers_of_node(cluster, node) if _includes_peer(advertisements, peer.name)]
+    return [peer for peer in peers_of_node(cluster, node) if includes_peer(advertisements, peer.name)]
 
 
-def _includes_peer(advertisements: Iterable[BgpAdvertisement], peer: PeerName) -> bool:
+def includes_peer(advertisements: Iterable[BgpAdvertisement], peer: PeerName) -> bool:
+    """Return whether any of the advertisements is for this peer."""
     for advertisement in advertisements:
         if advertisement.peers is None:  # No list means all peers.
             return True
@@ -155,42 +120,8 @@ def _includes_peer(advertisements: Iterable[BgpAdvertisement], peer: PeerName) -
     return False
 
 
-def router_of(peer: Peer) -> object:
-    """Return a key that is equal for BGPPeers that lead to the same router.
-
-    Each node may have its own BGPPeer for a router, with its own source address.
-    An unnumbered peer names only an interface, which leads to another router in every rack.
-    So such peers must also agree in the router's ASN, and in their nodeSelectors apart from host names.
-    """
-    if peer.address is not None:
-        return peer.address, peer.port, peer.vrf
-    rack_selectors = set()
-    for selector in peer.node_selectors:
-        terms = frozenset(term for term in selector.requirements if term.key != _HOSTNAME_LABEL)
-        if terms:
-            rack_selectors.add(terms)
-    return peer.interface, peer.port, peer.vrf, peer.peer_asn, frozenset(rack_selectors)
-
-
 @lru_cache(maxsize=4)
 def peers_of_node(cluster: Cluster, node: NodeName) -> tuple[Peer, ...]:
     """Return the BGPPeers whose nodeSelectors match a node."""
     labels = cluster.nodes.get(node, Node(node)).labels
     return tuple(peer for peer in cluster.config.peers if selects(peer.node_selectors, labels))
-
-
-@lru_cache(maxsize=2)
-def _sessions_by_router(cluster: Cluster) -> Mapping[object, list[tuple[NodeName, PeerName]]]:
-    """Return the sessions of each router as (node, BGPPeer), keyed by router_of().
-
-    Sessions that are reported down are left out, and so are nodes that may advertise nothing.
-    """
-    sessions: dict[object, list[tuple[NodeName, PeerName]]] = {}
-    index = election.cluster_index(cluster)
-    for node in (*index.candidates, *sorted(index.in_maintenance)):
-        health = cluster.health.get(node)
-        for peer in peers_of_node(cluster, node):
-            reported_down = health is not None and peer_id(peer.name) in health.peers_down
-            if not reported_down:
-                sessions.setdefault(router_of(peer), []).append((node, peer.name))
-    return sessions

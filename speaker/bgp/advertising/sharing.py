@@ -3,6 +3,8 @@
 A router balances by IP, not by port. If the Services (the "sharers") have different Pods, it would
 send one Service's connections to a node that has only the other's Pods. So only the nodes that
 serve the most sharers advertise the IP.
+
+For example, `web` has Pods on nodes A and B, and `dns` on B and C. Only B advertises their IP.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from msgspec.structs import replace
 from config.model import NodeName
 from speaker.bgp.advertising.eligibility import listed_peers, peers_of_node
 from speaker.decide import maintenance, sharing
-from speaker.decide.health import Penalty
+from speaker.decide.health import NodeHealth, Penalty
 from speaker.decide.sharing import Group
 from speaker.decide.transfer import with_transfer_endpoints
 from speaker.decide.world import NO_NODES, Cluster, Service, World
@@ -29,14 +31,19 @@ def with_shared_endpoints(service: Service, world: World) -> Service:
     service = maintenance.with_keepers(service, world, _keepers)
     if not service.different_pods or not sharing.is_shared(service, world):
         return service
+    return _limited_to_best_nodes(service, world)
 
+
+def _limited_to_best_nodes(service: Service, world: World) -> Service:
+    """Record in a sharer which of its nodes must not advertise the IP, and which should withdraw it early."""
     group = sharing.linked_group(service, world)
+    nodes_by_rule = partial(sharing.serving_nodes, group, world)  # Calls the rule once per group, and caches the result.
     # `kept_by` are nodes that must keep the route in spite of maintenance. They take precedence.
-    best = service.kept_by or sharing.serving_nodes(group, world, _best_nodes)
+    best = service.kept_by or nodes_by_rule(_best_nodes)
     # If no node qualifies, none is left out.
     left_out = frozenset(service.ready_nodes) - best if best else NO_NODES
     # The Services have one route, so a node withdraws it when the Pods of any of them terminate there.
-    leaving = best & sharing.serving_nodes(group, world, _leaving_nodes)
+    leaving = best & nodes_by_rule(_leaving_nodes)
     return replace(
         service,
         nodes_without_sharers=left_out,
@@ -87,11 +94,16 @@ def _is_broken(cluster: Cluster, group: Group, node: NodeName) -> bool:
     health = cluster.health.get(node)
     if health is None:
         return False
-    if not health.bgp:  # The node reports no established BGP session.
-        speaker_restarting = health.stand_in is not None or health.bgp_starting
-        graceful_restart = any(peer.graceful_restart for peer in peers_of_node(cluster, node))
-        routers_retain_routes = speaker_restarting and graceful_restart
-        if not routers_retain_routes:
-            return True
+    if not _routers_have_routes(cluster, node, health):
+        return True
     group_ips = [ip for service in group.services for ip in service.addresses]
     return all(health.penalty(ip) is Penalty.BROKEN for ip in group_ips)
+
+
+def _routers_have_routes(cluster: Cluster, node: NodeName, health: NodeHealth) -> bool:
+    """Return whether a node has an established session, or its routes outlast the restart of its speaker."""
+    if health.bgp:
+        return True
+    speaker_restarting = health.stand_in is not None or health.bgp_starting
+    graceful_restart = any(peer.graceful_restart for peer in peers_of_node(cluster, node))
+    return speaker_restarting and graceful_restart

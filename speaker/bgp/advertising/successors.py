@@ -10,7 +10,8 @@ from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from config.model import NodeName, Peer, PeerName
-from speaker.bgp.advertising.eligibility import listed_peers, peers_of_node, router_of
+from speaker.bgp.advertising.eligibility import listed_peers, peers_of_node
+from speaker.bgp.advertising.replacements import router_of
 from speaker.bgp.advertising.routes import BgpDecision
 from speaker.decide.admission import still_serves
 from speaker.decide.health import NodeHealth, Rules, peer_id

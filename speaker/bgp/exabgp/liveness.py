@@ -28,7 +28,11 @@ _TCP_INFO: Final = struct.Struct("=2xB49xII")
 
 
 class Liveness:
-    """Watches one connection.
+    """Watches one connection, which is in one of three states. Any segment from the router returns it to the first.
+
+        alive       the router was heard within SUSPECT_AFTER_S
+        suspect     the router is silent, and a test connection is being opened
+        ignored     the router has accepted the test; the connection is dead VERDICT_AFTER_S later
 
     `test_connection` starts a test connection. It returns an iterator that yields False while it
     waits, and ends when the router has accepted the connection.
@@ -61,12 +65,19 @@ class Liveness:
             return False
         if self._test_accepted_at is not None:
             return now - self._test_accepted_at > VERDICT_AFTER_S
-        if self._test is None:
-            self._test = self._start_test()
-        accepted = next(self._test, True)  # The iterator ends when the router accepts.
-        if accepted:
+        if self._router_accepts_test():
             self._test_accepted_at = now
         return silent_s > silence_max_s
+
+    def _router_accepts_test(self) -> bool:
+        """Start or continue the test connection; return whether the router has accepted it."""
+        if self._test is None:
+            self._test = self._start_test()
+        try:
+            next(self._test)
+        except StopIteration:
+            return True
+        return False
 
     def _limit_backoff(self, now: float, *, retransmitting: bool) -> None:
         """Keep retransmissions at most SEGMENT_INTERVAL_S apart.

@@ -74,6 +74,11 @@ class _PendingCommand(msgspec.Struct, frozen=True):
     state: State
     prefixes: tuple[Prefix, ...]
 
+    @property
+    def steps(self) -> int:
+        """Its share of MAX_QUEUED_STEPS."""
+        return 1 + len(self.prefixes)
+
 
 class _Batch(msgspec.Struct, frozen=True):
     """The next changes to send to one neighbor."""
@@ -150,11 +155,7 @@ class Sessions:
 
         for key, neighbor in by_key.items():
             desired = routes.get(key, {})
-            if key in self._removed:
-                self._states[key] = self._removed.pop(key)
-            elif key not in self._states:
-                self._states[key] = State(neighbor, desired)
-            state = self._states[key]
+            state = self._ensure_state(neighbor, desired)
             edited_in_place = state.desired is desired
             state.neighbor = neighbor
             state.desired = desired
@@ -165,6 +166,15 @@ class Sessions:
             else:
                 self._mark_all_dirty(state)
         return self._issue_commands()
+
+    def _ensure_state(self, neighbor: Neighbor, desired: Routes) -> State:
+        """Return a neighbor's state: the current one, the one from before its removal, or a new one."""
+        key = neighbor.key
+        if key in self._removed:
+            self._states[key] = self._removed.pop(key)
+        elif key not in self._states:
+            self._states[key] = State(neighbor, desired)
+        return self._states[key]
 
     def _mark_dirty(self, state: State, prefixes: Iterable[Prefix]) -> None:
         state.dirty |= dict.fromkeys(prefixes)
@@ -325,7 +335,7 @@ class Sessions:
         if not self._pending:
             return []
         command = self._pending.popleft()
-        self._queued_steps -= 1 + len(command.prefixes)
+        self._queued_steps -= command.steps
         state = command.state
         state.unacknowledged -= 1
         state.in_flight.difference_update(command.prefixes)
@@ -403,7 +413,7 @@ class Sessions:
         """Append the commands for one neighbor to `effects`; return whether ExaBGP had room for all."""
         self._clear_if_nothing_desired(state, effects)
         key = state.neighbor.key
-        while state.dirty:
+        while state.dirty:  # _next_batch() and record_sent() remove prefixes from it.
             batch = self._next_batch(state)
             withdrawals = api.withdraw(key, batch.withdraw)
             announcements = api.announce(key, batch.announce.values())
@@ -460,8 +470,9 @@ class Sessions:
 
     def _issue(self, state: State, line: str, prefixes: tuple[Prefix, ...]) -> Command:
         """Record a command as pending, and return the effect that sends it."""
-        self._pending.append(_PendingCommand(state, prefixes))
-        self._queued_steps += 1 + len(prefixes)
+        command = _PendingCommand(state, prefixes)
+        self._pending.append(command)
+        self._queued_steps += command.steps
         state.in_flight.update(prefixes)
         state.unacknowledged += 1
         state.updates += len(prefixes)

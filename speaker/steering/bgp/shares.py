@@ -16,6 +16,7 @@ from config.eligibility import selecting
 from config.model import IPAddress, NodeName, PoolName
 from config.networks import Network
 from speaker.bgp.advertising import eligibility
+from speaker.bgp.advertising.replacements import router_of
 from speaker.bgp.advertising.sharing import with_shared_endpoints
 from speaker.decide import election, sharing
 from speaker.decide.evidence import Evidence, subnet_id
@@ -251,5 +252,5 @@ def _routing_policy(node: NodeName, address: IPAddress, inputs: Inputs) -> froze
             attributes = (length, advertisement.local_pref, advertisement.as_path_prepend, advertisement.communities)
             for peer in peers:
                 if advertisement.peers is None or peer.name in advertisement.peers:
-                    policy.add((eligibility.router_of(peer), attributes))
+                    policy.add((router_of(peer), attributes))
     return frozenset(policy)

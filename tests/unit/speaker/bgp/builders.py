@@ -8,7 +8,8 @@ from ipaddress import ip_address, ip_interface
 from typing import Any, Final
 
 from config.model import BgpAdvertisement, Community, Config, InterfaceName, NodeName, Peer, PeerName, PoolName
-from speaker.bgp.advertising.routes import RouteTable, decide
+from speaker.bgp.advertising.route_table import RouteTable
+from speaker.bgp.advertising.routes import decide
 from speaker.bgp.model import Route
 from speaker.bgp.peers.neighbors import NodeFacts, PeeringSet, resolve_peerings
 from speaker.decide.world import Cluster, Node, Service

@@ -12,7 +12,8 @@ from config.compile import compile_config
 from config.cross_validation import ValidationContext
 from config.model import InterfaceName, NodeName
 from config.problem import Severity
-from speaker.bgp.advertising.routes import RouteTable, decide
+from speaker.bgp.advertising.route_table import RouteTable
+from speaker.bgp.advertising.routes import decide
 from speaker.bgp.model import Route
 from speaker.bgp.peers.neighbors import NodeFacts, resolve_peerings
 from speaker.decide.world import Cluster, Node, Service

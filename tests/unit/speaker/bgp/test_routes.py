@@ -18,7 +18,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from config.model import BgpAdvertisement, NodeName, Peer, ServiceKey
-from speaker.bgp.advertising.routes import RouteTable, decide, peer_verdicts
+from speaker.bgp.advertising.route_table import RouteTable
+from speaker.bgp.advertising.routes import decide
+from speaker.bgp.advertising.verdicts import peer_verdicts
 from speaker.bgp.exabgp import api
 from speaker.bgp.exabgp.config_file import render
 from speaker.bgp.exabgp.rib import Command, Sessions

@@ -1,0 +1,181 @@
+"""Merges the offers of all Services into one route per prefix and session (Peering). No I/O.
+
+An offer is a prefix with the attributes of one BGPAdvertisement (routes.py). With aggregationLength 24,
+Services on 10.0.0.1 and 10.0.0.2 both offer 10.0.0.0/24, and that route lasts until both are gone.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+
+from config.model import Community, PeerName, ServiceKey
+from speaker.bgp.advertising.routes import BgpDecision, Offer, filter_reason
+from speaker.bgp.advertising.service_options import link_bandwidth
+from speaker.bgp.advertising.verdicts import Verdict, peer_verdicts
+from speaker.bgp.model import Family, NeighborKey, Prefix, Route
+from speaker.bgp.peers.neighbors import Peering, PeeringSet
+
+
+def _route(prefix: Prefix, offer_counts: Mapping[Offer, int], peering: Peering) -> Route | None:
+    """Merge all offers of a prefix into the route for one session; None if the session gets none.
+
+    `offer_counts` maps each offer to the number of Services that make it.
+    """
+    accepted = [offer for offer in offer_counts if filter_reason(offer, peering) is None]
+    if not accepted:
+        return None
+    communities: set[Community] = set()
+    endpoints_by_advertisement = Counter[str]()
+    for offer in accepted:
+        communities |= offer.communities
+        endpoints_by_advertisement[offer.advertisement] += offer.endpoints * offer_counts[offer]
+    # Not the sum, because two advertisements count the same endpoints.
+    endpoints = max(endpoints_by_advertisement.values())
+
+    # An iBGP peer would take our prepended ASN for a loop (RFC 4271 section 9.1.2).
+    prepended = 0
+    if peering.neighbor.peer_as != peering.neighbor.local_as:
+        prepended = min(offer.prepended for offer in accepted)
+    return Route(
+        prefix=prefix,
+        next_hop=peering.next_hops[Family.of(prefix)],
+        local_pref=max(offer.local_pref for offer in accepted),
+        communities=tuple(sorted(communities)),
+        extended=(link_bandwidth(endpoints, peering.neighbor),) if endpoints else (),
+        prepended=prepended,
+    )
+
+
+class RouteTable:
+    """The current decisions of this node, and the resulting routes of each session.
+
+    Offers are reference-counted, so a change costs only the prefixes that it touches; check_invariants() verifies the result.
+    """
+
+    def __init__(self) -> None:
+        self._peering_set = PeeringSet()
+        self._decisions: dict[ServiceKey, BgpDecision] = {}
+        self._offer_counts: dict[Prefix, dict[Offer, int]] = {}
+        """For each prefix, its offers and the number of Services that make each."""
+        self._routes: dict[PeerName, dict[Prefix, Route]] = {}
+        self._touched: set[Prefix] = set()
+        """The prefixes whose offers changed since the last take_touched()."""
+
+    @property
+    def decisions(self) -> Mapping[ServiceKey, BgpDecision]:
+        """The current decisions."""
+        return self._decisions
+
+    @property
+    def routes(self) -> Mapping[NeighborKey, Mapping[Prefix, Route]]:
+        """The desired routes of each session. The tables are live views; set_peerings() replaces those of changed sessions."""
+        return {peering.neighbor.key: self._routes[peering.peer] for peering in self._peering_set.peerings}
+
+    def set_peerings(self, peering_set: PeeringSet) -> None:
+        """Replace the set of sessions."""
+        before = {peering.peer: peering for peering in self._peering_set.peerings}
+        routes = {}
+        for peering in peering_set.peerings:
+            if before.get(peering.peer) == peering:
+                routes[peering.peer] = self._routes[peering.peer]
+            else:
+                routes[peering.peer] = dict(self._build_routes(peering))
+        self._peering_set = peering_set
+        self._routes = routes
+
+    def _build_routes(self, peering: Peering) -> Iterator[tuple[Prefix, Route]]:
+        for prefix, offers in self._offer_counts.items():
+            route = _route(prefix, offers, peering)
+            if route is not None:
+                yield prefix, route
+
+    def adopt(self, decision: BgpDecision) -> frozenset[PeerName]:
+        """Store a decision; return the peers whose routes changed."""
+        before = self._decisions.get(decision.service)
+        self._decisions[decision.service] = decision
+        return self._replace(before, decision)
+
+    def forget(self, service: ServiceKey) -> frozenset[PeerName]:
+        """Drop the decision of a deleted Service; return the peers whose routes changed."""
+        return self._replace(self._decisions.pop(service, None), None)
+
+    def _replace(self, before: BgpDecision | None, after: BgpDecision | None) -> frozenset[PeerName]:
+        old_offers = frozenset(before.offers if before is not None else ())
+        new_offers = frozenset(after.offers if after is not None else ())
+        for offer in old_offers - new_offers:
+            self._drop(offer)
+        for offer in new_offers - old_offers:
+            self._add(offer)
+
+        changed_prefixes = {offer.prefix for offer in old_offers ^ new_offers}
+        self._touched |= changed_prefixes
+        changed_peers: set[PeerName] = set()
+        for prefix in changed_prefixes:
+            changed_peers |= self._recompute(prefix)
+        return frozenset(changed_peers)
+
+    def _add(self, offer: Offer) -> None:
+        counts = self._offer_counts.setdefault(offer.prefix, {})
+        counts[offer] = counts.get(offer, 0) + 1
+
+    def _drop(self, offer: Offer) -> None:
+        counts = self._offer_counts[offer.prefix]
+        counts[offer] -= 1
+        if not counts[offer]:
+            del counts[offer]
+        if not counts:
+            del self._offer_counts[offer.prefix]
+
+    def _recompute(self, prefix: Prefix) -> set[PeerName]:
+        """Update the route to a prefix in every session; return the peers for which it changed."""
+        offers = self._offer_counts.get(prefix, {})
+        changed = set[PeerName]()
+        for peering in self._peering_set.peerings:
+            table = self._routes[peering.peer]
+            route = _route(prefix, offers, peering)
+            if route == table.get(prefix):
+                continue
+            changed.add(peering.peer)
+            if route is None:
+                del table[prefix]
+            else:
+                table[prefix] = route
+        return changed
+
+    def take_touched(self) -> frozenset[Prefix]:
+        """Return the prefixes whose routes may have changed in place since the last call, for Supervisor.want()."""
+        touched = frozenset(self._touched)
+        self._touched.clear()
+        return touched
+
+    def peers_of(self, service: ServiceKey) -> tuple[PeerName, ...]:
+        """Return the peers that get any prefix of a Service, sorted by name, for ServiceBGPStatus.
+
+        As in MetalLB, only the prefix counts: Services that share an IP or an aggregate have the same peers.
+        """
+        decision = self._decisions.get(service)
+        if decision is None:
+            return ()
+        peers = []
+        for peer, routes in self._routes.items():
+            if any(offer.prefix in routes for offer in decision.offers):
+                peers.append(peer)
+        return tuple(sorted(peers))
+
+    def verdicts(self, service: ServiceKey) -> tuple[Verdict, ...]:
+        """Return a Service's verdict for each peer; empty if the Service has not been decided."""
+        decision = self._decisions.get(service)
+        return () if decision is None else peer_verdicts(decision, self._peering_set)
+
+    def check_invariants(self) -> None:
+        """Assert that the counts and the routes match the decisions."""
+        counts: dict[Prefix, dict[Offer, int]] = {}
+        for key, decision in self._decisions.items():
+            assert key == decision.service, f"decision about {decision.service} is kept under {key}"
+            for offer in decision.offers:
+                of_prefix = counts.setdefault(offer.prefix, {})
+                of_prefix[offer] = of_prefix.get(offer, 0) + 1
+        assert counts == self._offer_counts, "the count of offers does not match the decisions"
+        expected = {peering.peer: dict(self._build_routes(peering)) for peering in self._peering_set.peerings}
+        assert expected == self._routes, "the routes do not match the offers"

@@ -1,0 +1,86 @@
+"""Explains for each BGPPeer which prefixes of a Service it gets, or why it gets none. No I/O.
+
+Verdicts are for /status and lbctl. They describe a decision of routes.py, and change no route.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from config.model import PeerName
+from config.problem import Problem, Severity
+from speaker.bgp.advertising.routes import BgpDecision, filter_reason, format_prefixes
+from speaker.bgp.model import Prefix
+from speaker.bgp.peers.neighbors import Peering, PeeringSet
+from speaker.decide.reason import Reason
+
+
+class Verdict(msgspec.Struct, frozen=True):
+    """The prefixes of one Service advertised to one peer, or the reason for none. `detail` also names filtered prefixes."""
+
+    peer: PeerName
+    prefixes: tuple[Prefix, ...]
+    reason: Reason
+    detail: str
+
+
+def peer_verdicts(decision: BgpDecision, peering_set: PeeringSet) -> tuple[Verdict, ...]:
+    """Return a Service's verdict for each peer, sorted by name, including peers without a session on this node."""
+    verdicts = [_verdict_with_session(decision, peering) for peering in peering_set.peerings]
+    verdicts += [_verdict_for_peer_elsewhere(decision, peer) for peer in peering_set.elsewhere]
+    for problem in peering_set.problems:
+        if problem.severity is Severity.ERROR:
+            verdicts.append(_verdict_for_refused_peer(decision, problem))
+    return tuple(sorted(verdicts, key=lambda verdict: verdict.peer))
+
+
+def _verdict_for_peer_elsewhere(decision: BgpDecision, peer: PeerName) -> Verdict:
+    """Return the verdict for a peer that selects only other nodes."""
+    if not decision.offers:
+        return Verdict(peer, (), decision.reason, decision.detail)
+    return Verdict(peer, (), Reason.PEER_ELSEWHERE, f"the nodeSelectors of BGPPeer {peer} do not match this node")
+
+
+def _verdict_for_refused_peer(decision: BgpDecision, error: Problem) -> Verdict:
+    """Return the verdict for a peer with an error. The error is the reason only if the peer is offered a route."""
+    peer = PeerName(error.object.name)
+    if not decision.offers:
+        return Verdict(peer, (), decision.reason, decision.detail)
+    if not decision.reaches(peer):
+        return Verdict(peer, (), Reason.PEER_NOT_LISTED, Reason.PEER_NOT_LISTED.sentence)
+    return Verdict(peer, (), Reason.PEER_REFUSED, f"{error.path}: {error.message}")
+
+
+def _verdict_with_session(decision: BgpDecision, peering: Peering) -> Verdict:
+    """Return the verdict for a peer that has a session on this node."""
+    withdrawal = decision.withdrawn.get(peering.peer)
+    if withdrawal is not None:
+        return Verdict(peering.peer, (), withdrawal.reason, withdrawal.detail)
+    if decision.offers:
+        return _verdict_on_offers(decision, peering)
+    if decision.withdrawn:
+        # The Service was withdrawn from all of its peers, and this is not one of them.
+        return Verdict(peering.peer, (), Reason.PEER_NOT_LISTED, Reason.PEER_NOT_LISTED.sentence)
+    return Verdict(peering.peer, (), decision.reason, decision.detail)
+
+
+def _verdict_on_offers(decision: BgpDecision, peering: Peering) -> Verdict:
+    """Return which of the offered prefixes the session carries, and why it does not carry the others."""
+    reasons = [(offer.prefix, filter_reason(offer, peering)) for offer in decision.offers]
+    # Several advertisements may offer one prefix. One accepted offer is enough; if there is none, the last gives the reason.
+    accepted = [prefix for prefix, reason in reasons if reason is None]
+    advertised = tuple(dict.fromkeys(accepted))
+    filtered: dict[Prefix, Reason] = {}
+    for prefix, reason in reasons:
+        if reason is None or prefix in advertised:
+            continue
+        filtered[prefix] = reason
+
+    omissions = [f"{prefix} is not advertised: {why.sentence}" for prefix, why in filtered.items()]
+    if not advertised:
+        first_reason = next(iter(filtered.values()))
+        return Verdict(peering.peer, (), first_reason, "; ".join(omissions))
+    details = [format_prefixes(advertised), *omissions]
+    if decision.withdrawal_delayed:
+        details.append(decision.detail)
+    return Verdict(peering.peer, advertised, Reason.BGP_ANNOUNCED, "; ".join(details))
