@@ -53,6 +53,7 @@ from memberlist.suspicion import Suspicion
 
 META_ACCEPTED_MAX: Final = 4096  # Go accepts any length, but longer metadata could never be gossiped on.
 _REFUTATION_GAP_S: Final = 0.05  # The minimum interval between urgent refutations.
+_INCARNATION_MAX: Final = 2**32 - 1  # The wire field has 32 bits.
 GONE: Final = frozenset({State.DEAD, State.LEFT})
 
 
@@ -262,7 +263,7 @@ class Members:
         if profile and self._asks_patience:
             profile = ASKS_PATIENCE
         self.own.meta = marked(profile, meta, any_key=self._any_key)
-        self.own.incarnation += 1
+        self.own.incarnation = _next_incarnation(self.own.incarnation)
         self.changes += 1
         self._gossip(self.own_alive())
 
@@ -495,7 +496,7 @@ class Members:
 
     def _refute(self, accused_incarnation: int, accuser: str, now: float) -> None:
         """Refute a message about this member with a higher incarnation (SWIM §4.2)."""
-        self.own.incarnation = max(self.own.incarnation, accused_incarnation) + 1
+        self.own.incarnation = _next_incarnation(max(self.own.incarnation, accused_incarnation))
         self._awareness.adjust(1)  # Being accused suggests that we are slow (Lifeguard §IV-A).
         self._gossip(self.own_alive())
         # Limit the urgent copies, so that forged accusations cannot cause a flood.
@@ -606,6 +607,11 @@ class Members:
             assert is_suspect == (record.name in self._suspects)
             assert record.incarnation > 0
             assert len(record.versions) == VERSIONS_LENGTH
+
+
+def _next_incarnation(incarnation: int) -> int:
+    """Count up, but stop at the maximum: a larger number would make our messages invalid."""
+    return min(incarnation + 1, _INCARNATION_MAX)
 
 
 def _is_well_formed(heard: Alive) -> bool:

@@ -239,6 +239,15 @@ def test_an_accusation_of_this_member_is_refuted() -> None:
     assert Table().hear(Suspect(0, "me", "accuser")) == []
 
 
+@pytest.mark.parametrize("accused", [2**32 - 2, 2**32 - 1])
+def test_own_incarnation_does_not_overflow(accused: int) -> None:
+    table = Table()
+    table.hear(Suspect(accused, "me", "accuser"))
+    assert table.told() == [own_alive(2**32 - 1)]
+    table.members.set_meta(table.members.own.meta)
+    assert table.told() == [own_alive(2**32 - 1)]
+
+
 def test_this_member_accuses_under_its_own_name() -> None:
     table = Table().with_x()
     record = table.members.get("x")
