@@ -86,7 +86,7 @@ class Configuration:
         self.counters.update_errors += self.compiled.stale
         self.counters.config_loaded, self.counters.config_stale = True, self.compiled.stale
         config = self.compiled.config
-        if unusable.relevant(config) == unusable.relevant(before.config) and not resync:
+        if unusable.same_pools_and_advertisements(before.config, config) and not resync:
             return None
         self._log.info("configuration_loaded", pools=sorted(config.pools), broken_pools=sorted(config.broken_pools))
         return config

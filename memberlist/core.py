@@ -310,31 +310,41 @@ class Core:
 
     def _with_consequences(self, effects: list[Effect], now: float) -> list[Effect]:
         """Finish a call: append the effects that follow from changed membership or packet loss."""
-        safeguards = self._safeguards
-        found_slow_link = safeguards is not None and safeguards.found_slow_link
+        found_slow_link = self._safeguards is not None and self._safeguards.found_slow_link
         self.members.ask_patience(asks=self._asks_others_for_patience or found_slow_link)
+        effects += self._react_to_changes(effects, now)
+        effects += self._send_urgent(now)
+        effects += self._report_completed_leave()
+        return effects
 
+    def _react_to_changes(self, effects: list[Effect], now: float) -> list[Effect]:
+        """Update the parts if the member table, or a reason for slow timings, has changed."""
+        safeguards = self._safeguards
         table_changed = self.members.changes != self._seen_changes
         if safeguards is not None and table_changed:
             safeguards.follow(effects, now)
         # The safeguards "back off" to slow timings for a while after a wrongly declared death.
         backing_off = safeguards is not None and safeguards.backing_off_until is not None
         lossy = self._prober.loss.lossy
-        if table_changed or lossy != self._seen_lossy or backing_off != self._seen_backing_off:
-            self._seen_changes = self.members.changes
-            self._seen_lossy = lossy
-            self._seen_backing_off = backing_off
-            effects += self._detect_isolation(effects, now)
-            effects += self._choose_profile(now)
-            self._prober.follow_table(now)
+        conditions_changed = lossy != self._seen_lossy or backing_off != self._seen_backing_off
+        if not table_changed and not conditions_changed:
+            return []
+        self._seen_changes = self.members.changes
+        self._seen_lossy = lossy
+        self._seen_backing_off = backing_off
+        reports = self._detect_isolation(effects, now)
+        reports += self._choose_profile(now)
+        self._prober.follow_table(now)
+        return reports
 
-        effects += self._send_urgent(now)
-        if self._leave_unreported:
-            leave_is_complete = self.members.leave_is_spread() or self.members.alone()
-            if leave_is_complete:
-                self._leave_unreported = False
-                effects.append(LeaveSpread())
-        return effects
+    def _report_completed_leave(self) -> list[Effect]:
+        """Report once that our leave message has spread, or that no member is left to hear it."""
+        if not self._leave_unreported:
+            return []
+        if self.members.leave_is_spread() or self.members.alone():
+            self._leave_unreported = False
+            return [LeaveSpread()]
+        return []
 
     def _detect_isolation(self, effects: Iterable[Effect], now: float) -> list[Effect]:
         """Report if the failures among these effects suggest that we are isolated, or if that ended."""

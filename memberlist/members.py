@@ -305,14 +305,23 @@ class Members:
                 return [_name_conflict(record, heard)]
             self._refute_if_wrong(heard, now)
             return []
-        if not moved and heard.incarnation <= record.incarnation:
+        if moved:
+            return self._alive_at_new_address(record, heard, now)
+        if heard.incarnation <= record.incarnation:
             return []  # The usual case: gossip repeats everything many times.
-        if reason := self._rejection_reason(heard, new_address=moved):
+        if reason := self._rejection_reason(heard, new_address=False):
             self.refused[reason] += 1
             return []
-        if moved and not self._may_reclaim(record, now):
+        return self._update(record, heard, now, moved=False)
+
+    def _alive_at_new_address(self, record: Record, heard: Alive, now: float) -> list[Effect]:
+        """Apply an address reclaim, whatever its incarnation, or report a name conflict."""
+        if reason := self._rejection_reason(heard, new_address=True):
+            self.refused[reason] += 1
+            return []
+        if not self._may_reclaim(record, now):
             return [_name_conflict(record, heard)]
-        return self._update(record, heard, now, moved=moved)
+        return self._update(record, heard, now, moved=True)
 
     def _add(self, heard: Alive, now: float) -> list[Effect]:
         """Add an unknown member, unless it is rejected."""

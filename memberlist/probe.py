@@ -362,7 +362,9 @@ class Prober:
         """Return when tick is next due."""
         if not (self.rounds or self._relays or self._watch_at):
             return self._next_probe_at
-        times = [self._next_probe_at] if self.round is None else []
+        times: list[float | None] = []
+        if self.round is None:  # The next regular round cannot start while one is running.
+            times.append(self._next_probe_at)
         for probe in self.rounds:
             times += [probe.retry_at, probe.escalate_at, probe.deadline]
         for relay in self._relays.values():
@@ -481,10 +483,9 @@ class Prober:
 
     def _lag_allowed_s(self, reason: Reason) -> float:
         """Return the longest harmless stall of this process: a quarter of the usual wait for an ack."""
-        usual_wait_s = self._config.probe_timeout_s
         if self._uses_watch_timings(reason):
-            usual_wait_s = _WATCH_USUAL_WAIT_S
-        return self._awareness.scaled(usual_wait_s) / 4
+            return self._awareness.scaled(_WATCH_USUAL_WAIT_S) / 4
+        return self._awareness.scaled(self._config.probe_timeout_s) / 4
 
     def _begin(self, target: Record, reason: Reason, now: float, earlier_discards: int = 0) -> list[Transmit]:
         timeout_s = self._timeout_s(target, reason)
@@ -597,6 +598,10 @@ class Prober:
         self._awareness.adjust(_health_penalty(probe))
         if target is None:
             return []
+        return self._accuse(target, probe, now)
+
+    def _accuse(self, target: Record, probe: Round, now: float) -> list[ProbeEffect]:
+        """Suspect the target of a failed round, and note if its host refused the TCP ping."""
         effects = self._members.accuse(target, now)
         port_is_closed = probe.stream is StreamOutcome.REFUSED
         if port_is_closed and target.suspicion is not None and self._config.extensions.kernel_check:

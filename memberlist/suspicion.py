@@ -2,7 +2,16 @@
 
 An accuser is a member whose probe of the suspect failed. A single accuser may be slow itself, so
 the timeout starts at its maximum. Each further accuser is a confirmation, and shortens it
-(Lifeguard §IV-B). Signs of life from the suspect "hold" the suspicion: they delay its deadline.
+(Lifeguard §IV-B).
+
+Three additions to Lifeguard change when the suspect is declared dead:
+
+* The refutation window (`refutation_s` in extensions.py). Lifeguard counts from the first accusation,
+  so a late confirmation can end the timer at once. With a window of 0.15 s, the suspect has 0.15 s
+  to refute after the last needed confirmation, however early or late that comes.
+* Signs of life from the suspect "hold" the suspicion: they delay its deadline.
+* If the suspect's host refuses connections, its process is gone. A "quorum" of accusers then
+  suffices to skip the timer.
 """
 
 from __future__ import annotations
@@ -36,10 +45,8 @@ class Suspicion:
     Args:
         accuser: the first accuser.
         needed: how many confirmations reduce the timeout from `maximum_s` to `minimum_s`.
-        window_s: if not 0, the last needed confirmation sets the timer to expire this much later,
-            whatever `minimum_s` is.
-        quorum: how many accusers suffice to skip the timer if the suspect's host refuses
-            connections, which shows that its process is gone.
+        window_s: the length of the refutation window; 0 for none.
+        quorum: how many accusers, including the first, make a quorum.
     """
 
     def __init__(
@@ -59,7 +66,7 @@ class Suspicion:
         self._quorum = quorum
         self._minimum_s = minimum_s
         self._maximum_s = maximum_s
-        self._window_s = window_s
+        self._refutation_window_s = window_s
         # Accusers are counted twice: for `needed`, and for `quorum`. Each set stops growing once it
         # has enough, so that forged names cannot fill the memory.
         self._timer_accusers = {accuser}
@@ -110,8 +117,8 @@ class Suspicion:
             return False
         self._timer_accusers.add(accuser)
         fully_confirmed = self.confirmations == self._needed
-        if fully_confirmed and self._window_s:
-            self._expires_at = now + self._window_s
+        if fully_confirmed and self._refutation_window_s:
+            self._expires_at = now + self._refutation_window_s
         else:
             self._expires_at = self.since + self._timeout_s()
         return True

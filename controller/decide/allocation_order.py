@@ -79,7 +79,8 @@ class AllocationOrder:
         recoverable = self._recoverable_ips(request)
         if not recoverable:
             return self._turn_by_host_part(request)
-        if recoverable[0] in in_status:
+        keeps_current_ip = recoverable[0] in in_status
+        if keeps_current_ip:
             return Turn.HOLDER
         if family_of(recoverable) is request.family:
             return Turn.HAD_ALL
@@ -92,6 +93,7 @@ class AllocationOrder:
         except Exception:  # noqa: BLE001
             # The allocation will meet the same error, and report it for this Service alone.
             return ()
+        # The first pool is that of the most recent IP.
         return next(iter(by_pool.values()), ())
 
     def _turn_by_requested_ips(self, service: Service, in_status: tuple[IPAddress, ...]) -> Turn:

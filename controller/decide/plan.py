@@ -11,6 +11,7 @@ in a pass of three steps:
 Terms:
     ledger     The record of which Service holds which IP (ipam/ledger.py).
     waiting    A Service that lacks an IP, or the second one of a dual-stack pair.
+    refusal    The reason why a Service waits. It is "stale" if a new attempt could end differently.
     assumed    A Service's status as it will be once our pending write has succeeded.
     retention  Remembers IPs, to give them back: the "retained" IPs of a deleted Service, and the
                "previous" IPs that an existing Service has lost (retention.py).
@@ -30,7 +31,7 @@ from typing import Concatenate, Final, ParamSpec, TypeVar
 import msgspec
 
 from config.lb_class import serves
-from config.model import Config, IPAddress, ServiceKey
+from config.model import Config, IPAddress, PoolName, ServiceKey
 from controller.decide import retention, warning_events
 from controller.decide.allocation_order import AllocationOrder
 from controller.decide.current_ips import (
@@ -337,16 +338,30 @@ class Planner:
         if status.addresses and self._all_pools_missing_by_accident(status):
             return freeze(service, status, self.ledger)  # It keeps its IPs.
 
-        overwritten = self._overwritten_ips(service)
-        if overwritten:
-            # Decide as if the status still had our IPs, so that they are written back.
-            status = msgspec.structs.replace(status, addresses=overwritten, plain=True)
+        our_ips = self._overwritten_ips(service)
+        if our_ips:
+            return self._settle_overwritten(service, status, our_ips)
+        return self._keep_or_note_loss(service, status)
+
+    def _settle_overwritten(
+        self,
+        service: Service,
+        status: Recorded,
+        our_ips: tuple[IPAddress, ...],
+    ) -> Decision | NeedsAllocation:
+        """Decide as if the status still had the IPs that we assigned, so that they are written back."""
+        # A "plain" status has no hostname, and the default ipMode.
+        our_status = msgspec.structs.replace(status, addresses=our_ips, plain=True)
+        result = self._keep_or_note_loss(service, our_status)
+        if isinstance(result, Decision):
+            gets_them_back = result.recorded.addresses == our_ips
+            return replace(result, reverts=gets_them_back)
+        return result
+
+    def _keep_or_note_loss(self, service: Service, status: Recorded) -> Decision | NeedsAllocation:
         result = self._keep_or_release(service, status)
         if status.addresses != self.ledger.addresses_of(service.key):
             self._note_lost_ips(service, status)
-        if overwritten and isinstance(result, Decision):
-            gets_them_back = result.recorded.addresses == overwritten
-            return replace(result, reverts=gets_them_back)
         return result
 
     def _keep_or_release(self, service: Service, status: Recorded) -> Decision | NeedsAllocation:
@@ -406,17 +421,22 @@ class Planner:
             if not may_change:
                 continue
             held_before = self.ledger.addresses_of(key)
-            if held_before:
-                # The Events of a decision from an earlier pass have been emitted already.
-                kept = progress.decisions.get(key) or replace(self.decisions[key], events=())
-                decision = self._isolated(self._add_second_family, service, kept, free)
-            else:
-                events = progress.needs_ip.get(key, ())
-                decision = self._isolated(self._allocate, service, events, free)
-            progress.decisions[key] = decision
+            progress.decisions[key] = self._allocate_missing_ips(service, progress, free)
             if self.ledger.addresses_of(key) != held_before:
                 any_served = True
         return any_served
+
+    def _allocate_missing_ips(self, service: Service, progress: _Pass, free: FreeIPs) -> Decision:
+        """Allocate all IPs to a Service that has none, or else the second of its dual-stack pair."""
+        key = service.key
+        if not self.ledger.addresses_of(key):
+            events = progress.needs_ip.get(key, ())
+            return self._isolated(self._allocate, service, events, free)
+        kept = progress.decisions.get(key)
+        if kept is None:
+            # The Events of a decision from an earlier pass have been emitted already.
+            kept = replace(self.decisions[key], events=())
+        return self._isolated(self._add_second_family, service, kept, free)
 
     def _in_order(self, keys: AbstractSet[ServiceKey]) -> Iterable[Service]:
         services = [self.services[key] for key in keys]
@@ -497,7 +517,7 @@ class Planner:
         pool = kept.recorded.pool
         assert pool is not None
         version = other_version(first.version)
-        request = self._request(service)
+        request = self._request(service)  # It asks only for the missing family.
         second = own_ips(request, self.ledger).get(pool)
         if not second or not request.fits_quota(second, self.ledger):
             second = next_free(pool, request.family, request, self.ledger, free)
@@ -523,14 +543,7 @@ class Planner:
 
     def _request(self, service: Service) -> Request:
         """Return what a Service needs: all its IPs, or the second one from the pool of the first."""
-        family = family_of(service.cluster_ips)
-        assert family is not None, service.key
-        pool = service.wanted_pool
-        assigned = self.ledger.addresses_of(service.key)
-        pool_of_first = self.ledger.pool_of(assigned[0]) if assigned else None
-        if pool_of_first is not None:
-            family = FAMILY_OF[other_version(assigned[0].version)]
-            pool = pool_of_first.name
+        family, pool = self._needed_family_and_pool(service)
         fallback_versions: tuple[int, ...] = ()
         if family is Family.DUAL and service.policy is FamilyPolicy.PREFER_DUAL:
             fallback_versions = (service.primary, other_version(service.primary))
@@ -551,6 +564,16 @@ class Planner:
             last_pool=self._writes.assumed(service).pool,
             host_part=service.wanted_host_part,
         )
+
+    def _needed_family_and_pool(self, service: Service) -> tuple[Family, PoolName | None]:
+        service_family = family_of(service.cluster_ips)
+        assert service_family is not None, service.key
+        held = self.ledger.addresses_of(service.key)
+        pool_of_first = self.ledger.pool_of(held[0]) if held else None
+        if pool_of_first is None:
+            return service_family, service.wanted_pool
+        missing_version = other_version(held[0].version)
+        return FAMILY_OF[missing_version], pool_of_first.name
 
     def _choose_ips(self, service: Service, request: Request, free: FreeIPs) -> Allocation | Refusal:
         """Return the IPs for a request, or the most useful reason to refuse it."""
@@ -616,17 +639,21 @@ class Planner:
         if decision.outcome is Outcome.IGNORED:
             self._writes.forget(key)
         else:
-            warnings, warning_event = self._warnings(service, decision)
-            if warnings != decision.warnings:
-                decision = replace(decision, warnings=warnings)
-            decision = self._with_condition(service, decision, retention_note)
-            # Add the Event only now: the condition must see only a problem_event of step 1 or 2.
-            if warning_event and not decision.problem_event:
-                decision = replace(decision, problem_event=warning_event)
+            decision = self._with_warnings_and_condition(service, decision, retention_note)
             self._writes.set_desired(service, decision, self.ledger.addresses_of(key))
             self._writes.observed(service)
         self._remember_ips(service, keep_for_s)
         self.decisions[key] = decision
+        return decision
+
+    def _with_warnings_and_condition(self, service: Service, decision: Decision, retention_note: str) -> Decision:
+        warnings, warning_event = self._warnings(service, decision)
+        if warnings != decision.warnings:
+            decision = replace(decision, warnings=warnings)
+        decision = self._with_condition(service, decision, retention_note)
+        # Add the Event only now: the condition must see only a problem_event of step 1 or 2.
+        if warning_event and not decision.problem_event:
+            decision = replace(decision, problem_event=warning_event)
         return decision
 
     def _warnings(self, service: Service, decision: Decision) -> tuple[Warnings, ServiceEvent | None]:

@@ -10,6 +10,9 @@ Two rules keep a Service's IPs stable:
 * When a pool's IPv6 prefix changes, the old IPs are "orphaned": they are in no pool. Each Service
   then gets the same host part (the low 64 bits) under the new prefix, because routers keep their
   firewall rules by host part.
+
+An "offer" is the Allocation that one pool could make. `ledger.doubt` says whether missing pools may
+yet appear, because the pools have just changed or are being restored (pool_changes.py).
 """
 
 from __future__ import annotations
@@ -283,25 +286,33 @@ def own_ips(request: Request, ledger: Ledger) -> dict[PoolName, tuple[IPAddress,
     previous = [address for address in request.previous if _may_get_back(address, request, ledger)]
     by_pool: dict[PoolName, tuple[IPAddress, ...]] = {}
     for address in (*request.displaced, *request.retained, *previous):
-        if address.version not in VERSIONS_OF[request.family]:
-            continue
-        is_in_status = address in request.displaced
-        if not is_in_status and ledger.unusable_reason(address):
-            continue
-        result = assign(
-            request.service,
-            request.labels,
-            (address,),
-            ledger,
-            request.sharing,
-            already_assigned=is_in_status,
-        )
-        if isinstance(result, Refusal):
-            continue
-        if request.pool is None or request.pool == result.pool:
-            more_recent = by_pool.get(result.pool, ())
-            by_pool[result.pool] = first_of_each_family((*more_recent, address))
+        pool = _pool_if_available(address, request, ledger)
+        if pool is not None:
+            more_recent = by_pool.get(pool, ())
+            by_pool[pool] = first_of_each_family((*more_recent, address))
     return by_pool
+
+
+def _pool_if_available(address: IPAddress, request: Request, ledger: Ledger) -> PoolName | None:
+    """Return the pool of one of the Service's own IPs, if that IP suits the request and is available."""
+    if address.version not in VERSIONS_OF[request.family]:
+        return None
+    is_in_status = address in request.displaced
+    if not is_in_status and ledger.unusable_reason(address):
+        return None
+    result = assign(
+        request.service,
+        request.labels,
+        (address,),
+        ledger,
+        request.sharing,
+        already_assigned=is_in_status,
+    )
+    if isinstance(result, Refusal):
+        return None
+    if request.pool is not None and request.pool != result.pool:
+        return None
+    return result.pool
 
 
 def _may_get_back(address: IPAddress, request: Request, ledger: Ledger) -> bool:
@@ -400,12 +411,15 @@ def _offers(request: Request, ledger: Ledger, free: FreeIPs) -> Iterator[Allocat
     another pool has a dual-stack pair.
     """
     for group in (ledger.pinned, ledger.unpinned):
-        remaining = _compatible_pools(group, request)
+        pools = _compatible_pools(group, request)
+        already_offered: set[PoolName] = set()
         for family in request.families:
-            for name in remaining.copy():
+            for name in pools:
+                if name in already_offered:
+                    continue
                 if addresses := next_free(name, family, request, ledger, free):
+                    already_offered.add(name)
                     yield Allocation(addresses, name)
-                    remaining.remove(name)
 
 
 def _compatible_pools(pools: tuple[Pool, ...], request: Request) -> list[PoolName]:

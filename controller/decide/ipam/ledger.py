@@ -10,6 +10,8 @@ Terms:
     unusable  An IP that cannot work, such as a node's own (unusable.py).
     skipped   Reserved or unusable: the search for a free IP passes over it.
     taken     Held or retained.
+    shareable A held IP that further Services with the same sharing key may get.
+    position  An IP's place in its pool's allocation order (pool_index.py).
     space     The state of the search for free IPs in one family of a pool (ranges.py).
     orphaned  An IPv6 address that is in no pool, as after a change of the prefix.
     number    An IP as an integer, which hashes much faster. Its `version` is 4 or 6.
@@ -326,7 +328,8 @@ class Ledger:
         """
         namespace = _namespace(service)
         for address in addresses:
-            if not self.is_retained(address):
+            is_first_reference = not self.is_retained(address)
+            if is_first_reference:
                 self._retained_by_namespace[address] = Counter()
                 self._count_retained(address, 1)
             self._retained_by_namespace[address][namespace] += 1

@@ -2,6 +2,9 @@
 
 The ledger adds a reference for each Service that holds an IP, and for each deleted Service for
 which an IP is retained. An IP with several references in a namespace counts once.
+
+A recreated Service is not charged twice. If a namespace has only the IP retained for that Service,
+then for it count() is 0, and count_more() is 1 whether it gets that IP back or another.
 """
 
 from __future__ import annotations

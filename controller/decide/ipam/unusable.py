@@ -10,9 +10,8 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from fnmatch import fnmatchcase
-from operator import attrgetter
 from types import MappingProxyType
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 
@@ -20,6 +19,7 @@ from config.model import AddressRange, Config, IPAddress, ObjectRef, Pool, PoolN
 from config.networks import Network
 from config.problem import Problem, Severity
 from config.values import show_range
+from controller.decide.ipam.subnet_index import SubnetIndex
 from controller.decide.reason import Reason
 from controller.decide.world import Nodes
 
@@ -54,15 +54,6 @@ EXPLANATIONS: Final[Mapping[Reason, str]] = {
     Reason.OUTSIDE_NETWORKS: "it is outside the nodes' subnets, so the router needs an on-link route to it",
 }
 """The explanation that follows an IP in a message."""
-POINT_TO_POINT_PREFIX: Final = 31
-"""IPv4 networks with prefixes of this length or longer have no network or broadcast address (RFC 3021)."""
-
-
-def relevant(config: Config) -> object:
-    """Return a value that changes only with the pools, or with how they are advertised."""
-    layer2 = frozenset((adv.pools, adv.interfaces, adv.gateways) for adv in config.l2_advertisements)
-    bgp = frozenset(adv.pools for adv in config.bgp_advertisements)
-    return config.pools, config.broken_pools, layer2, bgp
 
 
 def find_problem_ips(config: Config, nodes: Nodes) -> ProblemIPsByPool:
@@ -71,12 +62,23 @@ def find_problem_ips(config: Config, nodes: Nodes) -> ProblemIPsByPool:
     subnets = _Layer2Subnets(config, nodes)
     by_pool: dict[PoolName, ProblemIPs] = {}
     for pool in config.pools.values():
-        reasons = hosts.in_pool(pool) | subnets.edges_in_pool(pool)
+        reasons = hosts.in_pool(pool) | subnets.network_and_broadcast_ips(pool)
         outside = subnets.ranges_outside(pool)
         if reasons or outside:
             in_order = {address: reasons[address] for address in sorted(reasons, key=_sort_key)}
             by_pool[pool.name] = ProblemIPs(MappingProxyType(in_order), outside)
     return MappingProxyType(by_pool)
+
+
+def same_pools_and_advertisements(old: Config, new: Config) -> bool:
+    """Return whether two configurations agree in all that allocation and find_problem_ips() read."""
+    return _compared_fields(old) == _compared_fields(new)
+
+
+def _compared_fields(config: Config) -> tuple[object, ...]:
+    layer2 = frozenset((adv.pools, adv.interfaces, adv.gateways) for adv in config.l2_advertisements)
+    bgp = frozenset(adv.pools for adv in config.bgp_advertisements)
+    return config.pools, config.broken_pools, layer2, bgp
 
 
 class _HostIPs:
@@ -113,7 +115,7 @@ class _Layer2Subnets:
         self._subnets_by_pool = _subnets_by_pool(config, nodes) if self._all_subnets else {}
         # Pools on the same subnets share an index.
         subnet_sets = {self._all_subnets, *self._subnets_by_pool.values()}
-        self._indexes = {subnets: _SubnetIndex(subnets) for subnets in subnet_sets}
+        self._indexes = {subnets: SubnetIndex(subnets) for subnets in subnet_sets}
         self._bgp_pools: set[PoolName] = set()
         for bgp_advertisement in config.bgp_advertisements:
             self._bgp_pools.update(bgp_advertisement.pools)
@@ -122,14 +124,14 @@ class _Layer2Subnets:
         for l2_advertisement in config.l2_advertisements:
             self._vlans.update(gateway.network for gateway in l2_advertisement.gateways)
 
-    def edges_in_pool(self, pool: Pool) -> dict[IPAddress, Reason]:
+    def network_and_broadcast_ips(self, pool: Pool) -> dict[IPAddress, Reason]:
         """Return the subnets' network and broadcast addresses that are in the pool."""
         subnets = self._subnets_by_pool.get(pool.name)
         if subnets is None:
             return {}
         index = self._indexes[subnets]
-        addresses = _within(index.sorted_edges, pool.ranges)
-        return {address: index.edges[address] for address in addresses}
+        addresses = _within(index.sorted_non_host_ips, pool.ranges)
+        return {address: index.non_host_ips[address] for address in addresses}
 
     def ranges_outside(self, pool: Pool) -> tuple[AddressRange, ...]:
         """Return the parts of a pool that are in no subnet, unless BGP advertises the pool too."""
@@ -177,85 +179,6 @@ def _subnets_on(interface_patterns: Collection[str], nodes: Nodes) -> Iterator[N
     for interface, subnet in nodes.networks:
         if any(fnmatchcase(interface, pattern) for pattern in interface_patterns):
             yield subnet
-
-
-class _Span(NamedTuple):
-    """The first and last IP of a subnet, as integers."""
-
-    first: int
-    last: int
-
-    @classmethod
-    def of(cls, subnet: Network) -> _Span:
-        return cls(int(subnet.network_address), int(subnet.broadcast_address))
-
-
-class _SubnetIndex:
-    """The IPs that a set of subnets covers, and their `edges`: network and broadcast addresses."""
-
-    def __init__(self, subnets: frozenset[Network]) -> None:
-        ipv4_subnets = [subnet for subnet in subnets if subnet.version == 4]
-        ipv6_subnets = [subnet for subnet in subnets if subnet.version == 6]
-        self._covered = {4: _outermost_spans(ipv4_subnets), 6: _outermost_spans(ipv6_subnets)}
-        self._ipv4_spans = {_Span.of(subnet) for subnet in ipv4_subnets}
-        self._ipv4_prefix_lengths = {subnet.prefixlen for subnet in ipv4_subnets}
-        self.edges: dict[IPAddress, Reason] = {}
-        for subnet in ipv4_subnets:
-            if subnet.prefixlen < POINT_TO_POINT_PREFIX:
-                self._add_edge(subnet.network_address, Reason.NETWORK_ADDRESS)
-                self._add_edge(subnet.broadcast_address, Reason.BROADCAST_ADDRESS)
-        self.sorted_edges = sorted(self.edges, key=_sort_key)
-
-    def _add_edge(self, address: IPAddress, reason: Reason) -> None:
-        # The edge of a /24 may be an ordinary IP of a /16 around it.
-        if not self._is_host_address(int(address)):
-            self.edges[address] = reason
-
-    def _is_host_address(self, address: int) -> bool:
-        """Return whether the IP is a valid host address in any of the IPv4 subnets."""
-        # For each prefix length, only one subnet could contain the IP.
-        for length in self._ipv4_prefix_lengths:
-            size = 2 ** (32 - length)
-            first = address - address % size
-            last = first + size - 1
-            if _Span(first, last) not in self._ipv4_spans:
-                continue
-            if first < address < last or length >= POINT_TO_POINT_PREFIX:
-                return True
-        return False
-
-    def gaps(self, pool: Pool) -> Iterator[AddressRange]:
-        """Yield the parts of a pool that no subnet covers."""
-        for ip_range in pool.ranges:
-            to_address = type(ip_range.first)
-            gap_start = int(ip_range.first)
-            for span in self._overlapping(ip_range):
-                if gap_start < span.first:
-                    yield AddressRange(to_address(gap_start), to_address(span.first - 1))
-                gap_start = span.last + 1
-            if gap_start <= int(ip_range.last):
-                yield AddressRange(to_address(gap_start), ip_range.last)
-
-    def _overlapping(self, ip_range: AddressRange) -> list[_Span]:
-        spans = self._covered[ip_range.first.version]
-        start = bisect_left(spans, int(ip_range.first), key=attrgetter("last"))
-        stop = bisect_right(spans, int(ip_range.last), key=attrgetter("first"))
-        return spans[start:stop]
-
-
-def _outermost_spans(subnets: Iterable[Network]) -> list[_Span]:
-    """Return the sorted spans of one family's subnets, without those that lie inside another."""
-    spans: list[_Span] = []
-    for subnet in sorted(subnets, key=_by_start_then_widest):
-        span = _Span.of(subnet)
-        inside_previous = spans and span.first <= spans[-1].last
-        if not inside_previous:
-            spans.append(span)
-    return spans
-
-
-def _by_start_then_widest(subnet: Network) -> tuple[int, int]:
-    return (int(subnet.network_address), subnet.prefixlen)
 
 
 def problems(by_pool: ProblemIPsByPool, namespace: str) -> Iterator[Problem]:
