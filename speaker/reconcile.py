@@ -264,15 +264,19 @@ class Reconciler:
         for address in before.addresses:
             if address in after.addresses:
                 batch.successors[address] = after.winner
-
-        service = world.services.get(after.service)
-        # The winner waits for kube-proxy only with `externalTrafficPolicy: Local`, which has a health port.
-        if service is None or not service.health_port:
-            return
-        winner_health = world.cluster.health.get(after.winner, NodeHealth())
-        winner_is_restarting = winner_health.stand_in is not None  # Another speaker answers on its behalf.
-        if not winner_is_restarting and still_serves(world.me, after.addresses[0], world):
+        if self._must_wait_for_proxy(after.winner, after):
             batch.slow_handovers.update(after.addresses)
+
+    def _must_wait_for_proxy(self, winner: NodeName, decision: Decision) -> bool:
+        """Return whether the winner will wait for its kube-proxy before it takes over from this node."""
+        world = self.world
+        service = world.services.get(decision.service)
+        if service is None or not service.health_port:
+            return False  # kube-proxy can be asked only with `externalTrafficPolicy: Local`, which has a health port.
+        winner_health = world.cluster.health.get(winner, NodeHealth())
+        if winner_health.stand_in is not None:
+            return False  # Its speaker is restarting, and another one answers on its behalf.
+        return still_serves(world.me, decision.addresses[0], world)
 
     def _apply(self, batch: _Batch, speakers: Speakers) -> None:
         failures = self._observer.failures

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
+from typing import Final
 
 from cli.analysis.findings import Finding
 from cli.analysis.prediction import compiled, planner_of, predict
@@ -19,6 +20,9 @@ from config.values import parse_address
 from controller import observe
 from controller.decide.plan import Planner
 from controller.decide.reason import Reason
+
+_ANY_POOL: Final = None
+"""What a Service waits for if it names no pool: any pool with autoAssign."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,13 +235,13 @@ def _has_waiting_service(usage: PoolUsage, facts: Facts) -> bool:
     awaited = _awaited_pools(facts)
     if usage.name in awaited:
         return True
-    any_pool_is_awaited = None in awaited
-    return any_pool_is_awaited and usage.auto_assign is not False
+    may_auto_assign = usage.auto_assign is not False
+    return may_auto_assign and _ANY_POOL in awaited
 
 
 @lru_cache(maxsize=2)
 def _awaited_pools(facts: Facts) -> frozenset[str | None]:
-    """Return the pools that Services wait for. In this set, None stands for any pool with autoAssign."""
+    """Return the pools that Services wait for, which may include _ANY_POOL."""
     predicted = predict(facts).allocated
     reasons: dict[str, str] = {key: allocation.reason for key, allocation in predicted.items()}
     # What the controller reports overrides lbctl's own prediction.
@@ -251,6 +255,6 @@ def _awaited_pools(facts: Facts) -> frozenset[str | None]:
         if reason != Reason.POOL_EXHAUSTED:
             continue
         service = facts.service(key)
-        requested_pool = None if service is None else observe.service(service).wanted_pool
+        requested_pool = _ANY_POOL if service is None else observe.service(service).wanted_pool
         awaited.add(requested_pool)
     return frozenset(awaited)

@@ -6,6 +6,9 @@ it can serve the IP, and one that still serves stops only when another has start
 
 speaker/admission/ gathers the facts about this node. health/proxy_arp.py gathers those about a node
 whose speaker restarts.
+
+An election's result is a Decision about one Service. Admission gives a Verdict on one IP, and
+apply_verdicts() combines the two into the Decision that takes effect.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 An election has three steps:
 
 1. match_advertisements() finds the L2Advertisements that apply to the Service.
-2. candidates() finds the nodes that may announce it, by the rules in config/eligibility.py.
+2. eligible_nodes() finds the nodes that may announce it, by the rules in config/eligibility.py.
 3. elect() ranks them. The hash is MetalLB's, so both kinds of speakers can share a cluster.
 
 Speakers do not coordinate. Each runs this on the same inputs and must get the same result, or one
@@ -248,7 +248,7 @@ def _eligibility(match: Match, service: Service, node: NodeName, cluster: Cluste
     return check_service(service, node, match.node_ips, not_selected_by=match.advertisements)
 
 
-def candidates(match: Match, service: Service, cluster: Cluster) -> tuple[NodeName, ...]:
+def eligible_nodes(match: Match, service: Service, cluster: Cluster) -> tuple[NodeName, ...]:
     """Return the nodes that may announce a Service, sorted by name, ignoring other Services that share the IP."""
     nodes: Sequence[NodeName]
     if service.kept_by:  # Only nodes in maintenance can serve it.

@@ -4,12 +4,13 @@ decide() runs for every Service that a change may affect. admission.py may overr
 reconcile.py stores the results in a Plan. Layer 2 announces what Plan.interfaces_of() returns.
 lbctl also calls decide(), for predictions.
 
-election.py ranks the nodes for a single Service. This module adds three things:
+Services that share IPs form a "group" with one election, because an IP has one owner (sharing.py).
+A decision has three steps:
 
-* Groups: Services that share IPs have one election, because an IP has one owner (sharing.py).
-* Handicaps: a node that would serve badly gets points, and ranks behind all nodes with fewer.
-* Modes: by default the hash decides, as in MetalLB. An L2Advertisement can instead spread its IPs
-  evenly over the nodes, or make them sticky, so that each stays on its current node, the "holder".
+1. Find the nodes that may announce the Service together with its group (candidates.py).
+2. Rank them by their "handicap", the points for serving badly (handicaps.py), and then by the
+   election mode (modes.py). In the "sticky" mode, an IP stays on its current node, the "holder".
+3. If this node has won, choose its interfaces. Otherwise explain why it has lost.
 
 All speakers must elect the same node, also during an upgrade. So a newer rule applies only when
 sharing.rules_in_effect() shows that every speaker knows it.
@@ -17,21 +18,20 @@ sharing.rules_in_effect() shows that every speaker knows it.
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 
 import msgspec
 
-from config.model import Election, InterfaceName, IPAddress, L2Advertisement, NodeName, PoolName, ServiceKey
-from speaker.decide import election, interfaces, maintenance, penalties, sharing
-from speaker.decide.election import Ineligible, Match, elect
-from speaker.decide.health import Rules
+from config.model import InterfaceName, IPAddress, L2Advertisement, NodeName, ServiceKey
+from speaker.decide import election, interfaces, maintenance, modes, penalties, sharing
+from speaker.decide.candidates import candidates_for
+from speaker.decide.election import Ineligible, Match
+from speaker.decide.handicaps import handicaps_of
 from speaker.decide.reason import Reason
 from speaker.decide.sharing import Group
-from speaker.decide.spread import spread
 from speaker.decide.transfer import with_transfer_endpoints
-from speaker.decide.world import Service, TrafficPolicy, World
+from speaker.decide.world import NO_NODES, Service, World
 
 NAMED_MAX = 20
 """The most nodes or rejections that a decision lists.
@@ -39,15 +39,6 @@ NAMED_MAX = 20
 Without a limit, a speaker in a 5,000-node cluster would store 150 kB per Service, and re-evaluate
 all of them whenever any node is lost.
 """
-
-# Handicaps for the endpoints of Services with `externalTrafficPolicy: Local`. They are added to the
-# node's health penalty, which is from 1 (degraded) to 3 (broken) for each IP.
-_INCOMPLETE_HANDICAP = 2
-"""The node lacks a port or an IP family, so some requests fail now. This weighs like a health fault."""
-_TERMINATING_HANDICAP = 0.5
-"""The node serves, but will stop soon. This is below 1, so it only orders nodes that are otherwise as good."""
-_MISSING_POD_HANDICAP = 0.25
-"""The node serves, but the IP would move again when a crashed Pod recovers. This only breaks ties."""
 
 
 class Announce(msgspec.Struct, frozen=True, gc=False):
@@ -81,7 +72,10 @@ class Decision(msgspec.Struct, frozen=True, gc=False):
     """With `sticky`: a preferred node that takes over once it has been available for long enough."""
 
     sticky_ips: tuple[IPAddress, ...] = ()
-    """With `sticky`: the IPs under which the holder is recorded."""
+    """With `sticky`: the IPs under which the holder is recorded, which are the first IP of each Service in the group.
+
+    So the holder is still known when the group loses a Service, and gets another election IP.
+    """
 
     split: str = ""
     """A warning on the announcing node, if another node answers for one of the IPs too."""
@@ -118,57 +112,41 @@ def decide(service: Service, world: World) -> Decision:
     return decision
 
 
+def _with_temporary_rules(service: Service, world: World) -> Service:
+    """Return the Service as its election sees it, which is usually unchanged.
+
+    While `lbctl handover` moves its IP to or from another Service, the endpoints of both count.
+    If only nodes in maintenance can serve it, `kept_by` names these "keepers".
+    """
+    in_transfer = with_transfer_endpoints(service, world)
+    return maintenance.with_keepers(in_transfer, world, maintenance.layer2_keepers)
+
+
 def _run_election(observed: Service, world: World) -> Decision:
-    # While `lbctl handover` moves an IP between two Services, the endpoints of both matter.
-    service = with_transfer_endpoints(observed, world)
-    match = election.match_advertisements(service, world.cluster)
+    match = election.match_advertisements(observed, world.cluster)
     if isinstance(match, Ineligible):
-        return _without_winner(service, match)
+        return _without_winner(observed, match)
+    return _elect_node(_with_temporary_rules(observed, world), match, world)
 
-    # Find the candidates.
-    eligible = election.candidates(match, service, world.cluster)
+
+def _elect_node(service: Service, match: Match, world: World) -> Decision:
     group = sharing.group_of(service, world)
-    # "Keepers" are nodes in maintenance that must go on announcing, because no other node can.
-    service_with_keepers = maintenance.with_keepers(service, world, maintenance.layer2_keepers)
-    kept_in_maintenance = bool(service_with_keepers.kept_by)
-    if kept_in_maintenance:
-        candidates = election.candidates(match, service_with_keepers, world.cluster)
-    else:
-        candidates = _best_for_group(group, eligible, world)
+    candidates = candidates_for(service, group, match, world)
     if not candidates:
-        return _without_winner(service, _why_no_candidate(service_with_keepers, group, eligible, world))
+        return _without_winner(service, _why_no_candidate(service, group, match, world))
 
-    # Rank them. The spread and sticky modes may choose any candidate, so they need the whole ranking.
-    mode = _election_mode(match, world)
-    limit = NAMED_MAX if mode is Election.COMPATIBLE else None
-    handicaps = _handicaps(group, world)
-    ranking = _rank(group, match, candidates, world, handicaps, limit)
+    handicaps = handicaps_of(group, world)
+    ranking = modes.rank_by_mode(group, match, candidates, world, handicaps, limit=NAMED_MAX)
+    winner = ranking.nodes[0]
 
-    # Let the mode overrule the hash.
-    election_ip = group.first_ips[0]
-    sticky = mode is Election.STICKY
-    preferred = None
-    if mode is Election.SPREAD:
-        owner = _spread_owners(world).get(election_ip)
-        ranking = _move_to_front(owner, ranking)
-    elif sticky:
-        holder = _current_holder(group, world)
-        if holder is not None and _may_keep_ip(holder, ranking, handicaps):
-            scores = election.scores(match, world.cluster)
-            if scores.get(ranking[0], 0) > scores.get(holder, 0):
-                preferred = ranking[0]  # It takes over later; the holder stays for now.
-            ranking = _move_to_front(holder, ranking)
-    ranking = ranking[:NAMED_MAX]
-    winner = ranking[0]
-
-    # Work out what the result means for this node.
-    verb = "keeps it and is" if sticky else "is"
-    ranking_text = f"{winner} {verb} first of {', '.join(ranking)} for {election_ip}"
+    verb = "keeps it and is" if ranking.sticky else "is"
+    ranking_text = f"{winner} {verb} first of {', '.join(ranking.nodes)} for {group.election_ip}"
     if winner == world.me:
         outcome = _winner_outcome(service, match, ranking_text, world)
     else:
         demoted = handicaps.get(world.me, 0) > handicaps.get(winner, 0)
-        outcome = _loser_outcome(service_with_keepers, group, ranking_text, world, demoted=demoted)
+        outcome = _loser_outcome(service, group, ranking_text, world, demoted=demoted)
+    kept_in_maintenance = bool(service.kept_by)
     detail = outcome.detail
     if kept_in_maintenance:
         detail += f"; {winner} is in maintenance, but no other node can serve the IP"
@@ -179,10 +157,10 @@ def _run_election(observed: Service, world: World) -> Decision:
         announce=outcome.announce,
         reason=outcome.reason,
         detail=detail,
-        ranking=ranking,
-        sticky=sticky,
-        preferred=preferred,
-        sticky_ips=group.first_ips if sticky else (),
+        ranking=ranking.nodes,
+        sticky=ranking.sticky,
+        preferred=ranking.preferred,
+        sticky_ips=group.first_ips if ranking.sticky else (),
         kept_in_maintenance=kept_in_maintenance,
     )
 
@@ -210,32 +188,11 @@ def _second_owner_warning(service: Service, world: World) -> str:
     return ""
 
 
-# Candidates and their order
-
-
-def as_good_as(node: NodeName, service: Service, world: World) -> frozenset[NodeName]:
-    """Return the candidates for a Service whose handicap is no greater than that of `node`."""
-    match = election.match_advertisements(service, world.cluster)
-    if isinstance(match, Ineligible):
-        return frozenset()
-    group = sharing.group_of(service, world)
-    eligible = election.candidates(match, service, world.cluster)
-    candidates = _best_for_group(group, eligible, world)
-    handicaps = _handicaps(group, world)
-    limit = handicaps.get(node, 0)
-    return frozenset(candidate for candidate in candidates if handicaps.get(candidate, 0) <= limit)
-
-
-def _best_for_group(group: Group, eligible: tuple[NodeName, ...], world: World) -> tuple[NodeName, ...]:
-    """Narrow the nodes that are eligible for one Service to those that serve its whole group best."""
-    if len(group.services) == 1:
-        return eligible
-    serving = sharing.serving_nodes(group, world, sharing.layer2_nodes)
-    return tuple([node for node in eligible if node in serving])
-
-
-def _why_no_candidate(service: Service, group: Group, eligible: tuple[NodeName, ...], world: World) -> Ineligible:
-    if eligible:  # Then _best_for_group() has ruled them all out.
+def _why_no_candidate(service: Service, group: Group, match: Match, world: World) -> Ineligible:
+    """Blame the Services that share the IP if this one alone has a candidate; otherwise list each node's obstacle."""
+    without_keepers = msgspec.structs.replace(service, kept_by=NO_NODES)
+    eligible = election.eligible_nodes(match, without_keepers, world.cluster)
+    if eligible:
         sharers = [sharer.key for sharer in group.services if sharer.key != service.key]
         node_names = ", ".join(eligible[:NAMED_MAX])
         sharer_names = ", ".join(sharers[:NAMED_MAX])
@@ -249,162 +206,6 @@ def _why_no_candidate(service: Service, group: Group, eligible: tuple[NodeName, 
     reason = rejections[0].reason if len(reasons) == 1 else Reason.NO_CANDIDATE
     detail = "; ".join(rejection.detail for rejection in rejections[:NAMED_MAX])
     return Ineligible(reason, detail or "no node is known")
-
-
-def _rank(
-    group: Group,
-    match: Match,
-    candidates: tuple[NodeName, ...],
-    world: World,
-    handicaps: Mapping[NodeName, float],
-    limit: int | None = None,
-) -> tuple[NodeName, ...]:
-    """Order the candidates by handicap, and then as elect() does. Return at least the best `limit`."""
-    if limit is not None:
-        limit += len(handicaps)  # Each node with a handicap may drop to the end, and another moves up.
-    scores = election.scores(match, world.cluster)
-    ranking = elect(group.first_ips[0], candidates, scores, limit)
-    if not handicaps:
-        return ranking
-    return tuple(sorted(ranking, key=lambda node: handicaps.get(node, 0)))
-
-
-def _handicaps(group: Group, world: World) -> Mapping[NodeName, float]:
-    """Return the handicap of each node that has one, from its health and its local endpoints."""
-    handicaps: defaultdict[NodeName, float] = defaultdict(float, penalties.penalties(group.services, world))
-    local_services = [service for service in group.services if service.policy is TrafficPolicy.LOCAL]
-    if not local_services:
-        return handicaps
-
-    for node in _terminating_nodes(local_services, world):
-        handicaps[node] += _TERMINATING_HANDICAP
-    for node in _incomplete_nodes(local_services, world):
-        handicaps[node] += _INCOMPLETE_HANDICAP
-    for node, fraction in _missing_pod_fractions(local_services, world).items():
-        handicaps[node] += _MISSING_POD_HANDICAP * fraction
-    return handicaps
-
-
-def _terminating_nodes(services: Sequence[Service], world: World) -> set[NodeName]:
-    """Return the nodes on which the last endpoint of a Service is terminating.
-
-    Such a node still serves. But once the endpoint is gone, requests fail until the IP has moved,
-    so the IP should move early.
-    """
-    if not world.cluster.all_ours:
-        return set()  # A MetalLB speaker treats them like any other node.
-    may_opt_out = sharing.rules_in_effect(world.cluster) >= Rules.ANNOUNCE_WHILE_TERMINATING
-    nodes: set[NodeName] = set()
-    for service in services:
-        opted_out = may_opt_out and service.announce_while_terminating
-        if not opted_out:
-            nodes.update(service.terminating_nodes)
-    return nodes
-
-
-def _incomplete_nodes(services: Sequence[Service], world: World) -> set[NodeName]:
-    """Return the nodes whose endpoints lack a port or an IP family of a Service."""
-    nodes: set[NodeName] = set()
-    if sharing.rules_in_effect(world.cluster) >= Rules.ALL_PORTS:
-        for service in services:
-            nodes.update(service.incomplete_nodes)
-    return nodes
-
-
-def _missing_pod_fractions(services: Sequence[Service], world: World) -> dict[NodeName, float]:
-    """Return, for each serving node, the fraction of the crashed Services that have no Pod on it.
-
-    A Service is crashed if it has Pods, but none is ready. For example, `web` has Pods on nodes A
-    and B, and shares its IP with `dns`, whose only Pod has crashed on A. The result is {A: 0, B: 1}.
-    So the IP stays on A, and does not move away and back with every crash.
-    """
-    unready = [service for service in services if not service.ready]
-    crashed = [service for service in unready if service.pod_nodes]
-    if not crashed or not sharing.all_speakers_group_by_any_ip(world):
-        return {}
-    serving_nodes: set[NodeName] = set()
-    for service in services:
-        serving_nodes.update(service.ready_nodes)
-    fractions = {}
-    for node in serving_nodes:
-        missing = [service for service in crashed if node not in service.pod_nodes]
-        fractions[node] = len(missing) / len(crashed)
-    return fractions
-
-
-# The spread and sticky modes
-
-
-def _election_mode(match: Match, world: World) -> Election:
-    """Return the mode that the advertisements ask for. If they differ, spread goes before sticky."""
-    if not world.cluster.all_ours:
-        return Election.COMPATIBLE  # MetalLB's speakers know no other.
-    requested = [advertisement.election for advertisement in match.advertisements]
-    if Election.SPREAD in requested:
-        return Election.SPREAD
-    if Election.STICKY in requested:
-        return Election.STICKY
-    return Election.COMPATIBLE
-
-
-def _move_to_front(node: NodeName | None, ranking: tuple[NodeName, ...]) -> tuple[NodeName, ...]:
-    if node is None or node not in ranking:
-        return ranking
-    others = [other for other in ranking if other != node]
-    return (node, *others)
-
-
-def _current_holder(group: Group, world: World) -> NodeName | None:
-    for address in group.first_ips:
-        if holder := world.holders.get(address):
-            return holder
-    return None
-
-
-def _may_keep_ip(holder: NodeName, ranking: tuple[NodeName, ...], handicaps: Mapping[NodeName, float]) -> bool:
-    """Return whether the holder is still a candidate, and no other has a lower handicap."""
-    lowest_handicap = handicaps.get(ranking[0], 0)
-    return holder in ranking and handicaps.get(holder, 0) <= lowest_handicap
-
-
-@lru_cache(maxsize=2)  # A World is compared by identity; all its decisions share the result.
-def _spread_owners(world: World) -> Mapping[IPAddress, NodeName]:
-    """Distribute all IPs in spread mode evenly over their best candidates, and return each IP's node."""
-    # Older speakers balance each pool alone. Newer ones balance all together, under the key None.
-    across_pools = sharing.rules_in_effect(world.cluster) >= Rules.BALANCE_ACROSS_POOLS
-    choices_by_pool: dict[PoolName | None, dict[IPAddress, tuple[NodeName, ...]]] = defaultdict(dict)
-    handled: set[ServiceKey] = set()
-    for key in sorted(world.services):
-        if key in handled:  # An earlier Service stood for its whole group.
-            continue
-        service = with_transfer_endpoints(world.services[key], world)
-        match = election.match_advertisements(service, world.cluster)
-        if isinstance(match, Ineligible) or _election_mode(match, world) is not Election.SPREAD:
-            continue
-        group = sharing.group_of(service, world)
-        eligible = election.candidates(match, service, world.cluster)
-        candidates = _best_for_group(group, eligible, world)
-        if not candidates:
-            continue
-        pool = None if across_pools else match.pool
-        election_ip = group.first_ips[0]
-        choices_by_pool[pool][election_ip] = _tied_for_first(group, match, candidates, world)
-        handled.update(sharer.key for sharer in group.services)
-
-    owners: dict[IPAddress, NodeName] = {}
-    for choices in choices_by_pool.values():
-        owners.update(spread(choices))
-    return owners
-
-
-def _tied_for_first(group: Group, match: Match, candidates: tuple[NodeName, ...], world: World) -> tuple[NodeName, ...]:
-    """Return the candidates with the same handicap and preference score as the best, in election order."""
-    scores = election.scores(match, world.cluster)
-    handicaps = _handicaps(group, world)
-    ranking = _rank(group, match, candidates, world, handicaps)
-    merit = {node: (handicaps.get(node, 0), scores.get(node, 0)) for node in ranking}
-    best_merit = merit[ranking[0]]
-    return tuple(node for node in ranking if merit[node] == best_merit)
 
 
 # What the result means for this node

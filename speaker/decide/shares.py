@@ -17,9 +17,9 @@ from config.rules import OWN_PREFIX
 from config.text import sanitize
 from speaker.decide import buckets, sharing
 from speaker.decide.buckets import Assignment
+from speaker.decide.candidates import as_good_as
 from speaker.decide.evidence import Evidence, covers
 from speaker.decide.health import NodeHealth, Rules, Steers, evidence_counts
-from speaker.decide.plan import as_good_as
 from speaker.decide.world import Cluster, Service, TrafficPolicy, World
 
 DIRECT_RETURN: Final = f"{OWN_PREFIX}direct-server-return"

@@ -24,10 +24,15 @@ from speaker.decide.world import Cluster, Service, World
 
 
 class Group(msgspec.Struct, frozen=True, eq=False):
-    """Services with one election, oldest first. `first_ips` has the first IP of each; the election hashes `first_ips[0]`."""
+    """Services with one election, oldest first. `first_ips` has the first IP of each."""
 
     services: tuple[Service, ...]
     first_ips: tuple[IPAddress, ...]
+
+    @property
+    def election_ip(self) -> IPAddress:
+        """The IP that the election hashes."""
+        return self.first_ips[0]
 
 
 NodeRule: TypeAlias = Callable[[Group, World], frozenset[NodeName]]
@@ -149,7 +154,7 @@ def layer2_nodes(group: Group, world: World) -> frozenset[NodeName]:
         match = election.match_advertisements(sharer, world.cluster)
         if isinstance(match, election.Ineligible):
             continue
-        if nodes := election.candidates(match, sharer, world.cluster):
+        if nodes := election.eligible_nodes(match, sharer, world.cluster):
             candidates.append(nodes)
             addresses.update(sharer.addresses)
     if all_speakers_group_by_any_ip(world):

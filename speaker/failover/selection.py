@@ -147,7 +147,7 @@ class Selection:
             return ""
         selected = election.cluster_index(cluster).selected_nodes
         announces = any(self._node in selected[one.name] for one in match.advertisements)
-        has_successor = any(map(takes_over, election.candidates(match, service, cluster)))
+        has_successor = any(map(takes_over, election.eligible_nodes(match, service, cluster)))
         return f"in layer 2{together}" if announces and not has_successor else ""
 
 

@@ -161,19 +161,23 @@ class Joiner:
         self._dirty.set()
         self._wake.set()
 
+    def _speakers_to_defer_to(self, members: frozenset[NodeName]) -> frozenset[NodeName]:
+        """Return those of `_still_to_join` that may be announcing."""
+        with_pod = _nodes_of(self._listed_pods or self._others())
+        outsiders = self._still_to_join & with_pod
+        if self.key_mismatches.count:
+            return outsiders  # A response with another key proves that a speaker outside is alive.
+        in_majority = len(members) > len(outsiders)
+        if in_majority:
+            # Assume that they are dead. A dead node's Pod stays listed, and deferring to it would delay every failover.
+            return frozenset()
+        return outsiders
+
     def _update_unreached(self, address_problem: str) -> None:
-        """Work out to which speakers this one defers. Keep `address_problem` only while there are any."""
+        """Update `unreached`. Keep `address_problem` only while some speaker is unreached."""
         members = self._members()
         self._still_to_join -= members
-        running = _nodes_of(self._listed_pods or self._others())
-        unreached = self._still_to_join & running
-
-        # A dead node's Pod stays listed, and deferring to it would delay every failover. So a
-        # majority defers only if a key mismatch proves that a speaker outside it is alive.
-        in_majority = len(members) > len(unreached)
-        if in_majority and not self.key_mismatches.count:
-            unreached = frozenset()
-
+        unreached = self._speakers_to_defer_to(members)
         remaining_problem = address_problem if unreached else ""
         if unreached != self.unreached or remaining_problem != self.address_problem:
             self.unreached = unreached

@@ -84,6 +84,7 @@ class Reachability:
         self._probed_ips = []
         was_probed = bool(probed_ips)
         node_replied = was_probed and probed_ips[0] in replies.macs
+        witness_ips = probed_ips[1:]
         self.answered = forwards or node_replied
 
         if self.answered:
@@ -100,7 +101,7 @@ class Reachability:
 
         has_third_node = len(group.peers) > 1
         if has_third_node:
-            witness_replied = any(ip in replies.macs for ip in probed_ips[1:])
+            witness_replied = any(ip in replies.macs for ip in witness_ips)
             self._count_silent_round(witness_replied=witness_replied)
         else:
             self._count_silent_round_of_only_peer(receives_frames=group.link.name in replies.receiving)

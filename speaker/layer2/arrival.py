@@ -38,7 +38,7 @@ def announcing_links(pool: Pool | None, world: World) -> list[Link]:
 def links_for(address: IPAddress, links: Iterable[Link]) -> tuple[Link, ...]:
     """Return those of these interfaces on which packets for an IP are expected."""
     usable = [link for link in links if _is_usable(link)]
-    in_subnet = tuple(link for link in usable if _has_subnet_of(link, address))
+    in_subnet = tuple(link for link in usable if link.has_neighbor(address))
     if in_subnet:
         return in_subnet
 
@@ -52,10 +52,6 @@ def links_for(address: IPAddress, links: Iterable[Link]) -> tuple[Link, ...]:
 
 def _is_usable(link: Link) -> bool:
     return interfaces.unusable_reason(link) is None and is_valid_in_nftables(link.name)
-
-
-def _has_subnet_of(link: Link, address: IPAddress) -> bool:
-    return any(address in subnet for subnet in link.subnets)
 
 
 def is_valid_in_nftables(name: InterfaceName) -> bool:

@@ -5,7 +5,7 @@ uses two marks. The connection mark remembers the path in conntrack. From it, nf
 mark (fwmark) on each reply, by which a routing rule selects the path's routing table.
 
 CNIs and VPNs route by packet marks too, so ours must not match their rules, nor theirs ours.
-`numbers` has the user's settings, and `foreign` the routing rules of other programs.
+`foreign` has the routing rules of other programs.
 """
 
 from __future__ import annotations
@@ -21,15 +21,18 @@ from speaker.return_path.paths import Path
 class Marks(NamedTuple):
     """A layout of the bits in a mark.
 
-    From high to low, a mark has a bit that is always set, the path's number, and the hairpin bit.
-    For example, with the mask 0x7F, path 3 has the mark 0b1_00011_0.
+    A mark has a flag (F), the path's number (N) and the hairpin bit (H). The number needs four bits,
+    because paths.PATHS_MAX is 16. There are two layouts; a dot is a bit that is left to other programs:
+
+        .F0N NNNH   for connections, and for packets if the other layout collides; the user can shift it
+        F..N NNNH   preferred for packets
     """
 
     mask: int
     """All bits that the layout uses."""
 
-    first: int
-    """The bit that is always set. Alone, it is the mark of path 0."""
+    flag: int
+    """The bit that is always set, so that path 0 differs from an unmarked packet."""
 
     hairpin: int
     """The lowest bit. It is set on a reply that must leave by the interface on which it arrived."""
@@ -42,46 +45,43 @@ class Marks(NamedTuple):
     def of(self, path: Path) -> int:
         """Return a path's mark."""
         lowest_number_bit = self.hairpin << 1
-        return self.first + path.number * lowest_number_bit
+        return self.flag + path.number * lowest_number_bit
 
 
-def for_connections(numbers: ReturnPathNumbers) -> Marks:
+def for_connections(settings: ReturnPathNumbers) -> Marks:
     """Return the layout of connection marks.
 
     Routing rules match only packet marks, so this layout never has to avoid them. It is the same in
     all releases, so that open connections keep their path through an upgrade.
     """
-    shift = numbers.mark_shift or 0
-    return Marks(mask=0x7F << shift, first=0x40 << shift, hairpin=1 << shift)
+    shift = settings.mark_shift or 0
+    return Marks(mask=0b0111_1111 << shift, flag=0b0100_0000 << shift, hairpin=1 << shift)
 
 
-def for_packets(paths: Collection[Path], numbers: ReturnPathNumbers, foreign: Collection[Rule]) -> Marks:
+def for_packets(paths: Collection[Path], settings: ReturnPathNumbers, foreign: Collection[Rule]) -> Marks:
     """Return the layout of packet marks: the user's choice, or else the one with fewer collisions."""
-    if numbers.mark_shift is not None:
-        return for_connections(numbers)
+    if settings.mark_shift is not None:
+        return for_connections(settings)
 
     def count_collisions(marks: Marks) -> int:
-        return sum(1 for path in paths if collision(path, marks, numbers, foreign))
+        return sum(1 for path in paths if collision(path, marks, settings, foreign))
 
-    preferred = Marks(mask=0x9F, first=0x80, hairpin=1)  # Leaves 0x60 to Talos's KubeSpan.
-    fallback = for_connections(numbers)  # Leaves 0x80 to Cilium.
+    preferred = Marks(mask=0b1001_1111, flag=0b1000_0000, hairpin=1)  # Leaves 0b0110_0000 to Talos's KubeSpan.
+    fallback = for_connections(settings)  # Leaves 0b1000_0000 to Cilium.
     if count_collisions(fallback) < count_collisions(preferred):
         return fallback
     return preferred
 
 
-def collision(path: Path, marks: Marks, numbers: ReturnPathNumbers, foreign: Collection[Rule]) -> str:
+def collision(path: Path, marks: Marks, settings: ReturnPathNumbers, foreign: Collection[Rule]) -> str:
     """Describe the first foreign rule that collides with a path's mark; return an empty string if none does."""
     mark = marks.of(path)
     for rule in foreign:
         tests_marks = bool(rule.mask)
-        if rule.version != path.gateway.version or not tests_marks or _is_own_leftover(rule, marks):
+        if rule.version != path.gateway.version or not tests_marks or _looks_like_ours(rule, marks):
             continue
 
-        visible_marks = [mark]
-        if rule.priority <= numbers.priority:
-            # Our rule routes all hairpin replies, so only a rule ahead of it sees them.
-            visible_marks.append(mark | marks.hairpin)
+        visible_marks = _marks_seen_by(rule, path, marks, own_priority=settings.priority)
         affects_our_packets = any(_is_sensitive_to(rule, visible) for visible in visible_marks)
         we_take_its_packets = (rule.mark & marks.path_mask) == mark
 
@@ -94,10 +94,20 @@ def collision(path: Path, marks: Marks, numbers: ReturnPathNumbers, foreign: Col
     return ""
 
 
-def _is_own_leftover(rule: Rule, marks: Marks) -> bool:
-    """Return whether a rule only looks foreign, because an earlier speaker used another priority.
+def _marks_seen_by(rule: Rule, path: Path, marks: Marks, *, own_priority: int) -> list[int]:
+    """Return the marks with which a path's packets can reach a foreign rule."""
+    mark = marks.of(path)
+    runs_before_ours = rule.priority <= own_priority
+    if runs_before_ours:
+        return [mark, mark | marks.hairpin]
+    # Our rules route all hairpin replies. Requests have the plain mark too, and go on to later rules.
+    return [mark]
 
-    Our rules have the protocol `kernel` and one of our masks.
+
+def _looks_like_ours(rule: Rule, marks: Marks) -> bool:
+    """Return whether a rule has our protocol, `kernel`, and one of our masks.
+
+    An earlier speaker with another priority may have left it behind, so it is no collision.
     """
     return rule.by_kernel and rule.mask in {marks.mask, marks.path_mask}
 

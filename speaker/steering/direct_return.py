@@ -2,6 +2,9 @@
 
 A share is the part of an IP's new connections that one node serves. decide/shares.py computes them
 for layer 2, steering/bgp/shares.py for BGP, and traffic steering applies both alike.
+
+A "division" holds the shares of all IPs of one Service, and an "obstacle" is a text that says why an
+IP has none. Every speaker computes the divisions, but only one reports each in metrics and Events.
 """
 
 from __future__ import annotations
@@ -37,6 +40,26 @@ class _Division(msgspec.Struct):
     """The Event that this speaker writes about the obstacle, if any."""
     reported_here: bool = False
     """Whether this is the one speaker that exports the shares as metrics."""
+
+
+def _bgp_reporting_node(by_ip: Mapping[IPAddress, Shares]) -> NodeName | None:
+    """BGP elects no node, so choose the first by name that has a share of the Service's last IP."""
+    if not by_ip:
+        return None
+    last_ip = list(by_ip)[-1]
+    node_names = by_ip[last_ip].weights.keys()
+    return min(node_names)
+
+
+def _bgp_warning(obstacle: str, inputs: bgp_shares.Inputs) -> str:
+    """Return the text of the Event about an obstacle, if this is the first node by name that has a BGPPeer."""
+    if not obstacle or inputs.me != bgp_shares.first_speaker(inputs.cluster):
+        return ""
+    if obstacle == bgp_shares.NO_PROBE_PASSED:
+        # This is normal at first: the probes that test forwarding between nodes start only once a
+        # Service is annotated. A probe that fails has an Event of its own.
+        return ""
+    return f"Connections break when the router chooses another node: {obstacle}"
 
 
 class DirectReturn:
@@ -121,50 +144,54 @@ class DirectReturn:
             # The winner is no longer a member, and the plan catches up only in a later batch.
             # Elect its successor here, so that the shares do not lapse meanwhile.
             winner = decide(service, world).winner or winner
-        division = _Division(inputs, reported_here=decision.announce is not None)
-        division.obstacle = layer2_shares.obstacle(service, winner, world)
-        if not division.obstacle:
-            division.by_ip = {ip: layer2_shares.shares(service, ip, winner, world) for ip in service.addresses}
-        elif division.reported_here:
-            division.warning = f"One node serves all connections: {division.obstacle}"
-        return division
+        announces_here = decision.announce is not None
+        if obstacle := layer2_shares.obstacle(service, winner, world):
+            warning = f"One node serves all connections: {obstacle}" if announces_here else ""
+            return _Division(inputs, obstacle=obstacle, warning=warning, reported_here=announces_here)
+        by_ip = {ip: layer2_shares.shares(service, ip, winner, world) for ip in service.addresses}
+        return _Division(inputs, by_ip, reported_here=announces_here)
 
     def _divide_for_bgp(self, service: Service) -> _Division:
-        """Compute a BGP Service's shares.
-
-        BGP elects no node that could report them. So the first node by name that has a share exports
-        the metrics, and the first that has a BGPPeer writes the Event.
-        """
+        """Compute a BGP Service's shares. One IP of a dual-stack Service may have shares while the other has none."""
         inputs = self._bgp_inputs[service.key]
         if previous := self._reusable(service, inputs):
             return previous
-        division = _Division(inputs)
+        by_ip = {}
+        obstacles = []
         for ip in service.addresses:
             if obstacle := bgp_shares.obstacle(ip, inputs):
-                division.obstacle = obstacle
-                continue
-            shares = bgp_shares.shares(ip, inputs)
-            division.by_ip[ip] = shares
-            division.reported_here = inputs.me == min(shares.weights)
-        is_first_speaker = inputs.me == bgp_shares.first_speaker(inputs.cluster)
-        # NO_PROBE_PASSED is normal at first: the probes that test forwarding between nodes start only
-        # once a Service is annotated. A probe that fails has an Event of its own.
-        if is_first_speaker and division.obstacle not in {"", bgp_shares.NO_PROBE_PASSED}:
-            division.warning = f"Connections break when the router chooses another node: {division.obstacle}"
-        return division
+                obstacles.append(obstacle)
+            else:
+                by_ip[ip] = bgp_shares.shares(ip, inputs)
+        shown_obstacle = obstacles[-1] if obstacles else ""
+        return _Division(
+            inputs,
+            by_ip,
+            obstacle=shown_obstacle,
+            warning=_bgp_warning(shown_obstacle, inputs),
+            reported_here=inputs.me == _bgp_reporting_node(by_ip),
+        )
 
     def _shares_by_ip(self) -> dict[IPAddress, Shares]:
-        """Merge the divisions. An IP is `waiting` until the local kube-proxy serves all its Services with a Pod here."""
+        """Merge the divisions. If Services share an IP, the first one counts, unless one waits for kube-proxy."""
         by_ip: dict[IPAddress, Shares] = {}
+        for division in self._divisions.values():
+            for ip, shares in division.by_ip.items():
+                by_ip.setdefault(ip, shares)
+        return by_ip | self._waiting_shares()
+
+    def _waiting_shares(self) -> dict[IPAddress, Shares]:
+        """Return the shares, marked as `waiting`, of Services with a local Pod that kube-proxy does not serve yet."""
+        waiting = {}
         for key, division in self._divisions.items():
             service = self._world.services[key]
-            has_pod_here = self._world.me in service.weights
+            nodes_with_pods = service.weights.keys()
+            if self._world.me not in nodes_with_pods:
+                continue
             for ip, shares in division.by_ip.items():
-                if has_pod_here and not self._is_ready(service):
-                    by_ip[ip] = replace(shares, waiting=True)
-                else:
-                    by_ip.setdefault(ip, shares)
-        return by_ip
+                if not self._is_ready(service):
+                    waiting[ip] = replace(shares, waiting=True)
+        return waiting
 
     def _reported_shares(self) -> Iterator[tuple[ServiceKey, IPAddress, Shares]]:
         for key, division in self._divisions.items():

@@ -89,16 +89,19 @@ class BgpSubsystem:
         """End the sessions. `deletion_seen` says whether a watch has shown that this speaker's Pod is being deleted."""
         peerings = self.announcer.peering_set.peerings
         graceful_restart = any(peering.neighbor.graceful_restart_s for peering in peerings)
-        if graceful_restart and not await self._is_restarting(deletion_seen):
-            # The node is going away, so the routers must not retain its routes. Skip bfd.leave(): without
-            # its AdminDown, a router that misses the withdrawals still sees BFD fail.
+        if not graceful_restart:
+            # No router retains routes, so it does not matter why the speaker stops.
+            await self.announcer.leave()
+            await self.bfd.leave()
+        elif await self._is_restarting(deletion_seen):
+            # The routers are to retain the routes. They would drop them if BFD went down first.
+            self.routes_retained = True
+            await self.announcer.leave(restarting=True)
+            await self.bfd.leave()
+        else:
+            # The node is going away, so its routes are withdrawn. bfd.leave() would announce a planned stop
+            # (AdminDown). Without that, a router that misses the withdrawals still sees BFD fail.
             await self.announcer.leave(restarting=False)
-            return
-        # Either only the speaker restarts, or no router retains routes anyway.
-        self.routes_retained = graceful_restart
-        # A router that retains routes for a graceful restart would drop them if BFD went down first.
-        await self.announcer.leave(restarting=True)
-        await self.bfd.leave()
 
     async def _is_restarting(self, deletion_seen: Callable[[], bool]) -> bool:
         """Return whether only the speaker restarts, so that the node will go on forwarding.

@@ -1,0 +1,57 @@
+"""Finds and orders the candidates of a layer 2 election.
+
+A node is "eligible" if it may announce a Service on its own (election.py). It is a "candidate" if it
+is also among the best nodes for the Service's group: all Services that share its IPs (sharing.py).
+A "handicap" is the points that a node gets for serving badly (handicaps.py).
+"""
+
+from __future__ import annotations
+
+from config.model import NodeName
+from speaker.decide import election, sharing
+from speaker.decide.election import Ineligible, Match, elect
+from speaker.decide.handicaps import Handicaps, handicaps_of
+from speaker.decide.sharing import Group
+from speaker.decide.world import Service, World
+
+
+def candidates_for(service: Service, group: Group, match: Match, world: World) -> tuple[NodeName, ...]:
+    """Return the candidates for a Service, sorted by name. `match` has its L2Advertisements."""
+    eligible = election.eligible_nodes(match, service, world.cluster)
+    if len(group.services) == 1:
+        return eligible
+    if service.kept_by:
+        # Only nodes in maintenance are eligible, and maintenance.py has chosen them for the whole group.
+        return eligible
+    best_for_group = sharing.serving_nodes(group, world, sharing.layer2_nodes)
+    return tuple([node for node in eligible if node in best_for_group])
+
+
+def rank(
+    group: Group,
+    match: Match,
+    candidates: tuple[NodeName, ...],
+    world: World,
+    handicaps: Handicaps,
+    limit: int | None = None,
+) -> tuple[NodeName, ...]:
+    """Order the candidates by handicap, and then as elect() does. Return at least the best `limit`."""
+    if limit is not None:
+        limit += len(handicaps)  # Each node with a handicap may drop to the end, and another moves up.
+    scores = election.scores(match, world.cluster)
+    ranking = elect(group.election_ip, candidates, scores, limit)
+    if not handicaps:
+        return ranking
+    return tuple(sorted(ranking, key=lambda node: handicaps.get(node, 0)))
+
+
+def as_good_as(node: NodeName, service: Service, world: World) -> frozenset[NodeName]:
+    """Return the candidates for a Service whose handicap is no greater than that of `node`."""
+    match = election.match_advertisements(service, world.cluster)
+    if isinstance(match, Ineligible):
+        return frozenset()
+    group = sharing.group_of(service, world)
+    candidates = candidates_for(service, group, match, world)
+    handicaps = handicaps_of(group, world)
+    limit = handicaps.get(node, 0)
+    return frozenset(candidate for candidate in candidates if handicaps.get(candidate, 0) <= limit)

@@ -1,0 +1,94 @@
+"""Gives points, a "handicap", to the nodes that would serve a group of Services badly.
+
+A group is the Services that share IPs. In its layer 2 election, a node ranks behind all nodes with
+fewer points. Most nodes have none.
+
+All speakers must elect the same node, also during an upgrade. So a newer rule applies only when
+sharing.rules_in_effect() shows that every speaker knows it.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from typing import TypeAlias
+
+from config.model import NodeName
+from speaker.decide import penalties, sharing
+from speaker.decide.health import Rules
+from speaker.decide.sharing import Group
+from speaker.decide.world import Service, TrafficPolicy, World
+
+Handicaps: TypeAlias = Mapping[NodeName, float]
+
+# Handicaps for the endpoints of Services with `externalTrafficPolicy: Local`. They are added to the
+# node's health penalty, which is from 1 (degraded) to 3 (broken) for each IP.
+_INCOMPLETE_HANDICAP = 2
+"""The node lacks a port or an IP family, so some requests fail now. This weighs like a health fault."""
+_TERMINATING_HANDICAP = 0.5
+"""The node serves, but will stop soon. This is below 1, so it only orders nodes that are otherwise as good."""
+_MISSING_POD_HANDICAP = 0.25
+"""The node serves, but the IP would move again when a crashed Pod recovers. This only breaks ties."""
+
+
+def handicaps_of(group: Group, world: World) -> Handicaps:
+    """Return the handicap of each node that has one, from its health and its local endpoints."""
+    handicaps: defaultdict[NodeName, float] = defaultdict(float, penalties.penalties(group.services, world))
+    local_services = [service for service in group.services if service.policy is TrafficPolicy.LOCAL]
+    if not local_services:
+        return handicaps
+
+    for node in _terminating_nodes(local_services, world):
+        handicaps[node] += _TERMINATING_HANDICAP
+    for node in _incomplete_nodes(local_services, world):
+        handicaps[node] += _INCOMPLETE_HANDICAP
+    for node, fraction in _missing_pod_fractions(local_services, world).items():
+        handicaps[node] += _MISSING_POD_HANDICAP * fraction
+    return handicaps
+
+
+def _terminating_nodes(services: Sequence[Service], world: World) -> set[NodeName]:
+    """Return the nodes on which the last endpoint of a Service is terminating.
+
+    Such a node still serves. But once the endpoint is gone, requests fail until the IP has moved,
+    so the IP should move early.
+    """
+    if not world.cluster.all_ours:
+        return set()  # A MetalLB speaker treats them like any other node.
+    may_opt_out = sharing.rules_in_effect(world.cluster) >= Rules.ANNOUNCE_WHILE_TERMINATING
+    nodes: set[NodeName] = set()
+    for service in services:
+        opted_out = may_opt_out and service.announce_while_terminating
+        if not opted_out:
+            nodes.update(service.terminating_nodes)
+    return nodes
+
+
+def _incomplete_nodes(services: Sequence[Service], world: World) -> set[NodeName]:
+    """Return the nodes whose endpoints lack a port or an IP family of a Service."""
+    nodes: set[NodeName] = set()
+    if sharing.rules_in_effect(world.cluster) >= Rules.ALL_PORTS:
+        for service in services:
+            nodes.update(service.incomplete_nodes)
+    return nodes
+
+
+def _missing_pod_fractions(services: Sequence[Service], world: World) -> dict[NodeName, float]:
+    """Return, for each serving node, the fraction of the crashed Services that have no Pod on it.
+
+    A Service is crashed if it has Pods, but none is ready. For example, `web` has Pods on nodes A
+    and B, and shares its IP with `dns`, whose only Pod has crashed on A. The result is {A: 0, B: 1}.
+    So the IP stays on A, and does not move away and back with every crash.
+    """
+    unready = [service for service in services if not service.ready]
+    crashed = [service for service in unready if service.pod_nodes]
+    if not crashed or not sharing.all_speakers_group_by_any_ip(world):
+        return {}
+    serving_nodes: set[NodeName] = set()
+    for service in services:
+        serving_nodes.update(service.ready_nodes)
+    fractions = {}
+    for node in serving_nodes:
+        missing = [service for service in crashed if node not in service.pod_nodes]
+        fractions[node] = len(missing) / len(crashed)
+    return fractions

@@ -1,0 +1,134 @@
+"""Ranks the candidates of a layer 2 election in the mode that the L2Advertisements ask for.
+
+Each mode starts from rank(), which orders nodes by handicap (the points for serving badly), then by
+the advertisements' preference score, and then by a hash.
+
+* Compatible, the default: that order stands, as in MetalLB.
+* Spread: the IPs are distributed evenly over the nodes that only the hash would tell apart.
+* Sticky: an IP stays on its current node, the "holder", unless another has a lower handicap.
+
+Services that share IPs form a group, which has one election.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping
+from functools import lru_cache
+
+import msgspec
+
+from config.model import Election, IPAddress, NodeName, PoolName, ServiceKey
+from speaker.decide import election, sharing
+from speaker.decide.candidates import candidates_for, rank
+from speaker.decide.election import Ineligible, Match
+from speaker.decide.handicaps import Handicaps, handicaps_of
+from speaker.decide.health import Rules
+from speaker.decide.sharing import Group
+from speaker.decide.spread import spread
+from speaker.decide.transfer import with_transfer_endpoints
+from speaker.decide.world import World
+
+
+class Ranking(msgspec.Struct, frozen=True, gc=False):
+    """The result of an election. `nodes` starts with the winner."""
+
+    nodes: tuple[NodeName, ...]
+    sticky: bool = False
+    preferred: NodeName | None = None
+    """With `sticky`: a node with a higher preference score than the holder. It takes over later."""
+
+
+def rank_by_mode(
+    group: Group, match: Match, candidates: tuple[NodeName, ...], world: World, handicaps: Handicaps, *, limit: int
+) -> Ranking:
+    """Return the best `limit` candidates. `match` has the L2Advertisements."""
+    mode = _election_mode(match, world)
+    if mode is Election.COMPATIBLE:
+        best = rank(group, match, candidates, world, handicaps, limit)
+        return Ranking(best[:limit])
+
+    # The other modes may choose any candidate, so they need the whole ranking.
+    ranking = rank(group, match, candidates, world, handicaps)
+    if mode is Election.SPREAD:
+        owner = _spread_owners(world).get(group.election_ip)
+        return Ranking(_move_to_front(owner, ranking)[:limit])
+
+    holder = _current_holder(group, world)
+    if holder is None or not _may_keep_ip(holder, ranking, handicaps):
+        return Ranking(ranking[:limit], sticky=True)
+    scores = election.scores(match, world.cluster)
+    challenger = ranking[0]
+    preferred = challenger if scores.get(challenger, 0) > scores.get(holder, 0) else None
+    return Ranking(_move_to_front(holder, ranking)[:limit], sticky=True, preferred=preferred)
+
+
+def _election_mode(match: Match, world: World) -> Election:
+    """Return the mode that the advertisements ask for. If they differ, spread goes before sticky."""
+    if not world.cluster.all_ours:
+        return Election.COMPATIBLE  # MetalLB's speakers know no other.
+    requested = [advertisement.election for advertisement in match.advertisements]
+    if Election.SPREAD in requested:
+        return Election.SPREAD
+    if Election.STICKY in requested:
+        return Election.STICKY
+    return Election.COMPATIBLE
+
+
+def _move_to_front(node: NodeName | None, ranking: tuple[NodeName, ...]) -> tuple[NodeName, ...]:
+    if node is None or node not in ranking:
+        return ranking
+    others = [other for other in ranking if other != node]
+    return (node, *others)
+
+
+def _current_holder(group: Group, world: World) -> NodeName | None:
+    """Look under the first IP of each Service, because the election IP can change as Services come and go."""
+    for address in group.first_ips:
+        if holder := world.holders.get(address):
+            return holder
+    return None
+
+
+def _may_keep_ip(holder: NodeName, ranking: tuple[NodeName, ...], handicaps: Handicaps) -> bool:
+    """Return whether the holder is still a candidate, and no other has a lower handicap."""
+    lowest_handicap = handicaps.get(ranking[0], 0)
+    return holder in ranking and handicaps.get(holder, 0) <= lowest_handicap
+
+
+@lru_cache(maxsize=2)  # A World is compared by identity; all its decisions share the result.
+def _spread_owners(world: World) -> Mapping[IPAddress, NodeName]:
+    """Distribute all IPs in spread mode evenly over their best candidates, and return each IP's node."""
+    # Older speakers balance each pool alone. Newer ones balance all together, under the key None.
+    across_pools = sharing.rules_in_effect(world.cluster) >= Rules.BALANCE_ACROSS_POOLS
+    choices_by_pool: dict[PoolName | None, dict[IPAddress, tuple[NodeName, ...]]] = defaultdict(dict)
+    handled: set[ServiceKey] = set()
+    for key in sorted(world.services):
+        if key in handled:  # An earlier Service stood for its whole group.
+            continue
+        service = with_transfer_endpoints(world.services[key], world)
+        match = election.match_advertisements(service, world.cluster)
+        if isinstance(match, Ineligible) or _election_mode(match, world) is not Election.SPREAD:
+            continue
+        group = sharing.group_of(service, world)
+        candidates = candidates_for(service, group, match, world)
+        if not candidates:
+            continue
+        pool = None if across_pools else match.pool
+        choices_by_pool[pool][group.election_ip] = _tied_for_first(group, match, candidates, world)
+        handled.update(sharer.key for sharer in group.services)
+
+    owners: dict[IPAddress, NodeName] = {}
+    for choices in choices_by_pool.values():
+        owners.update(spread(choices))
+    return owners
+
+
+def _tied_for_first(group: Group, match: Match, candidates: tuple[NodeName, ...], world: World) -> tuple[NodeName, ...]:
+    """Return the candidates with the same handicap and preference score as the best, in election order."""
+    scores = election.scores(match, world.cluster)
+    handicaps = handicaps_of(group, world)
+    ranking = rank(group, match, candidates, world, handicaps)
+    merit = {node: (handicaps.get(node, 0), scores.get(node, 0)) for node in ranking}
+    best_merit = merit[ranking[0]]
+    return tuple(node for node in ranking if merit[node] == best_merit)
