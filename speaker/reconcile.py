@@ -197,6 +197,7 @@ class Reconciler:
         if not speakers.isolation:
             return frozenset()
         was_isolated = bool(self.world.isolation)
+        # When the isolation begins, record the "settled" IPs: those owned and not being handed over.
         owned = self.world.owned_at_isolation if was_isolated else self._ownership.settled()
         if speakers.carrier:
             return owned

@@ -314,7 +314,7 @@ class Planner:
                     self._waiting.add(service.key)
                     progress.needs_ip[service.key] = ()
             else:
-                progress.needs_ip[service.key] = result
+                progress.needs_ip[service.key] = result  # The Events about any IPs that it lost.
 
     def _holders_first(self, service: Service) -> tuple[bool, tuple[str, ServiceKey]]:
         """Return a sort key: Services with IPs first, then by age.
@@ -393,7 +393,11 @@ class Planner:
     # Step 2: allocate.
 
     def _allocate_all(self, progress: _Pass) -> None:
-        """Allocate until no waiting Service can get an IP."""
+        """Allocate until no waiting Service can get an IP.
+
+        `ledger.changes` says what has happened since the last pass. Some changes, such as a freed
+        IP, affect all waiting Services. After the others, only stale refusals are tried again.
+        """
         affects_all = self.ledger.changes.affect_all_waiting
         retried = self._waiting if affects_all else self._with_stale_refusal()
         self._allocate_waiting(progress.needs_ip.keys() | retried, progress)
@@ -499,6 +503,7 @@ class Planner:
         if not got_own_ip_back:
             return decision  # allocate() has already looked for a pair.
         extended = self._add_second_family(service, decision, free)
+        # Both decisions have the deprecation Events, or all the same ones if no IP was added.
         all_events = decision.events_after_write + extended.events_after_write
         distinct_events = tuple(dict.fromkeys(all_events))
         return replace(extended, events_after_write=distinct_events)
@@ -651,7 +656,8 @@ class Planner:
         if warnings != decision.warnings:
             decision = replace(decision, warnings=warnings)
         decision = self._with_condition(service, decision, retention_note)
-        # Add the Event only now: the condition must see only a problem_event of step 1 or 2.
+        # Add the Event only now. For a Service that keeps its IPs and awaits its pool, any
+        # problem_event would make condition_for() replace the condition.
         if warning_event and not decision.problem_event:
             decision = replace(decision, problem_event=warning_event)
         return decision

@@ -57,6 +57,7 @@ class State(msgspec.Struct):
     tries: dict[Prefix, int] = msgspec.field(default_factory=dict)
     """How often in a row ExaBGP has rejected each prefix."""
     retry_at: dict[Prefix, float] = msgspec.field(default_factory=dict)
+    """When to send each rejected prefix again."""
     graceful_until: float | None = None
     """Until this time, removed routes are tagged GRACEFUL_SHUTDOWN instead of withdrawn."""
 
@@ -75,7 +76,7 @@ class State(msgspec.Struct):
         """Record that a dirty prefix was announced with this route, or withdrawn if it is None."""
         del self.dirty[prefix]
         self.uncertain.discard(prefix)
-        self.sent.pop(prefix, None)
+        self.sent.pop(prefix, None)  # A replaced route moves to the end.
         if route is not None:
             self.sent[prefix] = route
 

@@ -82,7 +82,9 @@ def _missing_pod_fractions(services: Sequence[Service], world: World) -> dict[No
     """
     unready = [service for service in services if not service.ready]
     crashed = [service for service in unready if service.pod_nodes]
-    if not crashed or not sharing.all_speakers_group_by_any_ip(world):
+    if not crashed:
+        return {}
+    if sharing.rules_in_effect(world.cluster) < Rules.LINKED_SERVICES:
         return {}
     serving_nodes: set[NodeName] = set()
     for service in services:

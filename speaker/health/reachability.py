@@ -69,7 +69,7 @@ class Reachability:
 
     def _choose_witnesses(self, group: ProbeGroup) -> list[NodeName]:
         """Return up to two third nodes, healthy ones if there are any."""
-        healthy = group.controls(self._node)
+        healthy = group.controls(self._node)  # As in "control group": nodes to compare it with.
         if healthy:
             return healthy
         faulty = sorted(group.faulty - {self._node})

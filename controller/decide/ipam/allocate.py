@@ -335,6 +335,7 @@ def _may_get_back(address: IPAddress, request: Request, ledger: Ledger) -> bool:
 
 def _awaits_pool(request: Request, ledger: Ledger) -> Refusal | None:
     """Return a Refusal if the Service should wait, because the pool of its own IPs may return."""
+    # Unlike in `request.own`, retained IPs come first: only they also wait for a restore.
     own = request.retained or request.displaced or request.previous
     own_ip = own[0]
     requests_existing_pool = request.pool in ledger.pools
@@ -353,9 +354,10 @@ def _is_restoring(ledger: Ledger) -> bool:
     """Return whether a restore or a GitOps sync may still be creating pools, and has removed none."""
     created_so_far = ledger.doubt.arrived
     if created_so_far is None:
-        return False
+        return False  # No restore is under way.
     existing = ledger.pools.keys() | ledger.broken_pools
-    return created_so_far.issubset(existing)
+    removed = created_so_far.difference(existing)
+    return not removed
 
 
 # Free IPs from a pool.
@@ -500,12 +502,13 @@ def _with_same_host_part(
     if host_part is None:
         return None
     for address in host_parts.in_pools(host_part, [ledger.pools[name]]):
-        skipped_or_retained = not ledger.pool_unless_skipped(address) or ledger.is_retained(address)
+        reserved_or_unusable = not ledger.pool_unless_skipped(address)
         in_use = ledger.conflict(request.service, (address,), request.sharing)
         # Leave the IP to a pending Service that requests it, unless the two might share it.
         requested = address in free.requested and not request.sharing.key
-        if not (skipped_or_retained or in_use or requested):
-            return address
+        if reserved_or_unusable or ledger.is_retained(address) or in_use or requested:
+            continue
+        return address
     return None
 
 

@@ -61,6 +61,8 @@ def _penalty(health: NodeHealth, service: Service) -> int:
 
 def _while_terminating(service: Service, cluster: Cluster, me: NodeName) -> Withdrawals:
     """Withdraw from each router to which a node with a ready endpoint can advertise the Service."""
+    # With `externalTrafficPolicy: Local`, a node is "leaving" if all its endpoints are terminating,
+    # unless the Service has opted out.
     if me not in service.leaving_nodes:
         return {}
 

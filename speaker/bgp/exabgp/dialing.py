@@ -43,6 +43,7 @@ OTHER_PROGRAM_POLL_S: Final = 0.5
 POLLS_BEFORE_REPORT: Final = 5
 """Another program's connection is reported only if it lasts: it may be just a speaker's probe."""
 _NO_SOCKET: Final = -1
+# The code and subcode of a NOTIFICATION (RFC 4486).
 CEASE: Final = 6
 ADMINISTRATIVE_SHUTDOWN: Final = 2
 
@@ -177,6 +178,7 @@ class DialingPeer(Peer):  # type: ignore[misc]  # ExaBGP has no type annotations
         """Return whether another program on this node is connected to the router from the session's source address."""
         neighbor = self.neighbor
         router = ip_address(str(neighbor["peer-address"]))
+        # auto_discovery means `local-address auto`: the session has no fixed source address.
         source = None if neighbor.auto_discovery else ip_address(str(neighbor["local-address"]))
         port = neighbor["connect"]
         device = neighbor["source-interface"] or ""

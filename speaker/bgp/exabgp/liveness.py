@@ -24,7 +24,7 @@ VERDICT_AFTER_S: Final = SEGMENT_INTERVAL_S + 1.0
 _KEEPALIVE_PROBES_MAX: Final = 127
 """The most that Linux allows, so that the kernel gives the connection up as late as possible."""
 _TCP_INFO: Final = struct.Struct("=2xB49xII")
-"""tcpi_retransmits, tcpi_last_data_recv and tcpi_last_ack_recv of linux/tcp.h."""
+"""tcpi_retransmits, tcpi_last_data_recv and tcpi_last_ack_recv of linux/tcp.h; `x` skips the other bytes."""
 
 
 class Liveness:
@@ -83,8 +83,9 @@ class Liveness:
         """Keep retransmissions at most SEGMENT_INTERVAL_S apart.
 
         While TCP retransmits, it sends no keepalives, and backs off to two minutes. But Linux never
-        schedules a retransmission beyond TCP_USER_TIMEOUT. So each call moves that deadline to just
-        ahead of now: it caps the backoff, and never expires.
+        schedules a retransmission beyond TCP_USER_TIMEOUT, which counts from when the retransmissions
+        began. So each call moves that deadline to just ahead of now: it caps the backoff, and
+        never expires.
         """
         if not retransmitting:
             if self._retransmitting_since is not None:

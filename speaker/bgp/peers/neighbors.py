@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from config.model import Config, InterfaceName, ObjectRef, Peer, PeerName
 from config.problem import Finding, Problem, Severity
 from config.selectors import selects
-from speaker.bgp.exabgp.config_file import check
+from speaker.bgp.exabgp import config_file
 from speaker.bgp.peers.addresses import (
     link_local_address,
 )
@@ -56,33 +56,39 @@ def resolve_peerings(
     """
     peerings: list[Peering] = []
     findings: dict[str, list[Finding]] = {}
-    elsewhere: set[PeerName] = set()
-    unnumbered: dict[InterfaceName, IPv6Address] = {}
+    for_other_nodes: set[PeerName] = set()
+    # The interfaces on which to discover a router, each with our link-local address.
+    discovery_interfaces: dict[InterfaceName, IPv6Address] = {}
     # A last valid version is remembered until a newer one gives a session, or the BGPPeer is deleted.
-    valid = {peer.name: last_valid[peer.name] for peer in config.peers if peer.name in last_valid}
+    next_last_valid = {peer.name: last_valid[peer.name] for peer in config.peers if peer.name in last_valid}
     for peer in sorted(config.peers, key=lambda peer: peer.name):
         if not selects(peer.node_selectors, facts.labels):
-            elsewhere.add(peer.name)
+            for_other_nodes.add(peer.name)
             continue
         resolution = _resolve_or_fall_back(peer, last_valid.get(peer.name), config, facts)
         findings[peer.name] = resolution.findings
         if resolution.peering is not None:
             peerings.append(resolution.peering)
-            valid[peer.name] = resolution.peer
+            next_last_valid[peer.name] = resolution.peer
         # After a fallback, the new and the old version may each need a router on their own interface.
-        unnumbered |= _discovery_interface(peer, facts)
-        unnumbered |= _discovery_interface(resolution.peer, facts)
+        for interface in (peer.interface, resolution.peer.interface):
+            if not interface:
+                continue
+            own_address = link_local_address(interface, facts)
+            if own_address is not None:
+                discovery_interfaces[interface] = own_address
 
     peerings = with_distinct_router_ids(peerings, running, config, facts)
-    duplicates = check([peering.neighbor for peering in peerings])
+    # Drop each session that ExaBGP still cannot tell from an earlier one.
+    duplicates = config_file.check([peering.neighbor for peering in peerings])
     for name, finding in duplicates.items():
         findings[name] = [finding]
     return PeeringSet(
         peerings=tuple(peering for peering in peerings if peering.peer not in duplicates),
         problems=_problems(findings, facts.namespace),
-        elsewhere=frozenset(elsewhere),
-        unnumbered=MappingProxyType(unnumbered),
-        valid=MappingProxyType(valid),
+        elsewhere=frozenset(for_other_nodes),
+        unnumbered=MappingProxyType(discovery_interfaces),
+        valid=MappingProxyType(next_last_valid),
     )
 
 
@@ -101,16 +107,6 @@ def _resolve_or_fall_back(peer: Peer, last_valid: Peer | None, config: Config, f
 def _as_warning(error: Finding) -> Finding:
     message = f"{error.message}; {LAST_VALID_STAYS}"
     return Finding(error.path, error.code, message, error.remedy, error.value, Severity.WARNING)
-
-
-def _discovery_interface(peer: Peer, facts: NodeFacts) -> dict[InterfaceName, IPv6Address]:
-    """Return the interface of an unnumbered peer with our link-local address; empty without either."""
-    if not peer.interface:
-        return {}
-    own_address = link_local_address(peer.interface, facts)
-    if own_address is None:
-        return {}
-    return {peer.interface: own_address}
 
 
 def _problems(findings_by_peer: Mapping[str, list[Finding]], namespace: str) -> tuple[Problem, ...]:

@@ -44,12 +44,12 @@ def secret_view(secret: objects.Secret) -> SecretView:
         with contextlib.suppress(ValueError):
             password = base64.b64decode(data["password"], validate=True)
     return SecretView(
-        secret.key,
-        meta.uid,
-        meta.resource_version,
-        PasswordSecret(secret.type, "password" in data),
-        password,
-        data.get("secretkey", ""),
+        key=secret.key,
+        uid=meta.uid,
+        version=meta.resource_version,
+        summary=PasswordSecret(secret.type, "password" in data),
+        password=password,
+        memberlist_key=data.get("secretkey", ""),
     )
 
 
