@@ -11,7 +11,7 @@ from config.model import IPAddress
 from speaker.bfd.hub import TTL, Path
 
 SOURCE_PORTS: Final = (49152, 65535)
-"""The source ports of our packets (RFC 5881 section 4)."""
+"""The lowest and the highest source port of our packets (RFC 5881 section 4)."""
 CONTROL_TRAFFIC: Final = 0xC0
 """The DSCP class of network control, CS6."""
 _BIND_TRIES: Final = 20

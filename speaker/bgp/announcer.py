@@ -191,7 +191,7 @@ class Announcer:
         self._synced_facts = facts
 
         before = self.peering_set
-        self.peering_set = resolve_peerings(config, facts, before.valid, before.peerings)
+        self.peering_set = resolve_peerings(config, facts, last_valid=before.valid, running=before.peerings)
         self._router_watch.want(self.peering_set.unnumbered)
         if before.problems != self.peering_set.problems:
             self._listener.problems(self.peering_set.problems)
@@ -354,6 +354,7 @@ class Announcer:
             "elsewhere": sorted(self.peering_set.elsewhere),
             "problems": [str(problem) for problem in self.peering_set.problems],
             "exabgp_restarts": self._supervisor.restarts,
+            # lbctl predicts from these facts which sessions the node would have after a change.
             "site": None if facts is None else node_facts_status.write(facts),
             "services": {key: self._service_report(key) for key in sorted(self.table.decisions)},
         }

@@ -115,6 +115,7 @@ def cluster_index(cluster: Cluster) -> ClusterIndex:
 
 def _is_maintenance_the_only_obstacle(node: Node, verdict: Verdict) -> bool:
     excluded = isinstance(verdict, Ineligible) and verdict.reason is Reason.NODE_EXCLUDED
+    # A verdict names only the first obstacle, so NODE_EXCLUDED can hide an unavailable network.
     return excluded and node.maintenance and not node.network_unavailable
 
 
@@ -187,19 +188,20 @@ def check_service(
     service: Service,
     node: NodeName,
     node_by_ip: Mapping[IPAddress, NodeName],
-    not_selected_by: Sequence[L2Advertisement] = (),
+    *,
+    is_selected: bool = True,
+    advertisements: Sequence[L2Advertisement] = (),
 ) -> Verdict:
     """Return whether a node may announce this Service.
 
-    `node_by_ip` is the result of node_ips(). If none of the Service's advertisements selects the
-    node, pass them as `not_selected_by`, so that the rejection can name them.
+    `node_by_ip` is the result of node_ips(). `is_selected` says whether one of the Service's
+    advertisements selects the node. If none does, the rejection names the `advertisements`.
     """
-    is_selected = len(not_selected_by) == 0
     # With the policy Cluster, a node needs no endpoint of its own.
     serving = service.ready_nodes if service.policy is TrafficPolicy.LOCAL else None
     obstacle = service_obstacle(node, selected=is_selected, node_ips=node_by_ip, serving=serving)
     if obstacle is Obstacle.NOT_SELECTED:
-        names = ", ".join(advertisement.name for advertisement in not_selected_by)
+        names = ", ".join(advertisement.name for advertisement in advertisements)
         return Ineligible(Reason.NO_MATCHING_ADVERTISEMENT, f"the nodeSelectors of {names} do not match {node}")
     if obstacle is Obstacle.ADDRESS_OF_NODE:
         address = next(ip for ip, owner in node_by_ip.items() if owner != node)
@@ -245,7 +247,7 @@ def _eligibility(match: Match, service: Service, node: NodeName, cluster: Cluste
     for advertisement in match.advertisements:
         if node in index.selected_nodes[advertisement.name]:
             return check_service(service, node, match.node_ips)
-    return check_service(service, node, match.node_ips, not_selected_by=match.advertisements)
+    return check_service(service, node, match.node_ips, is_selected=False, advertisements=match.advertisements)
 
 
 def eligible_nodes(match: Match, service: Service, cluster: Cluster) -> tuple[NodeName, ...]:

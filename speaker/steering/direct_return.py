@@ -43,7 +43,11 @@ class _Division(msgspec.Struct):
 
 
 def _bgp_reporting_node(by_ip: Mapping[IPAddress, Shares]) -> NodeName | None:
-    """BGP elects no node, so choose the first by name that has a share of the Service's last IP."""
+    """Return the node that reports a BGP Service's shares.
+
+    BGP elects no node, and any rule will do that all speakers apply alike. This one takes the
+    first node by name that has a share of the Service's last IP.
+    """
     if not by_ip:
         return None
     last_ip = list(by_ip)[-1]
@@ -132,15 +136,17 @@ class DirectReturn:
         world = self._world
         decision = self._plan.decisions.get(service.key)
         if decision is None or decision.addresses != service.addresses:
-            return None
+            return None  # The plan has no decision about the Service's current IPs.
         if decision.winner is None:
-            is_unselected = decision.reason is Reason.NO_MATCHING_ADVERTISEMENT
-            return _Division(inputs=None, obstacle=NOT_SELECTED) if is_unselected else None
+            if decision.reason is Reason.NO_MATCHING_ADVERTISEMENT:
+                return _Division(inputs=None, obstacle=NOT_SELECTED)
+            return None  # No node won the election, so there is nothing to divide.
         inputs = (world, decision)
         if previous := self._reusable(service, inputs):
             return previous
         winner = decision.winner
-        if winner not in world.cluster.health:
+        members_with_health = world.cluster.health
+        if winner not in members_with_health:
             # The winner is no longer a member, and the plan catches up only in a later batch.
             # Elect its successor here, so that the shares do not lapse meanwhile.
             winner = decide(service, world).winner or winner
@@ -173,15 +179,19 @@ class DirectReturn:
         )
 
     def _shares_by_ip(self) -> dict[IPAddress, Shares]:
-        """Merge the divisions. If Services share an IP, the first one counts, unless one waits for kube-proxy."""
+        """Return the shares of each IP. An IP with several Services gets those of the first."""
         by_ip: dict[IPAddress, Shares] = {}
         for division in self._divisions.values():
             for ip, shares in division.by_ip.items():
                 by_ip.setdefault(ip, shares)
+        # If any Service on an IP waits for kube-proxy, its shares replace them, so the whole IP waits.
         return by_ip | self._waiting_shares()
 
     def _waiting_shares(self) -> dict[IPAddress, Shares]:
-        """Return the shares, marked as `waiting`, of Services with a local Pod that kube-proxy does not serve yet."""
+        """Return the shares, marked as `waiting`, of Services with a local Pod that kube-proxy does not serve yet.
+
+        While the mark is set, this node does not take over its own share (forwarding/moves.py).
+        """
         waiting = {}
         for key, division in self._divisions.items():
             service = self._world.services[key]

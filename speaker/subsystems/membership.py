@@ -58,6 +58,7 @@ class MembershipSubsystem:
         self.memberlist = self._new_memberlist()
         self.hosts = self._new_hosts()
         self.health = self._new_health_monitor()
+        # The health monitor has a source only with node health. Otherwise use plain memberlist, if enabled.
         self.source: SpeakerSource = self.health.source or self.memberlist or NoMembership()
 
     def _new_memberlist(self) -> Membership | None:

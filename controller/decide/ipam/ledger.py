@@ -215,6 +215,10 @@ class Ledger:
         """Return the addresses of the Service."""
         return self._addresses.get(service, ())
 
+    def holdings(self) -> Iterator[tuple[ServiceKey, tuple[IPAddress, ...]]]:
+        """Yield every Service with its addresses."""
+        yield from self._addresses.items()
+
     def holders_of(self, address: IPAddress) -> tuple[ServiceKey, ...]:
         """Return the Services that hold the address."""
         return self._holders[address.version].get(int(address), ())
@@ -226,7 +230,10 @@ class Ledger:
         sharing: Sharing = NOT_SHARED,
         ignoring: ServiceKey | None = None,
     ) -> Conflict | None:
-        """Return why the Service cannot share these IPs with their holders; None if it can."""
+        """Return why the Service cannot share these IPs with their holders; None if it can.
+
+        `ignoring` is a holder that does not count, such as the Service that hands the IPs over.
+        """
         for address in addresses:
             holders = self.holders_of(address)
             if not holders:
@@ -533,10 +540,6 @@ class Ledger:
         """Forget the changes, once the planner has tried the Services that they affect."""
         self.changes = Changes()
         self.namespaces.changed.clear()
-
-    def holdings(self) -> Iterator[tuple[ServiceKey, tuple[IPAddress, ...]]]:
-        """Yield every Service with its addresses."""
-        yield from self._addresses.items()
 
     # Self-checks, for tests and simulations.
 

@@ -2,9 +2,6 @@
 
 The ledger adds a reference for each Service that holds an IP, and for each deleted Service for
 which an IP is retained. An IP with several references in a namespace counts once.
-
-A recreated Service is not charged twice. If a namespace has only the IP retained for that Service,
-then for it count() is 0, and count_more() is 1 whether it gets that IP back or another.
 """
 
 from __future__ import annotations
@@ -60,7 +57,12 @@ class NamespaceUsage:
         addresses: tuple[IPAddress, ...],
         own_retained: tuple[IPAddress, ...] = (),
     ) -> int:
-        """Return by how much count() would grow if a Service got these IPs."""
+        """Return by how much count() would grow if a Service got these IPs.
+
+        For example, a namespace has only 10.0.0.1, retained for a Service that is now recreated.
+        count() leaves that IP out and returns 0. This returns 1, whether the Service gets 10.0.0.1
+        back or another IP. So the Service is charged once.
+        """
         references = self._references.get(namespace, _NO_REFERENCES)
         additional = 0
         for address in addresses:

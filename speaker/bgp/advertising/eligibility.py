@@ -22,7 +22,7 @@ def applicable_advertisements(service: Service, cluster: Cluster, node: NodeName
     if isinstance(advertisements, Ineligible):
         return advertisements
 
-    node_check = election.check_node(cluster.nodes.get(node, Node(node)), cluster)
+    node_check = election.check_node(_node_or_blank(cluster, node), cluster)
     # A node in maintenance keeps a Service that would otherwise go down (decide/maintenance.py).
     if isinstance(node_check, Ineligible) and node not in service.kept_by:
         return node_check
@@ -37,6 +37,11 @@ def applicable_advertisements(service: Service, cluster: Cluster, node: NodeName
         detail = f"another node serves more or older Services on the IP of {service.key}"
         return Ineligible(Reason.SHARERS_DISAGREE, detail)
     return advertisements
+
+
+def _node_or_blank(cluster: Cluster, name: NodeName) -> Node:
+    """Return the Node; an unknown one counts as a Node without labels."""
+    return cluster.nodes.get(name, Node(name))
 
 
 def _matching_advertisements(service: Service, cluster: Cluster, node: NodeName) -> tuple[BgpAdvertisement, ...] | Ineligible:
@@ -65,7 +70,7 @@ def _matching_advertisements(service: Service, cluster: Cluster, node: NodeName)
 @lru_cache(maxsize=16)
 def advertisements_by_pool(cluster: Cluster, node: NodeName) -> Mapping[PoolName, tuple[BgpAdvertisement, ...]]:
     """Return the BGPAdvertisements of each pool that select a node, sorted by name."""
-    labels = cluster.nodes.get(node, Node(node)).labels
+    labels = _node_or_blank(cluster, node).labels
     by_pool: dict[PoolName, tuple[BgpAdvertisement, ...]] = {}
     for advertisement in sorted(cluster.config.bgp_advertisements, key=attrgetter("name")):
         if selects(advertisement.node_selectors, labels):
@@ -123,5 +128,5 @@ def includes_peer(advertisements: Iterable[BgpAdvertisement], peer: PeerName) ->
 @lru_cache(maxsize=4)
 def peers_of_node(cluster: Cluster, node: NodeName) -> tuple[Peer, ...]:
     """Return the BGPPeers whose nodeSelectors match a node."""
-    labels = cluster.nodes.get(node, Node(node)).labels
+    labels = _node_or_blank(cluster, node).labels
     return tuple(peer for peer in cluster.config.peers if selects(peer.node_selectors, labels))

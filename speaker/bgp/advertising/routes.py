@@ -93,7 +93,8 @@ def decide(service: Service, cluster: Cluster, me: NodeName) -> BgpDecision:
     """Decide one Service from a snapshot of the cluster. Deterministic."""
     advertisements = applicable_advertisements(service, cluster, me)
     if isinstance(advertisements, Ineligible):
-        return BgpDecision(service.key, (), advertisements.reason, advertisements.detail)
+        rejection = advertisements
+        return BgpDecision(service.key, (), rejection.reason, rejection.detail)
 
     withdrawn = withdrawals(service, cluster, me)
     if withdrawn:

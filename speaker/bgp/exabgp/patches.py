@@ -151,6 +151,7 @@ def report_counters(_api: API, reactor: Any, service: str, *_: object) -> bool:
             "asn": {"local": local_as},
             "router-id": router_id,
         }
+        # api.py requires the key "exabgp" in an event.
         event = {"exabgp": "", "type": "counters", "neighbor": neighbor, "counts": counts}
         reactor.processes.write(service, json.dumps(event))
     _unreported.clear()

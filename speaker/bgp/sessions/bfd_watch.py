@@ -96,6 +96,7 @@ class PathWatch:
         match notification:
             case Fault(path=path, problem=problem):
                 self._log.warning("bfd_cannot_send", peer=path.peer, problem=problem)
+            # Log a change of state only if the session comes up or stops being up.
             case StateChanged(path=path) if "up" in {notification.state, notification.before}:
                 log = self._log.info if notification.state == "up" else self._log.warning
                 log(

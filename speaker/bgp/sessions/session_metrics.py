@@ -44,7 +44,7 @@ class SessionName(NamedTuple):
     vrf: str | None
     """None omits the label `vrf`."""
     suffix: str
-    """Appended to the address if another session has the same address and VRF."""
+    """Appended to the address if another session has the same address and VRF. For BGP, the BGPPeer's name."""
 
 
 def _messages(prefix: str, help_text: str) -> Series:
