@@ -5,7 +5,7 @@ One probe of one member is a "round". An ack by UDP ends it at any point:
     0                     ping the target; also tell a suspect, so that it can refute
     probe_timeout_s / 2   ping again (with the extension `retry`)
     probe_timeout_s       escalate: ask other members for indirect pings, and ping by TCP ("stream")
-    probe_interval_s x h  suspect the target; h grows while we seem slow ourselves (awareness.py)
+    probe_interval_s      suspect the target; this comes later while we seem slow ourselves (awareness.py)
 
 The members that we ask for indirect pings are "helpers". A helper that gets no ack either replies
 with a "nack". If this process stalls during a round, a missing ack proves nothing, so the round is
@@ -554,8 +554,8 @@ class Prober:
         # hashicorp/memberlist sends its nacks too late to count. So with `proven_nacks`, we expect
         # one only from a member whose nack has arrived in time before.
         needs_proof = self._config.extensions.proven_nacks
-        nacks_in_time = not needs_proof or helper.name in self._known_nack_senders
-        if supports_nacks and nacks_in_time:
+        is_punctual = not needs_proof or helper.name in self._known_nack_senders
+        if supports_nacks and is_punctual:
             probe.nacks_expected += 1
         probe.asked[helper.endpoint] = helper.name
         own = self._members.own

@@ -64,8 +64,9 @@ def explanations(facts: Facts) -> list[Explanation]:
 
 def _served_services(facts: Facts) -> list[str]:
     """Return the keys of the LoadBalancer Services of this installation's class."""
-    if facts.services is None and facts.has_all_services:
-        # The Services could not be listed. `has_all_services` then means that the daemons' /status names them all.
+    # If the Services could not be listed, the daemons' /status may still name them all.
+    known_only_from_daemons = facts.services is None and facts.has_all_services
+    if known_only_from_daemons:
         reported: set[str] = set()
         for status in facts.statuses:
             reported.update(status.get("plan", {}).get("services", {}))

@@ -255,6 +255,7 @@ def _awaited_pools(facts: Facts) -> frozenset[str | None]:
         if reason != Reason.POOL_EXHAUSTED:
             continue
         service = facts.service(key)
+        # If the Service names no pool, `wanted_pool` is None, which is _ANY_POOL.
         requested_pool = _ANY_POOL if service is None else observe.service(service).wanted_pool
         awaited.add(requested_pool)
     return frozenset(awaited)

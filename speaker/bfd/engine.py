@@ -1,6 +1,7 @@
 """Runs the BFD sessions of hub.py on UDP sockets and the event loop's clock.
 
-Each listener has two sockets (kernel_filter.py). Packets that only say "still up" queue in the
+A listener receives on one port, in one IP family and one VRF.
+It has two sockets (kernel_filter.py). Packets that only say "still up" queue in the
 routine socket, and wake nobody. All others reach the urgent socket. An urgent packet or a timer
 calls catch_up(), which reads both sockets, runs the hub's timers and sends its packets.
 """
@@ -81,6 +82,7 @@ class Engine:
                 self._record_fault(path, error)
         for index in self._listeners_by_vrf.keys() - needed:
             self._stop_listening(index)
+        # A listener may get the packets of other VRFs, so with VRFs it must look up that of each packet.
         uses_vrfs = needed != {_DEFAULT_VRF_INDEX}
         for listener in self._listeners:
             listener.resolve_vrfs = uses_vrfs
@@ -155,7 +157,10 @@ class Engine:
         effects: list[HubEffect] = []
         # Routine packets go first, because they arrived before any urgent one that ends their session.
         for datagram, wall_time in routine:
-            effects += self.hub.receive(datagram, self._arrival_clock.arrival_time(wall_time))
+            # The packet has waited in its socket, but the detection time counts from its arrival.
+            # The kernel stamped that with the wall clock, and the hub needs the monotonic one.
+            arrived_at = self._arrival_clock.arrival_time(wall_time)
+            effects += self.hub.receive(datagram, arrived_at)
         for datagram, _ in urgent:
             effects += self.hub.receive(datagram, now)
         return effects

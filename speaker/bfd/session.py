@@ -150,7 +150,7 @@ class Session:
 
         # Sending. The next packet is due at _next_send_at; the jitter allows it from _earliest_send_at.
         self._last_sent_at: float | None = None
-        self._next_send_at: float | None = None if timers.passive else 0.0
+        self._next_send_at: float | None = None if timers.passive else 0.0  # 0.0 is due at once.
         """None while nothing is to be sent: we are passive and know no peer, the peer wants no packets, or we have ended."""
         self._earliest_send_at = 0.0
         self._scheduled_interval_us = 0
@@ -280,7 +280,7 @@ class Session:
             self.peer_state = State.DOWN
             effects += self._transition(State.DOWN, Diagnostic.DETECTION_TIME_EXPIRED, now)
             effects += self._transmit(now)
-        self._peer_min_rx_us = _INITIAL_PEER_MIN_RX_US
+        self._peer_min_rx_us = _INITIAL_PEER_MIN_RX_US  # The lost peer no longer limits how often we send.
         self._schedule_next(now)
         return effects
 

@@ -38,8 +38,8 @@ def rank(
     """Order the candidates by handicap, and then as elect() does. Return at least the best `limit`."""
     if limit is not None:
         limit += len(handicaps)  # Each node with a handicap may drop to the end, and another moves up.
-    scores = election.scores(match, world.cluster)
-    ranking = elect(group.election_ip, candidates, scores, limit)
+    preference_scores = election.scores(match, world.cluster)
+    ranking = elect(group.election_ip, candidates, preference_scores, limit)
     if not handicaps:
         return ranking
     return tuple(sorted(ranking, key=lambda node: handicaps.get(node, 0)))
@@ -53,5 +53,5 @@ def as_good_as(node: NodeName, service: Service, world: World) -> frozenset[Node
     group = sharing.group_of(service, world)
     candidates = candidates_for(service, group, match, world)
     handicaps = handicaps_of(group, world)
-    limit = handicaps.get(node, 0)
-    return frozenset(candidate for candidate in candidates if handicaps.get(candidate, 0) <= limit)
+    max_handicap = handicaps.get(node, 0)
+    return frozenset(candidate for candidate in candidates if handicaps.get(candidate, 0) <= max_handicap)

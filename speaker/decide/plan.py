@@ -199,8 +199,8 @@ def _why_no_candidate(service: Service, group: Group, match: Match, world: World
         detail = f"{node_names} can announce {service.key}, but not together with {sharer_names}"
         return Ineligible(Reason.SHARERS_DISAGREE, detail)
 
-    nodes = sorted(election.cluster_index(world.cluster).verdicts)
-    verdicts = [election.eligibility(service, node, world) for node in nodes]
+    known_nodes = election.cluster_index(world.cluster).verdicts.keys()
+    verdicts = [election.eligibility(service, node, world) for node in sorted(known_nodes)]
     rejections = [verdict for verdict in verdicts if isinstance(verdict, Ineligible)]
     reasons = {rejection.reason for rejection in rejections}
     reason = rejections[0].reason if len(reasons) == 1 else Reason.NO_CANDIDATE

@@ -2,7 +2,8 @@
 
 A return path sends replies back through the gateway of the VLAN that their requests came from. It
 uses two marks. The connection mark remembers the path in conntrack. From it, nftables sets a packet
-mark (fwmark) on each reply, by which a routing rule selects the path's routing table.
+mark (fwmark) on each reply, by which a routing rule selects the path's routing table. Requests get
+the packet mark too, so that they pass reverse path filters (rules.py).
 
 CNIs and VPNs route by packet marks too, so ours must not match their rules, nor theirs ours.
 `foreign` has the routing rules of other programs.
@@ -22,7 +23,8 @@ class Marks(NamedTuple):
     """A layout of the bits in a mark.
 
     A mark has a flag (F), the path's number (N) and the hairpin bit (H). The number needs four bits,
-    because paths.PATHS_MAX is 16. There are two layouts; a dot is a bit that is left to other programs:
+    because paths.PATHS_MAX is 16. A dot is a bit that is left to other programs, and 0 is a bit of our
+    mask that is always clear. There are two layouts:
 
         .F0N NNNH   for connections, and for packets if the other layout collides; the user can shift it
         F..N NNNH   preferred for packets
@@ -100,7 +102,8 @@ def _marks_seen_by(rule: Rule, path: Path, marks: Marks, *, own_priority: int) -
     runs_before_ours = rule.priority <= own_priority
     if runs_before_ours:
         return [mark, mark | marks.hairpin]
-    # Our rules route all hairpin replies. Requests have the plain mark too, and go on to later rules.
+    # Only replies have the hairpin bit, and our rules have routed them by now.
+    # Requests skip our routing table, so a later rule still sees their mark.
     return [mark]
 
 

@@ -41,6 +41,7 @@ def _sessions_by_router(cluster: Cluster) -> Mapping[object, list[tuple[NodeName
     """
     sessions: dict[object, list[tuple[NodeName, PeerName]]] = {}
     index = election.cluster_index(cluster)
+    # A node in maintenance may still advertise an IP that no other node can serve.
     for node in (*index.candidates, *sorted(index.in_maintenance)):
         health = cluster.health.get(node)
         for peer in peers_of_node(cluster, node):

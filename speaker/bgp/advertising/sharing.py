@@ -25,7 +25,9 @@ from speaker.decide.world import NO_NODES, Cluster, Service, World
 def with_shared_endpoints(service: Service, world: World) -> Service:
     """Return a copy of the Service that accounts for the other Services on its IPs.
 
-    An IP is shared either permanently, or while it is transferred from one Service to another.
+    1. While `lbctl handover` transfers an IP between two Services, the endpoints of both count.
+    2. If only nodes in maintenance can serve the IP, `kept_by` names these "keepers".
+    3. If the sharers may have different Pods, only the best nodes advertise the IP.
     """
     service = with_transfer_endpoints(service, world)
     service = maintenance.with_keepers(service, world, _keepers)
@@ -37,13 +39,15 @@ def with_shared_endpoints(service: Service, world: World) -> Service:
 def _limited_to_best_nodes(service: Service, world: World) -> Service:
     """Record in a sharer which of its nodes must not advertise the IP, and which should withdraw it early."""
     group = sharing.linked_group(service, world)
-    nodes_by_rule = partial(sharing.serving_nodes, group, world)  # Calls the rule once per group, and caches the result.
-    # `kept_by` are nodes that must keep the route in spite of maintenance. They take precedence.
-    best = service.kept_by or nodes_by_rule(_best_nodes)
-    # If no node qualifies, none is left out.
-    left_out = frozenset(service.ready_nodes) - best if best else NO_NODES
+    # serving_nodes() only calls the given function, and caches its result for the group.
+    best = service.kept_by or sharing.serving_nodes(group, world, _best_nodes)
+    leaving_in_group = sharing.serving_nodes(group, world, _leaving_nodes)
+
+    left_out = NO_NODES
+    if best:  # If no node qualifies, none is left out.
+        left_out = frozenset(service.ready_nodes) - best
     # The Services have one route, so a node withdraws it when the Pods of any of them terminate there.
-    leaving = best & nodes_by_rule(_leaving_nodes)
+    leaving = best & leaving_in_group
     return replace(
         service,
         nodes_without_sharers=left_out,

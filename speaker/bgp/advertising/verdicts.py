@@ -59,7 +59,7 @@ def _verdict_with_session(decision: BgpDecision, peering: Peering) -> Verdict:
     if decision.offers:
         return _verdict_on_offers(decision, peering)
     if decision.withdrawn:
-        # The Service was withdrawn from all of its peers, and this is not one of them.
+        # No offer is left, so `withdrawn` has every peer that the advertisements list. It lacks this one.
         return Verdict(peering.peer, (), Reason.PEER_NOT_LISTED, Reason.PEER_NOT_LISTED.sentence)
     return Verdict(peering.peer, (), decision.reason, decision.detail)
 
@@ -67,17 +67,18 @@ def _verdict_with_session(decision: BgpDecision, peering: Peering) -> Verdict:
 def _verdict_on_offers(decision: BgpDecision, peering: Peering) -> Verdict:
     """Return which of the offered prefixes the session carries, and why it does not carry the others."""
     reasons = [(offer.prefix, filter_reason(offer, peering)) for offer in decision.offers]
-    # Several advertisements may offer one prefix. One accepted offer is enough; if there is none, the last gives the reason.
+    # Several advertisements may offer one prefix. One accepted offer is enough.
     accepted = [prefix for prefix, reason in reasons if reason is None]
     advertised = tuple(dict.fromkeys(accepted))
     filtered: dict[Prefix, Reason] = {}
     for prefix, reason in reasons:
         if reason is None or prefix in advertised:
             continue
-        filtered[prefix] = reason
+        filtered[prefix] = reason  # A prefix with several offers keeps the reason of the last.
 
     omissions = [f"{prefix} is not advertised: {why.sentence}" for prefix, why in filtered.items()]
     if not advertised:
+        # A verdict has one reason, so take that of the first prefix. The detail lists all.
         first_reason = next(iter(filtered.values()))
         return Verdict(peering.peer, (), first_reason, "; ".join(omissions))
     details = [format_prefixes(advertised), *omissions]

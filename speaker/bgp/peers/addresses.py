@@ -109,5 +109,5 @@ def choose_router_id(peer: Peer, location: Location, local: IPAddress | None, fa
 
 
 def hashed_router_id(name: str) -> IPv4Address:
-    """Derive a router ID from a name."""
+    """Derive a router ID from a name, with the same hash and byte order as MetalLB."""
     return IPv4Address(zlib.crc32(name.encode()).to_bytes(4, "little"))

@@ -161,7 +161,9 @@ class ConnectResult(StrEnum):
 
 def likely_cause(neighbor: Neighbor, result: ConnectResult, state: State) -> str:
     """Return the most likely reason why a session does not come up, given a TCP probe and the session's history."""
-    if state.down_reason.startswith((reasons.NO_EXABGP, reasons.HELD_BY_OTHER)):
+    # The probe adds nothing if ExaBGP has failed, or another program on this node has the session.
+    cause_is_local = state.down_reason.startswith((reasons.NO_EXABGP, reasons.HELD_BY_OTHER))
+    if cause_is_local:
         return state.down_reason
     port = f"port {neighbor.port}"
     match result:
