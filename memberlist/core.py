@@ -312,18 +312,22 @@ class Core:
         """Finish a call: append the effects that follow from changed membership or packet loss."""
         found_slow_link = self._safeguards is not None and self._safeguards.found_slow_link
         self.members.ask_patience(asks=self._asks_others_for_patience or found_slow_link)
-        effects += self._react_to_changes(effects, now)
+        reactions = self._react_to_changes(effects, now)
+        effects += reactions
         effects += self._send_urgent(now)
         effects += self._report_completed_leave()
         return effects
 
     def _react_to_changes(self, effects: list[Effect], now: float) -> list[Effect]:
-        """Update the parts if the member table, or a reason for slow timings, has changed."""
+        """Update the parts if the member table, or a reason for slow timings, has changed.
+
+        `effects` are those of the current call, which say who has died or joined. Return further ones.
+        """
         safeguards = self._safeguards
         table_changed = self.members.changes != self._seen_changes
         if safeguards is not None and table_changed:
+            # If a member returns soon after its declared death, this starts a "back-off" to slow timings.
             safeguards.follow(effects, now)
-        # The safeguards "back off" to slow timings for a while after a wrongly declared death.
         backing_off = safeguards is not None and safeguards.backing_off_until is not None
         lossy = self._prober.loss.lossy
         conditions_changed = lossy != self._seen_lossy or backing_off != self._seen_backing_off
@@ -334,7 +338,7 @@ class Core:
         self._seen_backing_off = backing_off
         reports = self._detect_isolation(effects, now)
         reports += self._choose_profile(now)
-        self._prober.follow_table(now)
+        self._prober.follow_table(now)  # It may have other members to watch now.
         return reports
 
     def _report_completed_leave(self) -> list[Effect]:
@@ -354,13 +358,14 @@ class Core:
         # Replay the failures one by one, each with the number of members that lived before it.
         living = self.members.living() + len(failures)
         for _ in failures:
+            # Failures count together within the time that a cut-off member needs to detect one without help.
             window_s = lone_detection_time_max_s(self._active_config, living)
-            isolated = self.isolation.failed(living, window_s, now, hears_nobody=hears_nobody)
-            reports += [Notify(event) for event in isolated]
+            start_events = self.isolation.failed(living, window_s, now, hears_nobody=hears_nobody)
+            reports += [Notify(event) for event in start_events]
             living -= 1
         if not hears_nobody:
-            isolation_ended = self.isolation.counted(living)
-            reports += [Notify(event) for event in isolation_ended]
+            end_events = self.isolation.counted(living)
+            reports += [Notify(event) for event in end_events]
         return reports
 
     def _choose_profile(self, now: float) -> list[Effect]:
@@ -583,13 +588,17 @@ class Core:
 
     # Pings.
 
+    def _sender_is_untrusted(self) -> bool:
+        """Return whether the current packet is unencrypted and from no known member. Only such a packet has a reply budget."""
+        return self._reply_budget is not None
+
     def _handle_ping(self, ping: Ping, source: Endpoint, now: float, key: bytes | None) -> list[Effect]:
         """Send an ack, encrypted with the ping's key."""
         replies = self._prober.pinged(ping, self._reply_to(ping, source))
         if not replies:
             return []
         (ack,) = replies
-        if self._reply_budget is not None:
+        if self._sender_is_untrusted():
             return self._ack_within_budget(ack, now, key)
         if self._active_config.extensions.sync_probes:
             return self._ack_and_probe(ack, now, key)
@@ -630,8 +639,7 @@ class Core:
             return []
         request = replace(request, port=self._active_config.port_of(request.port))
         target = Endpoint.of(request.target, request.port)
-        sender_is_untrusted = self._reply_budget is not None
-        if sender_is_untrusted or not self._may_send_to(target):
+        if self._sender_is_untrusted() or not self._may_send_to(target):
             self.rejections["Relay"] += 1
             return []
         reply_to = self._reply_to(request, source)

@@ -78,7 +78,7 @@ class Neighbor(msgspec.Struct, frozen=True, kw_only=True):
     password: str = ""
 
     def __repr__(self) -> str:
-        """Show everything except the password."""
+        """Show what identifies the session, and never the password."""
         return f"Neighbor({self.name}: {self.local or 'any'} AS {self.local_as} to {self.peer} AS {self.peer_as or 'any'})"
 
     @property

@@ -99,7 +99,10 @@ class Joiner:
         """Defer to the other speakers until they are joined again, unless `address_problem` is empty."""
         if address_problem and self.released:
             self._still_to_join |= _nodes_of(self._others())
-            self._update_unreached(address_problem)
+            self._update_unreached()
+            if self.unreached and address_problem != self.address_problem:
+                self.address_problem = address_problem
+                self._dirty.set()
 
     def release_if_alone(self) -> None:
         """Allow announcements even if memberlist is not running, provided that there is no other speaker."""
@@ -148,7 +151,7 @@ class Joiner:
                 case _:
                     assert_never(effect)
         if self._still_to_join:
-            self._update_unreached(self.address_problem)
+            self._update_unreached()
 
     def _release(self, effect: Released) -> None:
         gave_up = effect.cause is ReleaseCause.NOBODY_ANSWERED
@@ -161,28 +164,28 @@ class Joiner:
         self._dirty.set()
         self._wake.set()
 
-    def _speakers_to_defer_to(self, members: frozenset[NodeName]) -> frozenset[NodeName]:
-        """Return those of `_still_to_join` that may be announcing."""
-        with_pod = _nodes_of(self._listed_pods or self._others())
-        outsiders = self._still_to_join & with_pod
-        if self.key_mismatches.count:
-            return outsiders  # A response with another key proves that a speaker outside is alive.
-        in_majority = len(members) > len(outsiders)
-        if in_majority:
-            # Assume that they are dead. A dead node's Pod stays listed, and deferring to it would delay every failover.
-            return frozenset()
-        return outsiders
-
-    def _update_unreached(self, address_problem: str) -> None:
-        """Update `unreached`. Keep `address_problem` only while some speaker is unreached."""
+    def _update_unreached(self) -> None:
         members = self._members()
         self._still_to_join -= members
-        unreached = self._speakers_to_defer_to(members)
-        remaining_problem = address_problem if unreached else ""
-        if unreached != self.unreached or remaining_problem != self.address_problem:
-            self.unreached = unreached
-            self.address_problem = remaining_problem
-            self._dirty.set()
+        unreached = self._still_to_join & self._nodes_with_pods()
+        if self._are_presumed_dead(unreached, members):
+            unreached = frozenset()
+        if unreached == self.unreached:
+            return
+        self.unreached = unreached
+        if not unreached:
+            self.address_problem = ""
+        self._dirty.set()
+
+    def _nodes_with_pods(self) -> frozenset[NodeName]:
+        """`_listed_pods` is missing between reset() and the next sync(), as while memberlist has no address."""
+        return _nodes_of(self._listed_pods or self._others())
+
+    def _are_presumed_dead(self, unreached: frozenset[NodeName], members: frozenset[NodeName]) -> bool:
+        """A dead node's Pod stays listed, and deferring to it would delay every failover. So a majority does not defer."""
+        if self.key_mismatches.count:  # A response with another key proves that one of them is alive.
+            return False
+        return len(members) > len(unreached)
 
     async def _join(self, seed: IPAddress, limit_s: float, agent: Agent, group: asyncio.TaskGroup) -> None:
         """Try to join through the Pod with the IP `seed`, and pass the result to the state machine."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 
 from config.model import IPAddress, NodeName, ObjectRef, PeerName, ServiceKey
@@ -11,7 +11,7 @@ from kube.client import KubeClient
 from kube.errors import Forbidden, KubeError, NotFound
 from kube.events import EventType
 from kube.objects import RawObject
-from kube.rbac import lacks_permission
+from kube.rbac import is_rbac_ready
 from kube.resources import CONFIG_MAPS
 from speaker.bgp.advertising.routes import BgpDecision
 from speaker.bgp.peers.neighbors import NO_ROUTER
@@ -161,26 +161,26 @@ async def warn_about_bgpextras(client: KubeClient, namespace: str, log: Logger) 
     """Warn once if the ConfigMap bgpextras has raw FRR configuration, which has no effect here."""
     while True:
         try:
-            await _check_bgpextras(client, namespace, log)
-        except NotFound:
-            return
+            extras = await _read_bgpextras(client, namespace)
+            break
         except KubeError:
             await client.pause(EXTRAS_RETRY_S)
-        else:
-            return
+    if any(text.strip() for text in extras.values()):
+        remedy = "move its settings to BGPPeers and BGPAdvertisements, then delete the ConfigMap"
+        log.warning("frr_configuration_ignored", configmap=f"{namespace}/{EXTRAS}", remedy=remedy)
 
 
-async def _check_bgpextras(client: KubeClient, namespace: str, log: Logger) -> None:
-    async def read_and_warn() -> None:
-        config_map = await client.get(CONFIG_MAPS, EXTRAS, namespace)
-        data = config_map.data or {}
-        if any(text.strip() for text in data.values()):
-            remedy = "move its settings to BGPPeers and BGPAdvertisements, then delete the ConfigMap"
-            log.warning("frr_configuration_ignored", configmap=f"{namespace}/{EXTRAS}", remedy=remedy)
-
+async def _read_bgpextras(client: KubeClient, namespace: str, *, denial_is_final: bool = False) -> Mapping[str, str]:
+    """Return the ConfigMap's data; nothing if it does not exist, or our Role may not read it."""
     try:
-        await read_and_warn()
+        config_map = await client.get(CONFIG_MAPS, EXTRAS, namespace)
+    except NotFound:
+        return {}
     except Forbidden:
-        # An API server that is starting may deny everything. Then this raises KubeError, and the caller retries.
-        # Otherwise it reads once more. The result is unused: without the permission, there is just no warning.
-        await lacks_permission(client, namespace, read_and_warn)
+        if denial_is_final:
+            return {}
+        # A starting API server denies everything. So a denial counts only after its RBAC is known to work.
+        if not await is_rbac_ready(client, namespace):
+            raise
+        return await _read_bgpextras(client, namespace, denial_is_final=True)
+    return config_map.data or {}

@@ -51,6 +51,7 @@ def awaited(
     """Return the successor to wait for before the decision `after` replaces `before`.
 
     Return None if no router would be left without a route, or if there is no successor.
+    It is called only for Local Services, so successors are nodes with an endpoint.
     """
     dropped_peers = []
     for peer in peers_of_node(world.cluster, world.me):
@@ -66,7 +67,8 @@ def awaited(
     for peer in dropped_peers:
         router = router_of(peer)
         same_router = [session for session in sessions if router_of(session.peer) == router]
-        successors = same_router or sessions  # The Pod may have moved to another rack.
+        # If no other node peers with this router, the Pod has moved to another rack, and any router counts.
+        successors = same_router or sessions
         if not any(_has_started(session, world.cluster, advertisers) for session in successors):
             return successors[0].node
     return None
