@@ -4,14 +4,16 @@ An accuser is a member whose probe of the suspect failed. A single accuser may b
 the timeout starts at its maximum. Each further accuser is a confirmation, and shortens it
 (Lifeguard §IV-B).
 
-Three additions to Lifeguard change when the suspect is declared dead:
+Four additions to Lifeguard change when the suspect is declared dead:
 
 * The refutation window (`refutation_s` in extensions.py). Lifeguard counts from the first accusation,
   so a late confirmation can end the timer at once. With a window of 0.15 s, the suspect has 0.15 s
   to refute after the last needed confirmation, however early or late that comes.
 * Signs of life from the suspect "hold" the suspicion: they delay its deadline.
-* If the suspect's host refuses connections, its process is gone. A "quorum" of accusers then
-  suffices to skip the timer.
+* A few members check the suspect's host by opening a TCP connection. The others "delegate" the
+  decision to them for a while, which also delays their deadline.
+* If the host refuses that connection, the suspect's process is gone. A "quorum" of accusers then
+  suffices to skip the timer. This class only counts them; suspicion_resolver.py applies the rule.
 """
 
 from __future__ import annotations
@@ -85,7 +87,7 @@ class Suspicion:
         self.process_gone = False
         """Whether the suspect's host refused a TCP connection."""
         self.disputed = False
-        """Whether we doubted another member's dead message, and so must check the host ourselves."""
+        """Whether another member has declared the suspect dead, and we doubt it. We then check the host ourselves."""
         self.answered_at = -math.inf
         """When the suspect's host last answered our TCP check."""
 

@@ -53,7 +53,7 @@ class Listener(Protocol):
         ...
 
     def complete(self) -> None:
-        """Every Service has been decided once."""
+        """All initial routes are in the table: every Service has been decided, and none is delayed."""
         ...
 
     def problems(self, problems: Sequence[Problem]) -> None:
@@ -106,8 +106,7 @@ class _InitialRoutes:
     """Tracks the routes that End-of-RIB waits for: those decided at startup. Later ones do not hold it back."""
 
     def __init__(self) -> None:
-        self.all_known = False
-        """Whether every Service has been decided once."""
+        self._adding = True
         self.delayed: set[ServiceKey] = set()
         """The Services whose initial routes still wait for kube-proxy or traffic steering."""
 
@@ -116,8 +115,12 @@ class _InitialRoutes:
         is_delayed = decision is not None and decision.reason in {Reason.WAITING_FOR_KUBE_PROXY, Reason.WAITING_FOR_STEERING}
         if not is_delayed:
             self.delayed.discard(key)
-        elif not self.all_known:
+        elif self._adding:
             self.delayed.add(key)
+
+    def stop_adding(self) -> None:
+        """Call this once every Service has been decided. From then on, `delayed` only shrinks."""
+        self._adding = False
 
 
 class Announcer:
@@ -225,30 +228,30 @@ class Announcer:
         if _withdraws_gracefully(before, after):
             self._withdraw_gracefully = True
         changed_peers = self.table.forget(key) if after is None else self.table.adopt(after)
-        sharers = self._update_prefix_index(key, before, after)
+        same_prefix = self._update_prefix_index(key, before, after)
         affected = {key}
         if changed_peers:
             self._dirty = True
-            affected |= sharers  # Services with a common prefix report the same peers.
+            affected |= same_prefix  # Services with a common prefix report the same peers.
         for affected_key in affected:
             self._report_peers(affected_key)
 
     def _update_prefix_index(self, key: ServiceKey, before: BgpDecision | None, after: BgpDecision | None) -> set[ServiceKey]:
         """File a Service under its new prefixes. Return the Services on its old and new prefixes."""
-        sharers: set[ServiceKey] = set()
+        same_prefix: set[ServiceKey] = set()
         if before is not None:
             for offer in before.offers:
                 services = self._services_by_prefix.get(offer.prefix, set())
                 services.discard(key)
-                sharers |= services
+                same_prefix |= services
                 if not services:
                     self._services_by_prefix.pop(offer.prefix, None)
         if after is not None:
             for offer in after.offers:
                 services = self._services_by_prefix.setdefault(offer.prefix, set())
                 services.add(key)
-                sharers |= services
-        return sharers
+                same_prefix |= services
+        return same_prefix
 
     def _admitted_decision(self, key: ServiceKey, service: Service | None, world: World) -> BgpDecision | None:
         """Return the decision to put into effect now; None for a deleted Service."""
@@ -277,13 +280,13 @@ class Announcer:
         `configured` says that the whole BGP configuration is known; nothing is sent before that.
         `all_decided` says that no Service is waiting for decide().
         """
-        starting = not self._complete
-        if starting and not configured:
-            return
-        if starting and all_decided:
-            self._initial_routes.all_known = True
-            if not self._initial_routes.delayed:
-                self._mark_complete()
+        if not self._complete:
+            if not configured:
+                return
+            if all_decided:
+                self._initial_routes.stop_adding()
+                if not self._initial_routes.delayed:
+                    self._mark_complete()
         if self._dirty:
             self._submit()
 

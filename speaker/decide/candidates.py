@@ -23,7 +23,7 @@ def candidates_for(service: Service, group: Group, match: Match, world: World) -
     if service.kept_by:
         # Only nodes in maintenance are eligible, and maintenance.py has chosen them for the whole group.
         return eligible
-    best_for_group = sharing.serving_nodes(group, world, sharing.layer2_nodes)
+    best_for_group = sharing.nodes_by_rule(group, world, sharing.layer2_nodes)
     return tuple([node for node in eligible if node in best_for_group])
 
 

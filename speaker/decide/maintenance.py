@@ -78,4 +78,4 @@ def with_keepers(service: Service, world: World, rule: sharing.NodeRule) -> Serv
     if not election.cluster_index(world.cluster).in_maintenance:
         return service
     group = sharing.linked_group(service, world)
-    return replace(service, kept_by=sharing.serving_nodes(group, world, rule))
+    return replace(service, kept_by=sharing.nodes_by_rule(group, world, rule))

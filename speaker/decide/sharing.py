@@ -125,8 +125,8 @@ def group_of(service: Service, world: World) -> Group:
     return groups[first_ip]
 
 
-def serving_nodes(group: Group, world: World, rule: NodeRule) -> frozenset[NodeName]:
-    """Return the nodes that may attract a group's traffic by a protocol's rule, such as layer2_nodes()."""
+def nodes_by_rule(group: Group, world: World, rule: NodeRule) -> frozenset[NodeName]:
+    """Return the nodes that a rule such as layer2_nodes() chooses for a group. The result is cached."""
     if len(group.services) == 1:
         return rule(group, world)
     serving = _cache(world).serving

@@ -4,7 +4,9 @@ A share is the part of an IP's new connections that one node serves. decide/shar
 for layer 2, steering/bgp/shares.py for BGP, and traffic steering applies both alike.
 
 A "division" holds the shares of all IPs of one Service, and an "obstacle" is a text that says why an
-IP has none. Every speaker computes the divisions, but only one reports each in metrics and Events.
+IP has none. Every speaker computes the divisions, but only one should report them. In layer 2 mode that
+is the announcing node. BGP elects no node, so the first by name does: among those with a share
+for metrics, and among all BGP speakers for the Event about an obstacle, since there are no shares then.
 """
 
 from __future__ import annotations
@@ -43,16 +45,11 @@ class _Division(msgspec.Struct):
 
 
 def _bgp_reporting_node(by_ip: Mapping[IPAddress, Shares]) -> NodeName | None:
-    """Return the node that reports a BGP Service's shares.
-
-    BGP elects no node, and any rule will do that all speakers apply alike. This one takes the
-    first node by name that has a share of the Service's last IP.
-    """
-    if not by_ip:
-        return None
-    last_ip = list(by_ip)[-1]
-    node_names = by_ip[last_ip].weights.keys()
-    return min(node_names)
+    """Return the first node by name that has a share of a Service; None if it has no shares."""
+    node_names: set[NodeName] = set()
+    for shares in by_ip.values():
+        node_names.update(shares.weights)
+    return min(node_names, default=None)
 
 
 def _bgp_warning(obstacle: str, inputs: bgp_shares.Inputs) -> str:
@@ -169,7 +166,7 @@ class DirectReturn:
                 obstacles.append(obstacle)
             else:
                 by_ip[ip] = bgp_shares.shares(ip, inputs)
-        shown_obstacle = obstacles[-1] if obstacles else ""
+        shown_obstacle = obstacles[0] if obstacles else ""
         return _Division(
             inputs,
             by_ip,
@@ -179,29 +176,26 @@ class DirectReturn:
         )
 
     def _shares_by_ip(self) -> dict[IPAddress, Shares]:
-        """Return the shares of each IP. An IP with several Services gets those of the first."""
+        """Return the shares of each IP. Services on one IP have the same.
+
+        An IP is `waiting` if any of its Services waits for kube-proxy. Until that ends, this node
+        leaves its own share with the previous holder (forwarding/moves.py).
+        """
         by_ip: dict[IPAddress, Shares] = {}
-        for division in self._divisions.values():
+        waiting_ips: set[IPAddress] = set()
+        for key, division in self._divisions.items():
             for ip, shares in division.by_ip.items():
                 by_ip.setdefault(ip, shares)
-        # If any Service on an IP waits for kube-proxy, its shares replace them, so the whole IP waits.
-        return by_ip | self._waiting_shares()
+            if division.by_ip and self._waits_for_proxy(self._world.services[key]):
+                waiting_ips.update(division.by_ip)
+        for ip in waiting_ips:
+            by_ip[ip] = replace(by_ip[ip], waiting=True)
+        return by_ip
 
-    def _waiting_shares(self) -> dict[IPAddress, Shares]:
-        """Return the shares, marked as `waiting`, of Services with a local Pod that kube-proxy does not serve yet.
-
-        While the mark is set, this node does not take over its own share (forwarding/moves.py).
-        """
-        waiting = {}
-        for key, division in self._divisions.items():
-            service = self._world.services[key]
-            nodes_with_pods = service.weights.keys()
-            if self._world.me not in nodes_with_pods:
-                continue
-            for ip, shares in division.by_ip.items():
-                if not self._is_ready(service):
-                    waiting[ip] = replace(shares, waiting=True)
-        return waiting
+    def _waits_for_proxy(self, service: Service) -> bool:
+        """Return whether a Service has a Pod on this node that kube-proxy does not serve yet."""
+        nodes_with_pods = service.weights.keys()
+        return self._world.me in nodes_with_pods and not self._is_ready(service)
 
     def _reported_shares(self) -> Iterator[tuple[ServiceKey, IPAddress, Shares]]:
         for key, division in self._divisions.items():

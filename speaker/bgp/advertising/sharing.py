@@ -39,20 +39,21 @@ def with_shared_endpoints(service: Service, world: World) -> Service:
 def _limited_to_best_nodes(service: Service, world: World) -> Service:
     """Record in a sharer which of its nodes must not advertise the IP, and which should withdraw it early."""
     group = sharing.linked_group(service, world)
-    # serving_nodes() only calls the given function, and caches its result for the group.
-    best = service.kept_by or sharing.serving_nodes(group, world, _best_nodes)
-    leaving_in_group = sharing.serving_nodes(group, world, _leaving_nodes)
-
-    left_out = NO_NODES
+    # Keepers exist only if they serve the group better than all other nodes, so they are the best.
+    best = service.kept_by or sharing.nodes_by_rule(group, world, _best_nodes)
+    nodes_without_sharers = NO_NODES
     if best:  # If no node qualifies, none is left out.
-        left_out = frozenset(service.ready_nodes) - best
-    # The Services have one route, so a node withdraws it when the Pods of any of them terminate there.
-    leaving = best & leaving_in_group
+        nodes_without_sharers = frozenset(service.ready_nodes) - best
+
+    # The Services have one route, so a node withdraws it early when the Pods of any of them terminate there.
+    # Only the best nodes have a route to withdraw.
+    terminating_nodes = best & sharing.nodes_by_rule(group, world, _leaving_nodes)
     return replace(
         service,
-        nodes_without_sharers=left_out,
-        terminating_nodes=leaving,
-        announce_while_terminating=False,  # `leaving` already respects each Service's own setting.
+        nodes_without_sharers=nodes_without_sharers,
+        terminating_nodes=terminating_nodes,
+        # This flag would hide `terminating_nodes`. _leaving_nodes() has applied it already, for each Service.
+        announce_while_terminating=False,
     )
 
 

@@ -168,7 +168,7 @@ def test_serving_nodes_are_computed_once_per_world():
         return sharing.layer2_nodes(group, world)
 
     for service in services:
-        serving = [sharing.serving_nodes(sharing.group_of(service, world), world, rule) for world in worlds]
+        serving = [sharing.nodes_by_rule(sharing.group_of(service, world), world, rule) for world in worlds]
         assert serving == [{"b"}, {"a"}]
     assert computed == worlds
 
