@@ -163,7 +163,7 @@ class Core:
     @property
     def probes_voided(self) -> int:
         """How many probes were discarded because this process stalled."""
-        return self._prober.discarded
+        return self._prober.voided
 
     @property
     def pings_lost(self) -> float | None:
@@ -509,7 +509,7 @@ class Core:
                 effects += self._exchanges.push_pull(sender.endpoint, now)
         if self._active_config.extensions.evidence_hold and sender.suspicion is not None:
             # The suspect shows a sign of life, so probe it once more before it can be declared dead.
-            sender.suspicion.heard(now, self._prober.extra_round_s())
+            sender.suspicion.heard(now, self._prober.round_s())
             effects += self._encode(self._prober.verify(sender, now), now)
         return effects
 
@@ -606,7 +606,7 @@ class Core:
 
     def _ack_and_probe(self, ack: Transmit, now: float, key: bytes | None) -> list[Effect]:
         """Send an ack. If our own next ping is due soon, send that too, which saves a wake-up."""
-        own_pings = self._prober.probe_early(now)
+        own_pings = self._prober.join_in(now)
         if not own_pings:
             return self._encode([ack], now, key)
         (own_ping,) = own_pings

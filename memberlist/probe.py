@@ -9,7 +9,7 @@ One probe of one member is a "round". An ack by UDP ends it at any point:
 
 The members that we ask for indirect pings are "helpers". A helper that gets no ack either replies
 with a "nack". If this process stalls during a round, a missing ack proves nothing, so the round is
-"discarded": it ends without a suspicion, and is repeated.
+"voided": it ends without a suspicion, and is repeated.
 
 As in SWIM, one regular round runs per interval. Optional extensions (extensions.py) add to that:
 
@@ -55,8 +55,8 @@ _WATCH_USUAL_WAIT_S: Final = _WATCH_TIMEOUT_S / 2
 """How long a watch waits for the ack of one ping: its timeout covers a ping and a retry."""
 _TIMEOUT_SHARE_MAX: Final = 0.45
 """The most of a probe interval that a direct ping may take: indirect pings need as long again."""
-_DISCARDS_MAX: Final = 3
-"""How many times in a row a discarded round is repeated."""
+_VOIDED_MAX: Final = 3
+"""How many times in a row a voided round is repeated."""
 _RUMOUR_PROBERS: Final = 5
 """How many members probe a new suspect on average, at any cluster size."""
 REST_AFTER_S: Final = 5.0
@@ -99,12 +99,12 @@ class StreamOutcome(Enum):
 class Reason(Enum):
     """Why this member probes another."""
 
-    REGULAR = auto()
+    TURN = auto()
     """The regular round of this probe interval."""
     WATCHED = auto()
     """The target is one of the successors that we watch."""
-    EXTRA = auto()
-    """An unscheduled round: it checks a suspect, or repeats a discarded round."""
+    RUMOUR = auto()
+    """An unscheduled round: it checks a suspect, or repeats a voided round."""
 
 
 class Round(msgspec.Struct):
@@ -114,7 +114,7 @@ class Round(msgspec.Struct):
         incarnation: the target's incarnation at the start of the round.
         sequence: the sequence number of the first ping, which indirect and TCP pings reuse.
         lag_allowed_s: if this process stalls for longer, a missing ack proves nothing.
-        earlier_discards: how many rounds before this one were discarded because of such a stall.
+        voided: how many rounds before this one were voided because of such a stall.
         asked: the names of the helpers.
         nacks_expected: how many helpers we can rely on to send a nack in time.
         nacks: how many nacks arrived, including those of helpers that we did not rely on.
@@ -130,7 +130,7 @@ class Round(msgspec.Struct):
     escalate_at: float | None  # when to send indirect pings; None once they are sent
     deadline: float
     lag_allowed_s: float
-    earlier_discards: int = 0
+    voided: int = 0
     pings: dict[int, float] = msgspec.field(default_factory=dict)  # sequence number -> send time
     asked: dict[Endpoint, str] = msgspec.field(default_factory=dict)
     nacks_expected: int = 0
@@ -272,7 +272,7 @@ class Prober:
         self._known_nack_senders: set[str] = set()  # Helpers whose nack has once arrived in time.
         self.loss = LossMeter()
         self.answered = 0
-        self.discarded = 0
+        self.voided = 0
 
     def start(self, now: float) -> None:
         """Start probing at a random phase, so that members started together do not probe together."""
@@ -292,7 +292,7 @@ class Prober:
     def round(self) -> Round | None:
         """The regular round, if one is running."""
         for probe in self.rounds:
-            if probe.reason is Reason.REGULAR:
+            if probe.reason is Reason.TURN:
                 return probe
         return None
 
@@ -341,9 +341,9 @@ class Prober:
         target = self._next_target(now)
         if target is None:
             return []
-        return self._begin(target, Reason.REGULAR, now)
+        return self._begin(target, Reason.TURN, now)
 
-    def probe_early(self, now: float) -> list[Transmit]:
+    def join_in(self, now: float) -> list[Transmit]:
         """Start the next regular round early, if it is due soon. Called when we answer a ping.
 
         This synchronizes the members' probes (Mirollo and Strogatz 1990), so that each process
@@ -453,15 +453,15 @@ class Prober:
         """Probe a member at once, unless it is being probed or probing is off."""
         if self._next_probe_at is None or target.name in self.probing:
             return []
-        return self._begin(target, Reason.EXTRA, now)
+        return self._begin(target, Reason.RUMOUR, now)
 
-    def extra_round_s(self) -> float:
+    def round_s(self) -> float:
         """Return the maximum duration of an extra round that starts now."""
-        return self._awareness.scaled(self._duration_s(Reason.EXTRA))
+        return self._awareness.scaled(self._duration_s(Reason.RUMOUR))
 
     def _uses_watch_timings(self, reason: Reason) -> bool:
         """With watches enabled, extra rounds use the short timings of watches too."""
-        return self._config.extensions.watchers > 0 and reason is not Reason.REGULAR
+        return self._config.extensions.watchers > 0 and reason is not Reason.TURN
 
     def _duration_s(self, reason: Reason) -> float:
         if self._uses_watch_timings(reason):
@@ -487,7 +487,7 @@ class Prober:
             return self._awareness.scaled(_WATCH_USUAL_WAIT_S) / 4
         return self._awareness.scaled(self._config.probe_timeout_s) / 4
 
-    def _begin(self, target: Record, reason: Reason, now: float, earlier_discards: int = 0) -> list[Transmit]:
+    def _begin(self, target: Record, reason: Reason, now: float, voided: int = 0) -> list[Transmit]:
         timeout_s = self._timeout_s(target, reason)
         ping = self._new_ping(target.name)
         probe = Round(
@@ -501,7 +501,7 @@ class Prober:
             escalate_at=now + timeout_s,
             deadline=now + self._awareness.scaled(self._duration_s(reason)),
             lag_allowed_s=self._lag_allowed_s(reason),
-            earlier_discards=earlier_discards,
+            voided=voided,
         )
         self.rounds.append(probe)
         return [self._send_ping(probe, target, ping, now)]
@@ -592,7 +592,7 @@ class Prober:
         target = self._members.get(probe.target)
         recovering_from_stall = now < self._lag.judging_from
         if recovering_from_stall or self._lag.stalled(probe.started, probe.lag_allowed_s):
-            return self._discard(probe, target, now)
+            return self._void(probe, target, now)
         if target is not None and target.incarnation != probe.incarnation:
             return []  # It has refuted or rejoined since the round began.
         self._awareness.adjust(_health_penalty(probe))
@@ -608,16 +608,16 @@ class Prober:
             target.suspicion.process_gone = True
         return list(effects)
 
-    def _discard(self, probe: Round, target: Record | None, now: float) -> list[ProbeEffect]:
-        """Discard and repeat a round because this process stalled: its ack may just be unread."""
-        self.discarded += 1
+    def _void(self, probe: Round, target: Record | None, now: float) -> list[ProbeEffect]:
+        """Void and repeat a round because this process stalled: its ack may just be unread."""
+        self.voided += 1
         self._awareness.adjust(1)
         if target is None or target.state in GONE:
             return []
         is_probed_anyway = probe.reason is Reason.WATCHED or probe.target in self.probing
-        if is_probed_anyway or probe.earlier_discards >= _DISCARDS_MAX:
+        if is_probed_anyway or probe.voided >= _VOIDED_MAX:
             return []
-        return list(self._begin(target, Reason.EXTRA, now, earlier_discards=probe.earlier_discards + 1))
+        return list(self._begin(target, Reason.RUMOUR, now, voided=probe.voided + 1))
 
     def _tick_relays(self, now: float) -> list[ProbeEffect]:
         effects: list[ProbeEffect] = []

@@ -204,7 +204,7 @@ def test_confirmations_trigger_probes_while_more_are_needed() -> None:
     for seed in range(100):
         harness = CoreHarness(99, seed=seed)
         harness.hear(Suspect(1, "m1", "m2"))
-        harness.core._prober.rounds = [one for one in harness.core._prober.rounds if one.reason is not Reason.EXTRA]
+        harness.core._prober.rounds = [one for one in harness.core._prober.rounds if one.reason is not Reason.RUMOUR]
         harness.hear(Suspect(1, "m1", "m2"))
         assert harness.core._prober.probing == ()
         harness.hear(Suspect(1, "m1", "m3"))
