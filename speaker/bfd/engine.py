@@ -95,7 +95,11 @@ class Engine:
         listeners: list[Listener] = []
         self._listeners_by_vrf[index] = listeners
         for port in (SINGLE_HOP_PORT, MULTIHOP_PORT):
-            listeners.append(self._open(socket.AF_INET, port, vrf))
+            try:
+                listeners.append(self._open(socket.AF_INET, port, vrf))
+            except OSError:
+                self._stop_listening(index)  # So that the next sync_vrfs() tries again.
+                raise
             with contextlib.suppress(OSError):  # A host without IPv6 has no IPv6 peers.
                 listeners.append(self._open(socket.AF_INET6, port, vrf))
 
