@@ -52,7 +52,7 @@ def _is_usable(password: bytes) -> bool:
         password.decode()
     except UnicodeDecodeError:
         return False
-    return len(password) <= PASSWORD_BYTES_MAX
+    return 0 < len(password) <= PASSWORD_BYTES_MAX
 
 
 def _placeholder(*, usable: bool) -> bytes:

@@ -113,9 +113,11 @@ def test_each_change_has_a_line_and_reason(capsys: pytest.CaptureFixture[str]) -
 
 
 def test_status_shows_password_validity_only() -> None:
-    site = NodeFacts(node="n1", namespace="", secrets={"good": b"secret", "long": b"secret" * 20, "bytes": b"\xff"})
+    site = NodeFacts(
+        node="n1", namespace="", secrets={"good": b"secret", "long": b"secret" * 20, "bytes": b"\xff", "empty": b""}
+    )
     shown = node_facts_status.write(site)
-    assert shown["secrets"] == {"bytes": False, "good": True, "long": False}
+    assert shown["secrets"] == {"bytes": False, "empty": False, "good": True, "long": False}
 
 
 def a_gateway(*addresses: str) -> dict[str, Any]:
