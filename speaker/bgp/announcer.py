@@ -289,6 +289,7 @@ class Announcer:
                     self._mark_complete()
         if self._dirty:
             self._submit()
+        self._withdraw_gracefully = False
 
     def _mark_complete(self) -> None:
         self._complete = True
@@ -296,15 +297,13 @@ class Announcer:
         self._listener.complete()
 
     def _submit(self) -> None:
-        graceful = self._withdraw_gracefully
-        self._withdraw_gracefully = False
         self._dirty = False
         neighbors = [peering.neighbor for peering in self.peering_set.peerings]
         self._supervisor.want(
             neighbors,
             self.table.routes,
             self.table.take_touched(),
-            graceful=graceful,
+            graceful=self._withdraw_gracefully,
             complete=self._complete,
         )
         self._check_route_count()

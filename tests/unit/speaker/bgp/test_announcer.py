@@ -57,6 +57,20 @@ async def test_node_exclusion_is_graceful_but_service_removal_is_not(tmp_path: P
     assert state.graceful_until is not None
 
 
+async def test_graceful_withdrawal_does_not_delay_a_later_one(tmp_path: Path) -> None:
+    stage = Stage(tmp_path)
+    stage.look(ONE)
+    stage.decide(WEB, web())
+    stage.decide(OTHER, msgspec.structs.replace(web(), key=OTHER))
+    stage.announcer.flush(all_decided=True)
+    stage.decide(WEB, msgspec.structs.replace(web(), nodes_without_sharers=frozenset({ME})))
+    stage.announcer.flush(all_decided=True)  # The other Service keeps the aggregate.
+    stage.decide(OTHER, None)
+    stage.announcer.flush(all_decided=True)
+    (state,) = stage.supervisor.sessions.states.values()
+    assert (state.desired, state.graceful_until) == ({}, None)
+
+
 async def test_peerings_are_passed_to_bfd(tmp_path: Path) -> None:
     stage = Stage(tmp_path)
     told: list[Sequence[Peering]] = []
