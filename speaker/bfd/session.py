@@ -8,8 +8,13 @@ It returns to Down if no packet arrives for the detection time. AdminDown tells 
 Each end identifies the session by a number of its own, its discriminator. To change its intervals, an end sets the
 Poll flag in its packets until the peer answers with the Final flag; that is a Poll Sequence.
 
+Each end states how often it wants to send (min_tx) and can receive (min_rx), and the slower side wins.
+With our min_tx of 100 ms and the peer's min_rx of 300 ms, we send every 300 ms. With our multiplier
+of 3, the peer's detection time is then 900 ms. The other direction is negotiated separately.
+
 A stall is a time in which this process sent nothing for longer than the peer's detection time, for example because it got
-no CPU. The peer then takes the session down although the path may be fine, so such a change is marked `caused_by_stall`.
+no CPU. The peer then takes the session down although the path may be fine, so such a change is marked `caused_by_stall`,
+and does not end the BGP session (bgp/sessions/bfd_gate.py).
 """
 
 from __future__ import annotations
@@ -136,6 +141,7 @@ class Session:
         self.peer_diagnostic = 0
         self.peer_discriminator = 0
         self.peer_demands = False
+        """Whether the peer requests Demand mode. It is only reported."""
         self._peer_min_rx_us = _INITIAL_PEER_MIN_RX_US
         self._peer_desired_tx_us = SLOW_START_US
         self._peer_multiplier = 1
@@ -145,8 +151,8 @@ class Session:
         # A Poll Sequence announces new intervals (RFC 5880 section 6.5). An old interval that must
         # stay in effect until the peer answers with Final is kept here; 0 means none.
         self._polling = False
-        self._tx_until_final_us = 0
-        self._rx_until_final_us = 0
+        self._old_min_tx_us = 0
+        self._old_min_rx_us = 0
 
         # Sending. The next packet is due at _next_send_at; the jitter allows it from _earliest_send_at.
         self._last_sent_at: float | None = None
@@ -156,6 +162,7 @@ class Session:
         self._scheduled_interval_us = 0
         """The interval from which _next_send_at was computed."""
         self._stall_ended_at: float | None = None
+        """When we sent the first packet after the last stall."""
         self._admin_down_sent = 0
 
     @property
@@ -169,13 +176,13 @@ class Session:
         """The interval of periodic packets before jitter; 0 when the peer wants none (RFC 5880 section 6.8.7)."""
         if self._peer_min_rx_us == 0:
             return 0
-        own_interval_us = self._tx_until_final_us or self.desired_min_tx_us
+        own_interval_us = self._old_min_tx_us or self.desired_min_tx_us
         return max(own_interval_us, self._peer_min_rx_us)
 
     @property
     def detection_time_us(self) -> int:
         """How long the peer may be silent before the session goes down (RFC 5880 section 6.8.4)."""
-        required = max(self.timers.required_min_rx_us, self._rx_until_final_us)
+        required = max(self.timers.required_min_rx_us, self._old_min_rx_us)
         return self._peer_multiplier * max(required, self._peer_desired_tx_us)
 
     def wake_at(self) -> float | None:
@@ -204,14 +211,17 @@ class Session:
         if self._expires_at is not None and self._expires_at <= now:
             effects += self._expire(now)
         if self._next_send_at is not None and self._next_send_at <= now:
-            effects += self._transmit(now)
+            effects += self._send_and_reschedule(now)
         return effects
 
     def send_early(self, now: float) -> list[Effect]:
-        """Send the next periodic packet early if its jitter allows it, because another session sends now."""
+        """Send the next periodic packet now, if its jitter allows that.
+
+        hub.py calls this whenever another session sends, so that one wakeup serves several sessions.
+        """
         if self._next_send_at is None or now < self._earliest_send_at:
             return []
-        return self._transmit(now)
+        return self._send_and_reschedule(now)
 
     # Receiving.
 
@@ -235,9 +245,9 @@ class Session:
         if packet.poll:
             effects.append(Send(self._packet(final=True)))
         if transition is not None:
-            effects += self._transmit(now)
+            effects += self._send_and_reschedule(now)  # The peer learns the new state at once.
         else:
-            self._schedule_next(now)
+            self._schedule_next(now)  # The peer may have asked for another interval.
         return effects
 
     def _transition(self, state: State, diagnostic: Diagnostic, now: float) -> list[Effect]:
@@ -254,8 +264,8 @@ class Session:
 
     def _end_poll_sequence(self) -> None:
         self._polling = False
-        self._tx_until_final_us = 0
-        self._rx_until_final_us = 0
+        self._old_min_tx_us = 0
+        self._old_min_rx_us = 0
 
     def _is_stalled(self, now: float) -> bool:
         """Return whether this end sent nothing for the peer's detection time, because the process was not scheduled."""
@@ -279,7 +289,7 @@ class Session:
         if self.state in {State.INIT, State.UP}:
             self.peer_state = State.DOWN
             effects += self._transition(State.DOWN, Diagnostic.DETECTION_TIME_EXPIRED, now)
-            effects += self._transmit(now)
+            effects += self._send_and_reschedule(now)
         self._peer_min_rx_us = _INITIAL_PEER_MIN_RX_US  # The lost peer no longer limits how often we send.
         self._schedule_next(now)
         return effects
@@ -295,15 +305,16 @@ class Session:
             self._schedule_next(now)
             return []
 
-        # Two changes could cause a false timeout, so they wait for Final (RFC 5880 section 6.8.3).
+        # Two changes must wait until the peer confirms them with Final (RFC 5880 section 6.8.3).
+        # If we sent slower at once, the peer could time out. If we expected packets faster, we could.
         self._polling = True
         sends_slower = timers.desired_min_tx_us > before.desired_min_tx_us
-        if sends_slower and not self._tx_until_final_us:
-            self._tx_until_final_us = before.desired_min_tx_us
+        if sends_slower and not self._old_min_tx_us:
+            self._old_min_tx_us = before.desired_min_tx_us
         expects_faster = timers.required_min_rx_us < before.required_min_rx_us
         if expects_faster:
-            self._rx_until_final_us = max(self._rx_until_final_us, before.required_min_rx_us)
-        return self._transmit(now)
+            self._old_min_rx_us = max(self._old_min_rx_us, before.required_min_rx_us)
+        return self._send_and_reschedule(now)
 
     def _resume(self, peer_discriminator: int, now: float) -> list[Effect]:
         self.state = State.UP
@@ -312,7 +323,7 @@ class Session:
         self._state_since = now
         self._stall_ended_at = now  # To the peer, the restart of the process was a stall.
         self._expires_at = now + self.detection_time_us / _US_PER_S
-        return self._transmit(now)
+        return self._send_and_reschedule(now)
 
     def _disable(self, now: float) -> list[Effect]:
         if self.state is State.ADMIN_DOWN:
@@ -322,10 +333,13 @@ class Session:
         if not self.peer_discriminator:  # There is no peer to notify.
             self._next_send_at = None
             return [*effects, Ended()]
-        return [*effects, *self._transmit(now)]
+        return [*effects, *self._send_and_reschedule(now)]
 
     def _receive_in_admin_down(self, packet: ControlPacket, now: float) -> list[Effect]:
-        """Repeat AdminDown until the peer reacts to it. RFC 5880 would discard the packet."""
+        """End the session if the peer has gone down too; otherwise repeat AdminDown at once.
+
+        RFC 5880 would just discard the packet, so it is still reported as Ignored.
+        """
         ignored = Ignored(DiscardReason.ADMIN_DOWN)
         already_ended = self._next_send_at is None
         if already_ended:
@@ -333,7 +347,7 @@ class Session:
         if packet.state in {State.DOWN, State.ADMIN_DOWN}:
             self._next_send_at = None
             return [ignored, Ended()]
-        return [ignored, *self._transmit(now)]
+        return [ignored, *self._send_and_reschedule(now)]
 
     # Sending.
 
@@ -341,7 +355,7 @@ class Session:
         heard_from_peer = self.peer_discriminator != 0
         return heard_from_peer or not self.timers.passive
 
-    def _transmit(self, now: float) -> list[Effect]:
+    def _send_and_reschedule(self, now: float) -> list[Effect]:
         """Send a packet unless the session is passive and has received none; schedule the next."""
         if not self._may_send():
             self._next_send_at = None

@@ -27,8 +27,8 @@ from speaker.bfd.hub import Datagram, Path
 _READ_BATCH: Final = 256
 _DATAGRAM_MAX: Final = 512
 _ANCILLARY_MAX: Final = 256
-_PKTINFO4: Final = struct.Struct("i4s4s")
-_PKTINFO6: Final = struct.Struct("16si")
+_PKTINFO4: Final = struct.Struct("i4s4s")  # in_pktinfo: interface index, local address, destination
+_PKTINFO6: Final = struct.Struct("16si")  # in6_pktinfo: destination, interface index
 _INT: Final = struct.Struct("i")
 _TIMESPEC: Final = struct.Struct("ll")
 _S_PER_NS: Final = 1e-9
@@ -68,7 +68,10 @@ class Listener:
     def __init__(self, family: socket.AddressFamily, port: int, vrf: str = "") -> None:
         self._port = port
         self.resolve_vrfs = False
-        """Look up each packet's VRF: with net.ipv4.udp_l3mdev_accept=1 the default listener also gets packets of VRFs."""
+        """Whether to look up each packet's VRF. engine.py turns this on when a session uses a VRF.
+
+        The socket alone does not tell: with net.ipv4.udp_l3mdev_accept=1, the default listener gets packets of VRFs too.
+        """
         self._cached_ingress = cache(self._ingress)
         self.urgent = _open_listener(family)
         self.routine = _open_listener(family)

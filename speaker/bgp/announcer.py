@@ -6,11 +6,11 @@ In each pass, the reconcile loop calls:
 2. decide() for each affected Service, which updates the route table (advertising/route_table.py);
 3. flush(), which hands the sessions and routes to the supervisor.
 
-ExaBGP starts only once there is a session.
+ExaBGP starts only once there is a peering. Its `peer` is the BGPPeer's name, and its `neighbor` has the settings for ExaBGP.
 
 After a restart, End-of-RIB makes a router drop the routes that it kept from the previous speaker.
 So it is sent only when the table is "complete": every Service has been decided once, which may
-take several passes, and none of those initial routes is still delayed by admission.
+take several passes, and none of those initial routes still waits for kube-proxy or traffic steering.
 """
 
 from __future__ import annotations
@@ -86,6 +86,7 @@ def _withdraws_gracefully(before: BgpDecision | None, after: BgpDecision | None)
     """
     if before is None or after is None or not before.offers:
         return False
+    # The node still works: it was only excluded, or another node serves a shared IP better.
     if after.reason in {Reason.NODE_EXCLUDED, Reason.SHARERS_DISAGREE}:
         return True
     # In `withdrawn`, this reason means that the local endpoints are terminating but still serve.
@@ -106,7 +107,7 @@ class _InitialRoutes:
     """Tracks the routes that End-of-RIB waits for: those decided at startup. Later ones do not hold it back."""
 
     def __init__(self) -> None:
-        self._adding = True
+        self._starting_up = True
         self.delayed: set[ServiceKey] = set()
         """The Services whose initial routes still wait for kube-proxy or traffic steering."""
 
@@ -115,12 +116,12 @@ class _InitialRoutes:
         is_delayed = decision is not None and decision.reason in {Reason.WAITING_FOR_KUBE_PROXY, Reason.WAITING_FOR_STEERING}
         if not is_delayed:
             self.delayed.discard(key)
-        elif self._adding:
+        elif self._starting_up:
             self.delayed.add(key)
 
     def stop_adding(self) -> None:
         """Call this once every Service has been decided. From then on, `delayed` only shrinks."""
-        self._adding = False
+        self._starting_up = False
 
 
 class Announcer:
@@ -163,7 +164,7 @@ class Announcer:
         self._complete = False
         """Whether the table has all initial routes, so that End-of-RIB may be sent."""
 
-        self._dirty = False
+        self._needs_submit = False
         """Whether the next flush() has changes for the supervisor."""
         self._withdraw_gracefully = False
         """Whether the routes that the next flush() withdraws are first tagged GRACEFUL_SHUTDOWN."""
@@ -173,7 +174,9 @@ class Announcer:
         self._route_count = 0
 
         self._reported_peers: dict[ServiceKey, tuple[PeerName, ...]] = {}
+        """What Listener.peers() last got for each Service."""
         self._services_by_prefix: dict[Prefix, set[ServiceKey]] = {}
+        """The Services that share each route. A change to one of them can change the peers of all."""
 
     async def run(self) -> None:
         """Keep ExaBGP running from the first session on."""
@@ -198,14 +201,17 @@ class Announcer:
         self._router_watch.want(self.peering_set.unnumbered)
         if before.problems != self.peering_set.problems:
             self._listener.problems(self.peering_set.problems)
-        if before == self.peering_set:
-            return
+        if before != self.peering_set:
+            self._apply_peerings()
+
+    def _apply_peerings(self) -> None:
+        """Pass the changed peerings to everything that depends on them. The supervisor gets them in flush()."""
         self.changed.set()
         self._on_peerings(self.peering_set.peerings)
         if self.peering_set.peerings:
             self._exabgp_needed.set()
         self.table.set_peerings(self.peering_set)
-        self._dirty = True
+        self._needs_submit = True
         for service in self.table.decisions:
             self._report_peers(service)
 
@@ -231,7 +237,7 @@ class Announcer:
         same_prefix = self._update_prefix_index(key, before, after)
         affected = {key}
         if changed_peers:
-            self._dirty = True
+            self._needs_submit = True
             affected |= same_prefix  # Services with a common prefix report the same peers.
         for affected_key in affected:
             self._report_peers(affected_key)
@@ -287,17 +293,17 @@ class Announcer:
                 self._initial_routes.stop_adding()
                 if not self._initial_routes.delayed:
                     self._mark_complete()
-        if self._dirty:
+        if self._needs_submit:
             self._submit()
         self._withdraw_gracefully = False
 
     def _mark_complete(self) -> None:
         self._complete = True
-        self._dirty = True  # The supervisor must learn that it may send End-of-RIB.
+        self._needs_submit = True  # The supervisor must learn that it may send End-of-RIB.
         self._listener.complete()
 
     def _submit(self) -> None:
-        self._dirty = False
+        self._needs_submit = False
         neighbors = [peering.neighbor for peering in self.peering_set.peerings]
         self._supervisor.want(
             neighbors,

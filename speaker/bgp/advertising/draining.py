@@ -1,7 +1,10 @@
-"""Decides when a node withdraws routes that it may advertise: when it is unhealthy, or its last local endpoint is terminating.
+"""Decides when a node withdraws a Service's routes although it is eligible. There are two cases.
 
-A terminating endpoint still serves. Once it exits, connections are refused until every router has processed the withdrawal, so
-the route is withdrawn first. In both cases a router loses the route only if another node may advertise the Service to that router.
+1. The node is unhealthy.
+2. All the Service's endpoints on the node are terminating. They still serve, but once they exit, connections
+   would be refused until every router has processed the withdrawal. So the route is withdrawn first.
+
+In both cases a router loses the route only if another node may advertise the Service to that router.
 admission/routes.py then delays the withdrawal until that node advertises.
 """
 

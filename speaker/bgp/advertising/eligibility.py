@@ -17,7 +17,10 @@ from speaker.decide.world import Cluster, Node, Service
 
 
 def applicable_advertisements(service: Service, cluster: Cluster, node: NodeName) -> tuple[BgpAdvertisement, ...] | Ineligible:
-    """Return the BGPAdvertisements that apply to a Service on a node, sorted by name. The checks are in MetalLB's order."""
+    """Return the BGPAdvertisements that apply to a Service on a node, sorted by name.
+
+    If the node may not advertise the Service, return the first reason why. The checks are in MetalLB's order.
+    """
     advertisements = _matching_advertisements(service, cluster, node)
     if isinstance(advertisements, Ineligible):
         return advertisements
@@ -32,7 +35,8 @@ def applicable_advertisements(service: Service, cluster: Cluster, node: NodeName
     if not service.ready:
         detail = f"none of the endpoints of {service.key} is ready"
         return Ineligible(Reason.NO_READY_ENDPOINT, detail)
-    # Sharers are the Services on one IP. sharing.py leaves out the nodes that serve too few of them.
+    # If Services with different Pods share an IP, only the nodes that serve most of them advertise it.
+    # sharing.py has put the other nodes into this set.
     if node in service.nodes_without_sharers:
         detail = f"another node serves more or older Services on the IP of {service.key}"
         return Ineligible(Reason.SHARERS_DISAGREE, detail)

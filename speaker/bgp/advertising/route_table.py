@@ -30,7 +30,8 @@ def _route(prefix: Prefix, offer_counts: Mapping[Offer, int], peering: Peering) 
     for offer in accepted:
         communities |= offer.communities
         endpoints_by_advertisement[offer.advertisement] += offer.endpoints * offer_counts[offer]
-    # Not the sum, because two advertisements count the same endpoints.
+    # The route's ECMP weight is the number of local endpoints of all Services in the prefix.
+    # Two advertisements would count the same endpoints twice, so take the larger count, not the sum.
     endpoints = max(endpoints_by_advertisement.values())
 
     # An iBGP peer would take our prepended ASN for a loop (RFC 4271 section 9.1.2).
@@ -69,7 +70,11 @@ class RouteTable:
 
     @property
     def routes(self) -> Mapping[NeighborKey, Mapping[Prefix, Route]]:
-        """The desired routes of each session. The tables are live views; set_peerings() replaces those of changed sessions."""
+        """The desired routes of each session.
+
+        These are not copies: adopt() and forget() edit them in place, and take_touched() says where.
+        Only a session that set_peerings() adds or changes gets a new table.
+        """
         return {peering.neighbor.key: self._routes[peering.peer] for peering in self._peering_set.peerings}
 
     def set_peerings(self, peering_set: PeeringSet) -> None:
@@ -94,19 +99,19 @@ class RouteTable:
         """Store a decision; return the peers whose routes changed."""
         before = self._decisions.get(decision.service)
         self._decisions[decision.service] = decision
-        return self._replace(before, decision)
+        return self._replace_offers(before, decision)
 
     def forget(self, service: ServiceKey) -> frozenset[PeerName]:
         """Drop the decision of a deleted Service; return the peers whose routes changed."""
-        return self._replace(self._decisions.pop(service, None), None)
+        return self._replace_offers(self._decisions.pop(service, None), None)
 
-    def _replace(self, before: BgpDecision | None, after: BgpDecision | None) -> frozenset[PeerName]:
+    def _replace_offers(self, before: BgpDecision | None, after: BgpDecision | None) -> frozenset[PeerName]:
         old_offers = frozenset(before.offers if before is not None else ())
         new_offers = frozenset(after.offers if after is not None else ())
         for offer in old_offers - new_offers:
-            self._drop(offer)
+            self._drop_offer(offer)
         for offer in new_offers - old_offers:
-            self._add(offer)
+            self._add_offer(offer)
 
         changed_prefixes = {offer.prefix for offer in old_offers ^ new_offers}
         self._touched |= changed_prefixes
@@ -115,11 +120,11 @@ class RouteTable:
             changed_peers |= self._recompute(prefix)
         return frozenset(changed_peers)
 
-    def _add(self, offer: Offer) -> None:
+    def _add_offer(self, offer: Offer) -> None:
         counts = self._offer_counts.setdefault(offer.prefix, {})
         counts[offer] = counts.get(offer, 0) + 1
 
-    def _drop(self, offer: Offer) -> None:
+    def _drop_offer(self, offer: Offer) -> None:
         counts = self._offer_counts[offer.prefix]
         counts[offer] -= 1
         if not counts[offer]:

@@ -5,6 +5,9 @@ send one Service's connections to a node that has only the other's Pods. So only
 serve the most sharers advertise the IP.
 
 For example, `web` has Pods on nodes A and B, and `dns` on B and C. Only B advertises their IP.
+B is the "best" node of their Group, which is all the Services that shared IPs link together.
+
+routes.py decides one Service at a time, so the result is written into a copy of each Service.
 """
 
 from __future__ import annotations
@@ -37,9 +40,14 @@ def with_shared_endpoints(service: Service, world: World) -> Service:
 
 
 def _limited_to_best_nodes(service: Service, world: World) -> Service:
-    """Record in a sharer which of its nodes must not advertise the IP, and which should withdraw it early."""
+    """Return a copy of a sharer in which two fields reflect its whole group.
+
+    `nodes_without_sharers` must not advertise the IP (eligibility.py). For `web` above, that is A.
+    `terminating_nodes` should withdraw it before their Pods exit (draining.py).
+    """
     group = sharing.linked_group(service, world)
     # Keepers exist only if they serve the group better than all other nodes, so they are the best.
+    # nodes_by_rule() just calls the given function, and caches its result for the group.
     best = service.kept_by or sharing.nodes_by_rule(group, world, _best_nodes)
     nodes_without_sharers = NO_NODES
     if best:  # If no node qualifies, none is left out.
@@ -52,7 +60,8 @@ def _limited_to_best_nodes(service: Service, world: World) -> Service:
         service,
         nodes_without_sharers=nodes_without_sharers,
         terminating_nodes=terminating_nodes,
-        # This flag would hide `terminating_nodes`. _leaving_nodes() has applied it already, for each Service.
+        # With this opt-out, the copy would ignore the terminating Pods of the other sharers too.
+        # It still holds for the Service's own Pods, which _leaving_nodes() has skipped.
         announce_while_terminating=False,
     )
 
@@ -72,7 +81,10 @@ def _best_nodes(group: Group, world: World) -> frozenset[NodeName]:
 
 
 def _leaving_nodes(group: Group, _world: World) -> frozenset[NodeName]:
-    """Return the nodes on which any Service of the group has only terminating endpoints."""
+    """Return the nodes on which any Service of the group has only terminating endpoints.
+
+    Services that opt out with `announce_while_terminating` do not count.
+    """
     nodes: set[NodeName] = set()
     for service in group.services:
         nodes.update(service.leaving_nodes)
@@ -93,8 +105,8 @@ def _may_advertise(cluster: Cluster, service: Service, node: NodeName) -> bool:
 def _is_broken(cluster: Cluster, group: Group, node: NodeName) -> bool:
     """Return whether a node cannot deliver the group's traffic."""
     if cluster.members is not None and node not in cluster.members:
-        # A speaker that is alone does not judge the others: a firewall may block memberlist,
-        # while their BGP sessions work.
+        # A node that is missing from memberlist counts as dead, unless all others are missing too:
+        # then a firewall may block memberlist, while their BGP sessions work.
         return len(cluster.members) > 1
     health = cluster.health.get(node)
     if health is None:
@@ -109,6 +121,7 @@ def _routers_have_routes(cluster: Cluster, node: NodeName, health: NodeHealth) -
     """Return whether a node has an established session, or its routes outlast the restart of its speaker."""
     if health.bgp:
         return True
+    # In a rollout, the old speaker names a stand-in node, and then the new one reports `bgp_starting`.
     speaker_restarting = health.stand_in is not None or health.bgp_starting
     graceful_restart = any(peer.graceful_restart for peer in peers_of_node(cluster, node))
     return speaker_restarting and graceful_restart

@@ -1,7 +1,9 @@
 """Finds the other node when a route is handed over from one node to another. No I/O.
 
-A node may delay a new route only while a predecessor serves the traffic.
-A node that gives up a route waits until a successor advertises it.
+When a Service's only Pod moves from node A to node B, admission/routes.py may make both wait:
+
+* B delays its new route until its kube-proxy is ready, but only while A, its predecessor, serves the traffic.
+* A delays its withdrawal until B, its successor, advertises the route.
 """
 
 from __future__ import annotations
@@ -31,8 +33,8 @@ def predecessor(service: Service, world: World) -> NodeName | None:
     nodes = service.ready_nodes if service.policy is TrafficPolicy.LOCAL else world.cluster.nodes
     for node in nodes:
         health = world.cluster.health.get(node)
-        # An older speaker withdraws as soon as this node has an endpoint, so a wait would leave the router without a route.
-        # `rules` is the version of the decision rules that the node's speaker follows.
+        # `rules` is the version of the decision rules that the node's speaker follows. An older speaker withdraws
+        # as soon as this node has an endpoint, so relying on it would leave the router without a route.
         withdraws_early = health is not None and health.rules < Rules.ROUTE_HANDOVER
         if node != world.me and not withdraws_early and still_serves(node, service.addresses[0], world):
             return node

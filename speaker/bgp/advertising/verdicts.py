@@ -29,7 +29,7 @@ def peer_verdicts(decision: BgpDecision, peering_set: PeeringSet) -> tuple[Verdi
     verdicts = [_verdict_with_session(decision, peering) for peering in peering_set.peerings]
     verdicts += [_verdict_for_peer_elsewhere(decision, peer) for peer in peering_set.elsewhere]
     for problem in peering_set.problems:
-        if problem.severity is Severity.ERROR:
+        if problem.severity is Severity.ERROR:  # An error says why its BGPPeer has no session.
             verdicts.append(_verdict_for_refused_peer(decision, problem))
     return tuple(sorted(verdicts, key=lambda verdict: verdict.peer))
 
@@ -59,7 +59,8 @@ def _verdict_with_session(decision: BgpDecision, peering: Peering) -> Verdict:
     if decision.offers:
         return _verdict_on_offers(decision, peering)
     if decision.withdrawn:
-        # No offer is left, so `withdrawn` has every peer that the advertisements list. It lacks this one.
+        # The Service was withdrawn from all peers that its advertisements list, and this is not one of them.
+        # So decision.reason, which is the cause of that withdrawal, does not apply here.
         return Verdict(peering.peer, (), Reason.PEER_NOT_LISTED, Reason.PEER_NOT_LISTED.sentence)
     return Verdict(peering.peer, (), decision.reason, decision.detail)
 

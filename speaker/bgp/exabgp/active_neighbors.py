@@ -19,13 +19,14 @@ class ActiveNeighbors:
         self.blocked: frozenset[NeighborKey] = frozenset()
         """The sessions that BFD blocks."""
         self._loaded: frozenset[NeighborKey] = frozenset()
-        self._ending: frozenset[NeighborKey] = frozenset()
-        """The sessions that were blocked, and that ExaBGP still has."""
+        """The sessions in the configuration that ExaBGP runs with."""
+        self._awaiting_removal: frozenset[NeighborKey] = frozenset()
+        """The loaded sessions that BFD has blocked, even if it has lifted the block since."""
 
     @property
     def neighbors(self) -> tuple[Neighbor, ...]:
         """The neighbors that ExaBGP's configuration should contain now."""
-        excluded = self.blocked | self._ending
+        excluded = self.blocked | self._awaiting_removal
         return tuple(neighbor for neighbor in self._wanted if neighbor.key not in excluded)
 
     def want(self, neighbors: Iterable[Neighbor]) -> None:
@@ -35,9 +36,9 @@ class ActiveNeighbors:
     def block(self, keys: Collection[NeighborKey]) -> None:
         """Block exactly these BGP sessions."""
         self.blocked = frozenset(keys)
-        self._ending |= self.blocked & self._loaded
+        self._awaiting_removal |= self.blocked & self._loaded
 
     def applied(self, neighbors: Collection[Neighbor]) -> None:
         """Record which neighbors ExaBGP has loaded."""
         self._loaded = frozenset(neighbor.key for neighbor in neighbors)
-        self._ending &= self._loaded
+        self._awaiting_removal &= self._loaded

@@ -132,7 +132,7 @@ def _spaced(values: Iterable[object]) -> str:
 
 
 def withdraw(key: NeighborKey, prefixes: Iterable[Prefix]) -> Iterator[tuple[str, tuple[Prefix, ...]]]:
-    """Yield a command for each prefix."""
+    """Yield one withdrawal command for each prefix, paired with its prefix as in announce()."""
     for prefix in prefixes:
         yield f"{select(key)} withdraw route {prefix}", (prefix,)
 

@@ -5,7 +5,8 @@ and detects a dead connection only by the hold timer. patches.py therefore repla
 with DialingPeer, which runs inside the ExaBGP process.
 
 ExaBGP uses generators as coroutines: `yield` returns control to its loop, which resumes each peer
-about 14 times a second. A session passes through these methods of Peer:
+about 14 times a second. The yielded ACTION says how soon; LATER means that the peer is waiting.
+A session passes through these methods of Peer, which DialingPeer overrides:
 
     _establish()    opens it, by _connect() for TCP and _read_open() for the router's OPEN
     _main()         runs while it is established
@@ -41,7 +42,7 @@ SILENCE_MAX_S: Final = 90.0
 """How long a router may not even acknowledge TCP keepalives, if the session has no hold timer."""
 OTHER_PROGRAM_POLL_S: Final = 0.5
 POLLS_BEFORE_REPORT: Final = 5
-"""Another program's connection is reported only if it lasts: it may be just a speaker's probe."""
+"""How many polls must find another program connected to the router. A brief connection may be just a speaker's probe."""
 _NO_SOCKET: Final = -1
 # The code and subcode of a NOTIFICATION (RFC 4486).
 CEASE: Final = 6
@@ -51,8 +52,12 @@ ADMINISTRATIVE_SHUTDOWN: Final = 2
 class DialingPeer(Peer):  # type: ignore[misc]  # ExaBGP has no type annotations.
     """One neighbor. It uses these attributes of ExaBGP's Peer.
 
-    `proto` is the connection, or None. `neighbor` has the settings, and `_neighbor` new ones from a reload.
-    `_teardown` is the Cease subcode once the session has been asked to end. `_delay` is the backoff.
+    proto       the connection (a Protocol), or None; `proto.connection.io` is its socket
+    neighbor    the settings in effect
+    _neighbor   the settings from a reload that are yet to be applied, or None
+    _teardown   the Cease subcode once the session has been asked to end, or None
+    _restart    whether to connect again after the session has ended
+    _delay      the backoff between attempts
     """
 
     _neighbor: Any
@@ -86,14 +91,16 @@ class DialingPeer(Peer):  # type: ignore[misc]  # ExaBGP has no type annotations
     def _main(self) -> Iterator[Any]:
         """Run the established session, and check the connection at every step."""
         if self._neighbor is self.neighbor:
-            # A reload came while the session opened. ExaBGP would apply it twice, and fail.
+            # A reload came while the session opened, so the pending settings are in effect already.
+            # ExaBGP would apply them again, and fail.
             self._neighbor = None
         for action in super()._main():
             self._check_connection()
             yield action
             if self._teardown == ADMINISTRATIVE_SHUTDOWN:
-                # With graceful restart, ExaBGP would send no NOTIFICATION. Raising Notify sends one.
-                self._restart = False  # Do not connect again.
+                # The speaker ends the session for good (api.teardown()). With graceful restart, ExaBGP
+                # would send no NOTIFICATION, and the router would expect us back. Raising Notify sends one.
+                self._restart = False
                 raise Notify(CEASE, ADMINISTRATIVE_SHUTDOWN)
 
     def _reset(self, message: str = "", error: object = "") -> None:
@@ -108,8 +115,10 @@ class DialingPeer(Peer):  # type: ignore[misc]  # ExaBGP has no type annotations
         self._liveness = None
         super()._close(message, error)
 
+    # The methods below are our own, and override nothing.
+
     def _attempt(self) -> Iterator[Any]:
-        """Try to connect for ATTEMPT_S."""
+        """Run ExaBGP's own _connect() for about ATTEMPT_S. It sets `proto` if it succeeds."""
         deadline = time.monotonic() + ATTEMPT_S
         steps = super()._connect()
         for action in steps:
@@ -148,7 +157,7 @@ class DialingPeer(Peer):  # type: ignore[misc]  # ExaBGP has no type annotations
                         if _is_connected(test.connection.io):
                             return
                         yield False
-            while time.monotonic() < next_attempt_at:
+            while time.monotonic() < next_attempt_at:  # Time is left only if the attempt was skipped.
                 yield False
 
     def _wait_for_other_program(self) -> Iterator[Any]:

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 SEGMENT_INTERVAL_S: Final = 3
+"""How often TCP sends a keepalive or a retransmission to a silent router."""
 SUSPECT_AFTER_S: Final = SEGMENT_INTERVAL_S + 1.5
 """The silence after which a test connection is opened."""
 VERDICT_AFTER_S: Final = SEGMENT_INTERVAL_S + 1.0
@@ -40,7 +41,7 @@ class Liveness:
 
     def __init__(self, connection: socket.socket, test_connection: Callable[[], Iterator[bool]]) -> None:
         self._connection = connection
-        self._start_test = test_connection
+        self._start_test_connection = test_connection
         self._test: Iterator[bool] | None = None
         self._test_accepted_at: float | None = None
         self._retransmitting_since: float | None = None
@@ -59,12 +60,14 @@ class Liveness:
         retransmits, since_data_ms, since_ack_ms = _TCP_INFO.unpack(info)
         self._limit_backoff(now, retransmitting=retransmits > 0)
         silent_s: float = min(since_data_ms, since_ack_ms) / 1000
-        if silent_s < SUSPECT_AFTER_S:
+
+        if silent_s < SUSPECT_AFTER_S:  # State "alive".
             self._test = None
             self._test_accepted_at = None
             return False
-        if self._test_accepted_at is not None:
+        if self._test_accepted_at is not None:  # State "ignored".
             return now - self._test_accepted_at > VERDICT_AFTER_S
+        # State "suspect".
         if self._router_accepts_test():
             self._test_accepted_at = now
         return silent_s > silence_max_s
@@ -72,7 +75,7 @@ class Liveness:
     def _router_accepts_test(self) -> bool:
         """Start or continue the test connection; return whether the router has accepted it."""
         if self._test is None:
-            self._test = self._start_test()
+            self._test = self._start_test_connection()
         try:
             next(self._test)
         except StopIteration:
@@ -85,7 +88,7 @@ class Liveness:
         While TCP retransmits, it sends no keepalives, and backs off to two minutes. But Linux never
         schedules a retransmission beyond TCP_USER_TIMEOUT, which counts from when the retransmissions
         began. So each call moves that deadline to just ahead of now: it caps the backoff, and
-        never expires.
+        never expires. For example, after 20 s of retransmissions the timeout is 23 s.
         """
         if not retransmitting:
             if self._retransmitting_since is not None:

@@ -1,4 +1,4 @@
-"""Patches ExaBGP and runs it. run() lists the patches, and each function says why it is needed.
+"""Patches ExaBGP and runs it. Start at run(), which shows what each function replaces; the function says why.
 
 speaker/processes/spawner.py starts this process ahead of time, with the arguments of `exabgp`.
 It imports everything and then waits for GO on its standard input, so that ExaBGP starts quickly.
@@ -59,14 +59,15 @@ _original_remove = Peer.remove
 _original_close = Peer._close  # noqa: SLF001 - ExaBGP has no hook for this; its version is pinned.
 
 _KEY_FIELDS = ("peer-address", "local-address", "local-as", "router-id")
-_unreported: defaultdict[tuple[str, ...], Counter[str]] = defaultdict(Counter)
+_unreported_counts: defaultdict[tuple[str, ...], Counter[str]] = defaultdict(Counter)
 """The message counts since the last `counters` command, by the neighbor's _KEY_FIELDS."""
 
 
 def for_neighbor(neighbor: Neighbor, route: Any) -> Any:
     """Return the route to send to a neighbor, copied only if its next hop is `self`.
 
-    ExaBGP deep-copies every route here, and again to withdraw it, which takes two thirds of its
+    ExaBGP's remove_self() turns `next-hop self` into the session's address. It deep-copies every route
+    for that, and a withdrawal does so again (see to_withdraw()), which takes two thirds of ExaBGP's
     CPU time. Our commands (api.py) name the next hop and one neighbor, so they need no copy.
     """
     return _original_remove_self(neighbor, route) if route.nlri.nexthop.SELF else route
@@ -104,6 +105,9 @@ def remove(peer: Peer) -> None:
 def decode_capability(code: int, earlier: dict[int, Any], value: bytes) -> Any:
     """Decode a capability, merged with an earlier one of the same code; None if there is no usable one.
 
+    `earlier` has the capabilities decoded so far from this OPEN. A code may repeat, as multiprotocol
+    does for each family. decode_capabilities() removes the None results afterwards.
+
     ExaBGP ends the session for any capability that it cannot decode. We ignore those, and all
     that we do not use (RFC 5492 section 3).
     """
@@ -127,11 +131,11 @@ def decode_capabilities(parameters: bytes) -> Any:
 
 
 def _save_counters(peer: Peer) -> None:
-    """Move a peer's message counters to _unreported."""
+    """Move a peer's message counters to _unreported_counts."""
     key = tuple(str(peer.neighbor[field]) for field in _KEY_FIELDS)
     for name, count in peer.stats.items():
         if name.startswith(("send-", "receive-")) and count:
-            _unreported[key][name] += count
+            _unreported_counts[key][name] += count
             peer.stats[name] = 0
 
 
@@ -142,10 +146,13 @@ def close(peer: Peer, message: str = "", error: object = "") -> None:
 
 
 def report_counters(_api: API, reactor: Any, service: str, *_: object) -> bool:
-    """Handle the command `counters`: write one event for each neighbor that sent or received messages."""
+    """Handle the command `counters`: write one event for each neighbor that sent or received messages.
+
+    The command is our addition, and supervisor.py polls it. `service` names the API process that asked.
+    """
     for peer in reactor._peers.values():  # noqa: SLF001 - As above.
         _save_counters(peer)
-    for (address, local, local_as, router_id), counts in _unreported.items():
+    for (address, local, local_as, router_id), counts in _unreported_counts.items():
         neighbor = {
             "address": {"peer": address, "local": local},
             "asn": {"local": local_as},
@@ -154,7 +161,7 @@ def report_counters(_api: API, reactor: Any, service: str, *_: object) -> bool:
         # api.py requires the key "exabgp" in an event.
         event = {"exabgp": "", "type": "counters", "neighbor": neighbor, "counts": counts}
         reactor.processes.write(service, json.dumps(event))
-    _unreported.clear()
+    _unreported_counts.clear()
     reactor.processes.answer_done(service)
     return True
 
@@ -177,17 +184,27 @@ def wait_for_go() -> None:
 def run() -> None:
     """Wait for the spawner, then patch and run ExaBGP."""
     wait_for_go()
+
+    # Copy routes less.
     Neighbor.remove_self = for_neighbor
-    Neighbor.__eq__ = is_unchanged
     outgoing.deepcopy = to_withdraw
+
+    # Change how sessions start and end.
     loop.Peer = DialingPeer
+    Neighbor.__eq__ = is_unchanged
+    Peer.remove = remove
+
     # ExaBGP's timers follow the wall clock, so a step of that clock would end sessions.
     monotonic_clock = SimpleNamespace(time=time.monotonic)
     timer.time = monotonic_clock
     delay.time = monotonic_clock
-    Peer.remove = remove
-    Peer._close = close  # noqa: SLF001 - As above.
+
+    # Accept an OPEN with unusable or missing capabilities.
     Capability.unpack = decode_capability
     Capabilities.unpack = decode_capabilities
+
+    # Count BGP messages.
+    Peer._close = close  # noqa: SLF001 - As above.
     API.register("counters", neighbor=False)(report_counters)
+
     main()

@@ -1,11 +1,16 @@
 """Turns desired routes into ExaBGP commands, and tracks what each neighbor was sent (its Adj-RIB-Out).
 
-No I/O: methods return effects, which supervisor.py carries out. Each neighbor has a State (state.py),
-in which a prefix passes through these stages:
+No I/O: methods return effects, which supervisor.py carries out. Each neighbor has a State (bgp/state.py),
+whose `sent` routes must come to match its `desired` ones. A changed prefix normally takes three steps:
 
-    dirty       its desired route may differ from the one sent
-    in flight   a command for it is issued, but not yet acknowledged
-    deferred    it changed again while in flight, and becomes dirty after the acknowledgement
+1. want() marks it `dirty`, and queues its neighbor.
+2. _issue_commands() announces or withdraws it, and updates `sent` at once. It is now `in_flight`.
+3. ExaBGP acknowledges the command, which makes room for further ones.
+
+There are three detours:
+
+    deferred    it changed again in flight; it waits for step 3, or ExaBGP might reorder the two changes
+    retry_at    ExaBGP rejected its command; it becomes dirty again after a backoff
     uncertain   the router may or may not have it, so it is announced or withdrawn once more
 
 A prefix becomes uncertain when its command is rejected, or when the session is re-established,
@@ -102,6 +107,7 @@ class Sessions:
         ExaBGP may then still have the session, or may replay its old routes.
         """
         self._pending: deque[_PendingCommand] = deque()
+        """The unacknowledged commands of all neighbors. ExaBGP acknowledges them in this order."""
         self._queued_steps = 0
         self._running = False
         self._paused = False
@@ -139,7 +145,7 @@ class Sessions:
         graceful_until: float | None = None,
         complete: bool = True,
     ) -> list[Effect]:
-        """Replace the neighbors and their routes; `complete` says that no more routes are to come.
+        """Replace the neighbors and their routes; `complete` says that all initial routes are among them.
 
         A caller that edits its route tables in place can list the changed prefixes in `touched`, so
         that only those are compared. Until `graceful_until`, removed routes are tagged
@@ -260,7 +266,7 @@ class Sessions:
         A router may be waiting for it before it drops the stale routes of an earlier session.
         """
         for state in self._states.values():
-            if state.keeps_routes:
+            if state.keeps_routes:  # The session uses graceful restart.
                 state.end_of_rib_due = True
                 self._enqueue(state)
         return self._issue_commands()
@@ -297,7 +303,10 @@ class Sessions:
         return []
 
     def _state_for(self, key: NeighborKey) -> State | None:
-        """Return the neighbor of an event; ExaBGP names the real source address even where the neighbor allows any."""
+        """Return the state of the neighbor that an event is about.
+
+        Without a fixed source address, our key has `local=None`, but events name the address in use.
+        """
         any_source = replace(key, local=None)
         for states in (self._states, self._removed):
             state = states.get(key) or states.get(any_source)
@@ -399,8 +408,8 @@ class Sessions:
             state = self._states[key]
             if not state.up:
                 continue
-            finished = self._send_updates(state, effects)
-            if finished:
+            had_room = self._send_updates(state, effects)
+            if had_room:
                 self._send_end_of_rib_if_due(state, effects)
             else:
                 self._enqueue(state)  # At the back, so that the neighbors take turns.
@@ -422,7 +431,7 @@ class Sessions:
                     return False
                 effects.append(self._issue(state, line, prefixes))
                 for prefix in prefixes:
-                    state.record_sent(prefix, batch.announce.get(prefix))
+                    state.record_sent(prefix, batch.announce.get(prefix))  # None for a withdrawal.
         return True
 
     @staticmethod
@@ -438,6 +447,7 @@ class Sessions:
             if prefix in state.retry_at:
                 del state.dirty[prefix]  # tick() marks it again after the backoff.
                 continue
+            # What the router should have now. Until `graceful_until`, a removed route is still due, with its tag.
             route = state.due(prefix)
             if route is None and state.router_may_have(prefix):
                 batch.withdraw.append(prefix)

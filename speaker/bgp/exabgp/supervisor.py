@@ -6,9 +6,11 @@ The supervisor talks to ExaBGP in three ways:
 * Routes go out as a stream of commands. rib.py produces them, and gets ExaBGP's output back.
 * Requests, such as `reload` and `counters`, run one at a time while that stream is paused.
 
-Commands and output use the pipes of ExaBGP's API helper (exabgp_relay.py). Output is read promptly,
-because a full pipe would stall the sessions. Passwords are only in the configuration file (mode 0600),
-so ExaBGP's output about its configuration is never logged.
+ExaBGP offers its API on the pipes of a program that it starts itself, the API helper. Ours (exabgp_relay.py)
+just hands those pipes to the speaker. Output is read promptly, because a full pipe would stall the sessions.
+
+Passwords are only in the configuration file (mode 0600). ExaBGP can quote that file, so its output
+about its configuration is never logged.
 """
 
 from __future__ import annotations
@@ -51,7 +53,10 @@ _PYTHON: Final = Path(sys.executable).resolve()
 
 
 class Supervisor:
-    """Runs ExaBGP with the neighbors and routes passed to want(). Call run(), and leave() at shutdown."""
+    """Runs ExaBGP with the neighbors and routes passed to want(). Call run(), and leave() at shutdown.
+
+    `on_change` is called whenever the state of a session may have changed.
+    """
 
     def __init__(self, spawner: Spawner, log: Logger, *, on_change: Callable[[], None]) -> None:
         self._spawner = spawner
@@ -66,8 +71,11 @@ class Supervisor:
         # The process.
         self.restarts = 0
         self._leaving = False
+        """Whether leave() has begun; want() is then ignored."""
         self._stop_requested = asyncio.Event()
+        """Set when leave() is done with the sessions; run() then ends ExaBGP."""
         self._exited = asyncio.Event()
+        """Set while there is no ExaBGP process."""
         self._exited.set()
 
         # The configuration file.
@@ -82,7 +90,7 @@ class Supervisor:
         """None while ExaBGP is not running."""
         self._lines_read = 0
         self._line_received = asyncio.Event()
-        self._idle = asyncio.Event()
+        self._routes_acknowledged = asyncio.Event()
         """Set while every route command is acknowledged."""
 
         # The current request.
@@ -122,7 +130,7 @@ class Supervisor:
 
     async def settled(self) -> None:
         """Return when every command has been acknowledged."""
-        await self._idle.wait()
+        await self._routes_acknowledged.wait()
 
     async def run(self) -> None:
         """Keep ExaBGP running until leave() is done; when cancelled, end ExaBGP too."""
@@ -132,6 +140,7 @@ class Supervisor:
             task.cancel()
 
     def _on_lost(self, reason: str, delay_s: float, is_new: bool) -> None:  # noqa: FBT001 - as restart_with_backoff() calls it
+        """Record that ExaBGP failed and restarts in `delay_s`. `is_new` is false while the same failure repeats."""
         reason = config_file.redact(reason)
         self._apply_effects(self.sessions.stopped(f"{NO_EXABGP}: {reason}"))
         self._on_change()
@@ -191,13 +200,14 @@ class Supervisor:
             self._exited.set()
 
     async def _serve(self, child: Child) -> None:
+        """Connect to a started ExaBGP and run its tasks. The first that raises LostError ends them all."""
         try:
             with contextlib.ExitStack() as opened:
                 async with until_lost() as group:
                     group.create_task(child.wait_for_exit(), name="exabgp: exit")
                     helper, reader, self._writer = await self._connect(child, opened)
                     self.sessions.started()
-                    self._idle.set()
+                    self._routes_acknowledged.set()
                     group.create_task(_until_closed(helper), name="exabgp: helper")
                     group.create_task(self._read(reader), name="exabgp: lines")
                     group.create_task(self._ping(), name="exabgp: liveness")
@@ -235,7 +245,8 @@ class Supervisor:
             except ValueError:
                 raise LostError(f"output line longer than {api.LINE_MAX} bytes") from None
             if not line:
-                await asyncio.sleep(STDERR_WAIT_S)  # If ExaBGP has ended, its last lines give the reason.
+                # If ExaBGP has exited, let child.wait_for_exit() raise first: it has the reason from stderr.
+                await asyncio.sleep(STDERR_WAIT_S)
                 raise LostError("API pipes closed")
             self._lines_read += 1
             text = line.decode(errors="replace").rstrip("\n")
@@ -287,9 +298,9 @@ class Supervisor:
                     rejected = [str(prefix) for prefix in prefixes]
                     self._log.warning("ExaBGP refuses routes", peer=neighbor.name, prefixes=rejected)
         if self.sessions.idle:
-            self._idle.set()
+            self._routes_acknowledged.set()
         else:
-            self._idle.clear()
+            self._routes_acknowledged.clear()
         self._timer.no_later_than(self.sessions.wake_at())
 
     async def _request(self, line: str) -> list[str]:
@@ -314,19 +325,19 @@ class Supervisor:
         async with self._request_lock:
             self.sessions.pause()
             try:
-                await self._until_idle()
+                await self._until_routes_acknowledged()
                 responses = [await self._request(line) for line in lines]
             finally:
                 self._apply_effects(self.sessions.resume())
             return responses[-1]
 
-    async def _until_idle(self) -> None:
+    async def _until_routes_acknowledged(self) -> None:
         """Wait until every command is acknowledged; time out only if ExaBGP stops making progress."""
-        while not self._idle.is_set():
+        while not self._routes_acknowledged.is_set():
             lines_before = self._lines_read
-            became_idle = await responds(self._idle, PING_TIMEOUT_S)
+            all_acknowledged = await responds(self._routes_acknowledged, PING_TIMEOUT_S)
             made_progress = self._lines_read > lines_before
-            if not became_idle and not made_progress:
+            if not all_acknowledged and not made_progress:
                 raise LostError(f"commands not acknowledged for {PING_TIMEOUT_S:g} s")
 
     async def _sync_config(self, child: Child) -> None:
@@ -339,7 +350,9 @@ class Supervisor:
             elif await self._reload(child, neighbors):
                 self._mark_applied(neighbors)
             else:
-                self._applied = None  # ExaBGP may have either file now, so the next one must load even if it equals the last.
+                # The neighbors changed again during the reload, and ExaBGP may have the old file or the new one.
+                # So reload once more, even if they changed back to the old ones.
+                self._applied = None
 
     def _mark_applied(self, neighbors: tuple[Neighbor, ...]) -> None:
         self._applied = neighbors
