@@ -4,9 +4,17 @@ It is the only writer of the Plan, which holds the layer 2 decision about each S
 is applied in the same event loop iteration in which it is made, so nothing delays the first
 gratuitous ARP after a watch event.
 
-Services that need a new decision wait in a backlog. The loop takes them in batches, and lets
-memberlist and the ARP responder run in between. Each step runs under `failures.isolate()`, which
-reports an exception and carries on, so that one bad object cannot stop the others.
+One iteration has these steps:
+
+1. _observe() takes a snapshot, the World, and adds the Services that it affects to a backlog.
+2. _reconcile_batch() takes some Services from the backlog. For each, `bgp` computes the routes, and
+   `admission` runs the layer 2 election and checks whether this node may answer yet.
+3. _apply() carries out the batch: `ownership` starts and stops answering ARP and NDP, and `bgp`
+   sends the routes.
+4. _report() logs and publishes each changed decision.
+
+Between batches, memberlist and the ARP responder get to run. `failures.isolate()` reports an
+exception and carries on, so that one bad object cannot stop the others.
 """
 
 from __future__ import annotations
@@ -66,7 +74,7 @@ class _Batch:
     slow_handovers: set[IPAddress] = field(default_factory=set)
     """The IPs whose new owner first waits for its kube-proxy, so that this node must answer for longer."""
     sticky_decisions: list[Decision] = field(default_factory=list)
-    """The decisions of elections in which the current owner keeps the IP."""
+    """The decisions, changed or not, of "sticky" elections, in which an IP stays on its current node."""
 
 
 def _announced_ips(decision: Decision | None) -> frozenset[IPAddress]:
@@ -172,6 +180,7 @@ class Reconciler:
             holders=self._ownership.sticky_table.holders,
         )
         world = self.world
+        # Some Services are unchanged, but a probe or a deadline that they waited for has ended.
         due_for_recheck = self._admission.sync(world, speakers)
         changes = replace(changes, services=changes.services | due_for_recheck)
 
@@ -196,7 +205,7 @@ class Reconciler:
         """Return the IPs that a speaker may keep while it suspects a network partition: those that it had before."""
         if not speakers.isolation:
             return frozenset()
-        was_isolated = bool(self.world.isolation)
+        was_isolated = bool(self.world.isolation)  # `world` is still the previous snapshot.
         # When the isolation begins, record the "settled" IPs: those owned and not being handed over.
         owned = self.world.owned_at_isolation if was_isolated else self._ownership.settled()
         if speakers.carrier:
@@ -229,6 +238,7 @@ class Reconciler:
             self._ownership.reannounce_after_partition(speakers.healed_partitions)
 
     def _is_plan_complete(self) -> bool:
+        """Return whether every Service is decided, and this speaker no longer waits to join memberlist."""
         return not self._backlog and not self.world.join_wait
 
     def _decide_layer2(self, key: ServiceKey, batch: _Batch) -> None:
@@ -265,10 +275,10 @@ class Reconciler:
         for address in before.addresses:
             if address in after.addresses:
                 batch.successors[address] = after.winner
-        if self._must_wait_for_proxy(after.winner, after):
+        if self._winner_waits_for_proxy(after.winner, after):
             batch.slow_handovers.update(after.addresses)
 
-    def _must_wait_for_proxy(self, winner: NodeName, decision: Decision) -> bool:
+    def _winner_waits_for_proxy(self, winner: NodeName, decision: Decision) -> bool:
         """Return whether the winner will wait for its kube-proxy before it takes over from this node."""
         world = self.world
         service = world.services.get(decision.service)
@@ -277,6 +287,7 @@ class Reconciler:
         winner_health = world.cluster.health.get(winner, NodeHealth())
         if winner_health.stand_in is not None:
             return False  # Its speaker is restarting, and another one answers on its behalf.
+        # The winner waits only as long as the IP still works through this node.
         return still_serves(world.me, decision.addresses[0], world)
 
     def _apply(self, batch: _Batch, speakers: Speakers) -> None:
@@ -290,12 +301,14 @@ class Reconciler:
         touched_ips = sorted(batch.touched_ips, key=status_view.by_family)
         self._ownership.apply(touched_ips, batch.successors, batch.sticky_decisions, batch.slow_handovers)
         if self._health is not None and batch.changes:
+            # This node may be answering on behalf of a restarting speaker, whose IPs may have changed.
             self._health.follow((change.key, change.after) for change in batch.changes)
         if self._bgp is not None:
             with failures.isolate("BGP", "applying the routes"):
                 self._bgp.flush(configured=self._observer.stores.bgp_known, all_decided=not self._backlog)
 
     def _steer(self, changes: Sequence[Change]) -> None:
+        """Pass the changes to traffic steering, with each node's share of the IPs that have direct server return."""
         if self._direct_return is not None:
             self._direct_return.sync(self.world)
         if self._steering is not None:

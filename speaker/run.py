@@ -111,6 +111,7 @@ class Speaker:
     async def leave(self) -> bool:
         """End the BGP sessions and hand over the layer 2 IPs. Return True if they stay, because the Pod is replaced."""
         self.context.log.info("speaker_stopping")
+        # First tell the other speakers that the end of our BGP sessions is no sign of a network fault.
         self.membership.health.before_closing_sessions()
         async with asyncio.TaskGroup() as group:
             leave_routers = self.bgp.leave(self.membership.health.is_pod_deleted)
@@ -123,7 +124,10 @@ class Speaker:
         return memberlist_task.result()
 
     def still_gets_direct_return_traffic(self) -> bool:
-        """Return whether, after leave(), a router still sends this node packets that other nodes serve."""
+        """Return whether, after leave(), a router still sends this node packets that other nodes serve.
+
+        That happens with direct server return over BGP, if the router keeps the routes for a graceful restart.
+        """
         all_shares = self.layer2.direct_return.shares.values()
         uses_bgp = any(shares.routed for shares in all_shares)
         return uses_bgp and self.bgp.routes_retained

@@ -6,6 +6,8 @@ An election has three steps:
 2. eligible_nodes() finds the nodes that may announce it, by the rules in config/eligibility.py.
 3. elect() ranks them. The hash is MetalLB's, so both kinds of speakers can share a cluster.
 
+plan.decide() drives these steps, and adds the rules for shared IPs, node health and election modes.
+
 Speakers do not coordinate. Each runs this on the same inputs and must get the same result, or one
 IP would have two MAC addresses. So nothing here uses a clock, randomness, set iteration order or
 local state. plan.decide() considers this node's interfaces afterwards.
@@ -77,6 +79,9 @@ class ClusterIndex(msgspec.Struct, frozen=True):
 
     in_maintenance: frozenset[NodeName]
     """The nodes that would be candidates if lbctl had not excluded them."""
+
+
+# What all elections share
 
 
 # A Cluster is compared by identity. Callers use the current and the previous one.
@@ -158,6 +163,9 @@ def _preference_scores(
     return scores
 
 
+# Step 1: the advertisements
+
+
 def match_advertisements(service: Service, cluster: Cluster) -> Match | Ineligible:
     """Return the L2Advertisements that apply to a Service, or why no node may announce it."""
     pool = pool_for(service, cluster)
@@ -178,40 +186,6 @@ def match_advertisements(service: Service, cluster: Cluster) -> Match | Ineligib
     return Match(pool, selected, node_ips(service, cluster))
 
 
-def node_ips(service: Service, cluster: Cluster) -> Mapping[IPAddress, NodeName]:
-    """Return the Service's IPs that are also a Node's own address, each with that Node."""
-    node_by_ip = cluster_index(cluster).node_ips
-    return {address: node_by_ip[address] for address in service.addresses if address in node_by_ip}
-
-
-def check_service(
-    service: Service,
-    node: NodeName,
-    node_by_ip: Mapping[IPAddress, NodeName],
-    *,
-    is_selected: bool = True,
-    advertisements: Sequence[L2Advertisement] = (),
-) -> Verdict:
-    """Return whether a node may announce this Service.
-
-    `node_by_ip` is the result of node_ips(). `is_selected` says whether one of the Service's
-    advertisements selects the node. If none does, the rejection names the `advertisements`.
-    """
-    # With the policy Cluster, a node needs no endpoint of its own.
-    serving = service.ready_nodes if service.policy is TrafficPolicy.LOCAL else None
-    obstacle = service_obstacle(node, selected=is_selected, node_ips=node_by_ip, serving=serving)
-    if obstacle is Obstacle.NOT_SELECTED:
-        names = ", ".join(advertisement.name for advertisement in advertisements)
-        return Ineligible(Reason.NO_MATCHING_ADVERTISEMENT, f"the nodeSelectors of {names} do not match {node}")
-    if obstacle is Obstacle.ADDRESS_OF_NODE:
-        address = next(ip for ip, owner in node_by_ip.items() if owner != node)
-        detail = f"{address} is the address of node {node_by_ip[address]}, so {node} must not answer for it"
-        return Ineligible(Reason.ADDRESS_OF_NODE, detail)
-    if obstacle is Obstacle.NO_LOCAL_ENDPOINT:
-        return Ineligible(Reason.NO_LOCAL_ENDPOINT, f"{service.key} has no ready endpoint on {node}")
-    return ELIGIBLE
-
-
 def pool_for(service: Service, cluster: Cluster) -> PoolName | Ineligible:
     """Return the pool that contains the Service's IPs, or why there is none."""
     if service.invalid_ingress:
@@ -226,6 +200,43 @@ def pool_for(service: Service, cluster: Cluster) -> PoolName | Ineligible:
         return service.allocated_from
     addresses = ", ".join(str(address) for address in service.addresses)
     return Ineligible(Reason.ADDRESS_IN_NO_POOL, f"no IPAddressPool contains {addresses}")
+
+
+def node_ips(service: Service, cluster: Cluster) -> Mapping[IPAddress, NodeName]:
+    """Return the Service's IPs that are also a Node's own address, each with that Node."""
+    node_by_ip = cluster_index(cluster).node_ips
+    return {address: node_by_ip[address] for address in service.addresses if address in node_by_ip}
+
+
+# Step 2: the eligible nodes
+
+
+def eligible_nodes(match: Match, service: Service, cluster: Cluster) -> tuple[NodeName, ...]:
+    """Return the nodes that may announce a Service, sorted by name, ignoring other Services that share the IP."""
+    # Start from the nodes that could be eligible. The last line checks each of them in full.
+    nodes: Sequence[NodeName]
+    if service.kept_by:  # Only nodes in maintenance can serve it.
+        nodes = sorted(service.kept_by)
+    elif service.policy is TrafficPolicy.LOCAL:
+        nodes = sorted(service.ready_nodes)
+    else:
+        advertisement_names = tuple(advertisement.name for advertisement in match.advertisements)
+        nodes = _selected_candidates(advertisement_names, cluster)
+        if not match.node_ips:
+            # The usual case. Only an IP that is a Node's own address could still rule a node out,
+            # so thousands of nodes need not be checked again for each Service.
+            return nodes
+    return tuple(node for node in nodes if _eligibility(match, service, node, cluster) is ELIGIBLE)
+
+
+@lru_cache(maxsize=16)
+def _selected_candidates(advertisement_names: tuple[str, ...], cluster: Cluster) -> tuple[NodeName, ...]:
+    """Return the eligible nodes that at least one of these advertisements selects."""
+    index = cluster_index(cluster)
+    selected: set[NodeName] = set()
+    for name in advertisement_names:
+        selected |= index.selected_nodes[name]
+    return tuple(node for node in index.candidates if node in selected)
 
 
 def eligibility(service: Service, node: NodeName, world: World) -> Verdict:
@@ -250,30 +261,35 @@ def _eligibility(match: Match, service: Service, node: NodeName, cluster: Cluste
     return check_service(service, node, match.node_ips, is_selected=False, advertisements=match.advertisements)
 
 
-def eligible_nodes(match: Match, service: Service, cluster: Cluster) -> tuple[NodeName, ...]:
-    """Return the nodes that may announce a Service, sorted by name, ignoring other Services that share the IP."""
-    nodes: Sequence[NodeName]
-    if service.kept_by:  # Only nodes in maintenance can serve it.
-        nodes = sorted(service.kept_by)
-    elif service.policy is TrafficPolicy.LOCAL:
-        nodes = sorted(service.ready_nodes)
-    else:
-        advertisement_names = tuple(advertisement.name for advertisement in match.advertisements)
-        nodes = _selected_candidates(advertisement_names, cluster)
-        if not match.node_ips:
-            # The usual case: thousands of nodes need not be checked again for each Service.
-            return nodes
-    return tuple(node for node in nodes if _eligibility(match, service, node, cluster) is ELIGIBLE)
+def check_service(
+    service: Service,
+    node: NodeName,
+    node_by_ip: Mapping[IPAddress, NodeName],
+    *,
+    is_selected: bool = True,
+    advertisements: Sequence[L2Advertisement] = (),
+) -> Verdict:
+    """Apply the rules that depend on the Service to a node. check_node() has those that do not.
+
+    `node_by_ip` is the result of node_ips(). `is_selected` says whether one of the Service's
+    advertisements selects the node. If none does, the rejection names the `advertisements`.
+    """
+    # With the policy Cluster, a node needs no endpoint of its own.
+    serving = service.ready_nodes if service.policy is TrafficPolicy.LOCAL else None
+    obstacle = service_obstacle(node, selected=is_selected, node_ips=node_by_ip, serving=serving)
+    if obstacle is Obstacle.NOT_SELECTED:
+        names = ", ".join(advertisement.name for advertisement in advertisements)
+        return Ineligible(Reason.NO_MATCHING_ADVERTISEMENT, f"the nodeSelectors of {names} do not match {node}")
+    if obstacle is Obstacle.ADDRESS_OF_NODE:
+        address = next(ip for ip, owner in node_by_ip.items() if owner != node)
+        detail = f"{address} is the address of node {node_by_ip[address]}, so {node} must not answer for it"
+        return Ineligible(Reason.ADDRESS_OF_NODE, detail)
+    if obstacle is Obstacle.NO_LOCAL_ENDPOINT:
+        return Ineligible(Reason.NO_LOCAL_ENDPOINT, f"{service.key} has no ready endpoint on {node}")
+    return ELIGIBLE
 
 
-@lru_cache(maxsize=16)
-def _selected_candidates(advertisement_names: tuple[str, ...], cluster: Cluster) -> tuple[NodeName, ...]:
-    """Return the eligible nodes that at least one of these advertisements selects."""
-    index = cluster_index(cluster)
-    selected: set[NodeName] = set()
-    for name in advertisement_names:
-        selected |= index.selected_nodes[name]
-    return tuple(node for node in index.candidates if node in selected)
+# Step 3: the ranking
 
 
 def scores(match: Match, cluster: Cluster) -> Mapping[NodeName, int]:

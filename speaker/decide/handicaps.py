@@ -3,8 +3,8 @@
 A group is the Services that share IPs. In its layer 2 election, a node ranks behind all nodes with
 fewer points. Most nodes have none.
 
-All speakers must elect the same node, also during an upgrade. So a newer rule applies only when
-sharing.rules_in_effect() shows that every speaker knows it.
+All speakers must elect the same node, also during an upgrade. So the revisions of the election are
+numbered, and `rules_in_effect(cluster) >= Rules.X` means that every speaker knows revision X.
 """
 
 from __future__ import annotations

@@ -7,7 +7,8 @@ the advertisements' preference score, and then by a hash.
 * Spread: the IPs are distributed evenly over the nodes that only the hash would tell apart.
 * Sticky: an IP stays on its current node, the "holder", unless another has a lower handicap.
 
-Services that share IPs form a group, which has one election.
+Services that share IPs form a group, which has one election. The hash uses one of its IPs, the
+"election IP".
 """
 
 from __future__ import annotations
@@ -54,6 +55,7 @@ def rank_by_mode(
         owner = _spread_owners(world).get(group.election_ip)
         return Ranking(_move_to_front(owner, ranking)[:limit])
 
+    # The mode is sticky.
     holder = _current_holder(group, world)
     if holder is None or not _may_keep_ip(holder, ranking, handicaps):
         return Ranking(ranking[:limit], sticky=True)
@@ -83,7 +85,10 @@ def _move_to_front(node: NodeName | None, ranking: tuple[NodeName, ...]) -> tupl
 
 
 def _current_holder(group: Group, world: World) -> NodeName | None:
-    """Look under the first IP of each Service, because the election IP can change as Services come and go."""
+    """Return the node that has the group's IPs, if one is recorded.
+
+    It is recorded under the first IP of each Service, because the election IP can change as Services come and go.
+    """
     for address in group.first_ips:
         if holder := world.holders.get(address):
             return holder
@@ -101,7 +106,7 @@ def _spread_owners(world: World) -> Mapping[IPAddress, NodeName]:
     """Distribute all IPs in spread mode evenly over their best candidates, and return each IP's node."""
     # Older speakers balance each pool alone. Newer ones balance all together, under the key None.
     across_pools = sharing.rules_in_effect(world.cluster) >= Rules.BALANCE_ACROSS_POOLS
-    choices_by_pool: dict[PoolName | None, dict[IPAddress, tuple[NodeName, ...]]] = defaultdict(dict)
+    best_nodes_by_pool: dict[PoolName | None, dict[IPAddress, tuple[NodeName, ...]]] = defaultdict(dict)
     handled: set[ServiceKey] = set()
     for key in sorted(world.services):
         if key in handled:  # An earlier Service stood for its whole group.
@@ -115,12 +120,12 @@ def _spread_owners(world: World) -> Mapping[IPAddress, NodeName]:
         if not candidates:
             continue
         pool = None if across_pools else match.pool
-        choices_by_pool[pool][group.election_ip] = _tied_for_first(group, match, candidates, world)
+        best_nodes_by_pool[pool][group.election_ip] = _tied_for_first(group, match, candidates, world)
         handled.update(sharer.key for sharer in group.services)
 
     owners: dict[IPAddress, NodeName] = {}
-    for choices in choices_by_pool.values():
-        owners.update(spread(choices))
+    for best_nodes_by_ip in best_nodes_by_pool.values():
+        owners.update(spread(best_nodes_by_ip))
     return owners
 
 

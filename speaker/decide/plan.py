@@ -5,15 +5,14 @@ reconcile.py stores the results in a Plan. Layer 2 announces what Plan.interface
 lbctl also calls decide(), for predictions.
 
 Services that share IPs form a "group" with one election, because an IP has one owner (sharing.py).
+One of the group's IPs, the "election IP", goes into the hash that orders the nodes.
+
 A decision has three steps:
 
 1. Find the nodes that may announce the Service together with its group (candidates.py).
 2. Rank them by their "handicap", the points for serving badly (handicaps.py), and then by the
    election mode (modes.py). In the "sticky" mode, an IP stays on its current node, the "holder".
 3. If this node has won, choose its interfaces. Otherwise explain why it has lost.
-
-All speakers must elect the same node, also during an upgrade. So a newer rule applies only when
-sharing.rules_in_effect() shows that every speaker knows it.
 """
 
 from __future__ import annotations
@@ -69,7 +68,7 @@ class Decision(msgspec.Struct, frozen=True, gc=False):
     """Whether the election is sticky."""
 
     preferred: NodeName | None = None
-    """With `sticky`: a preferred node that takes over once it has been available for long enough."""
+    """With `sticky`: a node that the advertisements prefer to the holder. It takes over after a delay."""
 
     sticky_ips: tuple[IPAddress, ...] = ()
     """With `sticky`: the IPs under which the holder is recorded, which are the first IP of each Service in the group.
@@ -78,7 +77,7 @@ class Decision(msgspec.Struct, frozen=True, gc=False):
     """
 
     split: str = ""
-    """A warning on the announcing node, if another node answers for one of the IPs too."""
+    """A split brain warning on the announcing node, if another node wins one of the IPs too; normally empty."""
 
     kept_in_maintenance: bool = False
     """Whether the winner is in maintenance, and announces only because no other node can."""
@@ -112,10 +111,10 @@ def decide(service: Service, world: World) -> Decision:
     return decision
 
 
-def _with_temporary_rules(service: Service, world: World) -> Service:
+def _adjust_for_transfer_and_maintenance(service: Service, world: World) -> Service:
     """Return the Service as its election sees it, which is usually unchanged.
 
-    While `lbctl handover` moves its IP to or from another Service, the endpoints of both count.
+    In a transfer, `lbctl handover` moves its IP to or from another Service, and the endpoints of both count.
     If only nodes in maintenance can serve it, `kept_by` names these "keepers".
     """
     in_transfer = with_transfer_endpoints(service, world)
@@ -126,7 +125,8 @@ def _run_election(observed: Service, world: World) -> Decision:
     match = election.match_advertisements(observed, world.cluster)
     if isinstance(match, Ineligible):
         return _without_winner(observed, match)
-    return _elect_node(_with_temporary_rules(observed, world), match, world)
+    service = _adjust_for_transfer_and_maintenance(observed, world)
+    return _elect_node(service, match, world)
 
 
 def _elect_node(service: Service, match: Match, world: World) -> Decision:
@@ -139,6 +139,7 @@ def _elect_node(service: Service, match: Match, world: World) -> Decision:
     ranking = modes.rank_by_mode(group, match, candidates, world, handicaps, limit=NAMED_MAX)
     winner = ranking.nodes[0]
 
+    # For example: "node-b is first of node-b, node-a for 192.0.2.7".
     verb = "keeps it and is" if ranking.sticky else "is"
     ranking_text = f"{winner} {verb} first of {', '.join(ranking.nodes)} for {group.election_ip}"
     if winner == world.me:
@@ -172,8 +173,8 @@ def _without_winner(service: Service, rejection: Ineligible) -> Decision:
 def _second_owner_warning(service: Service, world: World) -> str:
     """Return a warning if another node also wins an IP of this Service; otherwise an empty string.
 
-    Older speakers group Services only by their first IP. While the cluster has one, two Services
-    that share an IP, but differ in their first, have separate elections.
+    Older speakers group Services only by their first IP, and while one of them runs, all speakers do.
+    A Service with the IPs (X, Y) and one with only Y then have separate elections, so Y can get two owners.
     """
     if sharing.all_speakers_group_by_any_ip(world) or not sharing.is_shared(service, world):
         return ""
@@ -189,7 +190,8 @@ def _second_owner_warning(service: Service, world: World) -> str:
 
 
 def _why_no_candidate(service: Service, group: Group, match: Match, world: World) -> Ineligible:
-    """Blame the Services that share the IP if this one alone has a candidate; otherwise list each node's obstacle."""
+    """Explain why no node can announce a Service."""
+    # If some nodes could announce it on its own, the cause is the Services that share its IPs.
     without_keepers = msgspec.structs.replace(service, kept_by=NO_NODES)
     eligible = election.eligible_nodes(match, without_keepers, world.cluster)
     if eligible:
@@ -199,6 +201,7 @@ def _why_no_candidate(service: Service, group: Group, match: Match, world: World
         detail = f"{node_names} can announce {service.key}, but not together with {sharer_names}"
         return Ineligible(Reason.SHARERS_DISAGREE, detail)
 
+    # Otherwise each node has an obstacle. If all have the same kind, that is the reason.
     known_nodes = election.cluster_index(world.cluster).verdicts.keys()
     verdicts = [election.eligibility(service, node, world) for node in sorted(known_nodes)]
     rejections = [verdict for verdict in verdicts if isinstance(verdict, Ineligible)]
@@ -273,6 +276,7 @@ class Plan:
     def __init__(self) -> None:
         self._decisions: dict[ServiceKey, Decision] = {}
         self._announced_for: dict[IPAddress, dict[ServiceKey, frozenset[InterfaceName]]] = {}
+        """The index: for each announced IP, its Services, each with the interfaces that it is announced on."""
 
     @property
     def decisions(self) -> Mapping[ServiceKey, Decision]:

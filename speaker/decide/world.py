@@ -2,8 +2,17 @@
 
 speaker/inputs/observe.py builds them, plan.decide() reads them, and `/status` shows them.
 
-Start at World, the last class, which holds a whole snapshot. It keeps the state that all speakers
-share apart from this node's local state: an election that used local state could have two winners.
+World, the last class, holds a whole snapshot:
+
+    World
+      cluster: Cluster    the configuration, Nodes and live speakers; the same on all speakers
+      services: Service   the same on all speakers
+      links: Link         this node's interfaces, so local state
+
+An election must not use local state, or it could have two winners.
+
+Speakers is not in this tree. It is memberlist's view, from which observe.py copies fields into
+Cluster and World.
 """
 
 from __future__ import annotations
@@ -39,7 +48,8 @@ class TrafficPolicy(StrEnum):
 class Service(msgspec.Struct, frozen=True, gc=False):
     """A LoadBalancer Service of our load balancer class, with a summary of its endpoints.
 
-    A "Local Service" is one with `externalTrafficPolicy: Local`.
+    A "Local Service" is one with `externalTrafficPolicy: Local`. An endpoint is "usable" if it is
+    ready, or still serving while it terminates.
     """
 
     key: ServiceKey
@@ -54,7 +64,7 @@ class Service(msgspec.Struct, frozen=True, gc=False):
     """Whether it has a usable endpoint. An endpoint without a node counts too."""
 
     ready_nodes: Mapping[NodeName, int] = msgspec.field(default_factory=lambda: MappingProxyType({}))
-    """The nodes with a usable endpoint. The value is 1, or the number of endpoints if routes are weighted."""
+    """The nodes with a usable endpoint. The value is 1, or the number of endpoints if BGP routes are weighted for ECMP."""
 
     terminating_nodes: frozenset[NodeName] = frozenset()
     """The nodes on which all usable endpoints are terminating."""
@@ -106,7 +116,8 @@ class Service(msgspec.Struct, frozen=True, gc=False):
     nodes_without_sharers: frozenset[NodeName] = NO_NODES
     """The nodes that must not advertise it over BGP, because others serve more of the Services on its IPs.
 
-    It is set only with `different_pods`.
+    If `web` runs on nodes A and B, and shares its IP with `dns` on A, this is {B} for `web`: a route
+    to B would also attract the traffic of `dns`. It is set only with `different_pods`.
     """
 
     announce_while_terminating: bool = False
@@ -145,7 +156,7 @@ class Node(msgspec.Struct, frozen=True, gc=False):
     """Whether it is being shut down or removed. A cordon does not count."""
 
     maintenance: bool = False
-    """Whether it was `excluded` by lbctl, rather than by hand."""
+    """Whether lbctl set the exclude label. Such a node still announces the IPs that no other node can serve."""
 
 
 class Link(msgspec.Struct, frozen=True):
@@ -253,9 +264,9 @@ class Speakers:
     """The health that each member reports."""
 
     lost_address: str = ""
-    """An explanation, if a change of this node's own address has cut it off from the `unreached` speakers.
+    """A message, if a change of this node's own address has cut it off from the `unreached` speakers; normally empty.
 
-    They have probably taken over its IPs.
+    Those speakers have probably taken over its IPs.
     """
 
     @cached_property

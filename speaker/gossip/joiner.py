@@ -1,10 +1,17 @@
 """Joins the memberlist cluster through the other speaker Pods: the I/O around the state machine in joining.py.
 
 A new speaker that knows no members would win every election. So it announces nothing until it is
-"released": it has joined, or is alone, or has given up waiting. If it gave up, the speakers that it
-could not reach may still be announcing. It then "defers" to them: admission/split_brain.py probes
-each IP, and takes it only if no other node answers. A speaker whose node has lost its address
-defers too, because the others have probably taken over its IPs.
+"released": it has joined, or is alone, or has given up waiting. It is in one of three states:
+
+    state       `released`   `unreached`   an IP that it wins is announced
+    waiting     False        empty         not yet
+    deferring   True         some nodes    if no other node answers a probe (admission/split_brain.py)
+    normal      True         empty         as usual
+
+It defers in two cases, in which speakers that are not members may be announcing the same IPs:
+
+* It was released without having joined them, as when a firewall blocks the memberlist port.
+* Its node has lost the address that memberlist used, so the others have probably taken over its IPs.
 
 This module also reports speakers that respond but share no memberlist key with this one (key_mismatch.py).
 """
@@ -69,7 +76,7 @@ class Joiner:
         self._still_to_join: frozenset[NodeName] = frozenset()
         """The speakers that ran when this one was released or lost its address. Each drops out once it is a member."""
         self.unreached: frozenset[NodeName] = frozenset()
-        """Those of `_still_to_join` that may be announcing. This speaker defers to them."""
+        """Those of `_still_to_join` that may be announcing: they still have a Pod, and are not presumed dead."""
         self.address_problem = ""
         """A message, if the loss of this node's address is why speakers are `unreached`; otherwise empty."""
         self._logged_join_wait = ""
@@ -80,10 +87,10 @@ class Joiner:
         self.reset()
 
     def reset(self) -> None:
-        """Forget all join attempts, for a new agent."""
+        """Forget all join attempts, because memberlist starts or restarts. `released` and `unreached` stay."""
         self.state = JoinState(random.Random())  # noqa: S311 - picks Pods, not a secret
         self._listed_pods: Mapping[IPAddress, NodeName] | None = None
-        self._last_members = MembersChanged(frozenset())
+        self._last_members_event = MembersChanged(frozenset())
         self._logged_seeds.clear()
 
     def sync(self, agent: Agent, group: asyncio.TaskGroup) -> None:
@@ -96,7 +103,10 @@ class Joiner:
         self._log_join_wait()
 
     def defer_if_address_lost(self, address_problem: str) -> None:
-        """Defer to the other speakers until they are joined again, unless `address_problem` is empty."""
+        """Defer to the other speakers until they are joined again, if this node has lost its address.
+
+        `address_problem` describes the loss. It is empty if there is none.
+        """
         if address_problem and self.released:
             self._still_to_join |= _nodes_of(self._others())
             self._update_unreached()
@@ -106,7 +116,7 @@ class Joiner:
 
     def release_if_alone(self) -> None:
         """Allow announcements even if memberlist is not running, provided that there is no other speaker."""
-        if not self.released and self._others() == {}:
+        if not self.released and self._others() == {}:  # None would mean that the Pods are not listed yet.
             self._log.info("announcing_allowed", cause=ReleaseCause.ALONE.value, detail="no other speaker Pod is listed")
             self.released = True
             self._dirty.set()
@@ -116,12 +126,12 @@ class Joiner:
         members = self._members()
         forming = not self.released and self._forming()
         # The set is replaced on every change, so its identity is enough.
-        if members is self._last_members.names and forming == self._last_members.forming:
+        if members is self._last_members_event.names and forming == self._last_members_event.forming:
             return []
         # Only the first few members by name search for missing speakers, or all would call a dead node.
         searchers = heapq.nsmallest(CHECKERS, members)
-        self._last_members = MembersChanged(members, forming, search=self._me in searchers)
-        return self.state.handle(self._last_members, now)
+        self._last_members_event = MembersChanged(members, forming, search=self._me in searchers)
+        return self.state.handle(self._last_members_event, now)
 
     def _sync_pods(self, now: float) -> list[Effect]:
         """Pass the other speaker Pods to the state machine, if they have changed."""
@@ -157,7 +167,7 @@ class Joiner:
         gave_up = effect.cause is ReleaseCause.NOBODY_ANSWERED
         emit = self._log.warning if gave_up else self._log.info
         emit("announcing_allowed", cause=effect.cause.value, detail=effect.detail)
-        if not self.released:
+        if not self.released:  # Only the first release counts. Each reset() leads to another.
             # Start with all speakers. _update_unreached() removes those that are members.
             self._still_to_join = _nodes_of(self._listed_pods)
         self.released = True
@@ -178,11 +188,15 @@ class Joiner:
         self._dirty.set()
 
     def _nodes_with_pods(self) -> frozenset[NodeName]:
-        """`_listed_pods` is missing between reset() and the next sync(), as while memberlist has no address."""
+        """Return the other nodes that have a speaker Pod."""
+        # `_listed_pods` is None from reset() to the next sync(), which lasts as long as memberlist has no address.
         return _nodes_of(self._listed_pods or self._others())
 
     def _are_presumed_dead(self, unreached: frozenset[NodeName], members: frozenset[NodeName]) -> bool:
-        """A dead node's Pod stays listed, and deferring to it would delay every failover. So a majority does not defer."""
+        """Return whether the unreached speakers count as dead, because the members outnumber them.
+
+        A dead node's Pod stays listed, and deferring to it would delay every failover.
+        """
         if self.key_mismatches.count:  # A response with another key proves that one of them is alive.
             return False
         return len(members) > len(unreached)
@@ -196,6 +210,7 @@ class Joiner:
         if not answered and not has_other_key:
             self._log_unanswered(seed)
 
+        # The members come first, because the state machine judges by them whether to contact more Pods.
         effects = self._sync_members(now)
         effects += self.state.handle(JoinEnded(seed, answered=answered), now)
         self._perform(effects, agent, group)

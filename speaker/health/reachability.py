@@ -5,6 +5,14 @@ datapath.py probes the node in rounds: probe() returns the requests, and settle(
 Silence alone proves nothing, because the fault may be in this node or in the switch. So a silent
 round counts against the node only if there is a "witness": a third node that answered in the same
 round. After enough such rounds, datapath.py reports the node as Unreachable.
+
+    in a round                     consequence
+    the node answers               all counts start again
+    it is silent the first time    from the next round on, witnesses are asked too
+    only a witness answers         a witnessed round, which counts against the node
+    nobody answers                 an unwitnessed round; the witnessed count starts again
+
+A subnet with only two nodes has no witness, and a rule of its own: see the last method.
 """
 
 from __future__ import annotations
@@ -32,8 +40,9 @@ class Reachability:
         self.silent = False
         """Whether the node has missed a request, and has not answered since."""
         self.answered = False
-        """Whether the node answered in the last round."""
+        """Whether the node answered in the last round. After a round without a probe, this and `silent` can both be false."""
         self._known_to_work = False
+        """Whether the lower limit, SILENT_ROUNDS, applies. An answer sets it; a long silence of all nodes clears it."""
         self._witnessed_rounds = 0
         self._unwitnessed_rounds = 0
         self._probed_ips: list[IPAddress] = []
@@ -47,7 +56,10 @@ class Reachability:
 
     @property
     def has_witness(self) -> bool:
-        """Whether a witness answered lately. If not, the switch is down or isolates its ports."""
+        """Whether it is still worth probing a silent node in every round.
+
+        It is not after many rounds without a witness: the switch is down or isolates its ports.
+        """
         return self._unwitnessed_rounds < SILENT_ROUNDS_UNPROVEN
 
     def probe(self, group: ProbeGroup, mac: bytes | None) -> list[Resolve]:

@@ -30,7 +30,10 @@ EXTRAS_RETRY_S = 5.0
 
 
 class BgpReport:
-    """Listener for Announcer and SessionWatch. `reporter` writes ServiceBGPStatus; `find` looks up a raw resource."""
+    """Announcer, SessionWatch and the BFD watch call these methods when something has happened.
+
+    `reporter` writes ServiceBGPStatus objects and Events. `find` looks up the BGPPeer that an Event is about.
+    """
 
     def __init__(
         self,
@@ -54,6 +57,7 @@ class BgpReport:
     def decided(self, key: ServiceKey, service: Service | None, before: BgpDecision | None, after: BgpDecision | None) -> None:
         """Count and log advertised and withdrawn IPs; emit an Event when the advertisement changed."""
         self._reporter.set_kept(key, kept=after is not None and after.kept_in_maintenance)
+        # An offer is a prefix with its BGP attributes. Without any, this node does not advertise the Service.
         old_offers = () if before is None else before.offers
         new_offers = () if after is None else after.offers
         advertised: frozenset[IPAddress] = frozenset()
@@ -87,11 +91,11 @@ class BgpReport:
                 self._reporter.warn(key, "communityRefused", _event_note(problem))
 
     def peers(self, service: ServiceKey, peers: Sequence[PeerName]) -> None:
-        """Write the peers that get a Service's routes."""
+        """Write the peers that get a Service's routes into its ServiceBGPStatus."""
         self._reporter.want(service, desired_bgp_status(service, self._me, peers))
 
     def complete(self) -> None:
-        """Allow the deletion of status objects for Services that this node does not advertise."""
+        """Record that every Service has been decided once, so that stale status objects can be deleted."""
         self._reporter.plan_complete()
 
     def problems(self, problems: Sequence[Problem]) -> None:
@@ -179,7 +183,8 @@ async def _read_bgpextras(client: KubeClient, namespace: str, *, denial_is_final
     except Forbidden:
         if denial_is_final:
             return {}
-        # A starting API server denies everything. So a denial counts only after its RBAC is known to work.
+        # A starting API server denies everything. So check that its RBAC works, and then read once more:
+        # the first denial may date from before it did.
         if not await is_rbac_ready(client, namespace):
             raise
         return await _read_bgpextras(client, namespace, denial_is_final=True)

@@ -6,7 +6,7 @@ mark (fwmark) on each reply, by which a routing rule selects the path's routing 
 the packet mark too, so that they pass reverse path filters (rules.py).
 
 CNIs and VPNs route by packet marks too, so ours must not match their rules, nor theirs ours.
-`foreign` has the routing rules of other programs.
+In all functions, `foreign` is the routing rules (`ip rule`) of such other programs.
 """
 
 from __future__ import annotations
@@ -28,6 +28,8 @@ class Marks(NamedTuple):
 
         .F0N NNNH   for connections, and for packets if the other layout collides; the user can shift it
         F..N NNNH   preferred for packets
+
+    For example, path 3 has the mark 0100 0110 in the first layout, and 1000 0110 in the second.
     """
 
     mask: int
@@ -37,7 +39,10 @@ class Marks(NamedTuple):
     """The bit that is always set, so that path 0 differs from an unmarked packet."""
 
     hairpin: int
-    """The lowest bit. It is set on a reply that must leave by the interface on which it arrived."""
+    """The lowest bit. It is set on a reply that must leave by the interface on which it arrived.
+
+    Our routing rules take any other marked packet from the path's interface for a request, and route it as usual.
+    """
 
     @property
     def path_mask(self) -> int:
@@ -79,12 +84,12 @@ def collision(path: Path, marks: Marks, settings: ReturnPathNumbers, foreign: Co
     """Describe the first foreign rule that collides with a path's mark; return an empty string if none does."""
     mark = marks.of(path)
     for rule in foreign:
-        tests_marks = bool(rule.mask)
-        if rule.version != path.gateway.version or not tests_marks or _looks_like_ours(rule, marks):
+        has_fwmark = bool(rule.mask)
+        if rule.version != path.gateway.version or not has_fwmark or _looks_like_ours(rule, marks):
             continue
 
-        visible_marks = _marks_seen_by(rule, path, marks, own_priority=settings.priority)
-        affects_our_packets = any(_is_sensitive_to(rule, visible) for visible in visible_marks)
+        our_marks = _marks_seen_by(rule, path, marks, own_priority=settings.priority)
+        affects_our_packets = any(_is_sensitive_to(rule, our_mark) for our_mark in our_marks)
         we_take_its_packets = (rule.mark & marks.path_mask) == mark
 
         if affects_our_packets or we_take_its_packets:
@@ -108,9 +113,9 @@ def _marks_seen_by(rule: Rule, path: Path, marks: Marks, *, own_priority: int) -
 
 
 def _looks_like_ours(rule: Rule, marks: Marks) -> bool:
-    """Return whether a rule has our protocol, `kernel`, and one of our masks.
+    """Return whether a rule has `proto kernel`, as ours do, and one of our masks.
 
-    An earlier speaker with another priority may have left it behind, so it is no collision.
+    An earlier speaker that used another rule priority may have left it behind, so it is no collision.
     """
     return rule.by_kernel and rule.mask in {marks.mask, marks.path_mask}
 

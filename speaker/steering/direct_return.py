@@ -1,12 +1,15 @@
 """Keeps the shares of the Services with direct server return up to date, and reports them.
 
-A share is the part of an IP's new connections that one node serves. decide/shares.py computes them
-for layer 2, steering/bgp/shares.py for BGP, and traffic steering applies both alike.
+With direct server return, several nodes serve one IP. A share is the part of its new connections
+that one node serves: with two Pods on node A and one on B, about 2/3 and 1/3. decide/shares.py
+computes them for layer 2, steering/bgp/shares.py for BGP, and traffic steering applies both alike.
+An "obstacle" is a message that says why an IP has no shares, such as a wrong externalTrafficPolicy.
 
-A "division" holds the shares of all IPs of one Service, and an "obstacle" is a text that says why an
-IP has none. Every speaker computes the divisions, but only one should report them. In layer 2 mode that
-is the announcing node. BGP elects no node, so the first by name does: among those with a share
-for metrics, and among all BGP speakers for the Event about an obstacle, since there are no shares then.
+Every speaker computes the shares, but only one reports them:
+
+    mode      reports the shares                    reports an obstacle
+    layer 2   the announcing node                   the announcing node
+    BGP       the first node by name with a share   the first node by name with a BGPPeer
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ from speaker.steering.bgp import shares as bgp_shares
 NOT_SELECTED: Final = "no L2Advertisement selects the Service; with BGP alone, give it a pool that has no L2Advertisement"
 
 
-class _Division(msgspec.Struct):
+class _ServiceShares(msgspec.Struct):
     """The shares of one Service's IPs. `obstacle` says why some or all of its IPs have none."""
 
     inputs: object
@@ -83,8 +86,8 @@ class DirectReturn:
         self._annotated: list[Service] = []
         """The Services whose annotation asks for direct server return."""
         self._bgp_inputs: dict[ServiceKey, bgp_shares.Inputs] = {}
-        """Has an entry for each of those Services that only BGP advertises."""
-        self._divisions: dict[ServiceKey, _Division] = {}
+        """Has an entry for each annotated Service that only BGP advertises. The others count as layer 2."""
+        self._by_service: dict[ServiceKey, _ServiceShares] = {}
         # What was last reported, so that only changes cause Events and metric updates.
         self._warned: set[tuple[ServiceKey, str]] = set()
         self._without_return_route: set[tuple[ServiceKey, IPAddress, NodeName]] = set()
@@ -97,7 +100,7 @@ class DirectReturn:
         if world is not self._world:
             self._world = world
             self._bgp_inputs = self._collect_bgp_inputs()
-        self._divisions = dict(self._divide_all())
+        self._by_service = dict(self._compute_all())
         shares = self._shares_by_ip()
         if shares != self.shares:
             self.shares = shares
@@ -112,23 +115,23 @@ class DirectReturn:
                 inputs[service.key] = bgp_shares.inputs_of(service, pool, self._world)
         return inputs
 
-    def _divide_all(self) -> Iterator[tuple[ServiceKey, _Division]]:
-        if self._world.join_wait:
+    def _compute_all(self) -> Iterator[tuple[ServiceKey, _ServiceShares]]:
+        if self._world.join_wait:  # This speaker does not know the other members yet.
             return
         for service in self._annotated:
             if service.key in self._bgp_inputs:
-                yield service.key, self._divide_for_bgp(service)
-            elif division := self._divide_for_layer2(service):
-                yield service.key, division
+                yield service.key, self._compute_for_bgp(service)
+            elif service_shares := self._compute_for_layer2(service):
+                yield service.key, service_shares
 
-    def _reusable(self, service: Service, inputs: object) -> _Division | None:
-        """Return the Service's last division if its inputs are unchanged, as they are in most calls of sync()."""
-        previous = self._divisions.get(service.key)
+    def _cached(self, service: Service, inputs: object) -> _ServiceShares | None:
+        """Return the Service's last shares if its inputs are unchanged, as they are in most calls of sync()."""
+        previous = self._by_service.get(service.key)
         if previous is not None and previous.inputs == inputs:
             return previous
         return None
 
-    def _divide_for_layer2(self, service: Service) -> _Division | None:
+    def _compute_for_layer2(self, service: Service) -> _ServiceShares | None:
         """Compute a layer 2 Service's shares, which the announcing node reports. None means nothing to apply or show."""
         world = self._world
         decision = self._plan.decisions.get(service.key)
@@ -136,10 +139,10 @@ class DirectReturn:
             return None  # The plan has no decision about the Service's current IPs.
         if decision.winner is None:
             if decision.reason is Reason.NO_MATCHING_ADVERTISEMENT:
-                return _Division(inputs=None, obstacle=NOT_SELECTED)
+                return _ServiceShares(inputs=None, obstacle=NOT_SELECTED)
             return None  # No node won the election, so there is nothing to divide.
         inputs = (world, decision)
-        if previous := self._reusable(service, inputs):
+        if previous := self._cached(service, inputs):
             return previous
         winner = decision.winner
         members_with_health = world.cluster.health
@@ -150,14 +153,14 @@ class DirectReturn:
         announces_here = decision.announce is not None
         if obstacle := layer2_shares.obstacle(service, winner, world):
             warning = f"One node serves all connections: {obstacle}" if announces_here else ""
-            return _Division(inputs, obstacle=obstacle, warning=warning, reported_here=announces_here)
+            return _ServiceShares(inputs, obstacle=obstacle, warning=warning, reported_here=announces_here)
         by_ip = {ip: layer2_shares.shares(service, ip, winner, world) for ip in service.addresses}
-        return _Division(inputs, by_ip, reported_here=announces_here)
+        return _ServiceShares(inputs, by_ip, reported_here=announces_here)
 
-    def _divide_for_bgp(self, service: Service) -> _Division:
+    def _compute_for_bgp(self, service: Service) -> _ServiceShares:
         """Compute a BGP Service's shares. One IP of a dual-stack Service may have shares while the other has none."""
         inputs = self._bgp_inputs[service.key]
-        if previous := self._reusable(service, inputs):
+        if previous := self._cached(service, inputs):
             return previous
         by_ip = {}
         obstacles = []
@@ -167,7 +170,7 @@ class DirectReturn:
             else:
                 by_ip[ip] = bgp_shares.shares(ip, inputs)
         shown_obstacle = obstacles[0] if obstacles else ""
-        return _Division(
+        return _ServiceShares(
             inputs,
             by_ip,
             obstacle=shown_obstacle,
@@ -176,18 +179,18 @@ class DirectReturn:
         )
 
     def _shares_by_ip(self) -> dict[IPAddress, Shares]:
-        """Return the shares of each IP. Services on one IP have the same.
+        """Return the shares of each IP. Services on one IP have equal shares, so the first stands for all.
 
         An IP is `waiting` if any of its Services waits for kube-proxy. Until that ends, this node
-        leaves its own share with the previous holder (forwarding/moves.py).
+        leaves its own share with the node that served it before (forwarding/moves.py).
         """
         by_ip: dict[IPAddress, Shares] = {}
         waiting_ips: set[IPAddress] = set()
-        for key, division in self._divisions.items():
-            for ip, shares in division.by_ip.items():
+        for key, service_shares in self._by_service.items():
+            for ip, shares in service_shares.by_ip.items():
                 by_ip.setdefault(ip, shares)
-            if division.by_ip and self._waits_for_proxy(self._world.services[key]):
-                waiting_ips.update(division.by_ip)
+            if service_shares.by_ip and self._waits_for_proxy(self._world.services[key]):
+                waiting_ips.update(service_shares.by_ip)
         for ip in waiting_ips:
             by_ip[ip] = replace(by_ip[ip], waiting=True)
         return by_ip
@@ -198,18 +201,22 @@ class DirectReturn:
         return self._world.me in nodes_with_pods and not self._is_ready(service)
 
     def _reported_shares(self) -> Iterator[tuple[ServiceKey, IPAddress, Shares]]:
-        for key, division in self._divisions.items():
-            if division.reported_here:
-                for ip in division.by_ip:
+        for key, service_shares in self._by_service.items():
+            if service_shares.reported_here:
+                for ip in service_shares.by_ip:
                     yield key, ip, self.shares[ip]
 
     def _warn_about_obstacles(self) -> None:
-        warnings = {(key, division.warning) for key, division in self._divisions.items() if division.warning}
+        warnings = set()
+        for key, service_shares in self._by_service.items():
+            if service_shares.warning:
+                warnings.add((key, service_shares.warning))
         for key, warning in warnings - self._warned:
             self.warn(key, "DirectServerReturnUnavailable", warning)
         self._warned = warnings
 
     def _warn_about_return_routes(self) -> None:
+        """Write an Event for each node that is newly left out because it has no route back to the clients."""
         without_return_route = set()
         for key, ip, shares in self._reported_shares():
             for node, reason in shares.left_out.items():
@@ -233,8 +240,12 @@ class DirectReturn:
 
     def status(self) -> Mapping[str, Any]:
         """Return the shares of each IP, and why annotated Services have none, for /status."""
+        obstacles = {}
+        for key, service_shares in self._by_service.items():
+            if service_shares.obstacle:
+                obstacles[key] = service_shares.obstacle
         return {
-            "obstacles": {key: division.obstacle for key, division in self._divisions.items() if division.obstacle},
+            "obstacles": obstacles,
             "no_return_route": sorted({(node, ip.version) for _, ip, node in self._without_return_route}),
             "shares": {str(ip): shares.ratios for ip, shares in self.shares.items()},
             "left_out": {str(ip): dict(islice(shares.left_out.items(), NAMED_MAX)) for ip, shares in self.shares.items()},

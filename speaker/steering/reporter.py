@@ -56,7 +56,7 @@ class Reporter:
         """Report the nodes whose endpoints are avoided, each with the reason.
 
         `redirects` has the affected Services: those `steered` to other endpoints, and those `skipped`,
-        which are left to kube-proxy.
+        which are left to kube-proxy. Every speaker logs this, but only a few are called `with_event`.
         """
         affects_a_service = redirects.steered or redirects.skipped
         if not affects_a_service:

@@ -70,6 +70,7 @@ class Layer2Subsystem:
         self._split_brain = SplitBrainGuard(make_prober, self._recheck)
         self.admission = Admission(context.plan, context.dirty, self._split_brain, self._conflicts, self.proxy_gate)
         if steering is not None:
+            # Replace two callbacks, so that an IP also waits until its steering rules are loaded.
             self.admission.wait_for_rules_until = steering.held_until
             self.admission.is_steering_starting = steering.is_starting
 
@@ -120,7 +121,7 @@ class Layer2Subsystem:
         return own_macs | self._speaker_source.speakers.joined_macs()
 
     def _recheck(self, address: IPAddress) -> None:
-        """Pass on a check's callback. The checks are built before `admission` exists."""
+        """Have an IP decided again. The checks cannot call `admission` directly, because they are built before it."""
         self.admission.recheck(address)
 
     def _return_path_failed(self, advertisement: str, text: str) -> None:

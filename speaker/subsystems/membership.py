@@ -99,6 +99,7 @@ class MembershipSubsystem:
         settings = context.settings
         own_pod = f"{context.namespace}/{settings.pod_name}"
         monitor = HealthMonitor(self._api.observer, self._pods, own_pod, self._api.recorder, context.metrics)
+        # The monitor calls this in every reconcile iteration, even with node health turned off.
         monitor.follow_address = self._follow_address
         if not settings.node_health:
             return monitor

@@ -1,7 +1,12 @@
 """The ARP and NDP responder: replies to requests for owned IPs, and announces IPs that this node takes over.
 
 An announcement is a gratuitous ARP or an unsolicited Neighbor Advertisement. A new IP is announced
-in a burst of several rounds, in case a frame is lost. Nothing is sent for an IP after its withdrawal.
+in a burst of several rounds, in case a frame is lost. An IP is in one of three states:
+
+    state        after the event          replies   announcements
+    owned        Own, with interfaces     yes       a burst, and then optional repeats
+    reply-only   StopAnnouncing           yes       none, because another node is taking it over
+    withdrawn    Own, without interfaces  no        none
 
 This module does no I/O. engine.py passes in events and the time, and carries out the effects that
 it gets back: frames to send, and other hosts' claims of our IPs, for speaker/layer2/defense.py.
@@ -101,7 +106,7 @@ REPLY_KINDS = frozenset({FrameKind.REPLY, FrameKind.SOLICITED_ADVERTISEMENT, Fra
 class SendFrame(msgspec.Struct, frozen=True):
     """Effect: send an Ethernet frame about `address` on an interface; `round` counts announcements from 0.
 
-    `due` is when an announcement should have been sent; pacing may have delayed it.
+    `due` is when an announcement should have been sent; the limit of STEP_ADDRESSES may have delayed it.
     """
 
     interface: InterfaceName
@@ -129,7 +134,7 @@ Effect = SendFrame | Claimed
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class _Due:
+class _ScheduledRound:
     """A scheduled announcement. They sort by time, and then in the order of their creation."""
 
     at: float
@@ -137,6 +142,7 @@ class _Due:
     interface: InterfaceName = field(compare=False)
     address: IPAddress = field(compare=False)
     round: int = field(compare=False)
+    """Counts from 0. The rounds from ANNOUNCE_ROUNDS on are the periodic repeats after the burst."""
 
 
 class _Port(msgspec.Struct):
@@ -147,10 +153,10 @@ class _Port(msgspec.Struct):
     answered_ips: dict[bytes, IPAddress] = msgspec.field(default_factory=dict)
     """The IPs that it replies for. The key is the packed address, as it appears in a request."""
 
-    queue: list[_Due] = msgspec.field(default_factory=list)
+    queue: list[_ScheduledRound] = msgspec.field(default_factory=list)
     """A heap of announcements. A cancelled one stays in it, and is skipped when its time comes."""
 
-    next_announcement: dict[IPAddress, _Due] = msgspec.field(default_factory=dict)
+    next_announcement: dict[IPAddress, _ScheduledRound] = msgspec.field(default_factory=dict)
     """The valid entry of `queue` for each IP. Removing or replacing it here cancels it."""
 
     resume_at: float = float("-inf")
@@ -176,7 +182,9 @@ class Responder:
     def __init__(self, repeat_s: float = 0) -> None:
         self._repeat_s = repeat_s
         self._owned: dict[IPAddress, frozenset[InterfaceName]] = {}
+        """What is wanted: the interfaces of each IP, including missing interfaces and reply-only IPs."""
         self._ports: dict[InterfaceName, _Port] = {}
+        """What is in effect: the interfaces that exist, each with the wanted IPs that it can serve."""
         self._own_macs: frozenset[bytes] = frozenset()
         self._reply_only: set[IPAddress] = set()  # The IPs that are being handed over.
         self._sequence = count()
@@ -196,6 +204,7 @@ class Responder:
                 self._set_interfaces(event.interfaces, now)
             case _:
                 assert_never(event)
+        # The event may have scheduled announcements. Send the first ones at once.
         return [*self.tick(now)]
 
     def owned(self) -> Mapping[IPAddress, frozenset[InterfaceName]]:
@@ -212,7 +221,7 @@ class Responder:
         frames: list[SendFrame] = []
         for port in self._ports.values():
             if now >= port.resume_at:
-                frames += self._announce_due(port, now)
+                frames += self._send_due_rounds(port, now)
         return frames
 
     def wake_at(self) -> float | None:
@@ -245,6 +254,7 @@ class Responder:
             case arp.ArpRequest() as request:
                 if request.sender_mac in self._own_macs and request.sender_ip == request.target:
                     return []  # Our own announcement, from another interface in this segment.
+                # A request also states its sender's IP and MAC address, so it can be a claim too.
                 claims = self._detect_claim(name, port, request.sender_ip, request.sender_mac, request.destination)
                 return claims + _reply_to_arp(name, port, request)
             case arp.ArpReply() as reply:
@@ -350,11 +360,11 @@ class Responder:
             self._schedule(name, port, address, now, first_round)
 
     def _schedule(self, name: InterfaceName, port: _Port, address: IPAddress, at: float, round_number: int) -> None:
-        due = _Due(at, next(self._sequence), name, address, round_number)
+        due = _ScheduledRound(at, next(self._sequence), name, address, round_number)
         heapq.heappush(port.queue, due)
         port.next_announcement[address] = due
 
-    def _announce_due(self, port: _Port, now: float) -> list[SendFrame]:
+    def _send_due_rounds(self, port: _Port, now: float) -> list[SendFrame]:
         frames: list[SendFrame] = []
         announced_count = 0
         while port.queue and port.queue[0].at <= now:
