@@ -47,7 +47,10 @@ class Route(msgspec.Struct, frozen=True):
 
 
 def with_graceful_shutdown(route: Route) -> Route:
-    """Return the route tagged GRACEFUL_SHUTDOWN; iBGP peers also get the lowest LOCAL_PREF (0 would mean unset)."""
+    """Return the route tagged GRACEFUL_SHUTDOWN, and with the lowest LOCAL_PREF for iBGP peers.
+
+    The lowest is 1, because a `local_pref` of 0 means unset.
+    """
     communities = sorted({*route.communities, GRACEFUL_SHUTDOWN})
     return replace(route, local_pref=1, communities=tuple(communities))
 
@@ -71,10 +74,13 @@ class Neighbor(msgspec.Struct, frozen=True, kw_only=True):
     """The longest pause between two connection attempts."""
     families: tuple[Family, ...] = (Family.IPV4,)
     extended_next_hop: bool = False
+    """Whether to negotiate IPv6 next hops for IPv4 routes (RFC 8950)."""
     graceful_restart_s: int | None = None
     interface: str = ""
+    """The interface or VRF device to bind the socket to."""
     outgoing_ttl: int | None = None
     incoming_ttl: int | None = None
+    """The lowest TTL to accept. It is set only for GTSM (RFC 5082)."""
     password: str = ""
 
     def __repr__(self) -> str:

@@ -1,4 +1,16 @@
-"""The state of one BGP session and its Adj-RIB-Out. rib.py maintains it; metrics, /status and health.py read it."""
+"""The state of one BGP session, and the routes sent on it (its Adj-RIB-Out).
+
+exabgp/rib.py maintains it; metrics, /status and sessions/health.py read it. A State outlives its TCP connections.
+
+Routes reach the router as commands to ExaBGP, which acknowledges or rejects each. A prefix moves through the fields like this:
+
+    its route in `desired` changes    it becomes `dirty`
+    a command for it is issued        it moves from `dirty` to `in_flight`, and `sent` is updated at once
+    it changes again meanwhile        it is also `deferred`
+    ExaBGP answers the command        it leaves `in_flight`; if it was `deferred`, it is `dirty` again
+    that answer is a rejection        it moves from `sent` to `uncertain`, and is `dirty` again at `retry_at`
+    the session is re-established     it moves from `sent` to `uncertain`, and is `dirty` again
+"""
 
 from __future__ import annotations
 
@@ -25,14 +37,15 @@ class State(msgspec.Struct):
     families: frozenset[Family] = frozenset()
     """The negotiated address families."""
     hold_time_s: int | None = None
+    """The negotiated hold time."""
     peer: PeerOpen | None = None
     """The router's last OPEN message."""
     notification: PeerNotification | None = None
     """The last NOTIFICATION, sent or received."""
     down_reason: str = ""
-    """Why the last connection ended."""
+    """Why the last connection ended, even one that never became an established session. Empty while `up`."""
     lost_reason: str = ""
-    """Why the last established session ended."""
+    """Why the last established session ended. Failed attempts to reconnect do not overwrite it."""
     established: int = 0
     """How often the session came up."""
     updates: int = 0
@@ -40,7 +53,7 @@ class State(msgspec.Struct):
     messages: Counter[str] = msgspec.field(default_factory=Counter)
     """BGP messages of all connections to this neighbor, by names such as `send-open` or `receive-update`."""
 
-    # The Adj-RIB-Out: the routes sent to this neighbor. exabgp/rib.py describes the stages of a prefix.
+    # The Adj-RIB-Out, as described at the top of this file.
     sent: dict[Prefix, Route] = msgspec.field(default_factory=dict)
     uncertain: set[Prefix] = msgspec.field(default_factory=set)
     """The prefixes that the router may or may not have: from an earlier session, or from a rejected command."""
@@ -81,7 +94,7 @@ class State(msgspec.Struct):
             self.sent[prefix] = route
 
     def due(self, prefix: Prefix) -> Route | None:
-        """Return the route that the router should have for a prefix now."""
+        """Return the route that the router should have for a prefix now; None if it should have none."""
         wanted = self.desired.get(prefix)
         route = None if wanted is None else self.sendable(prefix, wanted)
         being_withdrawn = route is None and prefix in self.sent
@@ -99,6 +112,7 @@ class State(msgspec.Struct):
             return None  # peers/peering.py is about to reject this session.
         if route.next_hop is not None:
             return route
+        # Next-hop-self: use the source address of the connection, which must be of the same IP version.
         if self.local is None or self.local.version != prefix.version:
             return None
         return replace(route, next_hop=self.local)

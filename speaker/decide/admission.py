@@ -7,8 +7,16 @@ it can serve the IP, and one that still serves stops only when another has start
 speaker/admission/ gathers the facts about this node. health/proxy_arp.py gathers those about a node
 whose speaker restarts.
 
-An election's result is a Decision about one Service. Admission gives a Verdict on one IP, and
-apply_verdicts() combines the two into the Decision that takes effect.
+Layer 2 takes three steps, because Services can share an IP, and a Service can have two:
+
+1. The election gives a Decision for each Service. Here, such a Decision is called an `election`.
+2. admit() gives a Verdict for each IP, from the elections of all Services on it.
+3. apply_verdicts() gives the Decision that takes effect for each Service, from the verdicts on its IPs.
+
+A node "answers" for an IP when it attracts the traffic, by ARP, NDP or a route. It "serves" the IP
+when traffic that arrives there reaches a Pod. When an IP moves from node A to node B, B waits for its
+kube-proxy while A, its `previous_owner`, still serves. A answers until B, its `successor`, has started.
+For BGP, both waits are in admit_route(). For layer 2, A's wait is in layer2/handover.py.
 """
 
 from __future__ import annotations
@@ -45,20 +53,26 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the node already announces or advertises the IP."""
     outage_grace_until: float = 0.0
     """Until then, missing endpoints are put down to a network outage that has just ended."""
+
+    # Layer 2 only: whether another host answers for the IP already.
     unreached: str = ""
     """Which speakers this one cannot join, and why."""
     split_brain_probe: ProbeState | bytes = ProbeState.FREE
     """Whether one of those speakers answers for the IP. If so, this is its MAC address."""
     conflict_probe: ProbeState | bytes = ProbeState.FREE
     """Whether a host outside the cluster has the IP. If so, this is its MAC address."""
+
+    # While the IP moves to this node.
     previous_owner: NodeName | None = None
     """The node that has the traffic until this one starts."""
     wait_for_proxy_until: float = 0.0
     """The limit of the wait for the local kube-proxy; 0 once it serves the IP."""
     wait_for_rules_until: float = 0.0
     """The limit of the wait for the nftables rules of traffic steering; 0 once they are loaded."""
+
+    # BGP only: while the IP moves away from this node.
     successor: NodeName | None = None
-    """For BGP: a node that is to take over, and has not started."""
+    """A node that is to take over, and has not started."""
     wait_for_successor_until: float = 0.0
 
 
@@ -103,8 +117,13 @@ def admit(ip: IPAddress, elections: Sequence[Decision], world: World, facts: Fac
 
 
 def admit_route(service: Service, world: World, facts: Facts, now: float) -> Verdict | None:
-    """Return YES to keep a Service's route for now, and another answer to delay it; None to follow the BGP decision."""
+    """Return a verdict that overrules the BGP decision on a Service for now; None to follow that decision.
+
+    YES keeps the route that the node advertises. Any other answer delays a new route.
+    """
     ip = service.addresses[0]
+
+    # The reasons to keep a route.
     no_endpoints = not any(sharer.ready for sharer in sharing.services_at(ip, world))
     if no_endpoints and _is_in_outage_grace(facts, now):
         return _kept_after_outage(facts)
@@ -112,6 +131,8 @@ def admit_route(service: Service, world: World, facts: Facts, now: float) -> Ver
     if awaits_successor and still_serves(world.me, ip, world):
         detail = f"{world.me} keeps the route until {facts.successor} advertises {service.key}"
         return Verdict(Answer.YES, Reason.WAITING_FOR_SUCCESSOR, detail, facts.wait_for_successor_until)
+
+    # The reasons to delay a new route.
     if facts.previous_owner is None:  # No other node would serve during a wait.
         return None
     return _wait_for_proxy(ip, world, facts, now) or _wait_for_rules(ip, world, facts, now)
@@ -137,7 +158,11 @@ def _kept_after_outage(facts: Facts) -> Verdict:
 
 
 def _wait_for_members(ip: IPAddress, world: World) -> Verdict | None:
-    """A speaker that does not see the others wins every election, which proves nothing."""
+    """A speaker that does not see the others wins every election, which proves nothing.
+
+    `join_wait` says why it has not joined them yet, and `isolation` why it suspects a network partition.
+    Both are normally empty.
+    """
     if world.join_wait:
         return Verdict(Answer.NO, Reason.WAITING_FOR_MEMBERS, world.join_wait)
     if world.isolation and ip not in world.owned_at_isolation:
@@ -201,7 +226,8 @@ def still_serves(node: NodeName, ip: IPAddress, world: World) -> bool:
     if node not in cluster.nodes or cluster.nodes[node].network_unavailable:
         return False
     speaker_is_missing = cluster.members is not None and node not in cluster.members
-    if speaker_is_missing and not world.join_wait:  # Before this speaker has joined, all others are missing.
+    has_joined = not world.join_wait  # Until then, all other speakers seem to be missing.
+    if speaker_is_missing and has_joined:
         return False
     if cluster.health.get(node, NodeHealth()).penalty(ip) is Penalty.BROKEN:
         return False
@@ -213,7 +239,7 @@ def still_serves(node: NodeName, ip: IPAddress, world: World) -> bool:
 
 def apply_verdicts(election: Decision, verdicts: Mapping[IPAddress, Verdict], before: Decision | None) -> Decision:
     """Combine a Service's election with the verdicts on its IPs. `before` is the decision in effect."""
-    if election.announce is None:
+    if election.announce is None:  # The election gives this node nothing to announce.
         if before is not None and _survives_outage(before, election, verdicts):
             return before
         return election
@@ -236,7 +262,10 @@ def apply_verdicts(election: Decision, verdicts: Mapping[IPAddress, Verdict], be
 
 
 def _survives_outage(before: Decision, election: Decision, verdicts: Mapping[IPAddress, Verdict]) -> bool:
-    """Return whether the previous announcement stays, because its verdict is _kept_after_outage()."""
+    """Return whether the previous announcement stays although this node no longer wins.
+
+    Only the verdict of _kept_after_outage() says YES with the reason NO_READY_ENDPOINT.
+    """
     if before.announce is None or before.addresses != election.addresses:
         return False
     verdict = verdicts[before.announce.addresses[0]]

@@ -2,7 +2,11 @@
 
 A node is "eligible" if it may announce a Service on its own (election.py). It is a "candidate" if it
 is also among the best nodes for the Service's group: all Services that share its IPs (sharing.py).
-A "handicap" is the points that a node gets for serving badly (handicaps.py).
+The best nodes are those that serve the most Services of the group. For example, if the nodes A and B
+are eligible for one Service, and B and C for another on the same IP, the only candidate is B.
+
+A "handicap" is the points that a node gets for serving badly, such as for poor health (handicaps.py).
+Most nodes have none.
 """
 
 from __future__ import annotations
@@ -21,7 +25,8 @@ def candidates_for(service: Service, group: Group, match: Match, world: World) -
     if len(group.services) == 1:
         return eligible
     if service.kept_by:
-        # Only nodes in maintenance are eligible, and maintenance.py has chosen them for the whole group.
+        # No other node can serve it, so it is kept by nodes in maintenance.
+        # maintenance.py has already chosen those for the whole group.
         return eligible
     best_for_group = sharing.nodes_by_rule(group, world, sharing.layer2_nodes)
     return tuple([node for node in eligible if node in best_for_group])
@@ -35,13 +40,18 @@ def rank(
     handicaps: Handicaps,
     limit: int | None = None,
 ) -> tuple[NodeName, ...]:
-    """Order the candidates by handicap, and then as elect() does. Return at least the best `limit`."""
+    """Order the candidates, winner first: by lowest handicap, then by highest preference score, then by hash.
+
+    With a `limit`, only the first `limit` places are certain, although more nodes may be returned.
+    """
     if limit is not None:
-        limit += len(handicaps)  # Each node with a handicap may drop to the end, and another moves up.
+        # elect() ignores handicaps, so ask it for one spare node for each that may drop to the end.
+        limit += len(handicaps)
     preference_scores = election.scores(match, world.cluster)
     ranking = elect(group.election_ip, candidates, preference_scores, limit)
     if not handicaps:
         return ranking
+    # The sort is stable, so equal handicaps keep the order of elect().
     return tuple(sorted(ranking, key=lambda node: handicaps.get(node, 0)))
 
 

@@ -13,11 +13,13 @@ from speaker.bgp.peers.model import NodeFacts
 
 
 class Location(msgspec.Struct, frozen=True):
-    """Where a router is: its address, the link it shares with us if there is one, and the device to bind to."""
+    """Where a router is, seen from this node."""
 
     peer: IPAddress
     link: InterfaceName | None
+    """The interface to which the router is directly connected; None for a multihop router."""
     device: str
+    """What the socket is bound to: the BGPPeer's `interface` or `vrf`. Empty if it has neither."""
 
 
 def link_to(address: IPAddress, vrf: str, facts: NodeFacts) -> InterfaceName | None:
@@ -83,7 +85,8 @@ def reachable_address(version: int, location: Location, local: IPAddress | None,
 def _preferred(addresses: Sequence[IPAddress], version: int, facts: NodeFacts) -> IPAddress | None:
     """Return the first address of a family, a deprecated one only as a last resort.
 
-    A deprecated /32 or /128 never counts: that is how an IP that floats between nodes is added, such as the API server's.
+    A deprecated address is one whose preferred lifetime is over. An IP that floats between nodes, such as
+    the API server's, is added as a deprecated /32 or /128. Those are never chosen, because they may move away.
     """
     deprecated = {address.ip for address in facts.deprecated}
     floating = {address.ip for address in facts.deprecated if address.network.num_addresses == 1}

@@ -1,4 +1,13 @@
-"""The input and the result of neighbors.py: the facts about this node, and its BGP sessions."""
+"""The input and the result of neighbors.py: the facts about this node, and its BGP sessions.
+
+Three types describe a session:
+
+    Peer      a BGPPeer as configured, the same on all nodes
+    Neighbor  the settings that ExaBGP gets for it on this node
+    Peering   that Neighbor, together with its next hops and its BFD session
+
+An unnumbered peer names an interface instead of an address. Its router is discovered there (discovery.py).
+"""
 
 from __future__ import annotations
 
@@ -77,4 +86,7 @@ class PeeringSet(msgspec.Struct, frozen=True):
     unnumbered: Mapping[InterfaceName, IPv6Address] = msgspec.field(default_factory=lambda: MappingProxyType({}))
     """The interfaces on which to discover routers, with our link-local address on each."""
     valid: Mapping[PeerName, Peer] = msgspec.field(default_factory=lambda: MappingProxyType({}))
-    """The last version of each peer that gave a session, with the password in place of its Secret."""
+    """The last version of each peer that gave a session, to fall back on if the peer becomes invalid.
+
+    It holds the password itself, so it still works after the Secret is deleted.
+    """

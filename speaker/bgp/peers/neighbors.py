@@ -5,7 +5,8 @@ selects the peers for this node, and router_ids.py keeps their sessions distinct
 A peering is a BGPPeer with the settings of its session. An unnumbered peer names an interface instead of an address.
 
 A peer that is invalid on this node gets a Problem and does not affect other peers.
-Its last valid version, with its password, stays in effect.
+Its last valid version stays in effect. For example, if its Secret is deleted, the session keeps
+the old password, and the Problem is only a warning.
 """
 
 from __future__ import annotations
@@ -52,12 +53,12 @@ def resolve_peerings(
 ) -> PeeringSet:
     """Return all sessions of a node.
 
-    Pass the previous result's `valid` as `last_valid`, and its `peerings` as `running`.
+    Two arguments come from the previous result. `last_valid` is its `valid`: the versions to fall back on.
+    `running` is its `peerings`, so that a new session does not take the router ID of a running one.
     """
     peerings: list[Peering] = []
     findings: dict[str, list[Finding]] = {}
     for_other_nodes: set[PeerName] = set()
-    # The interfaces on which to discover a router, each with our link-local address.
     discovery_interfaces: dict[InterfaceName, IPv6Address] = {}
     # A last valid version is remembered until a newer one gives a session, or the BGPPeer is deleted.
     next_last_valid = {peer.name: last_valid[peer.name] for peer in config.peers if peer.name in last_valid}
@@ -70,13 +71,10 @@ def resolve_peerings(
         if resolution.peering is not None:
             peerings.append(resolution.peering)
             next_last_valid[peer.name] = resolution.peer
-        # After a fallback, the new and the old version may each need a router on their own interface.
-        for interface in (peer.interface, resolution.peer.interface):
-            if not interface:
-                continue
-            own_address = link_local_address(interface, facts)
-            if own_address is not None:
-                discovery_interfaces[interface] = own_address
+        # An unnumbered peer has no session until its router is discovered, so discovery must not depend on one.
+        discovery_interfaces |= _discovery_interface(peer, facts)
+        # After a fallback, resolution.peer is the last valid version, which may name another interface.
+        discovery_interfaces |= _discovery_interface(resolution.peer, facts)
 
     peerings = with_distinct_router_ids(peerings, running, config, facts)
     # Drop each session that ExaBGP still cannot tell from an earlier one.
@@ -90,6 +88,16 @@ def resolve_peerings(
         unnumbered=MappingProxyType(discovery_interfaces),
         valid=MappingProxyType(next_last_valid),
     )
+
+
+def _discovery_interface(peer: Peer, facts: NodeFacts) -> dict[InterfaceName, IPv6Address]:
+    """Return the interface on which to discover a peer's router, with our link-local address; empty if either is missing."""
+    if not peer.interface:
+        return {}
+    own_address = link_local_address(peer.interface, facts)
+    if own_address is None:
+        return {}
+    return {peer.interface: own_address}
 
 
 def _resolve_or_fall_back(peer: Peer, last_valid: Peer | None, config: Config, facts: NodeFacts) -> Resolution:

@@ -17,7 +17,10 @@ from speaker.bgp.peers.model import NodeFacts
 
 USABLE: Final = b"usable"
 UNUSABLE: Final = b"\xff"
-"""Placeholders for the passwords, which /status omits. The second is not valid UTF-8, so it is rejected."""
+"""What read() puts in place of the passwords, which /status omits.
+
+UNUSABLE is not valid UTF-8, so peering.py rejects the peer, as it does with the real password.
+"""
 
 
 def write(facts: NodeFacts) -> Mapping[str, Any]:

@@ -34,7 +34,10 @@ from speaker.bgp.peers.model import Bfd, NodeFacts, Peering
 HOLD_TIME_S: Final = 90
 """The default hold time (RFC 4271 section 10, and MetalLB)."""
 RECOMMENDED_HOLD_TIME_S: Final = 9
-"""The hold time for peers without BFD. Keepalives are 3 s apart, which leaves 6 s for packet loss, TCP's backoff or a busy node."""
+"""The hold time to recommend for peers without BFD.
+
+Keepalives are then 3 s apart, which leaves 6 s for packet loss, TCP's backoff or a busy node.
+"""
 GRACEFUL_RESTART_S: Final = 120
 """How long a router should keep the routes of a speaker that restarts (RFC 4724 section 3): FRR's default."""
 TTL_MAX: Final = 255
@@ -102,11 +105,15 @@ def _peering(peer: Peer, config: Config, facts: NodeFacts, findings: list[Findin
     peer_as = _peer_as(peer, local_as, facts, findings)
     next_hops = dict(_next_hops(peer, location, local, facts, findings))
     families = _families(peer, location)
-    multihop = peer.ebgp_multi_hop or location.link is None
+
+    directly_connected = location.link is not None
+    multihop = peer.ebgp_multi_hop or not directly_connected
     external = peer_as != local_as  # Also if peer_as is None, which stands for dynamicASN: external.
-    expects_shared_link = (external or peer.gtsm) and not peer.ebgp_multi_hop
-    if expects_shared_link and location.link is None:
+    # Plain iBGP may cross routers without ebgpMultiHop, so it needs no warning.
+    configured_as_single_hop = (external or peer.gtsm) and not peer.ebgp_multi_hop
+    if configured_as_single_hop and not directly_connected:
         findings.append(_multihop_warning(location, peer))
+
     neighbor = Neighbor(
         name=peer.name,
         peer=location.peer,
@@ -224,13 +231,16 @@ def _password(peer: Peer, facts: NodeFacts, findings: list[Finding]) -> str:
 
 
 def _peer_as(peer: Peer, local_as: int, facts: NodeFacts, findings: list[Finding]) -> int | None:
-    """Return the AS to expect from the router; None accepts any."""
+    """Return the AS to expect from the router; None accepts any.
+
+    `dynamicASN: external` means any AS but our own, whereas a Neighbor expects either one AS or any. So the
+    session first accepts any. If the router's OPEN then shows our own AS, it expects RESERVED_AS, which never matches.
+    """
     if peer.dynamic_asn is None:
         return peer.peer_asn
     if peer.dynamic_asn == "internal":
         return local_as
-    # dynamicASN is external: any AS but our own. The router's AS is known only after it has connected once.
-    learned = facts.asns.get(peer.name)
+    learned = facts.asns.get(peer.name)  # None until the router has sent an OPEN.
     if learned == local_as:
         message = f"the router uses the local ASN {learned}, but dynamicASN is external; the session is rejected"
         findings.append(
@@ -269,10 +279,11 @@ def _other_family_next_hop(version: int, location: Location, local: IPAddress | 
     """Return the next hop for routes whose IP version is not the session's; None if there is none."""
     router_is_link_local = location.peer.version == 6 and location.peer.is_link_local
     if router_is_link_local and location.link is not None:
+        # BGP unnumbered: IPv4 routes get our IPv6 link-local address as their next hop (RFC 8950).
         return link_local_address(location.link, facts)
     address = reachable_address(version, location, local, facts)
     if address is None and version == 4:
-        # IPv4 routes can use an IPv6 next hop (RFC 8950).
+        # Without an IPv4 address, fall back on an IPv6 next hop (RFC 8950). `local` is the session's IPv6 source.
         return local or reachable_address(6, location, local, facts)
     return address
 

@@ -31,13 +31,18 @@ def with_distinct_router_ids(
     for peering in peerings:
         hashed = _with_hashed_id(peering, facts.node)
         already_runs_hashed = running_keys.get(peering.peer) == hashed.neighbor.key
+        owner = owners[peering.neighbor.key]
         if peering.peer in with_configured_id:
+            # A routerID that the user has set is never replaced.
             result.append(peering)
         elif already_runs_hashed:
-            result.append(hashed)  # Even if the owner is gone: changing the ID back would restart the session.
-        elif _same_device_and_port(peering.neighbor, owners[peering.neighbor.key]):
-            result.append(peering)  # The owner itself, or a true duplicate, which the caller rejects.
+            # Keep the hash even if the collision is over: changing the ID back would restart the session.
+            result.append(hashed)
+        elif _same_device_and_port(peering.neighbor, owner):
+            # This is the owner itself, as usual, or a second BGPPeer for the very same session, which the caller rejects.
+            result.append(peering)
         else:
+            # A different session collides with the owner's key.
             result.append(hashed)
     return result
 
@@ -45,7 +50,7 @@ def with_distinct_router_ids(
 def _key_owners(
     peerings: list[Peering], with_configured_id: set[PeerName], running_keys: Mapping[PeerName, NeighborKey]
 ) -> dict[NeighborKey, Neighbor]:
-    """Choose each key's owner. Prefer a configured router ID, then a session that already runs with the key."""
+    """Choose each key's owner. Prefer a configured router ID, then a session that already runs with the key, then the first."""
 
     def priority(peering: Peering) -> tuple[bool, bool]:
         is_configured = peering.peer in with_configured_id

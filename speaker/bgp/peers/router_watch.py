@@ -1,7 +1,8 @@
 """Runs discovery.py on raw ICMPv6 sockets, on the interfaces of unnumbered peers.
 
-announcer.py sets the interfaces and reads the discovered routers; a change calls `dirty`. The task is idle without unnumbered
-peers. It needs CAP_NET_RAW, which the speaker has and ExaBGP lacks.
+An unnumbered peer names an interface instead of an address, and Router Advertisements reveal its router.
+announcer.py sets the interfaces with want() and reads `routers`. The callback `dirty` signals that `routers` has changed.
+The task is idle without unnumbered peers. It needs CAP_NET_RAW, which the speaker has and ExaBGP lacks.
 """
 
 from __future__ import annotations
@@ -69,7 +70,7 @@ class RouterWatch:
                 self._sync_sockets()
                 before = self.routers
                 listening = {name: entry.address for name, entry in self._sockets.items()}
-                # want() also runs the timers that are due.
+                # Discovery.want() ends with tick(), so this also runs the timers that are due.
                 self._apply_effects(self._discovery.want(listening, loop.time()))
                 self._report_changes(before)
                 wake_at = self._discovery.wake_at()

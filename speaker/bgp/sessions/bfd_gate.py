@@ -1,11 +1,18 @@
 """Decides which BGP sessions are blocked because BFD detected a path failure. No I/O; bfd_watch.py drives it.
 
-A path has failed when its BFD session goes from Up to Down for any reason but AdminDown (RFC 5882 section 3.2). A BFD session
-that never came up blocks nothing, so a router without BFD still gets its BGP session. Nor does a stall or crash of our own BFD
-process: the router may end the BGP session, but there is no reason to keep it down.
+A path is the pair of endpoints that one BFD session watches. It has failed when that session goes from Up to Down.
+Its BGP sessions are then blocked: they are ended and kept down. These cases block nothing:
 
-The block ends when BFD is up again. But some routers run BFD only for established BGP sessions, such as FRR with `bgp listen
-range`. So the block also ends when the router accepts a TCP probe; probing starts after a delay that doubles while the path flaps.
+* The router disables BFD with AdminDown (RFC 5882 section 3.2).
+* BFD never came up. So a router without BFD still gets its BGP session.
+* Our own BFD process stalls or crashes. The router may end the BGP session, but there is no reason to keep it down.
+
+A block ends with the first of these:
+
+* BFD is up again, or its session is removed.
+* The router accepts a probe, which is a TCP connection to its BGP port. Some routers run BFD only for established
+  BGP sessions, such as FRR with `bgp listen range`. Without probes, BFD and BGP would wait for each other.
+* BLOCK_MAX_S have passed.
 """
 
 from __future__ import annotations
@@ -38,7 +45,9 @@ class _Path(msgspec.Struct):
     failed_at: float = -inf
     """When the path last failed."""
     probe_delay_s: float = PROBE_DELAY_S
+    """The time from `failed_at` to the first probe."""
     probe_at: float = 0.0
+    """When the next probe is due, while `blocked`."""
     down_since: float | None = None
     """Since when BFD is not up, whatever the reason. Used only for reporting."""
 
@@ -58,7 +67,11 @@ class _Path(msgspec.Struct):
 
 
 class BfdGate:
-    """State machine: want(), handle(), reached(), tick(), wake_at(). The result is `blocked`. Times are in seconds."""
+    """A state machine whose result is `blocked`. Times are in seconds.
+
+    Pass in the peers with want(), and BFD's events with handle(). Call tick() at the time that wake_at() returns,
+    probe the routers that it names, and call reached() for each that accepts. overdue() has no effect on blocking.
+    """
 
     def __init__(self) -> None:
         self._paths: dict[PathName, _Path] = {}

@@ -1,8 +1,12 @@
 """Runs bfd_gate.py between the BFD process and the ExaBGP supervisor.
 
-It configures a BFD session for each peer with a BFDProfile, and tells the supervisor which BGP sessions to block.
-A path is the pair of endpoints that one BFD session watches. While a path is blocked, its router is probed over TCP.
-BFD sessions that stay down are reported with their likely cause. bfd_metrics.py exports the metrics.
+It configures a BFD session for each peer with a BFDProfile. A path is the pair of endpoints that one BFD session
+watches. The notifications of the BFD process drive two separate jobs:
+
+* Blocking. Changes of state go to the BfdGate, which decides which BGP sessions the supervisor must keep down.
+  Meanwhile the router is probed over TCP, and an accepted probe ends the block.
+* Reporting. A Status of all sessions arrives every second. Those that stay down are reported with their
+  likely cause. bfd_metrics.py exports the same Status.
 """
 
 from __future__ import annotations
@@ -59,10 +63,12 @@ class PathWatch:
         self._blocked: frozenset[NeighborKey] = frozenset()
         self._timer = Timer(self._tick)
         self._due_probes = asyncio.Queue[tuple[PathName, Neighbor]]()
+        """Passes probes from the timer's callback to run(), which owns their tasks."""
         self._process = BfdProcess(log, self._on_notification, spawner)
         self.status = Status(sessions=(), refused={})
         """The latest status of the BFD process, which is polled every second."""
         self.leave = self._process.leave
+        """Sends AdminDown to all routers, and stops the BFD process."""
 
     async def run(self) -> None:
         """Run the BFD process and the probes of failed paths until cancelled."""
@@ -146,11 +152,12 @@ class PathWatch:
             return f"cannot reach UDP port {port} of {status.path.peer}: {status.fault}"
         if status.peer_state == "admin_down":
             return "BFD is administratively down on the router"
-        if status.state == "init":
+        if status.state == "init":  # We hear the router, but it has not confirmed that it hears us.
             return f"the router does not receive this node's BFD packets; allow UDP port {port} towards it"
         return f"no valid BFD packets from {status.path.peer}; enable BFD on the router and allow UDP port {port}"
 
     def _apply_gate(self) -> None:
+        """Pass the gate's blocks to the supervisor, and its next deadline to the timer."""
         blocked = self._gate.blocked
         if blocked != self._blocked:
             self._blocked = blocked

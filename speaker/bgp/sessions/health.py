@@ -1,7 +1,10 @@
 """Tracks whether BGP sessions are up, and diagnoses why one stays down. No I/O; session_watch.py drives it.
 
-While a session stays down, the state machine requests a TCP probe at intervals. likely_cause() derives the cause from its
-result and from the last messages of the session.
+SessionHealth decides when: while a session stays down, it returns a Diagnose effect at intervals. The caller then
+probes the router's TCP port (probe.py), and passes the result to likely_cause().
+
+A "reason" is the raw text for how a connection ended, such as `notification received (2,2)`.
+A "cause" is our explanation for the user, such as `wrong AS: the router rejects this node's ASN 64512`.
 
 Not every diagnosis is reported to the user. By default, a session is diagnosed 8, 23 and 38 s after it went down, and so on.
 The diagnosis at 38 s is the first after REPORT_AFTER_S, so it gives the first report.
@@ -72,7 +75,7 @@ class _Session(msgspec.Struct):
 
 
 class SessionHealth:
-    """State machine: update(), wake_at(). Times are seconds on a monotonic clock."""
+    """Call update() when a session changes, and at the time that wake_at() returns. Times are monotonic seconds."""
 
     def __init__(self, report_after_s: float = REPORT_AFTER_S) -> None:
         self._report_after_s = report_after_s
@@ -153,19 +156,22 @@ class ConnectResult(StrEnum):
     SILENT = "silent"
     """No answer came in time, or connecting failed with an unexpected error."""
     ACCEPTED_WITHOUT_PASSWORD = "accepted without password"  # noqa: S105 - not a password
+    """The router was silent, but accepted another try without the password."""
     ACCEPTED_WITH_OTHER_TTL = "accepted with other TTL"
+    """The router was silent, but accepted another try in which we sent TTL 255 and allowed any TTL in return."""
     IMPOSSIBLE = "impossible"
     """The probe could not be sent: the source address or the interface is missing."""
     NO_TCP_MD5 = "no TCP MD5"
 
 
 def likely_cause(neighbor: Neighbor, result: ConnectResult, state: State) -> str:
-    """Return the most likely reason why a session does not come up, given a TCP probe and the session's history."""
+    """Return the most likely cause of a session not coming up, given a TCP probe and the session's history."""
     # The probe adds nothing if ExaBGP has failed, or another program on this node has the session.
     cause_is_local = state.down_reason.startswith((reasons.NO_EXABGP, reasons.HELD_BY_OTHER))
     if cause_is_local:
         return state.down_reason
     port = f"port {neighbor.port}"
+    we_use_gtsm = neighbor.incoming_ttl is not None  # With GTSM (RFC 5082), we drop packets whose TTL is below 255.
     match result:
         case ConnectResult.REFUSED:
             return f"connection refused on {port}: the router is not listening for BGP on this address and port"
@@ -177,7 +183,7 @@ def likely_cause(neighbor: Neighbor, result: ConnectResult, state: State) -> str
             return "this node's kernel has no TCP MD5 (CONFIG_TCP_MD5SIG): remove the password, or use another kernel"
         case ConnectResult.ACCEPTED_WITHOUT_PASSWORD:
             return f"{port} responds only without a password: the router has no password configured for this node"
-        case ConnectResult.ACCEPTED_WITH_OTHER_TTL if neighbor.incoming_ttl is not None:
+        case ConnectResult.ACCEPTED_WITH_OTHER_TTL if we_use_gtsm:
             return PEER_LACKS_GTSM
         case ConnectResult.ACCEPTED_WITH_OTHER_TTL:
             return f"{port} responds only to TTL 255: the router requires GTSM, or is not directly connected (ebgpMultiHop)"
@@ -189,7 +195,7 @@ def likely_cause(neighbor: Neighbor, result: ConnectResult, state: State) -> str
 
 
 def _cause_after_connect(neighbor: Neighbor, state: State) -> str:
-    """Return the reason when the TCP connection itself works."""
+    """Return the cause when the TCP connection itself works."""
     peer_open = state.peer
     reason = state.down_reason
     if peer_open is not None and neighbor.peer_as is not None and peer_open.asn != neighbor.peer_as:
@@ -200,14 +206,15 @@ def _cause_after_connect(neighbor: Neighbor, state: State) -> str:
         return f"wrong AS: the router rejects this node's ASN {neighbor.local_as}"
     if reasons.is_rejection(reason):
         return reasons.describe_down_reason(reason)
-    # The router names its prefix limit only when it ends the established session, not at later attempts.
+    # The router names its prefix limit only when it ends the established session. Later attempts
+    # overwrite `down_reason`, but `lost_reason` still has it.
     if state.lost_reason == reasons.PREFIX_LIMIT:
         return reasons.describe_down_reason(state.lost_reason)
     return _cause_without_rejection(neighbor, state)
 
 
 def _cause_without_rejection(neighbor: Neighbor, state: State) -> str:
-    """Infer the reason from how far the exchange of OPEN messages got.
+    """Infer the cause from how far the exchange of OPEN messages got.
 
     A side with GTSM (RFC 5082) drops packets whose TTL is below 255. If only we use it, we never
     see the router's OPEN. If only the router does, we see its OPEN, but it never sees ours.

@@ -34,6 +34,8 @@ async def probe(neighbor: Neighbor, timeout_s: float = TIMEOUT_S) -> ConnectResu
     result = await connect(neighbor, timeout_s)
     if result is not ConnectResult.SILENT:
         return result
+    # A wrong TTL or password makes packets vanish without an error. Each variant removes one of
+    # these obstacles, and its key is the conclusion if the router then accepts.
     with_other_ttl = replace(neighbor, outgoing_ttl=_TTL_MAX, incoming_ttl=None)
     variants = {ConnectResult.ACCEPTED_WITH_OTHER_TTL: with_other_ttl}
     if neighbor.password:
@@ -52,7 +54,7 @@ async def probe(neighbor: Neighbor, timeout_s: float = TIMEOUT_S) -> ConnectResu
 async def connect(neighbor: Neighbor, timeout_s: float) -> ConnectResult:
     """Connect once with this session's settings, and close the connection."""
     if connections_with(neighbor.peer, neighbor.port, neighbor.local, neighbor.interface):
-        return ConnectResult.IN_USE
+        return ConnectResult.IN_USE  # A second connection from this node may end the existing one.
     family = socket.AF_INET if neighbor.peer.version == 4 else socket.AF_INET6
     with contextlib.ExitStack() as opened:
         try:

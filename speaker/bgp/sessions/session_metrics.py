@@ -65,6 +65,7 @@ def _flaps(state: State) -> int:
     return state.established - int(state.up)
 
 
+# Exported under both prefixes, metallb_bgp_ and frrk8s_bgp_.
 _COMMON: Final[Mapping[str, Series]] = {
     "session_up": Series(GAUGE, "1 while the session is established.", lambda state: int(state.up)),
     "announced_prefixes_total": Series(GAUGE, "Prefixes advertised to the peer.", _advertised_prefixes),
@@ -97,7 +98,7 @@ EXTRA_GAUGES: Final[Mapping[str, str]] = {
     ACKNOWLEDGED: "Advertised prefixes that ExaBGP has acknowledged.",
     NOTIFICATION: "1 for the last NOTIFICATION received from the peer, with its code and meaning.",
 }
-"""Gauges that need more than the state of a session, with their help."""
+"""The help texts of the gauges that do not fit a Series: one needs the announcer, and the other has extra labels."""
 EXTRA_LABELS: Final[Mapping[str, tuple[str, ...]]] = {NOTIFICATION: ("code", "meaning")}
 """For the generated reference of metrics."""
 
@@ -164,7 +165,10 @@ def _last_notifications(label_sets: Sequence[Labels], states: Sequence[State | N
 
 
 def peer_labels(sessions: Sequence[SessionName]) -> list[Labels]:
-    """Return a unique set of labels for each session."""
+    """Return a unique set of labels for each session.
+
+    `peer` is normally the address, such as `10.0.0.1:179`. If that is ambiguous, it becomes `10.0.0.1:179 tor-1`.
+    """
     occurrences = Counter((session.address, session.vrf) for session in sessions)
     label_sets = []
     for session in sessions:

@@ -2,9 +2,15 @@
 
 The task runs the state machine in health.py whenever the announcer sets `changed`, and reports to a Listener.
 
-A session that stays down is diagnosed every 15 s, and the latest cause is stored in the announcer's `causes`.
-The Listener hears less often: it gets a periodic report, first after about 38 s and then every 5 minutes.
-Between two periodic reports, it gets each different cause once.
+A session that stays down is diagnosed every 15 s. /status always shows the latest cause, from the announcer's `causes`.
+The Listener hears less often. It gets a periodic report every 5 minutes, and in between each new cause once:
+
+    down for   cause         reported?
+    8, 23 s    port closed   no, it is too early
+    38 s       port closed   yes, the first periodic report
+    53 s       wrong AS      yes, a new cause
+    68 s       port closed   no, it was reported already
+    338 s      port closed   yes, the next periodic report
 """
 
 from __future__ import annotations
@@ -50,7 +56,7 @@ class Listener(Protocol):
         """A session has been down for `down_s`."""
 
     def converged(self, took_s: float) -> None:
-        """ExaBGP has acknowledged all of a change."""
+        """ExaBGP has acknowledged all commands for a change of routes, `took_s` after it was submitted."""
 
 
 class SessionWatch:
@@ -64,7 +70,7 @@ class SessionWatch:
         report_after_s: float = REPORT_AFTER_S,
         annotate: Callable[[Mapping[str, str | None]], None] = lambda _: None,
     ) -> None:
-        """`annotate` publishes the state of the sessions for the controller."""
+        """`annotate` sets annotations on this speaker's ConfigurationState, where the controller reads which sessions are up."""
         self._annotate = annotate
         self._announcer = announcer
         self._listener = listener
@@ -86,7 +92,7 @@ class SessionWatch:
                 await wait_until(changed, self._health.wake_at())
 
     def _update(self, now: float, group: asyncio.TaskGroup) -> None:
-        sessions = self._sessions()
+        sessions = self._snapshots()
         up_by_peer = {peer: snapshot.up for peer, snapshot in sessions.items()}
         self._annotate(bgp_sessions.write(up_by_peer))
         for gone in self._announcer.causes.keys() - sessions.keys():
@@ -105,7 +111,8 @@ class SessionWatch:
                 case Diagnose() if effect.report_due or effect.peer not in self._diagnosing:
                     group.create_task(self._diagnose(effect), name=f"bgp: why {effect.peer} is down")
 
-    def _sessions(self) -> Mapping[PeerName, SessionSnapshot]:
+    def _snapshots(self) -> Mapping[PeerName, SessionSnapshot]:
+        """Return the state of each session. A peer whose router is not discovered has none yet, and counts as down."""
         snapshots = dict.fromkeys(self._undiscovered(), SessionSnapshot(up=False))
         for peering in self._announcer.peering_set.peerings:
             state = self._announcer.state_of(peering)
@@ -126,7 +133,7 @@ class SessionWatch:
         return peering is not None and self._announcer.waits_for_path(peering)
 
     def _undiscovered(self) -> Mapping[PeerName, str]:
-        """Return the unnumbered peers whose router is not discovered yet, each with an explanation."""
+        """Return the peers that name an interface on which no router is discovered yet, each with an explanation."""
         explanations = {}
         for problem in self._announcer.peering_set.problems:
             if problem.code == NO_ROUTER:
@@ -148,7 +155,7 @@ class SessionWatch:
         peering = self._peering(peer)
         if peering is None:
             return self._undiscovered().get(peer)
-        if self._announcer.waits_for_path(peering):
+        if self._blocked_by_bfd(peer):
             return f"{BFD_DOWN}; BGP is held down until the path recovers"
 
         async with self._probe_slots:
