@@ -1,7 +1,10 @@
 """The memberlist state machine: it takes inputs and the current time, and returns effects.
 
 It uses no socket, clock, log or global random state: agent.py and the simulation provide those.
-Core schedules gossip and push/pull, and dispatches everything else to its parts:
+An "effect" is something for them to do, such as sending a packet or notifying the application.
+
+Core schedules gossip (news by UDP, to a few members) and push/pull (the whole member table by TCP,
+with one member). It dispatches everything else to its parts:
 
     Members            the member table, which applies alive, suspect and dead messages
     Prober             pings, acks and indirect pings
@@ -13,8 +16,13 @@ Core schedules gossip and push/pull, and dispatches everything else to its parts
     LagGuard           detects stalls of this process, so that we do not blame others for them
     Isolation          detects that we are on the minority side of a network partition
 
-Core also selects the profile: a named set of timings (profiles.py). It falls back to a slower one
-while fast timings are unsafe, or while the application or a member asks for that ("patience").
+Core also selects the profile: a named set of timings (profiles.py). It replaces a fast profile by
+a slower one while any of these holds (profile_fallback.py):
+
+    patience     the application asks for slow timings, or another member does in its metadata
+    backing off  Safeguards has recently seen a member that was silent or slow, but not dead
+    foreign      a member runs another implementation, which is slower to refute a suspicion
+    lossy        too many pings get lost
 
 Messages are handled as they arrive. hashicorp/memberlist queues them because a lock guards its
 member table; here the socket's receive buffer is the only queue.
@@ -138,7 +146,7 @@ class Core:
         # Timers.
         self._gossip_at: float | None = None
         self._push_pull_at: float | None = None
-        self._wake_due: float | None = None  # The last result of wake_at().
+        self._wake_due: float | None = None  # The last result of wake_at(), for _measure_lag().
         self._last_call_at = 0.0
 
         # Each handle() and tick() ends by reacting to what has changed since these values were seen.
@@ -206,7 +214,7 @@ class Core:
         """Handle an input and return its effects."""
         now = self._measure_lag(now)
         effects = self._dispatch(event, now)
-        return self._with_consequences(effects, now)
+        return self._finish_call(effects, now)
 
     def _dispatch(self, event: Input, now: float) -> list[Effect]:
         match event:
@@ -255,7 +263,7 @@ class Core:
         """Do everything that is due by now."""
         now = self._measure_lag(now)
         effects = self._resolver.tick(now)
-        effects += self._encode(self._prober.tick(now), now)
+        effects += self._to_effects(self._prober.tick(now), now)
         effects += self._exchanges.tick(now)
         if self._safeguards is not None:
             effects += self._safeguards.tick(now)
@@ -266,7 +274,7 @@ class Core:
             interval_s = push_pull.interval_s(self._active_config.push_pull_interval_s, len(self.members))
             self._push_pull_at = now + interval_s
             effects += self._push_pull(now)
-        return self._with_consequences(effects, now)
+        return self._finish_call(effects, now)
 
     def wake_at(self) -> float | None:
         """Return when to call tick() next; None if nothing is scheduled."""
@@ -308,8 +316,12 @@ class Core:
 
     # Reactions to membership changes.
 
-    def _with_consequences(self, effects: list[Effect], now: float) -> list[Effect]:
-        """Finish a call: append the effects that follow from changed membership or packet loss."""
+    def _finish_call(self, effects: list[Effect], now: float) -> list[Effect]:
+        """End every handle() and tick(): append the effects that follow from what the call has changed.
+
+        The parts never call Core back, so it looks here for what they have changed or queued.
+        """
+        # Only the few members that check a suspect's host notice a slow link, so they tell the others.
         found_slow_link = self._safeguards is not None and self._safeguards.found_slow_link
         self.members.ask_patience(asks=self._asks_others_for_patience or found_slow_link)
         reactions = self._react_to_changes(effects, now)
@@ -326,7 +338,7 @@ class Core:
         safeguards = self._safeguards
         table_changed = self.members.changes != self._seen_changes
         if safeguards is not None and table_changed:
-            # If a member returns soon after its declared death, this starts a "back-off" to slow timings.
+            # This comes first, because it starts backing off if a member is back soon after its declared death.
             safeguards.follow(effects, now)
         backing_off = safeguards is not None and safeguards.backing_off_until is not None
         lossy = self._prober.loss.lossy
@@ -351,14 +363,17 @@ class Core:
         return []
 
     def _detect_isolation(self, effects: Iterable[Effect], now: float) -> list[Effect]:
-        """Report if the failures among these effects suggest that we are isolated, or if that ended."""
+        """Report if the failures among these effects suggest that we are isolated, or if that ended.
+
+        If most members seem to die at about the same time, it is probably we who are cut off.
+        """
         failures = [effect for effect in effects if _reports_failure(effect)]
         hears_nobody = self._safeguards is not None and self._safeguards.hears_nobody(now)
         reports: list[Effect] = []
         # Replay the failures one by one, each with the number of members that lived before it.
         living = self.members.living() + len(failures)
         for _ in failures:
-            # Failures count together within the time that a cut-off member needs to detect one without help.
+            # "About the same time" is as long as we need to detect a failure if no member confirms it.
             window_s = lone_detection_time_max_s(self._active_config, living)
             start_events = self.isolation.failed(living, window_s, now, hears_nobody=hears_nobody)
             reports += [Notify(event) for event in start_events]
@@ -464,7 +479,8 @@ class Core:
     def _handle_packet(self, event: PacketReceived, now: float) -> list[Effect]:
         """Decrypt a packet and handle its messages.
 
-        An unknown sender is rate-limited, unless its packets prove that it has the key.
+        We trust a known member, and any sender whose packet had to be encrypted with our key.
+        Other senders are rate-limited, get acks only within `_reply_budget`, and get no indirect pings.
         """
         source = event.source
         sender = self.members.at(source)
@@ -483,7 +499,7 @@ class Core:
         self._reply_budget = None
         if sender is not None:
             effects += self._heard_from(sender, now)
-        elif not self._is_authenticated():
+        elif not self._requires_encryption():
             self._source_limit.spend(source.address, now)
             # The source may be forged. To prevent amplification, it gets no more bytes than it sent.
             self._reply_budget = len(event.data)
@@ -510,7 +526,7 @@ class Core:
         if self._active_config.extensions.evidence_hold and sender.suspicion is not None:
             # The suspect shows a sign of life, so probe it once more before it can be declared dead.
             sender.suspicion.heard(now, self._prober.round_s())
-            effects += self._encode(self._prober.verify(sender, now), now)
+            effects += self._to_effects(self._prober.verify(sender, now), now)
         return effects
 
     def _handle_message(
@@ -526,7 +542,7 @@ class Core:
             case IndirectPing():
                 return self._handle_indirect_ping(message, source, now)
             case Ack(sequence=sequence, payload=payload):
-                return self._encode(self._prober.acked(sequence, now, source, payload), now)
+                return self._to_effects(self._prober.acked(sequence, now, source, payload), now)
             case Nack(sequence=sequence):
                 self._prober.nacked(sequence, source)
             case Suspect():
@@ -560,7 +576,8 @@ class Core:
             # The accuser may have been isolated itself. Only suspect the accused, and check its host.
             accusation = Suspect(message.incarnation, message.node, message.accuser)
             effects = self._handle_suspect(accusation, now)
-            if message.incarnation >= accused.incarnation:
+            already_refuted = message.incarnation < accused.incarnation
+            if not already_refuted:
                 self._safeguards.dispute(message.node, now)
             return effects
         return self.members.dead(message, now)
@@ -572,7 +589,7 @@ class Core:
             return []
         if self._keying.passed_on(message, now):
             # Accuser and accused may just lack a common key, so believe only a probe of our own.
-            return self._encode(self._prober.heard_rumour(accused, now), now)
+            return self._to_effects(self._prober.heard_rumour(accused, now), now)
         is_new_suspicion = accused.suspicion is None
         confirmations_before = accused.suspicion.confirmations if accused.suspicion else 0
         effects = self.members.suspect(message, now)
@@ -583,38 +600,38 @@ class Core:
         # Gossip repeats each message many times, so react only to a new accuser.
         has_new_accuser = suspicion.confirmations > confirmations_before
         if is_new_suspicion or (has_new_accuser and suspicion.wants_confirmation):
-            effects += self._encode(self._prober.heard_rumour(accused, now), now)
+            effects += self._to_effects(self._prober.heard_rumour(accused, now), now)
         return effects
 
     # Pings.
 
     def _sender_is_untrusted(self) -> bool:
-        """Return whether the current packet is unencrypted and from no known member. Only such a packet has a reply budget."""
+        """Return whether _handle_packet() distrusts the sender of the current packet."""
         return self._reply_budget is not None
 
     def _handle_ping(self, ping: Ping, source: Endpoint, now: float, key: bytes | None) -> list[Effect]:
         """Send an ack, encrypted with the ping's key."""
         replies = self._prober.pinged(ping, self._reply_to(ping, source))
         if not replies:
-            return []
+            return []  # The ping names another member.
         (ack,) = replies
         if self._sender_is_untrusted():
             return self._ack_within_budget(ack, now, key)
         if self._active_config.extensions.sync_probes:
             return self._ack_and_probe(ack, now, key)
-        return self._encode([ack], now, key)
+        return self._to_effects([ack], now, key)
 
     def _ack_and_probe(self, ack: Transmit, now: float, key: bytes | None) -> list[Effect]:
         """Send an ack. If our own next ping is due soon, send that too, which saves a wake-up."""
         own_pings = self._prober.join_in(now)
         if not own_pings:
-            return self._encode([ack], now, key)
+            return self._to_effects([ack], now, key)
         (own_ping,) = own_pings
         can_share_packet = own_ping.to == ack.to and own_ping.piggyback
         if can_share_packet:
             combined = replace(own_ping, messages=ack.messages + own_ping.messages)
-            return self._encode([combined], now, key)
-        return self._encode([ack], now, key) + self._encode([own_ping], now)
+            return self._to_effects([combined], now, key)
+        return self._to_effects([ack], now, key) + self._to_effects([own_ping], now)
 
     def _ack_within_budget(self, ack: Transmit, now: float, key: bytes | None) -> list[Effect]:
         """Send an ack without gossip to an untrusted sender, if it fits into the reply budget."""
@@ -643,7 +660,7 @@ class Core:
             self.rejections["Relay"] += 1
             return []
         reply_to = self._reply_to(request, source)
-        return self._encode(self._prober.asked_to_ping(request, reply_to, now), now)
+        return self._to_effects(self._prober.asked_to_ping(request, reply_to, now), now)
 
     def _reply_to(self, message: Ping | IndirectPing, source: Endpoint) -> Endpoint:
         """Return the reply address: the one in the message, or else the packet's source."""
@@ -654,13 +671,13 @@ class Core:
 
     def _may_send_to(self, endpoint: Endpoint) -> bool:
         """Without encryption, an address in a message can be forged, so it must be a known member's."""
-        return self._is_authenticated() or self.members.knows(endpoint)
+        return self._requires_encryption() or self.members.knows(endpoint)
 
-    def _is_authenticated(self) -> bool:
+    def _requires_encryption(self) -> bool:
         """Return whether we accept only packets that are encrypted with one of our keys."""
         return self._envelope.keyring is not None and self._envelope.verify_incoming
 
-    def _encode(
+    def _to_effects(
         self,
         probe_effects: Iterable[ProbeEffect],
         now: float,

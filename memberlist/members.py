@@ -1,7 +1,12 @@
 """The member table, and the rules for applying alive, suspect and dead messages.
 
-It corresponds to state.go in hashicorp/memberlist. Every message carries the incarnation of its
-subject, and only that member increments it, so messages converge in any order.
+It corresponds to state.go in hashicorp/memberlist. Every message is about one member, and carries
+that member's "incarnation": a version number that only the member itself increments. For example:
+
+1. A gets no ack from B, and gossips suspect(B, 4). A is the "accuser".
+2. B hears that, and "refutes" it by gossiping alive(B, 5), which wins in any order of arrival.
+3. If B stays silent instead, the suspicion times out, and dead(B, 4) follows.
+
 With a known incarnation i and a received one j, a message applies if:
 
     known state      alive j                      suspect j                    dead j
@@ -9,9 +14,9 @@ With a known incarnation i and a received one j, a message applies if:
     suspect i        j > i                        j >= i confirms              j >= i
     dead, left i     j > i, or address reclaim    never                        never
 
-An address reclaim is an alive message with a new address for a member that is gone. A member
-"refutes" a wrong message about itself by announcing a higher incarnation. To "reap" a member is to
-delete its record. A "statement" is any of the three messages.
+A member is "living" while it is alive or suspect, and otherwise "gone". An address reclaim is an
+alive message with a new address for a member that is gone. To "reap" a member is to delete its
+record. A "statement" is any of the three messages. In a "push/pull", two members exchange their tables.
 
 Methods queue broadcasts and return events. "Go" below means hashicorp/memberlist. We add to it:
 
@@ -66,7 +71,7 @@ class Record:
         versions: six version numbers; the first two are its lowest and highest protocol version.
         since: the time of the last state change.
         key: the encryption key that the member last used (keying.py).
-        missed: whether it has missed a ping since it used that key.
+        missed: whether it has missed a ping since it used that key. It then gets a copy with each key.
     """
 
     name: str
@@ -172,7 +177,7 @@ class Members:
         self._resent_at: dict[str, float] = {}  # When we last repeated one, by accuser.
         self._leave_id: int | None = None  # Our leave message's ID in the broadcast queue.
 
-        # Counters.
+        # Counters. Other modules poll the first two to notice that the table has changed.
         self.changes = 0  # Incremented when a state, an address or metadata changes.
         self.generation = 0  # Incremented when a member is added or reaped.
         self.refused: Counter[str] = Counter()  # Rejected messages, by reason.
@@ -290,7 +295,14 @@ class Members:
     # Alive messages.
 
     def alive(self, heard: Alive, now: float) -> list[Effect]:
-        """Apply or reject an alive message; refute it if it is wrong about this member."""
+        """Apply or reject an alive message.
+
+        it is about        at its known address      at another address
+        this member        refute it if wrong        a name conflict
+        another member     apply it if newer         an address reclaim, or a name conflict
+
+        An unknown member is added.
+        """
         if heard.node == self._config.name and self.leaving:
             return []
         if not _is_well_formed(heard):
@@ -474,6 +486,7 @@ class Members:
         accusation = Suspect(record.incarnation, record.name, self._config.name)
         was_suspect = record.suspicion is not None
         effects = self.suspect(accusation, now)
+        # If it was suspect already, _confirm() has decided whether to send our accusation.
         if record.suspicion is not None and not was_suspect:
             self._send_to_all(accusation)
         return effects

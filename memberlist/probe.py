@@ -11,13 +11,18 @@ The members that we ask for indirect pings are "helpers". A helper that gets no 
 with a "nack". If this process stalls during a round, a missing ack proves nothing, so the round is
 "voided": it ends without a suspicion, and is repeated.
 
-As in SWIM, one regular round runs per interval. Optional extensions (extensions.py) add to that:
+Members form a hash ring (watch.py), on which those after us are our "successors". Three kinds of
+round can run side by side. SWIM has only the first; the others come with extensions (extensions.py).
 
-* Successors: members form a hash ring (watch.py), and every second regular round probes the next
-  member on it. So no member goes unprobed for long.
-* Resting: while the membership is stable, regular rounds are rarer, and probe only the successor.
-* Watches: each member also probes its next few successors at a short, fixed interval.
-* Rumours: a member that hears of a suspicion may probe the suspect at once.
+    kind      Reason    starts                      target
+    regular   TURN      every probe_interval_s      each member in turn (Rotation)
+    watch     WATCHED   every watch_interval_s      each of our first few successors
+    extra     RUMOUR    at once, when needed        a suspect, or the target of a voided round
+
+Two more extensions change the regular rounds:
+
+* `successor_turns`: every second one probes our first successor, so no member goes unprobed for long.
+* `rest_interval_s`: while the membership is stable, they are rarer, and probe only that successor ("resting").
 
 This module also answers pings, and relays the indirect pings of other members.
 """
@@ -104,7 +109,7 @@ class Reason(Enum):
     WATCHED = auto()
     """The target is one of the successors that we watch."""
     RUMOUR = auto()
-    """An unscheduled round: it checks a suspect, or repeats a voided round."""
+    """An extra round: it checks a suspect, or repeats a voided round."""
 
 
 class Round(msgspec.Struct):
@@ -113,6 +118,8 @@ class Round(msgspec.Struct):
     Attributes:
         incarnation: the target's incarnation at the start of the round.
         sequence: the sequence number of the first ping, which indirect and TCP pings reuse.
+        retry_at, escalate_at, deadline: the times of the steps at the top of this file. The first
+            two are None if that step is done or will not happen.
         lag_allowed_s: if this process stalls for longer, a missing ack proves nothing.
         voided: how many rounds before this one were voided because of such a stall.
         asked: the names of the helpers.
@@ -127,7 +134,7 @@ class Round(msgspec.Struct):
     sequence: int
     started: float
     retry_at: float | None
-    escalate_at: float | None  # when to send indirect pings; None once they are sent
+    escalate_at: float | None
     deadline: float
     lag_allowed_s: float
     voided: int = 0
@@ -139,7 +146,10 @@ class Round(msgspec.Struct):
 
 
 class Relay(msgspec.Struct):
-    """A ping that we send on behalf of `requester`; `sequence` is the number in its request."""
+    """A ping that we send as a helper of `requester`.
+
+    The ping has a sequence number of ours. Our ack or nack to the requester has its number, `sequence`.
+    """
 
     requester: Endpoint
     sequence: int
@@ -244,7 +254,7 @@ class Prober:
     ) -> None:
         self._config = config
         self._members = members
-        self._awareness = awareness
+        self._awareness = awareness  # Our own health: 0 is best, and a round lasts score + 1 times as long.
         self._rng = rng
         self._lag = lag or LagGuard()  # Detects stalls of this process.
         self._several_keys = several_keys  # Whether members may use different encryption keys.
@@ -254,7 +264,7 @@ class Prober:
         self._sequence = rng.getrandbits(32)
         self.rounds: list[Round] = []
         self._rounds_by_sequence: dict[int, Round] = {}
-        self._relays: dict[int, Relay] = {}
+        self._relays: dict[int, Relay] = {}  # By the sequence number of our own ping.
 
         # The schedule.
         self._rotation = Rotation(members, rng)
@@ -264,8 +274,8 @@ class Prober:
         self._successor = ""
         self._watch_at: dict[str, float] = {}  # When to probe each watched member next.
         # The values of Members.changes for which the successor and the watches were computed.
-        self._successor_version = -1
-        self._watches_version = -1
+        self._successor_as_of = -1
+        self._watches_as_of = -1
 
         # The results of earlier rounds.
         self._round_trips: dict[str, RoundTrip] = {}
@@ -284,8 +294,8 @@ class Prober:
         """Apply a new configuration; running rounds keep their deadlines."""
         self._config = config
         self._watch_at.clear()
-        self._watches_version = -1
-        self._successor_version = -1
+        self._watches_as_of = -1
+        self._successor_as_of = -1
         self.start(now)
 
     @property
@@ -395,8 +405,8 @@ class Prober:
 
     def _unsuspected_successor(self) -> Record | None:
         # Computed only when needed, because the table changes constantly at startup.
-        if self._successor_version != self._members.changes:
-            self._successor_version = self._members.changes
+        if self._successor_as_of != self._members.changes:
+            self._successor_as_of = self._members.changes
             # Suspects are already being probed, and their successors may have died with them.
             names = self._successors(1, skipping={*GONE, State.SUSPECT})
             self._successor = names[0] if names else ""
@@ -407,12 +417,12 @@ class Prober:
         return successors(self._config.name, names, count)
 
     def follow_table(self, now: float) -> None:
-        """React to a change of the member table."""
+        """Stop resting and update the watches, because the member table has changed."""
         extensions = self._config.extensions
         if extensions.rest_interval_s:
             self._stop_resting(now)  # Other members may have failed too.
-        if extensions.watchers and self._watches_version != self._members.changes:
-            self._watches_version = self._members.changes
+        if extensions.watchers and self._watches_as_of != self._members.changes:
+            self._watches_as_of = self._members.changes
             self._update_watches(now)
 
     def _stop_resting(self, now: float) -> None:
@@ -517,6 +527,7 @@ class Prober:
         probe.pings[ping.sequence] = now
         self._rounds_by_sequence[ping.sequence] = probe
         if target.state is State.SUSPECT:
+            # Tell it of the suspicion: an ack does not end that, only its refutation does.
             accusation = Suspect(target.incarnation, target.name, self._config.name)
             checksum = target.protocol_max() >= _CRC_SINCE
             return Transmit(target.endpoint, (ping, accusation), piggyback=False, checksum=checksum)
@@ -590,6 +601,7 @@ class Prober:
             return []
         self._close(probe)
         target = self._members.get(probe.target)
+        # After a long stall or a clock jump, LagGuard allows no verdicts until `judging_from`.
         recovering_from_stall = now < self._lag.judging_from
         if recovering_from_stall or self._lag.stalled(probe.started, probe.lag_allowed_s):
             return self._void(probe, target, now)
@@ -669,7 +681,7 @@ class Prober:
             return self._forward_ack(sequence)
         has_escalated = probe.escalate_at is None
         was_relayed = has_escalated and source != probe.endpoint
-        if was_relayed:
+        if was_relayed:  # It came through a helper, so it says nothing about the direct round-trip time.
             self._succeed(probe, now, first_ping_answered=False)
             return []
         answers_first_ping = sequence == probe.sequence

@@ -2,7 +2,8 @@
 
 An accuser is a member whose probe of the suspect failed. A single accuser may be slow itself, so
 the timeout starts at its maximum. Each further accuser is a confirmation, and shortens it
-(Lifeguard §IV-B).
+(Lifeguard §IV-B). With limits of 4 s and 24 s, and two confirmations needed, the timeout is
+24 s with one accuser, 11.4 s with two, and 4 s with three.
 
 Four additions to Lifeguard change when the suspect is declared dead:
 

@@ -206,6 +206,7 @@ def findings(usages: Sequence[PoolUsage], facts: Facts) -> list[Finding]:
 
         if usage.advertisements == ():
             text = f"no L2Advertisement or BGPAdvertisement selects pool {usage.name}"
+            # `only_allocates` means that there are no speakers on purpose, as when Calico advertises the IPs.
             nothing_to_announce = usage.in_use == 0 or facts.only_allocates
             problems.append(Finding("LB030", text, advisory=nothing_to_announce))
     return problems

@@ -32,8 +32,9 @@ class Turn(IntEnum):
     HAD_ONE = auto()
     """It can get back one IP of a dual-stack pair, or its host part in another pool."""
     HOST_PART_REQUEST = auto()
-    """It requests a host part that it did not have, and so must let the last holder go first."""
+    """It requests a bare host part, such as ::80, that it did not have. A Service that had it goes first."""
     REST = auto()
+    """It has no claim, and takes any free IP."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,10 +8,16 @@ in a pass of three steps:
 2. Allocate: the other Services get IPs or wait (allocation_order.py, ipam/allocate.py).
 3. Record: each decision gets its condition and Events, and becomes a pending write (writes.py).
 
+For example, a pool shrinks and no longer contains a Service's IP. Step 1 releases that IP, and
+notes it as "displaced". Step 2 finds no free IP, so the Service waits. Step 3 stores the lost IP
+as "previous". When the pool grows again, step 2 of that later pass gives the IP back.
+
 Terms:
     ledger     The record of which Service holds which IP (ipam/ledger.py).
     waiting    A Service that lacks an IP, or the second one of a dual-stack pair.
     refusal    The reason why a Service waits. It is "stale" if a new attempt could end differently.
+    Recorded   What we write to a Service: its IPs, their pool and a condition. Here, a `status`
+               is what the Service has, and `decision.recorded` is what it should have.
     assumed    A Service's status as it will be once our pending write has succeeded.
     retention  Remembers IPs, to give them back: the "retained" IPs of a deleted Service, and the
                "previous" IPs that an existing Service has lost (retention.py).
@@ -143,7 +149,11 @@ class _Pass:
 
 
 class Planner:
-    """The incremental allocator: it remembers its decisions, and revisits those that a change affects."""
+    """The incremental allocator: it remembers its decisions, and revisits those that a change affects.
+
+    A Decision has three kinds of Events. The caller emits `events` at once, `events_after_write`
+    once the status is written, and `problem_event` only if it differs from the Service's last one.
+    """
 
     def __init__(self, lb_class: str = "") -> None:
         self.lb_class = lb_class
@@ -160,10 +170,11 @@ class Planner:
         """Whether any configuration so far had a pool."""
         self._waiting: set[ServiceKey] = set()
         """The Services that lack an IP, or the second one of a dual-stack pair."""
+        # Step 1 fills these two for each Service that cannot keep its IPs. They last for one pass.
         self._displaced: dict[ServiceKey, tuple[IPAddress, ...]] = {}
-        """During a pass, the IPs that step 1 took from each Service although it still wants them."""
+        """The IPs in its status that it still wants. Step 2 tries to give them back."""
         self._given_up: dict[ServiceKey, tuple[IPAddress, ...]] = {}
-        """During a pass, the former IPs of each Service that now requests others."""
+        """All IPs in its status, if it now requests others. Step 3 remembers them if that request fails."""
         self._now = 0.0
         self._writes = Writes(self.services)
         # Through these methods, the caller fetches the pending writes and reports their results.
@@ -185,9 +196,7 @@ class Planner:
             for address in self.external_ips.update(self.services.get(key), service):
                 affected.update(self.ledger.holders_of(address))
             self._update_service(key, service)
-        retention.restore(change.retention, self.services, self.retention, self.ledger, change.now)
-        retention.extend(change.gateway_ips, self.retention, self.ledger, change.now)
-        retention.expire(self.retention, self.ledger, change.now)
+        self._update_retention(change)
         affected |= self._update_quotas(change.quotas)
         in_transfer = self.transfers.observe(change.services, change.now)
         ledger_was_reset = self._update_config(change)
@@ -195,12 +204,14 @@ class Planner:
             return []
 
         if ledger_was_reset:
+            # Fill the empty ledger: first the retained IPs, then each Service claims its own in step 1.
             retention.reapply(self.retention, self.ledger, change.now)
             self._waiting.clear()
             decisions = self._decide(self.services)
         else:
             existing = {key for key in affected if key in self.services}
             decisions = self._decide(existing | in_transfer)
+        # Whether a transfer may go on depends on the ledger, which is up to date only now.
         at_next_transfer_step = self.transfers.advance(self.transfer_blocker, change.now)
         if at_next_transfer_step:
             decisions += self._decide(at_next_transfer_step)
@@ -227,6 +238,13 @@ class Planner:
         self._waiting.discard(key)
         self.ledger.release(key)
         self._writes.forget(key)
+
+    def _update_retention(self, change: Change) -> None:
+        """Load any entries from an earlier process or a backup, and release the IPs of expired ones."""
+        retention.restore(change.retention, self.services, self.retention, self.ledger, change.now)
+        # Renew the entries whose IPs a Gateway still requests, before expire() can remove them.
+        retention.extend(change.gateway_ips, self.retention, self.ledger, change.now)
+        retention.expire(self.retention, self.ledger, change.now)
 
     def _update_quotas(self, quotas: Mapping[str, int] | None) -> set[ServiceKey]:
         """Store the quotas; return the waiting Services whose quota changed.
@@ -273,10 +291,10 @@ class Planner:
         self._allocate_all(progress)
         recorded = []
         for key, decision in progress.decisions.items():
-            recorded.append(self._isolated(self._record, self.services[key], decision))
+            recorded.append(self._catching_errors(self._record, self.services[key], decision))
         return recorded
 
-    def _isolated(
+    def _catching_errors(
         self,
         step: Callable[Concatenate[Service, Params], Result],
         service: Service,
@@ -307,7 +325,7 @@ class Planner:
         services = [self.services[key] for key in keys]
         for service in sorted(services, key=self._holders_first):
             self._waiting.discard(service.key)
-            result = self._isolated(self._settle, service)
+            result = self._catching_errors(self._settle, service)
             if isinstance(result, Decision):
                 progress.decisions[service.key] = result
                 if wants_second_family(service, result):
@@ -331,6 +349,7 @@ class Planner:
         If it needs new IPs, return NeedsAllocation, which is a tuple of Events for step 2 to emit.
         """
         status = self._writes.assumed(service)
+        # If the user has changed the request, the Service may lose its claim to its previous IPs.
         retention.follow_request(service, status, self.retention, self.ledger)
         is_managed = service.load_balancer and serves(self.lb_class, service.load_balancer_class)
         if not is_managed:
@@ -373,7 +392,9 @@ class Planner:
         """Return whether there is no pool, although the last one was not removed on purpose."""
         if self.ledger.pools or self.ledger.broken_pools:
             return False
-        return not self._pool_seen or self.ledger.doubt.awaits(status.pool)
+        if not self._pool_seen:
+            return True  # We have seen no removal. The pools may be in another namespace, or yet to come.
+        return self.ledger.doubt.awaits(status.pool)
 
     def _overwritten_ips(self, service: Service) -> tuple[IPAddress, ...]:
         """Return the IPs that we assigned, if another controller has overwritten the status."""
@@ -395,23 +416,28 @@ class Planner:
     def _allocate_all(self, progress: _Pass) -> None:
         """Allocate until no waiting Service can get an IP.
 
-        `ledger.changes` says what has happened since the last pass. Some changes, such as a freed
-        IP, affect all waiting Services. After the others, only stale refusals are tried again.
+        To save time, a Service that has waited since an earlier pass is tried again only if
+        `ledger.changes` gives a reason:
+
+        * An IP was freed, or a pool began or ceased to retain IPs: all of them are tried.
+        * IPs were only taken: those with a stale refusal are tried, mostly to update its message.
+
+        Each allocation is such a change too, so this repeats until no further Service is served.
         """
         affects_all = self.ledger.changes.affect_all_waiting
         retried = self._waiting if affects_all else self._with_stale_refusal()
-        self._allocate_waiting(progress.needs_ip.keys() | retried, progress)
+        self._try_to_serve(progress.needs_ip.keys() | retried, progress)
         any_served = True
         while any_served:
             # Once a recreated Service has IPs, its retention ends, which may free IPs for others.
             while retention.release_for_recreated(progress.decisions, self.retention, self.ledger):
-                self._allocate_waiting(self._waiting, progress)
+                self._try_to_serve(self._waiting, progress)
             # Update the refusals to match the final state. This can serve a Service too: one at
             # its quota may only now find an IP of its namespace to share.
-            any_served = self._allocate_waiting(self._with_stale_refusal(), progress)
+            any_served = self._try_to_serve(self._with_stale_refusal(), progress)
         self.ledger.reset_changes()
 
-    def _allocate_waiting(self, keys: AbstractSet[ServiceKey], progress: _Pass) -> bool:
+    def _try_to_serve(self, keys: AbstractSet[ServiceKey], progress: _Pass) -> bool:
         """Try to allocate IPs to these Services; return whether any got one."""
         if not keys:
             return False
@@ -435,12 +461,12 @@ class Planner:
         key = service.key
         if not self.ledger.addresses_of(key):
             events = progress.needs_ip.get(key, ())
-            return self._isolated(self._allocate, service, events, free)
+            return self._catching_errors(self._allocate, service, events, free)
         kept = progress.decisions.get(key)
         if kept is None:
             # The Events of a decision from an earlier pass have been emitted already.
             kept = replace(self.decisions[key], events=())
-        return self._isolated(self._add_second_family, service, kept, free)
+        return self._catching_errors(self._add_second_family, service, kept, free)
 
     def _in_order(self, keys: AbstractSet[ServiceKey]) -> Iterable[Service]:
         services = [self.services[key] for key in keys]
@@ -450,7 +476,10 @@ class Planner:
         return order.in_turn(services)
 
     def _free_ips(self, keys: AbstractSet[ServiceKey]) -> FreeIPs:
-        """Return a view of the free IPs that spares those which Services are waiting for."""
+        """Return a view of the free IPs that spares those which Services are waiting for.
+
+        It gets generators, so that the Services are not even visited while the pools are full.
+        """
 
         def requested() -> Iterator[IPAddress]:
             for key in chain(keys, self._waiting):
@@ -471,6 +500,7 @@ class Planner:
         return frozenset()
 
     def _refusal_may_be_stale(self, service: Service) -> bool:
+        """Return whether the IPs that others have taken could change this Service's refusal."""
         # The refusal of a requested IP names its holders.
         if service.wanted_addresses and self.ledger.changes.new_claimant:
             return True
@@ -502,6 +532,7 @@ class Planner:
         got_own_ip_back = result.addresses[0] in request.own
         if not got_own_ip_back:
             return decision  # allocate() has already looked for a pair.
+        # allocate() was content with the Service's own IP, and did not look for a second.
         extended = self._add_second_family(service, decision, free)
         # Both decisions have the deprecation Events, or all the same ones if no IP was added.
         all_events = decision.events_after_write + extended.events_after_write
@@ -517,7 +548,10 @@ class Planner:
         return replace(decision, events=events)
 
     def _add_second_family(self, service: Service, kept: Decision, free: FreeIPs) -> Decision:
-        """Try to give a PreferDualStack Service with one IP the other family, from the same pool."""
+        """Try to give a PreferDualStack Service with one IP the other family, from the same pool.
+
+        `kept` is the decision that gives it the first IP. That stands if there is no second.
+        """
         (first,) = kept.recorded.addresses
         pool = kept.recorded.pool
         assert pool is not None
@@ -527,14 +561,11 @@ class Planner:
         if not second or not request.fits_quota(second, self.ledger):
             second = next_free(pool, request.family, request, self.ledger, free)
         if not second:
-            if quota_refusal := self._over_quota(service, 1):
-                cause = quota_refusal.detail
-            else:
-                cause = exhausted_message(pool, version, self.ledger, service.sharing)
+            cause = self._why_no_second_ip(service, pool, version)
             note = f'no additional IP for "{service.key}": {cause}'
             return replace(kept, problem_event=ServiceEvent("Normal", "AdditionalAssignFailed", note))
         if awaits_renumbering(second, request, self.ledger):
-            return kept
+            return kept  # Another Service may be about to move to that IP, after a change of the IPv6 prefix.
         self._waiting.discard(service.key)
         dual_stack = keep(service, Allocation((first, *second), pool), self.ledger)
         event = ServiceEvent("Normal", "IPAllocated", f'Assigned additional IP "{format_ips(second)}"')
@@ -545,6 +576,11 @@ class Planner:
             reason=Reason.ASSIGNED,
             events_after_write=(event, *deprecation_events(service)),
         )
+
+    def _why_no_second_ip(self, service: Service, pool: PoolName, version: int) -> str:
+        if quota_refusal := self._over_quota(service, more=1):
+            return quota_refusal.detail
+        return exhausted_message(pool, version, self.ledger, service.sharing)
 
     def _request(self, service: Service) -> Request:
         """Return what a Service needs: all its IPs, or the second one from the pool of the first."""
@@ -641,12 +677,12 @@ class Planner:
         keep_for_s, retention_note = retention.period(service, decision.recorded.pool, self.ledger)
         if key in self.transfers.released_sources():
             keep_for_s = 0.0  # Its IPs now belong to the target of the transfer.
-        if decision.outcome is Outcome.IGNORED:
+        if decision.outcome is Outcome.IGNORED:  # We write nothing to it, as when it has another class.
             self._writes.forget(key)
         else:
             decision = self._with_warnings_and_condition(service, decision, retention_note)
             self._writes.set_desired(service, decision, self.ledger.addresses_of(key))
-            self._writes.observed(service)
+            self._writes.observed(service)  # Drops the earlier writes that this version makes obsolete.
         self._remember_ips(service, keep_for_s)
         self.decisions[key] = decision
         return decision
@@ -656,8 +692,8 @@ class Planner:
         if warnings != decision.warnings:
             decision = replace(decision, warnings=warnings)
         decision = self._with_condition(service, decision, retention_note)
-        # Add the Event only now. For a Service that keeps its IPs and awaits its pool, any
-        # problem_event would make condition_for() replace the condition.
+        # The Event must be added after the condition. While a Service's pool is only briefly missing,
+        # its condition stays as it is, and condition_for() knows that case by the lack of a problem_event.
         if warning_event and not decision.problem_event:
             decision = replace(decision, problem_event=warning_event)
         return decision
@@ -747,7 +783,10 @@ class Planner:
         return True
 
     def take_unblocked(self) -> frozenset[ServiceKey]:
-        """Return, once, the Services whose write had to wait until their IP left another's status."""
+        """Return the Services whose write may have become possible since the last call.
+
+        Except in a transfer, an IP is written to its new holder only after it has left the status of the former one.
+        """
         unblocked: set[ServiceKey] = set()
         for address, former_holder in self._writes.take_cleared():
             holders = self.ledger.holders_of(address)

@@ -101,6 +101,7 @@ class BfdProcess:
                 self._exited.clear()
                 self._responded.clear()
                 try:
+                    # Each task can end all three with a LostError: on an exit, invalid output, or silence.
                     async with until_lost() as group:
                         group.create_task(child.wait_for_exit(), name="bfd: exit")
                         group.create_task(self._read(reader, writer), name="bfd: lines")

@@ -1,5 +1,6 @@
 """Runs the BFD sessions of hub.py on UDP sockets and the event loop's clock.
 
+Each session sends from a socket of its own (sender.py), but all receive through shared listeners.
 A listener receives on one port, in one IP family and one VRF.
 It has two sockets (kernel_filter.py). Packets that only say "still up" queue in the
 routine socket, and wake nobody. All others reach the urgent socket. An urgent packet or a timer
@@ -172,6 +173,7 @@ class Engine:
     # Sending.
 
     def _apply_effects(self, effects: Iterable[HubEffect]) -> None:
+        """Carry out the hub's effects, then adapt the kernel filter and the timer to its new state."""
         for effect in effects:
             match effect:
                 case Transmit(path=path, data=data):

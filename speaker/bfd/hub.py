@@ -132,7 +132,12 @@ class SessionStats:
 
 
 class Hub:
-    """State machine for all sessions: apply(), receive(), tick(), wake_at()."""
+    """State machine for all sessions: apply(), receive(), tick(), wake_at().
+
+    A session that apply() no longer lists goes in two steps. After _end(), it is "ending": it still
+    exists, and sends AdminDown to its peer. When it reports Ended, _forget() removes it. If its path
+    was configured again in between, a new session starts only then.
+    """
 
     def __init__(self, random: Callable[[], float], discriminators: Callable[[], int]) -> None:
         """`random` returns floats in [0, 1); `discriminators` returns random 32-bit numbers (0 and used ones are skipped)."""

@@ -9,10 +9,13 @@ Two rules keep a Service's IPs stable:
   deletion, and those that it lost earlier.
 * When a pool's IPv6 prefix changes, the old IPs are "orphaned": they are in no pool. Each Service
   then gets the same host part (the low 64 bits) under the new prefix, because routers keep their
-  firewall rules by host part.
+  firewall rules by host part. This is "renumbering": 2001:db8:a::80 becomes 2001:db8:b::80.
 
-An "offer" is the Allocation that one pool could make. `ledger.doubt` says whether missing pools may
-yet appear, because the pools have just changed or are being restored (pool_changes.py).
+An "offer" is the Allocation that one pool could make. `free` picks a pool's next free IP, and
+leaves until last those that pending Services are waiting for (free_ips.py).
+
+`ledger.doubt` says whether missing pools may yet appear (pool_changes.py). It is `unconfirmed` for
+a few seconds after a pool was removed or shrunk. During a restore, `arrived` has the pools so far.
 """
 
 from __future__ import annotations
@@ -54,22 +57,27 @@ POOLS_NAMED_MAX: Final = 6
 
 
 class Request(msgspec.Struct, frozen=True):
-    """An allocation request.
+    """What a Service asks for, and which IPs it has had.
 
-    Attributes:
+    What it asks for:
         addresses: the IPs that the Service requests, if any.
+        host_part: the requested IPv6 address, if it has no prefix, such as ::1080.
         pool: the pool that the IPs must come from, if any.
         fallback_versions: with PreferDualStack, the IP versions (4, 6) to try in turn if no pool
             has a dual-stack pair.
-        retained: the IPs that were kept for the Service while it was deleted.
+        sharing: its sharing key, ports and backends, which decide with whom it can share an IP.
         quota_left: how many more IPs its namespace may hold; None for no limit.
+
+    Its "own" IPs, latest first. A new Service has none:
         displaced: the IPs in its status, if it cannot keep them as they are: for example, the pair
             of a Service that has become single-stack.
-        previous: the IPs that it lost earlier.
+        retained: the IPs that were kept for it between its deletion and its recreation.
+        previous: the IPs that it lost earlier. They are not kept, so others may have them now.
+
+    More about those IPs:
         awaited: those previous IPs that it lost only because their pool disappeared.
         given_up: whether the user has changed the request since it had the previous IPs.
         last_pool: the pool that assigned the `displaced` IPs.
-        host_part: the requested IPv6 address, if it has no prefix, such as ::1080.
     """
 
     service: ServiceKey
@@ -134,7 +142,7 @@ def allocate(request: Request, ledger: Ledger, free: FreeIPs | None = None) -> A
     if request.own:
         if allocation := _allocate_own_ips(request, ledger, free):
             return allocation
-        if refusal := _awaits_pool(request, ledger):
+        if refusal := _refuse_while_pool_may_return(request, ledger):
             return refusal
     if request.pool is not None:
         return _allocate_from_pool(request, request.pool, ledger, free)
@@ -179,7 +187,7 @@ def requested_ips(request: Request, ledger: Ledger) -> tuple[IPAddress, ...] | R
             return Refusal(Reason.NOT_IN_A_POOL, _not_in_pool_message(ipv4[0], ledger))
     else:
         assert request.pool is not None, "controller/observe.py rejects a host part without a pool"
-        if refusal := _missing_pool(request.pool, ledger):
+        if refusal := _refuse_missing_pool(request.pool, ledger):
             return refusal
         pool = ledger.pools[request.pool]
     if problem := host_parts.request_problem(request.host_part, pool):
@@ -199,7 +207,8 @@ def assign(
 ) -> Allocation | Refusal:
     """Return an Allocation of exactly these IPs, if their pool allows the Service and their holders can share.
 
-    Reservations and retention do not apply to IPs that are `already_assigned` to the Service.
+    This only checks, and changes nothing. `already_assigned` says that the IPs are in the Service's
+    status. It may then keep them even if they are reserved or retained for others.
     """
     namespace = service.partition("/")[0]
     new_addresses = () if already_assigned else addresses
@@ -282,7 +291,10 @@ def _allocate_own_ips(request: Request, ledger: Ledger, free: FreeIPs) -> Alloca
 
 
 def own_ips(request: Request, ledger: Ledger) -> dict[PoolName, tuple[IPAddress, ...]]:
-    """Return, by pool, the Service's own IPs that are available to it: the latest of each family."""
+    """Return the Service's own IPs that are available to it, by pool, because a pair must be from one pool.
+
+    Each pool has at most one IP of each family: the latest. The pool of the latest IP comes first.
+    """
     previous = [address for address in request.previous if _may_get_back(address, request, ledger)]
     by_pool: dict[PoolName, tuple[IPAddress, ...]] = {}
     for address in (*request.displaced, *request.retained, *previous):
@@ -333,14 +345,20 @@ def _may_get_back(address: IPAddress, request: Request, ledger: Ledger) -> bool:
     return not any(address in reserved for reserved in pool.reserved)
 
 
-def _awaits_pool(request: Request, ledger: Ledger) -> Refusal | None:
-    """Return a Refusal if the Service should wait, because the pool of its own IPs may return."""
-    # Unlike in `request.own`, retained IPs come first: only they also wait for a restore.
+def _refuse_while_pool_may_return(request: Request, ledger: Ledger) -> Refusal | None:
+    """Return a Refusal if the Service should not take other IPs yet, because the pool of its own may return.
+
+    Any Service waits during the few seconds after a change of the pools. One with retained IPs also
+    waits for the end of a restore, so those IPs are looked at first.
+    """
     own = request.retained or request.displaced or request.previous
     own_ip = own[0]
     requests_existing_pool = request.pool in ledger.pools
     wants_other_ips = request.given_up or requests_existing_pool
-    if wants_other_ips or ledger.pool_of(own_ip) is not None:
+    if wants_other_ips:
+        return None
+    pool_is_missing = ledger.pool_of(own_ip) is None
+    if not pool_is_missing:
         return None
     pools_just_changed = ledger.doubt.unconfirmed
     awaits_restore = bool(request.retained) and _is_restoring(ledger)
@@ -369,7 +387,7 @@ def _allocate_from_pool(
     ledger: Ledger,
     free: FreeIPs,
 ) -> Allocation | Refusal:
-    if refusal := _missing_pool(name, ledger):
+    if refusal := _refuse_missing_pool(name, ledger):
         return refusal
     objection = incompatible(ledger.pools[name], request.namespace, request.labels)
     if objection:
@@ -378,10 +396,10 @@ def _allocate_from_pool(
         addresses = next_free(name, family, request, ledger, free)
         if addresses:
             return Allocation(addresses, name)
-    return Refusal(Reason.POOL_EXHAUSTED, f"no available IPs: {_missing_families(name, request, ledger)}")
+    return Refusal(Reason.POOL_EXHAUSTED, f"no available IPs: {_describe_shortage(name, request, ledger)}")
 
 
-def _missing_pool(name: PoolName, ledger: Ledger) -> Refusal | None:
+def _refuse_missing_pool(name: PoolName, ledger: Ledger) -> Refusal | None:
     if name in ledger.broken_pools:
         return Refusal(Reason.POOL_BROKEN, f'pool "{name}" is invalid; it assigns no new IPs until it is fixed')
     if name not in ledger.pools:
@@ -454,10 +472,22 @@ def next_free(
         addresses.append(address)
     if request.fits_quota(tuple(addresses), ledger):
         return tuple(addresses)
-    # The namespace is at its quota, but sharing an IP that it already holds costs nothing.
-    # Replace the free IPs by shared ones, one family at a time, until they fit.
-    for index, version in enumerate(VERSIONS_OF[family]):
-        shareable = ledger.lowest_shareable_in_namespace(request.namespace, name, version, request.sharing)
+    return _share_to_fit_quota(name, tuple(addresses), request, ledger)
+
+
+def _share_to_fit_quota(
+    name: PoolName,
+    over_quota: tuple[IPAddress, ...],
+    request: Request,
+    ledger: Ledger,
+) -> tuple[IPAddress, ...]:
+    """Replace these IPs, one at a time, by IPs that the namespace already holds, which cost no quota.
+
+    Return them as soon as they fit into the quota; empty if they never do.
+    """
+    addresses = list(over_quota)
+    for index, address in enumerate(over_quota):
+        shareable = ledger.lowest_shareable_in_namespace(request.namespace, name, address.version, request.sharing)
         if shareable is not None:
             addresses[index] = shareable
         if request.fits_quota(tuple(addresses), ledger):
@@ -521,8 +551,10 @@ def _offer_with_same_host_part(request: Request, ledger: Ledger, free: FreeIPs) 
         return None
     offers = list(_offers(request, ledger, free))
     of_last_pool = [offer for offer in offers if offer.pool == request.last_pool]
-    for offer in of_last_pool + offers[:1]:
-        if _with_same_host_part(offer.pool, request, ledger, free) in offer.addresses:
+    best = offers[:1]
+    for offer in of_last_pool + best:
+        renumbered_ip = _with_same_host_part(offer.pool, request, ledger, free)
+        if renumbered_ip in offer.addresses:
             return offer
     return None
 
@@ -572,7 +604,7 @@ def _describe_pools(request: Request, ledger: Ledger) -> str:
         elif objection := incompatible(pool, request.namespace, request.labels):
             messages.append(f'pool "{pool.name}" {objection}')
         else:
-            messages.append(_missing_families(pool.name, request, ledger))
+            messages.append(_describe_shortage(pool.name, request, ledger))
     messages += [f'pool "{name}" is invalid' for name in sorted(ledger.broken_pools)]
     description = "; ".join(messages[:POOLS_NAMED_MAX])
     omitted = len(messages) - POOLS_NAMED_MAX
@@ -581,7 +613,7 @@ def _describe_pools(request: Request, ledger: Ledger) -> str:
     return description
 
 
-def _missing_families(name: PoolName, request: Request, ledger: Ledger) -> str:
+def _describe_shortage(name: PoolName, request: Request, ledger: Ledger) -> str:
     """Describe the families that the pool cannot supply."""
     versions = VERSIONS_OF[request.family]
     sharing = request.sharing

@@ -3,17 +3,21 @@
 Only the planner (plan.py) writes it. The planner rebuilds it from the Services' statuses at
 startup and when the pools change. Lookups cost the same with 10 Services as with 10,000.
 
-Terms:
-    holder    A Service that has an IP. A shared IP has several.
+The states of an IP. They overlap: a shared IP can be held by one Service and retained for another.
+    held      A Service, its "holder", has it. A shared IP has several holders.
     retained  An IP that is kept for a deleted Service, in case that is recreated (retention.py).
     reserved  An IP that the pool's configuration excludes from auto-assignment.
     unusable  An IP that cannot work, such as a node's own (unusable.py).
     skipped   Reserved or unusable: the search for a free IP passes over it.
     taken     Held or retained.
     shareable A held IP that further Services with the same sharing key may get.
+    free      In a pool, and neither taken nor skipped.
+    orphaned  An IPv6 address that is in no pool, as after a change of the prefix.
+
+Other terms:
+    sharing   A Service's sharing key, ports and backends, which decide with whom it can share an IP.
     position  An IP's place in its pool's allocation order (pool_index.py).
     space     The state of the search for free IPs in one family of a pool (ranges.py).
-    orphaned  An IPv6 address that is in no pool, as after a change of the prefix.
     number    An IP as an integer, which hashes much faster. Its `version` is 4 or 6.
 """
 
@@ -44,7 +48,7 @@ PoolFamily = tuple[PoolName, int]
 SharingGroup = tuple[str, PoolName, int]
 """A sharing key, a pool and an IP version."""
 Search = Callable[[], IPAddress | None]
-"""Returns the next free IP on each call; None if there is none."""
+"""Returns the first free IP, and so the same one until that is taken; None if there is none."""
 
 
 class Usage(msgspec.Struct, frozen=True):
@@ -93,8 +97,13 @@ class _Union:
 class Ledger:
     """IPs and their holders, and the free space of every pool.
 
-    claim(), release(), retain() and release_retained() change it, and keep its indexes and
-    counters up to date. A Service may hold IPs that are in no valid pool.
+    It stores two facts:
+
+    * who holds what (`_addresses`, `_sharing`), which claim() and release() change;
+    * what is retained (`_retained_by_namespace`), which retain() and release_retained() change.
+
+    The indexes and counters follow from these, and the same four methods keep them up to date.
+    A Service may hold IPs that are in no valid pool.
     """
 
     def __init__(
@@ -108,6 +117,7 @@ class Ledger:
         """The IPs of each pool that are unusable, or outside the nodes' subnets."""
         self.pools: Mapping[PoolName, Pool] = config.pools
         self.broken_pools = config.broken_pools
+        """The names of the pools that exist, but have no valid version."""
         self.doubt = doubt
         """Which missing pools may yet appear, for example during a restore (pool_changes.py)."""
         by_priority = sorted(config.pools.values(), key=_preference)
@@ -144,6 +154,7 @@ class Ledger:
         self._unusable_in_use: Counter[PoolFamily] = Counter()
         self._retained_in_pool: Counter[PoolFamily] = Counter()
         self.namespaces = NamespaceUsage()
+        """The held and retained IPs of each namespace, for its quota."""
         self.orphaned_host_parts: Counter[IPAddress] = Counter()
         """The host parts (low 64 bits) of the orphaned IPs that are held or retained."""
 
@@ -247,7 +258,7 @@ class Ledger:
     # The search for an available IP.
 
     def lowest(self, pool: PoolName, version: int, sharing: Sharing = NOT_SHARED) -> IPAddress | None:
-        """Return the pool's next IP of this version (4 or 6) that is free or shareable."""
+        """Return the pool's first IP of this version (4 or 6) that is free or shareable. It claims nothing."""
         free = self._spaces[pool, version].lowest(self._taken[version])
         shareable = self._first_shareable(pool, version, sharing) if sharing.key else None
         if shareable is not None:
@@ -437,7 +448,8 @@ class Ledger:
         version = address.version
         number = int(address)
         if not sharing.key and (version, number) in self.changes.freed:
-            # The IP was freed a moment ago, but now no waiting Service can get it.
+            # The IP was freed a moment ago, but its new holder does not share it. So it is no
+            # longer a reason to try all waiting Services again.
             self.changes.freed.discard((version, number))
             self.changes.new_claimant = True
         holders = self._holders[version]
@@ -472,6 +484,7 @@ class Ledger:
     # Upkeep of the indexes and counters.
 
     def _return_to_space(self, version: int, number: int) -> None:
+        """Make the search for free IPs look at this one again. It passes over it if it is still taken."""
         pool_range = self._find_range(version, number)
         if pool_range is not None:
             self._spaces[pool_range.pool.name, version].release(pool_range.index, number)

@@ -66,7 +66,8 @@ class ShareableAddresses(msgspec.Struct):
     """The IPs, in allocation order."""
     search_from: dict[Sharing, int] = msgspec.field(default_factory=dict)
     """The index in `positions` at which to resume the search for a Service with these ports and
-    backends. An earlier search found that such a Service cannot share any IP before it."""
+    backends. An earlier search found that such a Service cannot share any IP before it.
+    For example, if port 80 is in use on the first 500 IPs, a search for port 80 starts at 500."""
 
     def add(self, position: Position) -> None:
         """Add an IP that got its first holder, so that other Services may share it."""

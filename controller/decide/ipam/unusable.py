@@ -1,8 +1,11 @@
 """Finds pool IPs that cannot work for any Service, such as a node's IP or a broadcast address.
 
-Allocation skips them, and rejects requests for them with a reason. These "unusable" IPs, and those
-that only deserve a warning, are a pool's "problem IPs". The planner recomputes them
-when the configuration or the nodes change, and the ledger stores them. Pure.
+A pool has two kinds of "problem IPs". With a node at 10.0.0.5/24 and a layer 2 pool 10.0.0.0/23:
+
+* "Unusable" are 10.0.0.0, 10.0.0.5 and 10.0.0.255. Allocation skips them, and rejects requests for them.
+* "Outside" is 10.0.1.0/24, which is in no node's subnet. Its IPs are assigned with a warning.
+
+The planner recomputes them when the configuration or the nodes change, and the ledger stores them. Pure.
 """
 
 from __future__ import annotations
@@ -128,7 +131,7 @@ class _Layer2Subnets:
         """Return the subnets' network and broadcast addresses that are in the pool."""
         subnets = self._subnets_by_pool.get(pool.name)
         if subnets is None:
-            return {}
+            return {}  # No L2Advertisement selects the pool, or no subnet is known yet.
         index = self._indexes[subnets]
         addresses = _within(index.sorted_non_host_ips, pool.ranges)
         return {address: index.non_host_ips[address] for address in addresses}
