@@ -367,7 +367,8 @@ class Session:
         self._next_send_at = None  # Makes _schedule_next() choose a new time.
         if self.state is State.ADMIN_DOWN:
             self._admin_down_sent += 1
-            if self._admin_down_sent >= ADMIN_DOWN_PACKETS:
+            peer_wants_no_packets = self.transmit_interval_us == 0
+            if peer_wants_no_packets or self._admin_down_sent >= ADMIN_DOWN_PACKETS:
                 return [*effects, Ended()]
         self._schedule_next(now)
         return effects

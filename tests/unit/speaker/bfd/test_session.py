@@ -300,6 +300,12 @@ def test_admin_down_is_sent_at_most_three_times() -> None:
     assert happened[-1][1] == Ended()
 
 
+def test_session_ends_if_the_peer_wants_no_packets() -> None:
+    session = brought_to(UP)
+    session.handle(Received(theirs(UP, required_min_rx_us=0)), 0.1)
+    assert session.handle(Disable(), 0.2)[-1] == Ended()
+
+
 def test_session_without_a_peer_sends_no_admin_down() -> None:
     for timers in (Timers(), Timers(passive=True)):
         effects = fresh(timers).handle(Disable(), 0.0)
