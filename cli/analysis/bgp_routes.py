@@ -141,6 +141,7 @@ class BgpSimulator:
             peerings_here = resolve_peerings(config, node_facts, self._valid_peers.get(node, {}))
             self._valid_peers[node] = peerings_here.valid
             invalid += errors(configured.problems)
+            invalid += _reported_fallbacks(node, facts)
             refused += (f"on {node}, {text}" for text in errors(peerings_here.problems))
             refused += (f"on {node}, {problem}" for problem in peerings_here.problems if LAST_VALID_STAYS in problem.message)
             table_key = id(cluster), _table_key(node, cluster, peerings_here, services.values(), held)
@@ -187,6 +188,13 @@ def reported_site(node: str, facts: Facts) -> Status | None:
     """Return the node-local BGP facts from a speaker's /status; None if there are none."""
     reported: Status | None = facts.speakers.get(node, {}).get("bgp", {}).get("site")
     return reported
+
+
+def _reported_fallbacks(node: str, facts: Facts) -> list[str]:
+    """Return the problems of the BGPPeers whose last valid version a speaker still uses. Only it knows that version."""
+    bgp_status = facts.speakers.get(node, {}).get("bgp", {})
+    problems = bgp_status.get("problems", ())
+    return [f"on {node}, {problem}" for problem in problems if LAST_VALID_STAYS in problem]
 
 
 def _site(view: objects.Node, lb_namespace: str) -> NodeFacts:
