@@ -351,8 +351,8 @@ def _refuse_while_pool_may_return(request: Request, ledger: Ledger) -> Refusal |
     Any Service waits during the few seconds after a change of the pools. One with retained IPs also
     waits for the end of a restore, so those IPs are looked at first.
     """
-    own = request.retained or request.displaced or request.previous
-    own_ip = own[0]
+    awaited_ips = request.retained or request.displaced or request.previous
+    own_ip = awaited_ips[0]
     requests_existing_pool = request.pool in ledger.pools
     wants_other_ips = request.given_up or requests_existing_pool
     if wants_other_ips:

@@ -107,6 +107,7 @@ def _resolve_or_fall_back(peer: Peer, last_valid: Peer | None, config: Config, f
         return current
     fallback = resolve_peer(last_valid, config, facts)
     if fallback.peering is None:  # Neither version gives a session, so the errors stay errors.
+        # The old version may only lack its router. Returning it keeps discovery running on its interface.
         return replace(fallback, findings=current.findings)
     warnings = [_as_warning(error) for error in current.findings]
     return replace(fallback, findings=warnings)
