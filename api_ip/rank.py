@@ -68,9 +68,20 @@ class Rank:
         elif self.contested(now) and len(self._members) < MAX_PEERS:
             self._members[heartbeat.mac] = _Member(heartbeat.cluster, flaw, now)
             self._counted_at = now + COUNT_S
-        good_holder = ready_holder and flaw <= self._certificate and flaw < Flaw.OTHER_CLUSTER
-        if good_holder and not self._lead(now):  # Between clusters of equal size, the IP stays where it is.
+        # Between clusters of equal size, the IP stays where it is.
+        if not holding and self._is_good_holder(heartbeat) and self._lead(now) == 0:
             self._outsider = heartbeat.cluster != self.cluster
+
+    def _is_good_holder(self, heartbeat: Heartbeat) -> bool:
+        """Return whether the sender serves the IP, and ranks no lower than this node would."""
+        flaw = heartbeat.flaw or Flaw.NONE
+        if flaw > self._certificate or flaw >= Flaw.OTHER_CLUSTER:
+            return False
+        if heartbeat.state is State.RESUMING:
+            # A holder that was alone serves in this state when it first hears a newcomer.
+            # One of a later cluster is more likely back from a partition, and about to yield.
+            return heartbeat.cluster == self._first_cluster
+        return heartbeat.state is State.READY
 
     def step(self, now: float, *, holding: bool) -> None:
         """Advance to `now`."""

@@ -328,6 +328,37 @@ def test_a_node_of_another_cluster_is_reported_and_gives_the_ip_back(size):
     assert lan.holders() == [lan.holder]
 
 
+@pytest.mark.parametrize("outage_after_s", [0.7, 1, 1.5, 3])
+def test_a_new_node_of_another_cluster_gives_the_ip_back_to_a_lone_holder(outage_after_s):
+    lan = Lan(0, size=2)
+    ours, stray = lan.nodes
+    stray.power_off()
+    lan.client.carrier = False
+    lan.run(20)  # The holder hears nobody, so it will be RESUMING when the other node starts.
+    stray.cluster = b"odd"
+    stray.start()
+    lan.run(outage_after_s)
+    ours.ready = False
+    assert successor(lan, 5) is stray
+    ours.ready = True
+    lan.run(15)
+    assert lan.holders() == [ours]
+
+
+def test_a_cluster_that_was_never_seen_ready_does_not_take_the_ip_back():
+    lan = Lan(0, size=2)
+    first, newcomer = lan.nodes
+    newcomer.power_off()
+    first.ready = False
+    lan.run(20)
+    newcomer.cluster = b"odd"
+    newcomer.start()
+    assert successor(lan, 8) is newcomer
+    first.ready = True
+    lan.run(30)
+    assert lan.holders() == [newcomer]
+
+
 def test_the_larger_cluster_gets_the_ip_although_another_had_it_first(lan):
     lan.holder.cluster = b"odd"
     assert [successor(lan, 12)] == lan.holders()
