@@ -14,8 +14,10 @@ from enum import IntEnum, auto
 
 from config.model import IPAddress, ServiceKey
 from controller.decide import host_parts
-from controller.decide.ipam.allocate import Request, orphaned_host_part, own_ips
 from controller.decide.ipam.ledger import Ledger
+from controller.decide.ipam.own_ips import own_ips
+from controller.decide.ipam.renumbering import orphaned_host_part
+from controller.decide.ipam.request import Request
 from controller.decide.retention import RetentionTable
 from controller.decide.world import Service, family_of
 

@@ -14,8 +14,9 @@ from config.lb_class import serves
 from config.model import PoolName
 from controller.decide import warning_events
 from controller.decide.decision import Decision, Outcome, condition_reason, format_ips
-from controller.decide.ipam.allocate import Allocation, Refusal, assign
+from controller.decide.ipam.checks import assign
 from controller.decide.ipam.ledger import Ledger
+from controller.decide.ipam.request import Allocation, Refusal
 from controller.decide.ipam.unusable import EXPLANATIONS
 from controller.decide.reason import Reason, ServiceEvent
 from controller.decide.world import Family, FamilyPolicy, Recorded, Service, family_of

@@ -59,20 +59,13 @@ from controller.decide.decision import (
     invalid_retention_event,
 )
 from controller.decide.external_ips import ExternalIPs
-from controller.decide.ipam.allocate import (
-    FAMILY_OF,
-    Allocation,
-    Refusal,
-    Request,
-    allocate,
-    awaits_renumbering,
-    exhausted_message,
-    next_free,
-    own_ips,
-    requested_ips,
-)
+from controller.decide.ipam.allocate import allocate, next_free, requested_ips
 from controller.decide.ipam.free_ips import FreeIPs
 from controller.decide.ipam.ledger import Ledger
+from controller.decide.ipam.own_ips import own_ips
+from controller.decide.ipam.renumbering import awaits_renumbering
+from controller.decide.ipam.request import FAMILY_OF, Allocation, Refusal, Request
+from controller.decide.ipam.shortage import exhausted_message
 from controller.decide.ipam.unusable import find_problem_ips
 from controller.decide.overwritten import overwritten_ips
 from controller.decide.pool_changes import NO_DOUBT, Doubt

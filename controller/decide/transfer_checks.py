@@ -9,8 +9,9 @@ from __future__ import annotations
 from config.lb_class import serves
 from config.reservations import admits
 from controller.decide.decision import format_ips
-from controller.decide.ipam.allocate import FAMILY_NAMES, incompatible
+from controller.decide.ipam.checks import incompatible
 from controller.decide.ipam.ledger import Ledger
+from controller.decide.ipam.request import FAMILY_NAMES
 from controller.decide.world import Family, FamilyPolicy, Service, family_of
 
 

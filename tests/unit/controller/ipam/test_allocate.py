@@ -3,8 +3,10 @@ from __future__ import annotations
 import pytest
 
 from config.model import Config, PoolName, Requirement, Selector, ServiceKey
-from controller.decide.ipam.allocate import Allocation, Refusal, Request, allocate, assign
+from controller.decide.ipam.allocate import allocate
+from controller.decide.ipam.checks import assign
 from controller.decide.ipam.ledger import Ledger
+from controller.decide.ipam.request import Allocation, Refusal, Request
 from controller.decide.reason import Reason
 from controller.decide.world import Family
 from tests.builders import a_config, a_pool, addresses

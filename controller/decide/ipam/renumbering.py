@@ -1,0 +1,59 @@
+"""Keeps the host part (the low 64 bits) of a Service's IPv6 address when its pool gets a new prefix. Pure.
+
+After such a change, the old IP is "orphaned": it is in no pool. The Service then moves from, say,
+2001:db8:a::80 to 2001:db8:b::80, because routers keep their firewall rules by host part.
+"""
+
+from __future__ import annotations
+
+from config.model import IPAddress, PoolName
+from controller.decide import host_parts
+from controller.decide.ipam.free_ips import FreeIPs
+from controller.decide.ipam.ledger import Ledger
+from controller.decide.ipam.request import Request
+
+
+def orphaned_host_part(request: Request, ledger: Ledger) -> IPAddress | None:
+    """Return the host part of the Service's latest IPv6 address, if that address is in no pool."""
+    for address in request.own:
+        if address.version == 6:
+            return None if ledger.pool_of(address) else host_parts.host_part_of(address)
+    return None
+
+
+def with_same_host_part(
+    name: PoolName,
+    request: Request,
+    ledger: Ledger,
+    free: FreeIPs,
+) -> IPAddress | None:
+    """Return the pool's IP with the Service's orphaned host part, if it may be auto-assigned."""
+    host_part = orphaned_host_part(request, ledger)
+    if host_part is None:
+        return None
+    for address in host_parts.in_pools(host_part, [ledger.pools[name]]):
+        reserved_or_unusable = not ledger.pool_unless_skipped(address)
+        in_use = ledger.conflict(request.service, (address,), request.sharing)
+        # Leave the IP to a pending Service that requests it, unless the two might share it.
+        requested = address in free.requested and not request.sharing.key
+        if reserved_or_unusable or ledger.is_retained(address) or in_use or requested:
+            continue
+        return address
+    return None
+
+
+def awaits_renumbering(addresses: tuple[IPAddress, ...], request: Request, ledger: Ledger) -> bool:
+    """Return whether these IPs must wait, because another Service may be about to move to one.
+
+    For a few seconds after a pool's prefix has changed, the change is unconfirmed, and Services
+    keep their orphaned IPs. Their host parts must stay free under the new prefix meanwhile.
+    """
+    if not ledger.doubt.unconfirmed:
+        return False
+    for address in addresses:
+        is_entitled = address in request.addresses or address in request.own
+        if address.version == 4 or is_entitled:
+            continue
+        if host_parts.host_part_of(address) in ledger.orphaned_host_parts:
+            return True
+    return False
