@@ -1,17 +1,8 @@
 """Joins the memberlist cluster through the other speaker Pods: the I/O around the state machine in joining.py.
 
 A new speaker that knows no members would win every election. So it announces nothing until it is
-"released": it has joined, or is alone, or has given up waiting. It is in one of three states:
-
-    state       `released`   `unreached`   an IP that it wins is announced
-    waiting     False        empty         not yet
-    deferring   True         some nodes    if no other node answers a probe (admission/split_brain.py)
-    normal      True         empty         as usual
-
-It defers in two cases, in which speakers that are not members may be announcing the same IPs:
-
-* It was released without having joined them, as when a firewall blocks the memberlist port.
-* Its node has lost the address that memberlist used, so the others have probably taken over its IPs.
+"released": it has joined, or is alone, or has given up waiting. After that, it defers to any
+speakers that it could not join (deferral.py).
 
 This module also reports speakers that respond but share no memberlist key with this one (key_mismatch.py).
 """
@@ -27,6 +18,7 @@ from typing import Final, assert_never
 from config.model import IPAddress, NodeName
 from memberlist.agent import Agent
 from memberlist.safeguards import CHECKERS
+from speaker.gossip.deferral import Deferral
 from speaker.gossip.joining import Effect, Join, JoinEnded, JoinState, MembersChanged, PodsListed, ReleaseCause, Released
 from speaker.gossip.key_mismatch import KeyMismatches, mismatch_message
 from telemetry.log_protocol import Logger
@@ -35,7 +27,7 @@ PODS_LOGGED_MAX: Final = 16
 
 
 class Joiner:
-    """Runs join attempts. membership.py calls sync() when `wake` is set and at state.wake_at().
+    """Runs join attempts. membership.py calls sync() when `wake` is set and at join_state.wake_at().
 
     Args:
         me: This speaker's node.
@@ -45,7 +37,7 @@ class Joiner:
         on_key_mismatch: Gets the node of a live speaker without a common key, and a message.
         forming: Returns whether the cluster is still forming, so that no member announces yet.
         wake: Is set to request a call of sync().
-        dirty: Is set to wake the reconcile loop, when `released` or `unreached` changes.
+        dirty: Is set to wake the reconcile loop, when `released` or `deferral` changes.
         log: The speaker's logger.
     """
 
@@ -73,12 +65,7 @@ class Joiner:
         self._log = log
         self.released = False
         """Whether this speaker may announce. It stays true even if memberlist restarts."""
-        self._still_to_join: frozenset[NodeName] = frozenset()
-        """The speakers that ran when this one was released or lost its address. Each drops out once it is a member."""
-        self.unreached: frozenset[NodeName] = frozenset()
-        """Those of `_still_to_join` that may be announcing: they still have a Pod, and are not presumed dead."""
-        self.address_problem = ""
-        """A message, if the loss of this node's address is why speakers are `unreached`; otherwise empty."""
+        self.deferral = Deferral()
         self._logged_join_wait = ""
         self._logged_seeds: set[IPAddress] = set()
         """The seeds (IPs of Pods to join through) that _log_unanswered() need not log again."""
@@ -87,8 +74,8 @@ class Joiner:
         self.reset()
 
     def reset(self) -> None:
-        """Forget all join attempts, because memberlist starts or restarts. `released` and `unreached` stay."""
-        self.state = JoinState(random.Random())  # noqa: S311 - picks Pods, not a secret
+        """Forget all join attempts, because memberlist starts or restarts. `released` and `deferral` stay."""
+        self.join_state = JoinState(random.Random())  # noqa: S311 - picks Pods, not a secret
         self._listed_pods: Mapping[IPAddress, NodeName] | None = None
         self._last_members_event = MembersChanged(frozenset())
         self._logged_seeds.clear()
@@ -98,7 +85,7 @@ class Joiner:
         now = asyncio.get_running_loop().time()
         effects = self._sync_members(now)
         effects += self._sync_pods(now)
-        effects += self.state.tick(now)
+        effects += self.join_state.tick(now)
         self._perform(effects, agent, group)
         self._log_join_wait()
 
@@ -108,10 +95,10 @@ class Joiner:
         `address_problem` describes the loss. It is empty if there is none.
         """
         if address_problem and self.released:
-            self._still_to_join |= _nodes_of(self._others())
-            self._update_unreached()
-            if self.unreached and address_problem != self.address_problem:
-                self.address_problem = address_problem
+            self.deferral.expect(_nodes_of(self._others()))
+            self._update_deferral()
+            if self.deferral.unreached and address_problem != self.deferral.address_problem:
+                self.deferral.address_problem = address_problem
                 self._dirty.set()
 
     def release_if_alone(self) -> None:
@@ -131,7 +118,7 @@ class Joiner:
         # Only the first few members by name search for missing speakers, or all would call a dead node.
         searchers = heapq.nsmallest(CHECKERS, members)
         self._last_members_event = MembersChanged(members, forming, search=self._me in searchers)
-        return self.state.handle(self._last_members_event, now)
+        return self.join_state.handle(self._last_members_event, now)
 
     def _sync_pods(self, now: float) -> list[Effect]:
         """Pass the other speaker Pods to the state machine, if they have changed."""
@@ -147,7 +134,7 @@ class Joiner:
             self._log.info("speaker_pods_listed", count=len(pods), others=sorted(pods.values()))
         else:
             self._log.info("speaker_pods_listed", count=len(pods))
-        return self.state.handle(PodsListed(pods), now)
+        return self.join_state.handle(PodsListed(pods), now)
 
     def _perform(self, effects: Sequence[Effect], agent: Agent, group: asyncio.TaskGroup) -> None:
         for effect in effects:
@@ -160,46 +147,30 @@ class Joiner:
                     self._release(effect)
                 case _:
                     assert_never(effect)
-        if self._still_to_join:
-            self._update_unreached()
+        if self.deferral.still_to_join:
+            self._update_deferral()
 
     def _release(self, effect: Released) -> None:
         gave_up = effect.cause is ReleaseCause.NOBODY_ANSWERED
         emit = self._log.warning if gave_up else self._log.info
         emit("announcing_allowed", cause=effect.cause.value, detail=effect.detail)
         if not self.released:  # Only the first release counts. Each reset() leads to another.
-            # Start with all speakers. _update_unreached() removes those that are members.
-            self._still_to_join = _nodes_of(self._listed_pods)
+            # Start with all speakers. _update_deferral() removes those that are members.
+            self.deferral.expect(_nodes_of(self._listed_pods))
         self.released = True
         self._dirty.set()
         self._wake.set()
 
-    def _update_unreached(self) -> None:
-        members = self._members()
-        self._still_to_join -= members
-        unreached = self._still_to_join & self._nodes_with_pods()
-        if self._are_presumed_dead(unreached, members):
-            unreached = frozenset()
-        if unreached == self.unreached:
-            return
-        self.unreached = unreached
-        if not unreached:
-            self.address_problem = ""
-        self._dirty.set()
+    def _update_deferral(self) -> None:
+        other_key_seen = self.key_mismatches.count > 0
+        changed = self.deferral.update(self._members(), self._nodes_with_pods(), other_key_seen=other_key_seen)
+        if changed:
+            self._dirty.set()
 
     def _nodes_with_pods(self) -> frozenset[NodeName]:
         """Return the other nodes that have a speaker Pod."""
         # `_listed_pods` is None from reset() to the next sync(), which lasts as long as memberlist has no address.
         return _nodes_of(self._listed_pods or self._others())
-
-    def _are_presumed_dead(self, unreached: frozenset[NodeName], members: frozenset[NodeName]) -> bool:
-        """Return whether the unreached speakers count as dead, because the members outnumber them.
-
-        A dead node's Pod stays listed, and deferring to it would delay every failover.
-        """
-        if self.key_mismatches.count:  # A response with another key proves that one of them is alive.
-            return False
-        return len(members) > len(unreached)
 
     async def _join(self, seed: IPAddress, limit_s: float, agent: Agent, group: asyncio.TaskGroup) -> None:
         """Try to join through the Pod with the IP `seed`, and pass the result to the state machine."""
@@ -212,9 +183,9 @@ class Joiner:
 
         # The members come first, because the state machine judges by them whether to contact more Pods.
         effects = self._sync_members(now)
-        effects += self.state.handle(JoinEnded(seed, answered=answered), now)
+        effects += self.join_state.handle(JoinEnded(seed, answered=answered), now)
         self._perform(effects, agent, group)
-        if not self.state.in_progress:
+        if not self.join_state.in_progress:
             self._report_key_mismatches()
         self._wake.set()
 
@@ -238,7 +209,7 @@ class Joiner:
 
     def _log_join_wait(self) -> None:
         """Log why this speaker must not announce yet, whenever the reason changes."""
-        join_wait = "" if self.released else self.state.join_wait
+        join_wait = "" if self.released else self.join_state.join_wait
         if join_wait and join_wait != self._logged_join_wait:
             self._log.info("announcing_held_back", detail=join_wait)
         self._logged_join_wait = join_wait

@@ -161,8 +161,9 @@ class Membership:
     def speakers(self) -> Speakers:
         """The current snapshot; the same object as before if nothing has changed."""
         before, members, all_ours = self._speakers, self._speakers.members, self._speakers.all_ours
-        unreached, lost_address = self._joiner.unreached, self._joiner.address_problem
-        if self._joiner.released and self._joiner.state.join_wait:  # After a restart, keep the old view until rejoined.
+        unreached = self._joiner.deferral.unreached
+        lost_address = self._joiner.deferral.address_problem
+        if self._joiner.released and self._joiner.join_state.join_wait:  # After a restart, keep the old view until rejoined.
             unreached, lost_address = unreached | before.unreached, lost_address or before.lost_address
         else:
             members, all_ours = self.view.names, bool(self._config.profile) and self.view.all_ours
@@ -242,7 +243,7 @@ class Membership:
             return ""
         if self._bind_error is not None:
             return str(self._bind_error.strerror)
-        return "memberlist has not started yet" if self._agent is None else self._joiner.state.join_wait
+        return "memberlist has not started yet" if self._agent is None else self._joiner.join_state.join_wait
 
     @property
     def has_known_obstacle(self) -> bool:
@@ -308,10 +309,10 @@ class Membership:
             while not self._may_move():
                 self._publish_local_info(agent)
                 self._joiner.sync(agent, group)
-                if self._joiner.state.settled and not self._settled:
+                if self._joiner.join_state.settled and not self._settled:
                     self._settled = True
                     self._publish_patience()
-                await wait_until(self._wake, self._joiner.state.wake_at())
+                await wait_until(self._wake, self._joiner.join_state.wake_at())
                 self._wake.clear()
             await self.leave(timeout_s=MOVE_LEAVE_S)
             await agent.stop()
@@ -420,7 +421,7 @@ class Membership:
 
     def _on_user_data(self, data: bytes) -> None:
         """Handle another speaker's user messages: its SpeakerInfo, or sticky table entries."""
-        if self._joiner.state.join_wait:
+        if self._joiner.join_state.join_wait:
             self._wake.set()
         for line in data.splitlines():
             if self._peers.learn(line, self.view):
