@@ -3,7 +3,15 @@
 A return path sends replies back through the gateway of the VLAN that their requests came from. It
 uses two marks. The connection mark remembers the path in conntrack. From it, nftables sets a packet
 mark (fwmark) on each reply, by which a routing rule selects the path's routing table. Requests get
-the packet mark too, so that they pass reverse path filters (rules.py).
+the packet mark too, so that they pass reverse path filters. For path 3 on vlan30, rules.py
+makes routing rules like these:
+
+    100: fwmark 0x86/0x9f iif vlan30 goto 102   a request: skip the path's table, and route it as usual
+    101: fwmark 0x86/0x9e lookup TABLE          a reply: send it to the VLAN's gateway
+    102: nop
+
+A reply can arrive on vlan30 too, from a Pod on another node. Rule 100 would take it for a request.
+So it gets the "hairpin" bit as well, and its mark 0x87 matches only rule 101.
 
 CNIs and VPNs route by packet marks too, so ours must not match their rules, nor theirs ours.
 In all functions, `foreign` is the routing rules (`ip rule`) of such other programs.
@@ -39,10 +47,7 @@ class Marks(NamedTuple):
     """The bit that is always set, so that path 0 differs from an unmarked packet."""
 
     hairpin: int
-    """The lowest bit. It is set on a reply that must leave by the interface on which it arrived.
-
-    Our routing rules take any other marked packet from the path's interface for a request, and route it as usual.
-    """
+    """The lowest bit. It is set on a reply that must leave by the interface on which it arrived."""
 
     @property
     def path_mask(self) -> int:
