@@ -15,6 +15,8 @@ unexport PYTHONDONTWRITEBYTECODE
 UNITS := tests/house tests/unit
 PARTS := tests/integration tests/properties tests/simulation tests/fuzz
 IN_THE_LAB := tests/e2e tests/interop tests/networks
+# The long everyday table restarts dozens of Pods at once. Beside two more labs, kube-proxy falls further behind than speakers wait.
+AFTER_OTHER_LABS := $(if $(filter 1,$(METALLB_LONG_TESTS)),tests/e2e/everyday/test_table.py)
 # The jobs of `make test` and `make test-system`, in the order in which they start. tests/tiers.py says which tests they get.
 CORE_JOBS := core-lab core-parts core-units lint
 SYSTEM_JOBS := system-cluster system-code system-kernel system-lab
@@ -113,7 +115,8 @@ system-kernel: set-up-tests
 	@$(PYTHON) -m pytest --tier=system -m kernel $(IN_THE_LAB)
 
 system-lab: set-up-tests
-	@$(PYTHON) -m pytest --tier=system -m 'not kernel' $(FILE_BY_FILE) $(IN_THE_LAB)
+	@$(PYTHON) -m pytest --tier=system -m 'not kernel' $(FILE_BY_FILE) $(IN_THE_LAB) $(addprefix --ignore=,$(AFTER_OTHER_LABS))
+	@$(if $(AFTER_OTHER_LABS),$(PYTHON) -m pytest --tier=system $(AFTER_OTHER_LABS))
 
 # These choose tests by subject, from both tiers.
 test-code: test-units test-parts  ## test-units and test-parts
