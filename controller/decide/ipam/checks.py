@@ -101,6 +101,7 @@ def _not_allowed(reason: Reason, addresses: tuple[IPAddress, ...], detail: str) 
 
 
 def not_in_pool_message(address: IPAddress, ledger: Ledger) -> str:
+    """Return the message that no pool can assign this IP, with the likely cause."""
     for pool in ledger.pools.values():
         if is_buggy(address) and pool.avoid_buggy_ips and address in pool:
             return f'pool "{pool.name}" excludes IPs that end in .0 or .255 (avoidBuggyIPs)'
