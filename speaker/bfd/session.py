@@ -159,11 +159,12 @@ class Session:
         self._next_send_at: float | None = None if timers.passive else 0.0  # 0.0 is due at once.
         """None while nothing is to be sent: we are passive and know no peer, the peer wants no packets, or we have ended."""
         self._earliest_send_at = 0.0
-        self._scheduled_interval_us = 0
+        self._scheduled_interval_us: int | None = None
         """The interval from which _next_send_at was computed."""
         self._stall_ended_at: float | None = None
         """When we sent the first packet after the last stall."""
         self._admin_down_sent = 0
+        self._ended = False
 
     @property
     def desired_min_tx_us(self) -> int:
@@ -247,7 +248,7 @@ class Session:
         if transition is not None:
             effects += self._send_and_reschedule(now)  # The peer learns the new state at once.
         else:
-            self._schedule_next(now)  # The peer may have asked for another interval.
+            self._update_schedule(now)  # The peer may have asked for another interval.
         return effects
 
     def _transition(self, state: State, diagnostic: Diagnostic, now: float) -> list[Effect]:
@@ -291,7 +292,7 @@ class Session:
             effects += self._transition(State.DOWN, Diagnostic.DETECTION_TIME_EXPIRED, now)
             effects += self._send_and_reschedule(now)
         self._peer_min_rx_us = _INITIAL_PEER_MIN_RX_US  # The lost peer no longer limits how often we send.
-        self._schedule_next(now)
+        self._update_schedule(now)
         return effects
 
     # Configuration.
@@ -302,7 +303,7 @@ class Session:
         before = self.timers
         self.timers = timers
         if self.state is not State.UP:
-            self._schedule_next(now)
+            self._update_schedule(now)
             return []
 
         # Two changes must wait until the peer confirms them with Final (RFC 5880 section 6.8.3).
@@ -331,8 +332,7 @@ class Session:
         effects = self._transition(State.ADMIN_DOWN, Diagnostic.ADMINISTRATIVELY_DOWN, now)
         self._expires_at = None
         if not self.peer_discriminator:  # There is no peer to notify.
-            self._next_send_at = None
-            return [*effects, Ended()]
+            return [*effects, self._end()]
         return [*effects, *self._send_and_reschedule(now)]
 
     def _receive_in_admin_down(self, packet: ControlPacket, now: float) -> list[Effect]:
@@ -341,13 +341,16 @@ class Session:
         RFC 5880 would just discard the packet, so it is still reported as Ignored.
         """
         ignored = Ignored(DiscardReason.ADMIN_DOWN)
-        already_ended = self._next_send_at is None
-        if already_ended:
+        if self._ended:
             return [ignored]
         if packet.state in {State.DOWN, State.ADMIN_DOWN}:
-            self._next_send_at = None
-            return [ignored, Ended()]
+            return [ignored, self._end()]
         return [ignored, *self._send_and_reschedule(now)]
+
+    def _end(self) -> Ended:
+        self._ended = True
+        self._next_send_at = None
+        return Ended()
 
     # Sending.
 
@@ -364,22 +367,27 @@ class Session:
             self._stall_ended_at = now
         effects: list[Effect] = [Send(self._packet())]
         self._last_sent_at = now
-        self._next_send_at = None  # Makes _schedule_next() choose a new time.
         if self.state is State.ADMIN_DOWN:
             self._admin_down_sent += 1
             peer_wants_no_packets = self.transmit_interval_us == 0
             if peer_wants_no_packets or self._admin_down_sent >= ADMIN_DOWN_PACKETS:
-                return [*effects, Ended()]
+                return [*effects, self._end()]
         self._schedule_next(now)
         return effects
 
+    def _update_schedule(self, now: float) -> None:
+        """Keep the time of the next packet, and so its jitter, unless the conditions for sending have changed."""
+        is_scheduled = self._next_send_at is not None
+        same_interval = self.transmit_interval_us == self._scheduled_interval_us
+        still_valid = is_scheduled and same_interval and self._may_send()
+        if not still_valid:
+            self._schedule_next(now)
+
     def _schedule_next(self, now: float) -> None:
-        """Set the time of the next periodic packet, counted from the last one, unless it is already set for this interval."""
+        """Set the time of the next periodic packet, counted from the last one."""
         interval_us = self.transmit_interval_us
         if interval_us == 0 or not self._may_send():
             self._next_send_at = None
-            return
-        if self._next_send_at is not None and interval_us == self._scheduled_interval_us:
             return
         self._scheduled_interval_us = interval_us
         if self._last_sent_at is None:

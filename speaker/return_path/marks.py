@@ -3,15 +3,7 @@
 A return path sends replies back through the gateway of the VLAN that their requests came from. It
 uses two marks. The connection mark remembers the path in conntrack. From it, nftables sets a packet
 mark (fwmark) on each reply, by which a routing rule selects the path's routing table. Requests get
-the packet mark too, so that they pass reverse path filters. For path 3 on vlan30, rules.py
-makes routing rules like these:
-
-    100: fwmark 0x86/0x9f iif vlan30 goto 102   a request: skip the path's table, and route it as usual
-    101: fwmark 0x86/0x9e lookup TABLE          a reply: send it to the VLAN's gateway
-    102: nop
-
-A reply can arrive on vlan30 too, from a Pod on another node. Rule 100 would take it for a request.
-So it gets the "hairpin" bit as well, and its mark 0x87 matches only rule 101.
+the packet mark too, so that they pass reverse path filters.
 
 CNIs and VPNs route by packet marks too, so ours must not match their rules, nor theirs ours.
 In all functions, `foreign` is the routing rules (`ip rule`) of such other programs.
@@ -34,10 +26,16 @@ class Marks(NamedTuple):
     because paths.PATHS_MAX is 16. A dot is a bit that is left to other programs, and 0 is a bit of our
     mask that is always clear. There are two layouts:
 
-        .F0N NNNH   for connections, and for packets if the other layout collides; the user can shift it
-        F..N NNNH   preferred for packets
+        .F0N NNNH   the connection layout; packets use it too if the other collides, or the user shifts it
+        F..N NNNH   the preferred layout for packets
 
-    For example, path 3 has the mark 0100 0110 in the first layout, and 1000 0110 in the second.
+    A request is routed as usual, and a reply by the path's table. Our routing rules (rules.py) tell
+    them apart by the interface, because requests arrive from the path's VLAN. But a reply from a Pod on
+    another node may arrive there too, so it gets the hairpin bit. For path 3, in the preferred layout:
+
+        1..0 0110   from the VLAN    a request
+        1..0 0110   from elsewhere   a reply
+        1..0 0111   from the VLAN    a reply
     """
 
     mask: int

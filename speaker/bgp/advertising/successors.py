@@ -4,6 +4,9 @@ When a Service's only Pod moves from node A to node B, admission/routes.py may m
 
 * B delays its new route until its kube-proxy is ready, but only while A, its predecessor, serves the traffic.
 * A delays its withdrawal until B, its successor, advertises the route.
+
+B calls predecessor() to find A, and A calls awaited() to find B. A node counts as either only if
+still_serves() holds: its speaker is alive, it is not broken, and it can deliver the traffic.
 """
 
 from __future__ import annotations
@@ -29,7 +32,11 @@ class _Session(NamedTuple):
 
 
 def predecessor(service: Service, world: World) -> NodeName | None:
-    """Return another node that can take the Service's traffic until this one starts."""
+    """Return another node that can take the Service's traffic until this one starts.
+
+    It need not be eligible to advertise: it may be keeping its route only for this handover.
+    """
+    # `ready_nodes` includes the nodes whose Pods terminate but still serve, such as A.
     nodes = service.ready_nodes if service.policy is TrafficPolicy.LOCAL else world.cluster.nodes
     for node in nodes:
         health = world.cluster.health.get(node)
