@@ -323,6 +323,8 @@ class Session:
         self.peer_discriminator = peer_discriminator
         self._state_since = now
         self._stall_ended_at = now  # To the peer, the restart of the process was a stall.
+        # The peer's timers are unknown, so its next periodic packet may come too late. It answers a Poll at once.
+        self._polling = True
         self._expires_at = now + self.detection_time_us / _US_PER_S
         return self._send_and_reschedule(now)
 

@@ -379,3 +379,14 @@ def test_down_after_resume_is_no_path_failure() -> None:
         effects = [effect for _, effect in play(session, 9.0)] if answer is None else session.handle(Received(answer), 7.1)
         assert caused_by_stall(effects) == [True]
         assert session.state is DOWN
+
+
+def test_resumed_session_stays_up_with_a_peer_that_sends_slowly() -> None:
+    session = Session(Timers(required_min_rx_us=2_000_000), MINE, lambda _: 0.0)
+    (packet,) = sent(session.handle(Resume(THEIRS), 7.0))
+    assert packet.poll
+    answer = replace(theirs(UP, final=True), desired_min_tx_us=5_000_000)
+    session.handle(Received(answer), 7.01)
+    later = [effect for _, effect in play(session, 12.0)]
+    assert changes(later) == []
+    assert {packet.poll for packet in sent(later)} == {False}
