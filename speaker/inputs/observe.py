@@ -378,7 +378,9 @@ def _addresses(ingress: Iterable[objects.LoadBalancerIngress]) -> tuple[tuple[IP
         except ValueError:
             return (), sanitize(one.ip or one.hostname or "an empty entry")
         mapped = address.ipv4_mapped if isinstance(address, IPv6Address) else None
-        found.append(mapped or address)
+        address = mapped or address
+        if address not in found:  # The API server accepts duplicates.
+            found.append(address)
     return tuple(found), ""
 
 

@@ -216,6 +216,13 @@ def test_a_mapped_address_is_the_ipv4_address() -> None:
     assert seen.addresses == (ip_address("192.0.2.1"),)
 
 
+@pytest.mark.parametrize("repeated", ["192.0.2.1", "::ffff:192.0.2.1"])
+def test_a_duplicate_ip_in_the_status_counts_once(repeated: str) -> None:
+    seen = service_of(service("web", "192.0.2.1", repeated), [], "")
+    assert seen is not None
+    assert seen.addresses == (ip_address("192.0.2.1"),)
+
+
 def test_only_changed_endpoints_trigger_replan() -> None:
     harness = ObserverHarness()
     harness.services(service("web", "192.0.2.10"), service("dns", "192.0.2.11"))
