@@ -3,7 +3,13 @@
 A return path sends replies back through the gateway of the VLAN that their requests came from. It
 uses two marks. The connection mark remembers the path in conntrack. From it, nftables sets a packet
 mark (fwmark) on each reply, by which a routing rule selects the path's routing table. Requests get
-the packet mark too, so that they pass reverse path filters.
+the packet mark too, so that they pass reverse path filters. So each path has two routing rules (rules.py):
+
+1. A packet with the path's mark that arrives from the path's VLAN is a request. It skips rule 2.
+2. Any other packet with that mark is a reply, and is routed by the path's table.
+
+A reply from a Pod on another node may arrive from the VLAN too. Its mark gets the "hairpin" bit,
+so that it no longer matches rule 1. Rule 2 ignores that bit.
 
 CNIs and VPNs route by packet marks too, so ours must not match their rules, nor theirs ours.
 In all functions, `foreign` is the routing rules (`ip rule`) of such other programs.
@@ -20,22 +26,10 @@ from speaker.return_path.paths import Path
 
 
 class Marks(NamedTuple):
-    """A layout of the bits in a mark.
+    """A layout of the bits in a mark: a flag (F), the path's number (N), and the hairpin bit (H).
 
-    A mark has a flag (F), the path's number (N) and the hairpin bit (H). The number needs four bits,
-    because paths.PATHS_MAX is 16. A dot is a bit that is left to other programs, and 0 is a bit of our
-    mask that is always clear. There are two layouts:
-
-        .F0N NNNH   the connection layout; packets use it too if the other collides, or the user shifts it
-        F..N NNNH   the preferred layout for packets
-
-    A request is routed as usual, and a reply by the path's table. Our routing rules (rules.py) tell
-    them apart by the interface, because requests arrive from the path's VLAN. But a reply from a Pod on
-    another node may arrive there too, so it gets the hairpin bit. For path 3, in the preferred layout:
-
-        1..0 0110   from the VLAN    a request
-        1..0 0110   from elsewhere   a reply
-        1..0 0111   from the VLAN    a reply
+    The number needs four bits, because paths.PATHS_MAX is 16. In the diagrams below, a dot is a bit
+    that is left to other programs, and 0 is a bit of our mask that is always clear.
     """
 
     mask: int
@@ -59,7 +53,7 @@ class Marks(NamedTuple):
 
 
 def for_connections(settings: ReturnPathNumbers) -> Marks:
-    """Return the layout of connection marks.
+    """Return the layout of connection marks: `.F0N NNNH`, unless the user shifts it to higher bits.
 
     Routing rules match only packet marks, so this layout never has to avoid them. It is the same in
     all releases, so that open connections keep their path through an upgrade.
@@ -76,8 +70,10 @@ def for_packets(paths: Collection[Path], settings: ReturnPathNumbers, foreign: C
     def count_collisions(marks: Marks) -> int:
         return sum(1 for path in paths if collision(path, marks, settings, foreign))
 
-    preferred = Marks(mask=0b1001_1111, flag=0b1000_0000, hairpin=1)  # Leaves 0b0110_0000 to Talos's KubeSpan.
-    fallback = for_connections(settings)  # Leaves 0b1000_0000 to Cilium.
+    # F..N NNNH leaves two bits to Talos's KubeSpan.
+    preferred = Marks(mask=0b1001_1111, flag=0b1000_0000, hairpin=1)
+    # .F0N NNNH leaves the highest bit to Cilium.
+    fallback = for_connections(settings)
     if count_collisions(fallback) < count_collisions(preferred):
         return fallback
     return preferred
@@ -93,6 +89,7 @@ def collision(path: Path, marks: Marks, settings: ReturnPathNumbers, foreign: Co
 
         our_marks = _marks_seen_by(rule, path, marks, own_priority=settings.priority)
         affects_our_packets = any(_is_sensitive_to(rule, our_mark) for our_mark in our_marks)
+        # The other program presumably gives its packets the mark that its rule looks for.
         we_take_its_packets = (rule.mark & marks.path_mask) == mark
 
         if affects_our_packets or we_take_its_packets:
