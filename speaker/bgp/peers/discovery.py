@@ -26,8 +26,8 @@ ALL_NODES: Final = IPv6Address("ff02::1")
 ALL_ROUTERS: Final = IPv6Address("ff02::2")
 ADVERTISEMENT_INTERVAL_S: Final = 4.0
 """How often to send advertisements; RFC 4861 section 6.2.1 allows no shorter interval."""
-RESPONSE_TIMEOUT_S: Final = 3.0
-"""How long the known router may take to respond; routers may delay an advertisement this long (RFC 4861 section 6.2.6)."""
+RESPONSE_TIMEOUT_S: Final = 4.0
+"""How long the known router may take to respond; routers may delay an advertisement by 3.5 s (RFC 4861 section 6.2.6)."""
 
 
 class Send(msgspec.Struct, frozen=True):

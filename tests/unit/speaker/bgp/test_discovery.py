@@ -106,6 +106,15 @@ def test_a_silent_router_stays_known() -> None:
     assert machine.routers == {PORT: ROUTER}
 
 
+def test_router_that_responds_with_the_longest_allowed_delay_stays() -> None:
+    machine = started_discovery()
+    machine.handle(PORT, ROUTER, 255, WITH_MAC, 1.0)
+    machine.handle(PORT, OTHER, 255, WITH_MAC, 1.0)
+    machine.tick(4.5)
+    machine.handle(PORT, ROUTER, 255, WITH_MAC, 4.5)
+    assert machine.routers == {PORT: ROUTER}
+
+
 def test_new_router_replaces_an_unresponsive_one() -> None:
     machine = started_discovery()
     machine.handle(PORT, ROUTER, 255, WITH_MAC, 1.0)
