@@ -41,7 +41,7 @@ class State(msgspec.Struct):
     peer: PeerOpen | None = None
     """The router's last OPEN message."""
     notification: PeerNotification | None = None
-    """The last NOTIFICATION, sent or received."""
+    """The last NOTIFICATION from the router. config_file.py does not ask ExaBGP for those that it sends."""
     down_reason: str = ""
     """Why the last connection ended, even one that never became an established session. Empty while `up`."""
     lost_reason: str = ""
