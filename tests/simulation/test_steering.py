@@ -148,6 +148,36 @@ def test_no_sequence_of_planned_moves_breaks_a_connection(seed, shared, monkeypa
     run(scenario)
 
 
+@pytest.mark.parametrize("shared", [False, True])
+@pytest.mark.parametrize("drained", ["n1", "n2", "n3"])
+def test_a_switch_reboot_while_a_node_drains_breaks_nothing(drained, shared, monkeypatch):
+    async def scenario():
+        async with a_site(0, monkeypatch, shared=shared) as (site, clients, _):
+            site.exclude(site.hosts[drained])
+            await asyncio.sleep(3)
+            await asyncio.gather(*(pause(site, host, 15) for host in site.hosts.values()))
+            await asyncio.sleep(10)
+            assert not clients.reset
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("paused", ["n2", "n3"])
+def test_a_pause_while_another_node_drains_breaks_nothing(paused, monkeypatch):
+    async def scenario():
+        async with a_site(0, monkeypatch) as (site, clients, _):
+            site.exclude(site.hosts["n1"])
+            await asyncio.sleep(3)
+            site.change(site.hosts[paused], silent=True)
+            await asyncio.sleep(1.5)
+            clients.connect()
+            await pause(site, site.hosts[paused], 0.5)
+            await asyncio.sleep(10)
+            assert not clients.reset
+
+    run(scenario)
+
+
 def test_failed_rule_updates_keep_the_old_rules_until_a_retry_succeeds(monkeypatch):
     async def scenario():
         async with a_site(0, monkeypatch) as (site, clients, host):

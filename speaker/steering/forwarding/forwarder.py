@@ -13,7 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from config.model import IPAddress, NodeName, ServiceKey
-from speaker.decide.buckets import ALL
+from speaker.decide.buckets import ALL, Assignment
 from speaker.decide.health import Check, NodeHealth
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.shares import Shares
@@ -244,15 +244,25 @@ class Forwarder:
         stand_ins = routes.stand_ins(self._world, ours.keys() - self.placement.shares.keys(), self._hosts.missing)
         asked: dict[NodeName, list[IPAddress]] = defaultdict(list)
         for address, holders in ours.items():
-            guesses = (
-                dict.fromkeys(stand_ins[address], ALL) if address in stand_ins else self.placement.shares_without_me(address)
-            )
+            if address in stand_ins:
+                guesses: Assignment = {node: ALL for node in stand_ins[address] if self._is_safe_guess(node, holders)}
+            else:
+                guesses = self.placement.shares_without_me(address)
             for node, mask in guesses.items():
                 if new := mask & holders.buckets_of(self._me) & ~holders.buckets_of(node):
                     holders.add(node, new, now)
                 if new or (node in holders.draining and not holders.draining[node].confirmed):
                     asked[node].append(address)
         self._ask(asked, now)
+
+    def _is_safe_guess(self, node: NodeName, holders: Holders) -> bool:
+        """Return whether adding a node to the ring does no harm if it never had the IP, as after a switch reboot.
+
+        It then has no rules, and resets the packets that it should pass on to a node that does drain.
+        """
+        if self._can_ask(node):  # The rules wait for its answer.
+            return True
+        return not any(drain.confirmed for drain in holders.draining.values())
 
     def _adopt(self, now: float) -> None:
         """Go on draining where the previous speaker was, and ask the nodes that it passed packets to."""
@@ -314,8 +324,12 @@ class Forwarder:
         return evidence is not None and address.version not in evidence.unrouted
 
     def _ask(self, about: Mapping[NodeName, Collection[IPAddress]], now: float) -> None:
-        for node in () if self._hosts.alone else about.keys() & self._hosts.members:
-            self.census.ask(node, about[node], now + CENSUS_S / 2)
+        for node, addresses in about.items():
+            if self._can_ask(node):
+                self.census.ask(node, addresses, now + CENSUS_S / 2)
+
+    def _can_ask(self, node: NodeName) -> bool:
+        return node in self._hosts.members and not self._hosts.alone
 
     def _policy(self, address: IPAddress, holders: Holders) -> Policy | None:
         others = frozenset(holders.draining) - {self._me}

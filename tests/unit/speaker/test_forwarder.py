@@ -297,6 +297,28 @@ def test_a_guess_that_is_not_answered_does_not_keep_udp_from_the_previous_owner(
     assert (node.forwarder.placement.holders[VIP].draining.keys(), node.forwarder.loaded[VIP].udp) == ({FIRST, THIRD}, True)
 
 
+@pytest.mark.parametrize(
+    "hosts",
+    [
+        pytest.param(Presence(missing={FIRST, THIRD}, alone=True, cut_off=True), id="switch reboot"),
+        pytest.param(Presence(members={FIRST}, missing={THIRD}, answering={THIRD}), id="not rejoined yet"),
+    ],
+)
+def test_a_guess_that_cannot_be_asked_gets_no_packets_while_another_node_drains(hosts) -> None:
+    node = after_a_move()
+    to_previous_owner = node.step()
+    node.hosts = hosts
+    node.forwarder.announcing([VIP], node.hosts, node.now)
+    assert node.step() == to_previous_owner
+
+
+def test_a_node_that_is_cut_off_guesses_its_stand_in_if_no_node_drains() -> None:
+    node = after_a_move()
+    node.hears(Answer(FIRST, {}, {str(VIP): "0"}))
+    node.hosts = Presence(missing={THIRD}, alone=True, cut_off=True)
+    assert [route.next for route in node.step()] == [IPS[THIRD]]
+
+
 def test_shares_come_and_go_through_draining_and_a_deleted_service_leaves_nothing() -> None:
     node = after_a_move()
     node.hears(Answer(FIRST, {}, {str(VIP): "0"}))
