@@ -13,6 +13,10 @@ A block ends with the first of these:
 * The router accepts a probe, which is a TCP connection to its BGP port. Some routers run BFD only for established
   BGP sessions, such as FRR with `bgp listen range`. Without probes, BFD and BGP would wait for each other.
 * BLOCK_MAX_S have passed.
+
+A speaker that has just started also blocks its sessions with graceful restart, until BFD is up or one detection
+time has passed. If the previous speaker crashed, the router has yet to notice that its BFD session is dead.
+It would then end the new BGP session, and drop the routes that it has kept.
 """
 
 from __future__ import annotations
@@ -29,6 +33,8 @@ from speaker.bgp.peers.neighbors import Bfd, Peering
 
 BLOCK_MAX_S: Final = 60.0
 """The longest block. After it the BGP session is tried, whatever BFD and the probes say."""
+START_BLOCK_MAX_S: Final = 10.0
+"""The longest block after the speaker's start. A router that runs BFD only after BGP has to wait that long."""
 PROBE_DELAY_S: Final = 2.0
 """From a failure to the first probe. It doubles with each failure that follows the previous one within FLAP_WINDOW_S."""
 FLAP_WINDOW_S: Final = 2 * BLOCK_MAX_S
@@ -42,18 +48,15 @@ class _Path(msgspec.Struct):
 
     peerings: list[Peering]
     blocked: bool = False
+    block_expires_at: float = -inf
     failed_at: float = -inf
     """When the path last failed."""
     probe_delay_s: float = PROBE_DELAY_S
     """The time from `failed_at` to the first probe."""
-    probe_at: float = 0.0
-    """When the next probe is due, while `blocked`."""
+    probe_at: float = inf
+    """When the next probe is due, while `blocked` by a failure."""
     down_since: float | None = None
     """Since when BFD is not up, whatever the reason. Used only for reporting."""
-
-    @property
-    def block_expires_at(self) -> float:
-        return self.failed_at + BLOCK_MAX_S
 
     def fail(self, now: float) -> None:
         flapping = now < self.failed_at + FLAP_WINDOW_S
@@ -62,6 +65,7 @@ class _Path(msgspec.Struct):
         else:
             self.probe_delay_s = PROBE_DELAY_S
         self.blocked = True
+        self.block_expires_at = now + BLOCK_MAX_S
         self.failed_at = now
         self.probe_at = now + self.probe_delay_s
 
@@ -73,7 +77,8 @@ class BfdGate:
     probe the routers that it names, and call reached() for each that accepts. overdue() has no effect on blocking.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, started_at: float) -> None:
+        self._started_at = started_at
         self._paths: dict[PathName, _Path] = {}
 
     @property
@@ -103,7 +108,7 @@ class BfdGate:
                 overdue.append(name)
         return overdue
 
-    def want(self, peerings: Iterable[Peering]) -> tuple[SessionSpec, ...]:
+    def want(self, peerings: Iterable[Peering], now: float) -> tuple[SessionSpec, ...]:
         """Set the peers of this node; return their BFD sessions. Peers at one address share one, with the timers of the first."""
         specs: dict[PathName, SessionSpec] = {}
         peerings_by_path: dict[PathName, list[Peering]] = {}
@@ -116,10 +121,19 @@ class BfdGate:
         previous = self._paths
         self._paths = {}
         for name, protected in peerings_by_path.items():
-            path = previous.get(name) or _Path(protected)  # A known path keeps its block and timers.
+            # A known path keeps its block and timers.
+            path = previous.get(name) or self._new_path(protected, specs[name], now)
             path.peerings = protected
             self._paths[name] = path
         return tuple(specs.values())
+
+    def _new_path(self, peerings: list[Peering], spec: SessionSpec, now: float) -> _Path:
+        """Return a path, which is blocked while the router may still have the previous speaker's BFD session."""
+        detection_s = spec.detect_multiplier * spec.transmit_interval_ms / 1000
+        expires_at = self._started_at + min(detection_s, START_BLOCK_MAX_S)
+        routes_are_kept = all(peering.neighbor.graceful_restart_s is not None for peering in peerings)
+        blocked = routes_are_kept and now < expires_at
+        return _Path(peerings, blocked=blocked, block_expires_at=expires_at)
 
     def handle(self, notification: Notification, now: float) -> None:
         """Handle a notification from the BFD process."""

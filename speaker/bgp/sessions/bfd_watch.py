@@ -59,7 +59,7 @@ class PathWatch:
         self._next_report_at: dict[PeerName, float] = {}
         self._log = log
         self._bgp = bgp
-        self._gate = BfdGate()
+        self._gate = BfdGate(started_at=asyncio.get_running_loop().time())
         self._blocked: frozenset[NeighborKey] = frozenset()
         self._timer = Timer(self._tick)
         self._due_probes = asyncio.Queue[tuple[PathName, Neighbor]]()
@@ -85,7 +85,7 @@ class PathWatch:
 
     def want(self, peerings: Sequence[Peering]) -> None:
         """Watch the paths to those of these peers that have a BFD profile."""
-        bfd_sessions = self._gate.want(peerings)
+        bfd_sessions = self._gate.want(peerings, asyncio.get_running_loop().time())
         self._process.want(bfd_sessions)
         self._apply_gate()
 

@@ -92,10 +92,10 @@ async def test_send_failure_is_logged() -> None:
 
 
 async def test_expired_block_is_lifted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("speaker.bgp.sessions.bfd_gate.BLOCK_MAX_S", 0.0)
     stage = Stage()
     stage.watch._on_notification(goes("down", "up"))
     assert stage.watch._timer.at is not None
-    monkeypatch.setattr("speaker.bgp.sessions.bfd_gate.BLOCK_MAX_S", 0.0)
     stage.watch._tick()
     assert stage.told == [{KEY}, frozenset()]
     assert stage.watch._timer.at is None
