@@ -131,6 +131,29 @@ def test_a_crashed_speaker_that_is_asked_before_it_has_joined_everyone_keeps_its
     run(scenario)
 
 
+@pytest.mark.parametrize("stop", [SteeredSite.delete_pod, SteeredSite.kill])
+def test_a_node_that_finishes_draining_during_a_speaker_restart_breaks_no_other_connection(stop, monkeypatch):
+    async def scenario():
+        async with a_site(0, monkeypatch, shared=True) as (site, clients, _):
+            last, restarting, between = site.hosts.values()
+            for excluded in ([restarting, between], [restarting, last], []):
+                site.exclude(*excluded)
+                await asyncio.sleep(3)
+                clients.connect()
+            await stop(site, restarting)
+            clients.close(between)
+            await asyncio.sleep(10)
+            site.dump_s = 3  # The old rules stay until the new speaker has read conntrack.
+            site.start(restarting)
+            await asyncio.sleep(0.5)
+            site.dump_s = 0.02
+            await asyncio.sleep(70)
+            assert not clients.reset
+            assert not between.speaker.steering.steering._forwarder.to_count()
+
+    run(scenario)
+
+
 @each_site
 def test_no_sequence_of_planned_moves_breaks_a_connection(seed, shared, monkeypatch):
     async def scenario():

@@ -16,6 +16,8 @@ from speaker.steering.forwarding.moves import Holders
 
 CENSUS_S: Final = 2.0
 """How often nodes that drain count and report. They drain at least this long."""
+RELOAD_S: Final = 10.0
+"""How long a speaker that has joined may take to replace the rules of its predecessor."""
 
 
 class Query(msgspec.Struct, frozen=True, dict=True, tag_field="kind", tag="lb.metallb-py.io/connections-query/v1"):
@@ -129,6 +131,21 @@ class Census:
             self._asked.clear()
         self._counts = {ip: counts for ip, counts in self._counts.items() if ip in self._holders}
 
+    def stay_for_absent_speakers(self, running: Container[NodeName], now: float) -> None:
+        """Keep this node in the rings that have a node whose speaker is not `running`.
+
+        That node's rules stay as they are, so they may still reach a third node through this one.
+        """
+        for holders in self._holders.values():
+            own = holders.draining.get(self._me)
+            if own is None:
+                continue
+            for ring in holders.rings:
+                others = set(ring) - {self._me}
+                relays = self._me in ring[1:] and len(others) > 1
+                if relays and any(node not in running for node in others):
+                    own.needed_until = now + RELOAD_S
+
     def take(self, loaded: Callable[[IPAddress], bool], now: float) -> None:
         """If it is time, ask the nodes that drain, and tell the others in this node's rings what drains here."""
         if now < self.due_at or not any(holders.draining for holders in self._holders.values()):
@@ -178,7 +195,7 @@ class Census:
                 own.empty_at = None
             elif own.empty_at is None:
                 own.empty_at = self.due_at = now
-            elif now - own.empty_at >= CENSUS_S:
+            elif now - own.empty_at >= CENSUS_S and now >= own.needed_until:
                 holders.remove(self._me, now)
 
     def _query(self, about: Mapping[NodeName, Iterable[IPAddress]], *, joining: bool) -> None:

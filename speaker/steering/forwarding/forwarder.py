@@ -187,6 +187,7 @@ class Forwarder:
                     holders.remove(node, now)
         self.placement.prune(everything=not enabled)
         self.census.flush(hosts.members, now)
+        self.census.stay_for_absent_speakers(hosts.members - hosts.missing, now)
         waiting = self.census.asking or (self.inherited and not self._planned)
         policies = ((ip, self._policy(ip, holders)) for ip, holders in self.placement.holders.items())
         self.policies = None if waiting else {ip: policy for ip, policy in policies if policy}

@@ -38,6 +38,8 @@ class Draining(msgspec.Struct):
     empty_at: float | None = None
     overdue: bool = False
     """Whether the fault has lasted so long that UDP no longer waits for the node."""
+    needed_until: float = 0.0
+    """For this node, until when another node's outdated rules may pass packets through it."""
 
 
 class Holders:
