@@ -7,12 +7,10 @@ the client's neighbour table), and the times of the failover's steps (CLOCK_MONO
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from functools import partial
 
 import msgspec
 
 from lab.faults.model import Kill
-from lab.network.reachability import can_connect
 from lab.observation.timeline import TimelineEvent
 from lab.paths import LabError
 from lab.scenarios.stage import NAMESPACE, LogLine, Stage
@@ -92,9 +90,7 @@ async def run(stage: Stage, runs: int) -> AsyncIterator[NodeDeath]:
 
 async def _once(stage: Stage, index: int, name: str, address: str) -> NodeDeath:
     """Make one run: kill and measure, restore, wait until the old owner has the address again."""
-    cluster_ip = stage.user.get("Service", name, namespace=NAMESPACE)["spec"]["clusterIP"]
-    for node in stage.nodes:  # After an outage of the API server, a kube-proxy may back off for a minute.
-        await until(partial(can_connect, stage.topology.netns(node), cluster_ip, 80), f"kube-proxy's rules on {node}")
+    await stage.until_proxied(name)
     try:
         result = await kill_owner(stage, index, f"{NAMESPACE}/{name}", address)
     finally:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from types import MappingProxyType
 from typing import Any, Final, Self
 
@@ -17,6 +18,7 @@ from lab.clients.kubeconfig import admin_credentials
 from lab.clients.kubectl import MANIFESTS, CommandError, custom_resource
 from lab.clients.traffic_runner import TrafficClient
 from lab.cluster.base_handle import WEB_IMAGE, Handle
+from lab.network.reachability import can_connect
 from lab.network.topology import FIRST_POOL_OFFSET
 from lab.observation import daemons, timeline
 from lab.paths import Paths
@@ -137,6 +139,12 @@ class Stage(Handle):
             },
         }
         await self.kube.create(SERVICES, body, namespace=NAMESPACE)
+
+    async def until_proxied(self, name: str) -> None:
+        """Wait until every kube-proxy serves a Service. After an outage of the API server, one may back off for a minute."""
+        cluster_ip = self.user.get("Service", name, namespace=NAMESPACE)["spec"]["clusterIP"]
+        for node in self.nodes:
+            await until(partial(can_connect, self.topology.netns(node), cluster_ip, 80), f"kube-proxy's rules on {node}")
 
     async def delete_service(self, name: str) -> None:
         """Delete a Service if it exists."""

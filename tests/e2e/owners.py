@@ -23,6 +23,7 @@ async def split(lab: Lab) -> AsyncIterator[tuple[Stage, Mapping[str, str]]]:
     """Some Services with their addresses; whatever is wrong is put right at the end."""
     async with a_stage(lab, *SERVICES) as stage:
         addresses = {name: await stage.address_of(name) for name in SERVICES}
+        await stage.until_proxied(SERVICES[-1])
         await owners(stage)
         try:
             yield stage, addresses

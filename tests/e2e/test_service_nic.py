@@ -56,6 +56,7 @@ async def test_an_ip_leaves_a_silent_switch_port_and_then_a_nic_without_carrier(
         head = {"apiVersion": "metallb.io/v1beta1", "metadata": {"name": "second", "namespace": SYSTEM}}
         lab.user.apply_documents([{**head, "kind": kind, "spec": spec} for kind, spec in CONFIGURATION.items()])
         await stage.create_service("second", {"metallb.io/address-pool": "second"})
+        await stage.until_proxied("second")
         await until_healthy(stage)
         nodes = {"n1", "n2", "n3"}
         owner = await served_by(nodes)
