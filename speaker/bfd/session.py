@@ -133,7 +133,6 @@ class Session:
         self.timers = timers
         self.state = State.DOWN
         self.diagnostic = Diagnostic.NONE
-        self._state_since = 0.0
         self._jitter_at = random
 
         # From the peer's last packet.
@@ -161,8 +160,10 @@ class Session:
         self._earliest_send_at = 0.0
         self._scheduled_interval_us: int | None = None
         """The interval from which _next_send_at was computed."""
+        self._interval_since = 0.0
+        """When the state or the timers last changed, and with them the transmit interval."""
         self._stall_ended_at: float | None = None
-        """When we sent the first packet after the last stall."""
+        """When this process ran again after its last stall."""
         self._admin_down_sent = 0
         self._ended = False
 
@@ -229,6 +230,8 @@ class Session:
     def _receive(self, packet: ControlPacket, now: float) -> list[Effect]:
         if self.state is State.ADMIN_DOWN:
             return self._receive_in_admin_down(packet, now)
+        if packet.required_min_rx_us != self._peer_min_rx_us:
+            self._before_interval_change(now)
         self.peer_discriminator = packet.my_discriminator
         self.peer_state = packet.state
         self.peer_diagnostic = packet.diagnostic
@@ -257,7 +260,7 @@ class Session:
         caused_by_stall = before is State.UP and stalled
         self.state = state
         self.diagnostic = diagnostic
-        self._state_since = now
+        self._interval_since = now
         self._end_poll_sequence()
         if state is State.UP:
             self._polling = True  # The interval changes from the slow rate to the configured one.
@@ -268,14 +271,23 @@ class Session:
         self._old_min_tx_us = 0
         self._old_min_rx_us = 0
 
+    def _before_interval_change(self, now: float) -> None:
+        """Judge the pause so far by the old interval. A shorter one would invent a stall, and a longer one would hide it."""
+        self._record_stall(now)
+        self._interval_since = now
+
+    def _record_stall(self, now: float) -> None:
+        if self.state is State.UP and self._is_stalled(now):
+            self._stall_ended_at = now
+
     def _is_stalled(self, now: float) -> bool:
         """Return whether this end sent nothing for the peer's detection time, because the process was not scheduled."""
         interval_us = self.transmit_interval_us
         if self._last_sent_at is None or interval_us == 0:
             return False
         peer_detection_s = self.timers.detect_multiplier * interval_us / _US_PER_S
-        # The long pauses from before the session came up do not count.
-        silent_since = max(self._last_sent_at, self._state_since)
+        # A pause under an earlier interval does not count, such as one from before the session came up.
+        silent_since = max(self._last_sent_at, self._interval_since)
         return now - silent_since > peer_detection_s
 
     def _stalled_recently(self, now: float) -> bool:
@@ -300,6 +312,7 @@ class Session:
     def _set_timers(self, timers: Timers, now: float) -> list[Effect]:
         if timers == self.timers:
             return []
+        self._before_interval_change(now)
         before = self.timers
         self.timers = timers
         if self.state is not State.UP:
@@ -321,7 +334,7 @@ class Session:
         self.state = State.UP
         self.peer_state = State.UP
         self.peer_discriminator = peer_discriminator
-        self._state_since = now
+        self._interval_since = now
         self._stall_ended_at = now  # To the peer, the restart of the process was a stall.
         # The peer's timers are unknown, so its next periodic packet may come too late. It answers a Poll at once.
         self._polling = True
@@ -365,8 +378,7 @@ class Session:
         if not self._may_send():
             self._next_send_at = None
             return []
-        if self.state is State.UP and self._is_stalled(now):
-            self._stall_ended_at = now
+        self._record_stall(now)
         effects: list[Effect] = [Send(self._packet())]
         self._last_sent_at = now
         if self.state is State.ADMIN_DOWN:

@@ -346,6 +346,25 @@ def test_down_shortly_after_a_local_stall_is_no_path_failure() -> None:
     assert caused_by_stall(session.handle(Received(theirs(DOWN)), 5.0 + STALL_GRACE_S / 2)) == [True]
 
 
+def test_interval_shortened_by_the_peer_is_no_stall() -> None:
+    session = brought_to(UP, Timers(desired_min_tx_us=50_000))
+    session.handle(Received(theirs(UP, poll=True, required_min_rx_us=50_000)), 0.25)
+    assert caused_by_stall([effect for _, effect in play(session, 1.2)]) == [False]
+
+
+def test_interval_shortened_by_the_operator_is_no_stall() -> None:
+    session = brought_to(UP)
+    session.handle(Received(theirs(UP, required_min_rx_us=50_000)), 0.0)
+    session.handle(SetTimers(Timers(desired_min_tx_us=50_000)), 0.25)
+    assert caused_by_stall([effect for _, effect in play(session, 1.2)]) == [False]
+
+
+def test_stall_is_recognized_when_the_peer_goes_down_with_a_longer_interval() -> None:
+    session = brought_to(UP)
+    down = theirs(DOWN, required_min_rx_us=1_000_000)
+    assert caused_by_stall(session.handle(Received(down), 2.0)) == [True]
+
+
 def test_down_without_a_local_stall_is_a_path_failure() -> None:
     session = brought_to(UP)
     play(session, 0.8)
