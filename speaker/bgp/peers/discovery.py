@@ -28,6 +28,8 @@ ADVERTISEMENT_INTERVAL_S: Final = 4.0
 """How often to send advertisements; RFC 4861 section 6.2.1 allows no shorter interval."""
 RESPONSE_TIMEOUT_S: Final = 4.0
 """How long the known router may take to respond; routers may delay an advertisement by 3.5 s (RFC 4861 section 6.2.6)."""
+SOLICITATIONS: Final = 2
+"""How often the known router is asked before it is replaced. One lost packet must not end its BGP session."""
 
 
 class Send(msgspec.Struct, frozen=True):
@@ -41,15 +43,16 @@ class Send(msgspec.Struct, frozen=True):
 class _Link(msgspec.Struct):
     """One interface.
 
-    `candidate` is a new router, which replaces the known one at `replace_at`
-    unless the known one responds.
+    `candidate` is a new router, which replaces the known one unless that responds
+    to a solicitation. The latest solicitation times out at `response_due_at`.
     """
 
     own_address: IPv6Address
     advertise_at: float
     router: IPv6Address | None = None
     candidate: IPv6Address | None = None
-    replace_at: float = 0.0
+    solicitations_left: int = 0
+    response_due_at: float = 0.0
 
 
 class Discovery:
@@ -91,15 +94,18 @@ class Discovery:
         elif link.candidate is None:
             # A second router: ask whether the known one is still there.
             link.candidate = source
-            link.replace_at = now + RESPONSE_TIMEOUT_S
-            return [Send(name, ALL_ROUTERS, SOLICITATION)]
+            link.solicitations_left = SOLICITATIONS
+            return [self._solicit(name, link, now)]
         return []
 
     def tick(self, now: float) -> list[Send]:
-        """Send the advertisements that are due, and replace routers that did not respond."""
+        """Send the messages that are due, and replace routers that did not respond."""
         effects: list[Send] = []
         for name, link in self._links.items():
-            if link.candidate is not None and link.replace_at <= now:
+            timed_out = link.candidate is not None and link.response_due_at <= now
+            if timed_out and link.solicitations_left:
+                effects.append(self._solicit(name, link, now))
+            elif timed_out:
                 link.router = link.candidate
                 link.candidate = None
                 link.advertise_at = now
@@ -113,8 +119,14 @@ class Discovery:
         for link in self._links.values():
             deadlines.append(link.advertise_at)
             if link.candidate is not None:
-                deadlines.append(link.replace_at)
+                deadlines.append(link.response_due_at)
         return min(deadlines, default=None)
+
+    @staticmethod
+    def _solicit(name: InterfaceName, link: _Link, now: float) -> Send:
+        link.solicitations_left -= 1
+        link.response_due_at = now + RESPONSE_TIMEOUT_S
+        return Send(name, ALL_ROUTERS, SOLICITATION)
 
     @staticmethod
     def _advertise(name: InterfaceName, link: _Link, now: float) -> Send:

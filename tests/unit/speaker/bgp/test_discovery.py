@@ -121,8 +121,20 @@ def test_new_router_replaces_an_unresponsive_one() -> None:
     assert machine.handle(PORT, OTHER, 255, WITH_MAC, 2.0) == [ASK]
     assert machine.wake_at() == min(2.0 + RESPONSE_TIMEOUT_S, 1.0 + ADVERTISEMENT_INTERVAL_S)
     assert machine.routers == {PORT: ROUTER}
-    assert machine.tick(2.0 + RESPONSE_TIMEOUT_S) == [TELL]
+    assert machine.tick(2.0 + RESPONSE_TIMEOUT_S) == [ASK, TELL]
+    assert machine.tick(2.0 + 2 * RESPONSE_TIMEOUT_S) == [TELL]
     assert machine.routers == {PORT: OTHER}
+
+
+def test_one_lost_solicitation_does_not_replace_the_router() -> None:
+    machine = started_discovery()
+    machine.handle(PORT, ROUTER, 255, WITH_MAC, 1.0)
+    for now in (2.0, 100.0):
+        machine.handle(PORT, OTHER, 255, WITH_MAC, now)
+        assert ASK in machine.tick(now + RESPONSE_TIMEOUT_S)
+        machine.handle(PORT, ROUTER, 255, WITH_MAC, now + RESPONSE_TIMEOUT_S)
+        machine.tick(now + 2 * RESPONSE_TIMEOUT_S)
+        assert machine.routers == {PORT: ROUTER}
 
 
 def test_responsive_router_is_not_replaced() -> None:
