@@ -110,7 +110,7 @@ def test_router_that_responds_with_the_longest_allowed_delay_stays() -> None:
     machine = started_discovery()
     machine.handle(PORT, ROUTER, 255, WITH_MAC, 1.0)
     machine.handle(PORT, OTHER, 255, WITH_MAC, 1.0)
-    machine.tick(4.5)
+    assert ASK not in machine.tick(4.5)
     machine.handle(PORT, ROUTER, 255, WITH_MAC, 4.5)
     assert machine.routers == {PORT: ROUTER}
 
@@ -143,6 +143,7 @@ def test_responsive_router_is_not_replaced() -> None:
     machine.handle(PORT, OTHER, 255, WITH_MAC, 2.0)
     machine.handle(PORT, ROUTER, 255, WITH_MAC, 2.5)
     machine.tick(2.0 + RESPONSE_TIMEOUT_S)
+    machine.tick(2.0 + 2 * RESPONSE_TIMEOUT_S)
     assert machine.routers == {PORT: ROUTER}
 
 
