@@ -17,6 +17,7 @@ from config.compile import compile_config
 from config.cross_validation import ValidationContext
 from config.gateway import GATEWAY
 from lab.network import setns
+from metallb_kernel.host import LINUX
 from speaker import settings
 from speaker.decide.world import Cluster, Node, World
 from speaker.layer2.host.links import LinkWatch
@@ -41,7 +42,9 @@ async def measure(commands: bytes) -> str:
     options = settings.read(["--node-name=a"], {})
     me, watch = options.node_name, LinkWatch(asyncio.Event(), get_logger("bench"))
     cluster = Cluster(compile_config(resources, {}, {}, ValidationContext()).config, {me: Node(me)})
-    paths = ReturnPaths(lambda: World(me, cluster, links=watch.links), options.return_path, print, lambda _: (), lambda _: None)
+    paths = ReturnPaths(
+        lambda: World(me, cluster, links=watch.links), options.return_path, print, lambda _: (), lambda _: None, LINUX
+    )
     adding = await asyncio.create_subprocess_exec("ip", "-batch", "-", stdin=subprocess.PIPE)
     began, ends_at, longest_s = time.process_time(), time.monotonic() + SECONDS, 0.0
     async with asyncio.TaskGroup() as group:

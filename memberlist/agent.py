@@ -42,15 +42,15 @@ from memberlist.keyring import NONCE_LENGTH, Keyring
 from memberlist.members import NO_VETOES, Vetoes
 from memberlist.rng import Rng
 from memberlist.seeds import parse
-from memberlist.transport import Transport
+from memberlist.transport import MakeSockets, Sockets, Transport
 
 
 class Agent:
     """A cluster member: start, join, leave, stop.
 
     `on_event` is called on the event loop for every MemberEvent, in order; it must not block or raise. `keyring=None` disables
-    encryption, and a keyring may be modified at runtime. `vetoes` can reject members. `rng` is for tests; nonces always come
-    from the operating system.
+    encryption, and a keyring may be modified at runtime. `vetoes` can reject members. `rng` and `transport` are for tests and
+    simulations; nonces always come from the operating system.
     """
 
     def __init__(
@@ -61,13 +61,15 @@ class Agent:
         on_event: Callable[[MemberEvent], None],
         vetoes: Vetoes = NO_VETOES,
         rng: Rng | None = None,
+        transport: MakeSockets = Transport,
     ) -> None:
         self._config = config
         self._vetoes = vetoes
         self._keyring = keyring
         self._on_event = on_event
         self._rng: Rng = rng if rng is not None else random.Random()  # noqa: S311  (picks peers, not secrets)
-        self._transport: Transport | None = None
+        self._make_transport = transport
+        self._transport: Sockets | None = None
         self._core: Core | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._inputs: deque[Input] = deque()
@@ -82,7 +84,7 @@ class Agent:
     async def start(self) -> None:
         """Bind UDP and TCP to the same port and start serving. Raises OSError if the address is unavailable."""
         assert self._transport is None, "an agent is started once"
-        transport = Transport(self._take)
+        transport = self._make_transport(self._take)
         transport.open(self._config.bind_address, self._config.bind_port)
         loop = asyncio.get_running_loop()
         self._transport = transport

@@ -11,7 +11,7 @@ import errno
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, Protocol, TypeAlias
 
 import msgspec
 
@@ -68,6 +68,40 @@ class _Check(msgspec.Struct):
     number: int
     sock: socket.socket
     timer: asyncio.TimerHandle | None = None
+
+
+class Sockets(Protocol):
+    """What an agent needs from its Transport."""
+
+    port: int
+
+    def open(self, address: IPAddress, port: int) -> None:
+        """Start listening."""
+
+    def close(self) -> None:
+        """Close everything."""
+
+    def send(self, to: Endpoint, data: bytes) -> None:
+        """Send a datagram."""
+
+    def read_waiting(self) -> None:
+        """Report the datagrams that have arrived."""
+
+    def check_liveness(self, number: int, to: Endpoint, timeout_s: float) -> None:
+        """Find out whether a host's kernel answers."""
+
+    def open_stream(self, number: int, to: Endpoint, data: bytes) -> None:
+        """Connect, and send data."""
+
+    def write_stream(self, number: int, data: bytes) -> None:
+        """Send data on a stream."""
+
+    def close_stream(self, number: int) -> None:
+        """Close a stream once its data is sent."""
+
+
+MakeSockets: TypeAlias = Callable[[Callable[[Input], None]], Sockets]
+"""Takes the function to which the sockets report."""
 
 
 class Transport:

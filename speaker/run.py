@@ -1,5 +1,7 @@
 """Connects the speaker's subsystems (speaker/subsystems/), runs their tasks, and shuts them down.
 
+They reach the world outside the process through speaker/edges.py.
+
 On SIGTERM the speaker leaves the memberlist cluster. It keeps answering ARP and NDP until other
 nodes have announced its IPs, so that no IP is without an owner.
 
@@ -18,6 +20,7 @@ from bootstrap.signals import stop_event
 from kube.auth import Credentials
 from kube.client import KubeClient
 from kube.informer import Reflector
+from speaker.edges import Edges, linux_edges
 from speaker.layer2.host import reverse_path, strict_arp
 from speaker.reconcile import Reconciler
 from speaker.settings import Settings
@@ -36,17 +39,8 @@ async def run(settings: Settings, credentials: Credentials, namespace: str) -> N
     stop = stop_event()
     client = await KubeClient.connect(credentials)
     try:
-        speaker = Speaker(settings, client, namespace)
-        async with asyncio.TaskGroup() as group:
-            tasks = speaker.start(group)
-            await stop.wait()
-            replaced = await speaker.leave()
-            for task in tasks:
-                task.cancel()
-        # The node of a replaced speaker still gets traffic, so its rules stay in the kernel.
-        keep_steering = replaced or speaker.still_gets_direct_return_traffic()
-        await speaker.steering.stop(replaced=keep_steering)
-        await speaker.layer2.return_paths.stop(replaced=replaced)
+        speaker = Speaker(settings, linux_edges(settings, client), namespace)
+        await speaker.serve(stop)
     finally:
         await client.close()
 
@@ -54,8 +48,8 @@ async def run(settings: Settings, credentials: Credentials, namespace: str) -> N
 class Speaker:
     """The subsystems of one speaker, and the reconcile loop that drives them."""
 
-    def __init__(self, settings: Settings, client: KubeClient, namespace: str) -> None:
-        context = Context(settings, client, namespace)
+    def __init__(self, settings: Settings, edges: Edges, namespace: str) -> None:
+        context = Context(settings, edges, namespace)
         self.context = context
         self.api = ApiSubsystem(context)
         self.membership = MembershipSubsystem(context, self.api)
@@ -81,6 +75,19 @@ class Speaker:
             steering=self.steering.steering,
         )
         self.telemetry = TelemetrySubsystem(context, self.layer2, self.bgp, self.reconciler, self.report)
+
+    async def serve(self, stop: asyncio.Event) -> None:
+        """Run until `stop` is set, and then shut down."""
+        async with asyncio.TaskGroup() as group:
+            tasks = self.start(group)
+            await stop.wait()
+            replaced = await self.leave()
+            for task in tasks:
+                task.cancel()
+        # The node of a replaced speaker still gets traffic, so its rules stay in the kernel.
+        keep_steering = replaced or self.still_gets_direct_return_traffic()
+        await self.steering.stop(replaced=keep_steering)
+        await self.layer2.return_paths.stop(replaced=replaced)
 
     def reflectors(self) -> Mapping[str, Reflector[Any]]:
         """Return the watches that fill the speaker's caches, by task name."""
@@ -134,6 +141,7 @@ class Speaker:
 
     def report(self) -> Mapping[str, Any]:
         """Return the body of /status."""
+        read_sysctl = self.context.edges.kernel.read_sysctl
         bound_ips = [
             {"service": bound.service, "address": str(bound.address), "interface": bound.interface}
             for bound in self.layer2.find_bound_ips()
@@ -151,9 +159,9 @@ class Speaker:
             "probes": self.membership.health.probe_status(),
             "fast_failover": self.membership.fast_failover_report(),
             "bfd": self.bgp.bfd.report(),
-            "interfaces": reverse_path.report(self.reconciler.world.links),
-            "arp_flux": reverse_path.arp_flux(self.layer2.ownership.shared_segments()),
-            "strict_arp_off": strict_arp.is_off(self.context.links.addresses, self.reconciler.world.sharers),
+            "interfaces": reverse_path.report(self.reconciler.world.links, read_sysctl),
+            "arp_flux": reverse_path.arp_flux(self.layer2.ownership.shared_segments(), read_sysctl),
+            "strict_arp_off": strict_arp.is_off(self.context.links.addresses, self.reconciler.world.sharers, read_sysctl),
             "bound_ips": bound_ips,
             "takeovers": self.context.metrics.outages.report(),
             **self.reconciler.report(),

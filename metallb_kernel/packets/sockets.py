@@ -7,6 +7,7 @@ import asyncio
 import errno
 import socket
 import struct
+import typing
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from enum import StrEnum
@@ -120,6 +121,28 @@ def bypass_egress_filters(packet_socket: socket.socket) -> None:
         packet_socket.setsockopt(_SOL_PACKET, _PACKET_QDISC_BYPASS, 1)
 
 
+class FrameSocket(typing.Protocol):
+    """What the users of a PacketSocket need from it."""
+
+    def fileno(self) -> int:
+        """Return the descriptor, for loop.add_reader."""
+
+    def set_targets(self, targets: Sequence[bytes], *, coarse: bool = False) -> None:
+        """Accept only frames about these packed addresses."""
+
+    def frames(self) -> Iterator[bytes]:
+        """Yield the waiting frames."""
+
+    def send(self, frame: bytes) -> None:
+        """Send one frame."""
+
+    def close(self) -> None:
+        """Close the socket."""
+
+
+OpenSocket: TypeAlias = Callable[[InterfaceName, Protocol], FrameSocket]
+
+
 class PacketSocket:
     """Sends and receives the frames of a protocol on one interface. Drops everything until set_targets() is called.
 
@@ -184,10 +207,10 @@ class PacketSocket:
 Key: TypeAlias = tuple[InterfaceName, Protocol]
 
 
-class Listeners(dict[Key, PacketSocket]):
-    """Open sockets. The event loop calls `read` with the key of one that has frames. Tests pass another `open_socket`."""
+class Listeners(dict[Key, FrameSocket]):
+    """Open sockets. The event loop calls `read` with the key of one that has frames."""
 
-    def __init__(self, read: Callable[[Key], None], open_socket: Callable[..., PacketSocket] = PacketSocket) -> None:
+    def __init__(self, read: Callable[[Key], None], open_socket: OpenSocket) -> None:
         self._read, self._open_socket = read, open_socket
         self._targets: dict[Key, Sequence[bytes]] = {}
 

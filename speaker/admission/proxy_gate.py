@@ -35,11 +35,13 @@ class ProxyGate:
         own_ips: Callable[[], Iterable[IPAddress]],
         has_proxy: Callable[[], bool],
         on_ready: Callable[[IPAddress], None],
+        proxy: proxy_client.ProxyClient,
     ) -> None:
         self._me = me
         self._own_ips = own_ips
         self._has_proxy = has_proxy
         self._on_ready = on_ready
+        self._proxy = proxy
         self._now = asyncio.get_running_loop().time
         self._deadlines: dict[ServiceKey, dict[IPAddress, float]] = {}
         self._ports_to_ask: dict[tuple[ServiceKey, IPAddress], int] = {}
@@ -116,7 +118,7 @@ class ProxyGate:
         """The port is open only in the Service's family, and --nodeport-addresses may restrict it to any of the node's addresses."""
         own_ips = dict.fromkeys(one for one in self._own_ips() if one.version == version)
         for own in own_ips:
-            response = await proxy_client.get(str(own), port)
+            response = await self._proxy.get_service_health(own, port)
             if not isinstance(response, Result):
                 return response.status == 200 or bool(_SERVES.search(response.body))
             if response is Result.FILTERED:

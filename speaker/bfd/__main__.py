@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from speaker.bfd import messages
+from speaker.bfd import messages, reports
 from speaker.bfd.engine import Engine
 from speaker.bfd.hub import Forget, Path, Report
 from speaker.bfd.messages import (
@@ -23,18 +23,12 @@ from speaker.bfd.messages import (
     Notification,
     PathName,
     Ready,
-    SessionEnded,
     Sessions,
-    SessionStatus,
-    StateChanged,
-    Status,
     StatusRequest,
 )
-from speaker.bfd.packet import Diagnostic, State
 
 SHUTDOWN_TIMEOUT_S: Final = 1.0
 _NICE_VALUE: Final = -10
-_MS_PER_S: Final = 1000.0
 
 
 def main() -> int:
@@ -78,7 +72,7 @@ def _handle_command(engine: Engine, line: bytes) -> None:
         case StatusRequest():
             engine.sync_vrfs()  # The speaker asks every second, so this needs no timer of its own.
             engine.catch_up()
-            _emit(_status(engine))
+            _emit(reports.status(engine.hub, engine.faults))
 
 
 async def _stdin_reader() -> asyncio.StreamReader:
@@ -94,68 +88,11 @@ def _emit(notification: Notification) -> None:
 
 
 def _emit_report(effect: Report | Forget) -> None:
-    name = PathName.of(effect.path)
-    if isinstance(effect, Forget):
-        _emit(SessionEnded(name))
-    else:
-        _emit(_changed(name, effect))
+    _emit(reports.notification(effect))
 
 
 def _emit_fault(path: Path, problem: str) -> None:
     _emit(Fault(PathName.of(path), problem))
-
-
-def _changed(name: PathName, report: Report) -> StateChanged:
-    change = report.change
-    return StateChanged(
-        path=name,
-        state=_state_name(change.state),
-        before=_state_name(change.before),
-        diagnostic=_diagnostic_name(change.diagnostic),
-        peer_state=_state_name(change.peer_state),
-        peer_diagnostic=_diagnostic_name(change.peer_diagnostic),
-        caused_by_stall=change.caused_by_stall,
-    )
-
-
-def _state_name(state: State) -> str:
-    return state.name.lower()
-
-
-def _diagnostic_name(diagnostic: int) -> str:
-    try:
-        return Diagnostic(diagnostic).name.lower()
-    except ValueError:
-        return f"reserved_{diagnostic}"
-
-
-def _status(engine: Engine) -> Status:
-    return Status(
-        sessions=tuple(_session_status(engine, path) for path in engine.hub.sessions),
-        refused={reason.value: count for reason, count in sorted(engine.hub.discarded.items())},
-    )
-
-
-def _session_status(engine: Engine, path: Path) -> SessionStatus:
-    session = engine.hub.sessions[path]
-    stats = engine.hub.stats[path]
-    return SessionStatus(
-        path=PathName.of(path),
-        discriminators=(session.discriminator, session.peer_discriminator),
-        state=_state_name(session.state),
-        diagnostic=_diagnostic_name(session.diagnostic),
-        peer_state=_state_name(session.peer_state),
-        peer_diagnostic=_diagnostic_name(session.peer_diagnostic),
-        transmit_interval_ms=session.transmit_interval_us / messages.US_PER_MS,
-        detection_time_ms=session.detection_time_us / messages.US_PER_MS,
-        peer_demands=session.peer_demands,
-        packets_in=stats.packets_in,
-        packets_out=stats.packets_out,
-        ups=stats.ups,
-        downs=stats.downs,
-        longest_gap_ms=round(stats.longest_gap_s * _MS_PER_S, 1),
-        fault=engine.faults.get(path, ""),
-    )
 
 
 if __name__ == "__main__":

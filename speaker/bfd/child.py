@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 from collections.abc import Callable
 from typing import Final
 
@@ -28,7 +27,7 @@ from speaker.bfd.messages import (
     Status,
     StatusRequest,
 )
-from speaker.processes.child import LostError, Spawner, responds, restart_with_backoff, streams, until_lost
+from speaker.processes.child import LostError, Programs, responds, restart_with_backoff, until_lost
 from telemetry.log_protocol import Logger
 
 READY_TIMEOUT_S: Final = 15.0
@@ -41,7 +40,7 @@ _LINE_MAX: Final = 16 * 1024 * 1024
 class BfdProcess:
     """Runs the BFD process with the sessions passed to want(). Call run(), and leave() at shutdown."""
 
-    def __init__(self, log: Logger, on_notification: Callable[[Notification], None], spawner: Spawner) -> None:
+    def __init__(self, log: Logger, on_notification: Callable[[Notification], None], spawner: Programs) -> None:
         """`on_notification` receives every message from the process."""
         self._log = log
         self._on_notification = on_notification
@@ -92,12 +91,7 @@ class BfdProcess:
         """Start the process and serve it until it is lost; returns only after leave()."""
         with contextlib.ExitStack() as opened:
             async with self._spawner.child() as child:
-                child_stdin, write_fd = os.pipe()
-                read_fd, child_stdout = os.pipe()
-                child.start(b"bfd", child_stdin, child_stdout)
-                os.close(child_stdin)
-                os.close(child_stdout)
-                reader, writer = await streams(read_fd, write_fd, _LINE_MAX, opened)
+                reader, writer = await child.start_with_pipes(b"bfd", _LINE_MAX, opened)
                 self._exited.clear()
                 self._responded.clear()
                 try:

@@ -1,23 +1,20 @@
 """Finds out whether a host's kernel responds, independently of its speaker and of the memberlist port.
 
-An ICMP echo reply counts, and so does a TCP connection to the kubelet's port, whether accepted or refused. Replies wait in the
-sockets until they are polled, so a speaker that is short of CPU does not mistake its own delay for silence. For the same
-reason, time is counted in rounds of polling.
+An ICMP echo reply counts, and so does a TCP connection to the kubelet's port, whether accepted or refused. Time is counted in
+rounds of polling, so that a speaker that is short of CPU does not mistake its own delay for silence.
 """
 
 from __future__ import annotations
 
 import asyncio
-import errno
 import itertools
-import socket
-import struct
 import time
 from collections.abc import Callable, Collection
-from contextlib import ExitStack, suppress
+from contextlib import closing, suppress
 from typing import Final
 
 from config.model import IPAddress
+from speaker.failover.host_sockets import OpenPings
 from speaker.failover.host_watch import HostState
 
 KUBELET_PORT: Final = 10250
@@ -28,15 +25,14 @@ LATE_ROUNDS: Final = 40
 SLOW_S: Final = 60.0
 """How long a slow round trip is remembered, as long as memberlist backs off. The self-check renews it."""
 
-_FAMILY: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
-_ICMP: Final = {4: socket.IPPROTO_ICMP, 6: socket.IPPROTO_ICMPV6}
 _IDENTIFIERS: Final = itertools.cycle(range(1, 1024))
 
 
-class RoundTrips:
-    """Remembers the nodes whose replies came too late for a probe, or nearly, so that their next probes wait longer."""
+class HostProber:
+    """Probes hosts. It remembers the nodes whose replies came too late, or nearly, so that their next probes wait longer."""
 
-    def __init__(self) -> None:
+    def __init__(self, open_pings: OpenPings) -> None:
+        self._open_pings = open_pings
         self._slow: dict[str, tuple[int, float]] = {}
 
     def patience(self, *nodes: str) -> int:
@@ -53,7 +49,7 @@ class RoundTrips:
         taken: list[int] = []
         with suppress(OSError):  # No socket could be opened.
             while len(taken) < 2 and (
-                rounds := await _rounds_to_reply(addresses, (KUBELET_PORT,), lambda: LATE_ROUNDS, next(_IDENTIFIERS))
+                rounds := await self._rounds_to_reply(addresses, (KUBELET_PORT,), lambda: LATE_ROUNDS, next(_IDENTIFIERS))
             ):
                 if 2 * rounds <= ROUNDS:
                     return True
@@ -62,74 +58,44 @@ class RoundTrips:
             self._slow[node] = (2 * min(taken), time.monotonic() + SLOW_S)
         return bool(taken)
 
+    async def probe(
+        self,
+        target: Collection[IPAddress],
+        control: Collection[IPAddress],
+        memberlist_port: int,
+        patience: Callable[[], int] = lambda: ROUNDS,
+    ) -> HostState:
+        """Probe a host at all its addresses. Silence counts only if the live host `control` responds: a firewall may drop probes.
 
-async def probe(
-    target: Collection[IPAddress],
-    control: Collection[IPAddress],
-    memberlist_port: int,
-    patience: Callable[[], int] = lambda: ROUNDS,
-) -> HostState:
-    """Probe a host at all its addresses. Silence counts only if the live host `control` responds: a firewall may drop the probes.
+        `patience` returns the number of rounds to wait, which may grow during the probe.
+        """
+        try:
+            alive, probes_pass = await asyncio.gather(
+                self._rounds_to_reply(target, (KUBELET_PORT, memberlist_port), patience),
+                self._rounds_to_reply(control, (KUBELET_PORT,), patience),
+            )
+        except OSError:  # No socket could be opened.
+            return HostState.UNKNOWN
+        if alive:
+            return HostState.ALIVE
+        return HostState.SILENT if probes_pass else HostState.UNKNOWN
 
-    `patience` returns the number of rounds to wait, which may grow during the probe.
-    """
-    try:
-        alive, probes_pass = await asyncio.gather(
-            _rounds_to_reply(target, (KUBELET_PORT, memberlist_port), patience),
-            _rounds_to_reply(control, (KUBELET_PORT,), patience),
-        )
-    except OSError:  # No socket could be opened.
-        return HostState.UNKNOWN
-    if alive:
-        return HostState.ALIVE
-    return HostState.SILENT if probes_pass else HostState.UNKNOWN
+    async def _rounds_to_reply(
+        self, addresses: Collection[IPAddress], ports: Collection[int], patience: Callable[[], int], identifier: int = 0
+    ) -> int:
+        """Return the round in which the first reply arrived, counted from 1; 0 if none did. Only the first ROUNDS send.
 
-
-async def _rounds_to_reply(
-    addresses: Collection[IPAddress], ports: Collection[int], patience: Callable[[], int], identifier: int = 0
-) -> int:
-    """Return the round in which the first reply arrived, counted from 1; 0 if none did. Only the first ROUNDS send.
-
-    With an `identifier`, other ICMP from the host is ignored: the reply to an earlier ping would look like a quick one.
-    """
-    with ExitStack() as stack:
-        sent: dict[socket.socket, IPAddress] = {}
-        number = 0
-        while addresses and number < patience():
-            for address in addresses if number < ROUNDS else ():
-                family = _FAMILY[address.version]
-                ping = stack.enter_context(
-                    socket.socket(family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, _ICMP[address.version])
-                )
-                with suppress(OSError):  # No route: a CNI may have withdrawn it.
-                    ping.connect((str(address), 0))
-                    ping.send(_echo_request(address.version, identifier))
-                    sent[ping] = address
-                for port in ports if number else ():  # ICMP goes first, because the kubelet logs every aborted TLS handshake.
-                    tcp = stack.enter_context(socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK))
-                    tcp.connect_ex((str(address), port))
-                    sent[tcp] = address
-            await asyncio.sleep(ROUND_S)
-            number += 1
-            if any(_has_reply(one, host, identifier) for one, host in sent.items()):
-                return number
-    return 0
-
-
-def _echo_request(version: int, identifier: int) -> bytes:
-    """The kernel computes the checksum for ICMPv6."""
-    kind, checksum = (8, 0xF7FF - identifier) if version == 4 else (128, 0)
-    return struct.pack("!BxHHxx", kind, checksum, identifier)
-
-
-def _has_reply(sock: socket.socket, host: IPAddress, identifier: int) -> bool:
-    """A raw socket also holds the ICMP that other hosts sent between its creation and its connect()."""
-    suffix = struct.pack("!Hxx", identifier) if identifier else b""
-    try:
-        while sock.type == socket.SOCK_RAW:  # An empty socket ends the loop with an error.
-            packet, (sender, *_) = sock.recvfrom(128)
-            if socket.inet_pton(sock.family, sender) == host.packed and packet.endswith(suffix):
-                return True
-        return sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == errno.ECONNREFUSED or bool(sock.getpeername())
-    except OSError:
-        return False
+        With an `identifier`, other ICMP from the host is ignored: the reply to an earlier ping would look like a quick one.
+        """
+        with closing(self._open_pings(identifier)) as pings:
+            number = 0
+            while addresses and number < patience():
+                if number < ROUNDS:
+                    for address in addresses:
+                        # ICMP goes first, because the kubelet logs every aborted TLS handshake.
+                        pings.send(address, ports if number else ())
+                await asyncio.sleep(ROUND_S)
+                number += 1
+                if pings.answered():
+                    return number
+        return 0

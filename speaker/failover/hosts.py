@@ -14,6 +14,7 @@ from config.model import IPAddress, NodeName
 from memberlist.effects import Member, MemberEvent
 from metallb_kernel.timer import wait_until
 from speaker.failover import host_probe
+from speaker.failover.host_sockets import OpenPings
 from speaker.failover.host_watch import CHECKERS, HostState, HostWatch, Probe, Send, Watch
 from speaker.gossip.membership import Membership
 from telemetry.log import get_logger
@@ -27,7 +28,12 @@ class Hosts:
     """Keep run() running. `node_addresses` returns a node's further IPs. Unless `enabled`, only followed addresses are probed."""
 
     def __init__(
-        self, membership: Membership, node_addresses: Callable[[NodeName], Collection[IPAddress]], *, enabled: bool
+        self,
+        membership: Membership,
+        node_addresses: Callable[[NodeName], Collection[IPAddress]],
+        open_pings: OpenPings,
+        *,
+        enabled: bool,
     ) -> None:
         self.watch = HostWatch(membership.view)
         self.members: Mapping[NodeName, Member] = membership.view.others
@@ -41,7 +47,7 @@ class Hosts:
         self._log = get_logger("speaker")
         self._now = asyncio.get_running_loop().time
         self._wake = asyncio.Event()
-        self._round_trips = host_probe.RoundTrips()
+        self._prober = host_probe.HostProber(open_pings)
         self._measuring: set[str] = set()
         if enabled:
             membership.listeners.append(self._on_event)
@@ -77,7 +83,7 @@ class Hosts:
 
     async def replies(self, member: Member) -> bool:
         """Return whether a member's host answers a control probe, however late."""
-        return await self._round_trips.measure(member.name, self._addresses(member))
+        return await self._prober.measure(member.name, self._addresses(member))
 
     async def run(self) -> None:
         """Probe and tell until cancelled."""
@@ -109,11 +115,11 @@ class Hosts:
                 await asyncio.sleep(0)
 
     async def _probe(self, probe: Probe) -> None:
-        patience = partial(self._round_trips.patience, probe.target.name, *(one.name for one in probe.controls))
+        patience = partial(self._prober.patience, probe.target.name, *(one.name for one in probe.controls))
         state = HostState.UNKNOWN
         try:
             if probe.address is not None:
-                state = await host_probe.probe([probe.address], (), probe.target.port, lambda: FOLLOW_ROUNDS)
+                state = await self._prober.probe([probe.address], (), probe.target.port, lambda: FOLLOW_ROUNDS)
             else:
                 state = await self._compare(probe, patience)
         finally:
@@ -126,8 +132,8 @@ class Hosts:
         """The first control shows that no firewall drops the probes; the last, that this node is not cut off."""
         control = self._addresses(probe.controls[0]) if probe.controls else ()
         state, *last = await asyncio.gather(
-            host_probe.probe(self._addresses(probe.target), control, probe.target.port, patience),
-            *(host_probe.probe([one.address], (), one.port, patience) for one in probe.controls[-1:]),
+            self._prober.probe(self._addresses(probe.target), control, probe.target.port, patience),
+            *(self._prober.probe([one.address], (), one.port, patience) for one in probe.controls[-1:]),
         )
         return HostState.UNCONFIRMED if state is HostState.UNKNOWN and last in ([], [HostState.ALIVE]) else state
 

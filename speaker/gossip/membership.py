@@ -25,6 +25,7 @@ from memberlist.config import Config
 from memberlist.effects import MemberEvent
 from memberlist.errors import ConfigError
 from memberlist.keyring import metallb_keyring
+from memberlist.transport import MakeSockets, Transport
 from metallb_kernel.timer import wait_until
 from speaker.decide.world import Speakers
 from speaker.gossip.event_log import log_line
@@ -110,7 +111,9 @@ class Membership:
         log: Logger,
         detected: Callable[[float], None] = lambda _: None,
         on_key_mismatch: Callable[[NodeName, str], None] = lambda *_: None,
+        transport: MakeSockets = Transport,
     ) -> None:
+        self._transport = transport
         self._macs = macs
         self._sticky_table = sticky_table
         self._published_holders: Mapping[IPAddress, NodeName] = MappingProxyType({})
@@ -334,7 +337,7 @@ class Membership:
         while True:
             self._config = replace(self._config, bind_address=self._address.address)
             where = f"{self._config.bind_address}:{self._config.bind_port}"
-            agent = Agent(self._config, keyring=self.keyring, on_event=self._on_event)
+            agent = Agent(self._config, keyring=self.keyring, on_event=self._on_event, transport=self._transport)
             try:
                 await agent.start()
             except OSError as error:

@@ -13,7 +13,8 @@ from typing import Final
 
 from config.model import IPAddress, NodeName
 from config.text import join_limited
-from speaker.failover.host_probe import RoundTrips
+from speaker.failover.host_probe import HostProber
+from speaker.failover.host_sockets import OpenPings
 from speaker.gossip.membership import Membership
 
 CHECK_S: Final = 10.0
@@ -30,13 +31,14 @@ async def watch(
     ready_speakers: Callable[[], Mapping[NodeName, IPAddress]],
     read_own_node: Callable[[], Awaitable[str]],
     warn: Callable[[str], None],
+    open_pings: OpenPings,
 ) -> None:
     """Check until cancelled. `ready_speakers` returns the other speakers; `read_own_node` returns an error, if any."""
     loop = asyncio.get_running_loop()
     warn_at: float | None = None
     while True:
         missing = _missing(membership, ready_speakers())
-        if not missing or not await _any_host_answers(missing) or await read_own_node():
+        if not missing or not await _any_host_answers(missing, open_pings) or await read_own_node():
             warn_at = None
         elif warn_at is None:
             warn_at = loop.time() + CONFIRM_S
@@ -56,5 +58,7 @@ def _missing(membership: Membership, ready: Mapping[NodeName, IPAddress]) -> Map
     return missing if len(missing) >= len(members) and not membership.has_known_obstacle else {}
 
 
-async def _any_host_answers(hosts: Mapping[NodeName, IPAddress]) -> bool:
-    return any(await asyncio.gather(*(RoundTrips().measure(node, [hosts[node]]) for node in sorted(hosts)[:PEERS_MAX])))
+async def _any_host_answers(hosts: Mapping[NodeName, IPAddress], open_pings: OpenPings) -> bool:
+    prober = HostProber(open_pings)
+    probes = [prober.measure(node, [hosts[node]]) for node in sorted(hosts)[:PEERS_MAX]]
+    return any(await asyncio.gather(*probes))

@@ -17,10 +17,10 @@ from speaker.health.damping import Damper
 from speaker.health.exchange import HealthExchange
 from speaker.health.kube_proxy import ProxyCheck, Result
 from speaker.health.messages import Message, ProbeFailed, ProbePassed, ProbeRequest
-from speaker.health.probe_sockets import ProbeSockets
+from speaker.health.probe_sockets import DataPathSockets
 from speaker.health.prober import PERIOD_S, ROUND_S, Prober
 from speaker.health.probes import Notify
-from speaker.health.proxy_client import get_healthz
+from speaker.health.proxy_client import ProxyClient
 from speaker.health.report import KubeProxyState
 from speaker.health.verdicts import Verdicts
 from speaker.inputs.observe import Observer
@@ -40,13 +40,23 @@ ProxyListener: TypeAlias = Callable[[Result, bool], Awaitable[None]]
 class HealthChecker:
     """Runs the checks. `proxy_known` is set after the first request to kube-proxy, `carrier_known` when no flap is pending."""
 
-    def __init__(self, exchange: HealthExchange, observer: Observer, links: LinkWatch, dirty: asyncio.Event) -> None:
+    def __init__(
+        self,
+        exchange: HealthExchange,
+        observer: Observer,
+        links: LinkWatch,
+        dirty: asyncio.Event,
+        proxy: ProxyClient,
+        open_sockets: Callable[[], DataPathSockets],
+    ) -> None:
         self.proxy_known = asyncio.Event()
         self.carrier_known = asyncio.Event()
         self.proxy_listeners: list[ProxyListener] = []
         self._exchange = exchange
         self._observer = observer
         self._links = links
+        self._proxy_client = proxy
+        self._open_sockets = open_sockets
         self._loop = asyncio.get_running_loop()
         self._local = local.LocalChecks()
         self._proxy = ProxyCheck(self._loop.time())
@@ -105,7 +115,7 @@ class HealthChecker:
         """Check kube-proxy until cancelled."""
         while True:
             began, was_failing = self._loop.time(), self._proxy.failing
-            result = await get_healthz()
+            result = await self._proxy_client.get_healthz()
             elsewhere = any(one.proxy is KubeProxyState.SYNCED for one in self._exchange.others())
             self._proxy.polled(result, self._loop.time(), endpoints=self._observer.endpoint_changes, works_elsewhere=elsewhere)
             for listener in self.proxy_listeners:
@@ -128,7 +138,7 @@ class HealthChecker:
         logged, sent_at = "", 0.0
         while True:
             try:
-                with closing(ProbeSockets()) as sockets:
+                with closing(self._open_sockets()) as sockets:
                     while True:
                         self._round(sockets)
                         if self._prober.resting:
@@ -148,7 +158,7 @@ class HealthChecker:
             self._prober = Prober()
             await asyncio.sleep(RETRY_S)
 
-    def _round(self, sockets: ProbeSockets) -> None:
+    def _round(self, sockets: DataPathSockets) -> None:
         world, replies = self._observer.world, sockets.collect()
         if self._groups is None:
             self._groups = targets.groups(world, self._addresses)

@@ -12,6 +12,7 @@ from kube import objects
 from kube.events import EventRecorder
 from kube.objects import ObjectKey
 from kube.store import Store
+from metallb_kernel.packets.sockets import OpenSocket
 from speaker.bgp.advertising.eligibility import peers_of_node
 from speaker.decide.evidence import Evidence
 from speaker.decide.health import Check, Fault, GatewayState, Steers, peer_id
@@ -22,6 +23,8 @@ from speaker.gossip.membership import Membership
 from speaker.health.checks import HealthChecker, ProxyListener
 from speaker.health.exchange import HealthExchange
 from speaker.health.from_api import ApiMembership
+from speaker.health.probe_sockets import DataPathSockets
+from speaker.health.proxy_client import ProxyClient
 from speaker.health.report import PEERS_DOWN_MAX
 from speaker.health.restart import StandIns, becomes_true
 from speaker.inputs.observe import Observer
@@ -60,12 +63,22 @@ class HealthMonitor:
         self._set_metric()
 
     def use_memberlist(
-        self, membership: Membership, hosts: Hosts, links: LinkWatch, plan: Plan, dirty: asyncio.Event, *, stand_in: bool
+        self,
+        membership: Membership,
+        hosts: Hosts,
+        links: LinkWatch,
+        plan: Plan,
+        dirty: asyncio.Event,
+        *,
+        stand_in: bool,
+        proxy: ProxyClient,
+        open_probe_sockets: Callable[[], DataPathSockets],
+        open_socket: OpenSocket,
     ) -> None:
         """Check, probe and stand in, and exchange the results through memberlist."""
         self.source = self._exchange = HealthExchange(self._observer.world.me, membership, dirty)
-        self._checks = HealthChecker(self._exchange, self._observer, links, dirty)
-        self._restarts = StandIns(self._exchange, hosts, plan, self._observer, self._metrics)
+        self._checks = HealthChecker(self._exchange, self._observer, links, dirty, proxy, open_probe_sockets)
+        self._restarts = StandIns(self._exchange, hosts, plan, self._observer, self._metrics, open_socket)
         self._restarts.enabled = stand_in
         # Joining with a fault that is about to end, or without one that is about to begin, would move this node's IPs.
         membership.prerequisites += [self._checks.proxy_known, self._checks.carrier_known]

@@ -11,7 +11,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 
 from config.model import InterfaceName
 from metallb_kernel.packets import arp, bpf, ndp, sockets, syn
@@ -24,6 +24,24 @@ _TCP_OFFSET: Final = {4: 34, 6: 54}
 _FRAMES_MAX: Final = 1024
 _MIN_TTL: Final = {4: (socket.IPPROTO_IP, 21), 6: (socket.IPPROTO_IPV6, 73)}
 """IP_MINTTL and IPV6_MINHOPCOUNT. A filter on a TCP socket would need CAP_NET_ADMIN on recent kernels."""
+
+
+class DataPathSockets(Protocol):
+    """What health checks need from ProbeSockets."""
+
+    all_answered: asyncio.Event
+
+    def send(self, probes: Sequence[Syn | Resolve]) -> None:
+        """Begin a round."""
+
+    def collect(self) -> Replies:
+        """End a round."""
+
+    def keep(self, groups: Collection[ProbeGroup]) -> None:
+        """Close the sockets that these groups do not need."""
+
+    def close(self) -> None:
+        """Close all sockets."""
 
 
 class ProbeSockets:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from ipaddress import ip_address
 
 from msgspec.structs import replace
 
 from config.model import InterfaceName, IPAddress, NodeName, ServiceKey
-from metallb_kernel.packets.sockets import PacketSocket, Protocol
+from metallb_kernel.packets.sockets import FrameSocket, OpenSocket, Protocol
 from speaker.decide import interfaces
 from speaker.decide.admission import Facts, ProbeState, admit, apply_verdicts
 from speaker.decide.health import parse_network
@@ -23,15 +23,27 @@ class CannotAnswerError(Exception):
     """This node is not on the network of one of the IPs."""
 
 
-class _OwnSource(PacketSocket):
+class _OwnSource:
     """Sends with this node's Ethernet source address; otherwise switches would move the other node's MAC to this port."""
 
-    def __init__(self, link: Link, protocol: Protocol) -> None:
-        super().__init__(link.name, protocol)
-        self._mac = link.mac
+    def __init__(self, socket: FrameSocket, mac: bytes) -> None:
+        self._socket = socket
+        self._mac = mac
+
+    def fileno(self) -> int:
+        return self._socket.fileno()
+
+    def set_targets(self, targets: Sequence[bytes], *, coarse: bool = False) -> None:
+        self._socket.set_targets(targets, coarse=coarse)
+
+    def frames(self) -> Iterator[bytes]:
+        return self._socket.frames()
 
     def send(self, frame: bytes) -> None:
-        super().send(frame[:6] + self._mac + frame[12:])
+        self._socket.send(frame[:6] + self._mac + frame[12:])
+
+    def close(self) -> None:
+        self._socket.close()
 
 
 def _same_segment(theirs: Interface, links: Sequence[Link]) -> Link | None:
@@ -46,7 +58,15 @@ def _same_segment(theirs: Interface, links: Sequence[Link]) -> Link | None:
 class ProxyArp:
     """A second layer 2 engine, with the other node's interfaces and decisions."""
 
-    def __init__(self, node: NodeName, request: StandInRequest, links: Sequence[Link], counters: Counters, log: Logger) -> None:
+    def __init__(
+        self,
+        node: NodeName,
+        request: StandInRequest,
+        links: Sequence[Link],
+        counters: Counters,
+        log: Logger,
+        open_socket: OpenSocket,
+    ) -> None:
         self.node = node
         self._announced = request.services
         self._owned = self._withheld = self._in_use = frozenset[IPAddress]()
@@ -67,7 +87,12 @@ class ProxyArp:
             for index, one in enumerate(request.interfaces, 1)
             if one.name in local
         )
-        self._engine = Engine(counters, log, lambda name, protocol: _OwnSource(local[name], protocol), on_claim=lambda _: None)
+
+        def open_on_local_link(name: InterfaceName, protocol: Protocol) -> FrameSocket:
+            link = local[name]
+            return _OwnSource(open_socket(link.name, protocol), link.mac)
+
+        self._engine = Engine(counters, log, open_on_local_link, on_claim=lambda _: None)
 
     def start(self, decisions: Mapping[ServiceKey, Decision], world: World, in_use: Iterable[IPAddress]) -> None:
         """Begin to answer, without gratuitous ARP: nothing has moved. IPs `in_use` need no conflict detection. Raises CannotAnswerError."""

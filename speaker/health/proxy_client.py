@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import Awaitable, Callable
 from contextlib import closing
-from typing import Final
+from typing import Final, TypeAlias
 
+from config.model import IPAddress
 from metallb_kernel import local_http
 from metallb_kernel.local_http import Response
 from speaker.health import kube_proxy
@@ -16,8 +18,11 @@ HEALTHZ_PORT: Final = 10256
 METRICS_PORT: Final = 10249
 HEALTHZ_TIMEOUT_S: Final = 2.0
 
+HttpGet: TypeAlias = Callable[[str, int, str], Awaitable[Response | Result]]
+"""Requests a path from a host and port on this node."""
 
-async def get(host: str, port: int, path: str = "/healthz") -> Response | Result:
+
+async def http_get(host: str, port: int, path: str) -> Response | Result:
     """Return the response, or why there is none."""
     loop, connected = asyncio.get_running_loop(), False
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
@@ -36,23 +41,40 @@ async def get(host: str, port: int, path: str = "/healthz") -> Response | Result
         return Result.REFUSED
 
 
-async def _get_locally(port: int, path: str = "/healthz") -> Response | Result:
-    """k3s and RKE2 listen on ::1 if the node's first IP is IPv6."""
-    response = await get("127.0.0.1", port, path)
-    return other if response is Result.REFUSED and (other := await get("::1", port, path)) is not Result.FILTERED else response
+class ProxyClient:
+    """The requests that a speaker makes to the Service proxy of its node."""
 
+    def __init__(self, get: HttpGet = http_get) -> None:
+        self._get = get
 
-async def get_healthz() -> Result:
-    """Return the state of the local Service proxy."""
-    response = await _get_locally(HEALTHZ_PORT)
-    return response if isinstance(response, Result) else kube_proxy.parse(*response)
+    async def get_healthz(self) -> Result:
+        """Return the state of the proxy."""
+        response = await self._get_locally(HEALTHZ_PORT, "/healthz")
+        if isinstance(response, Result):
+            return response
+        return kube_proxy.parse(*response)
 
+    async def get_service_health(self, address: IPAddress, port: int) -> Response | Result:
+        """Return the response on a Service's healthCheckNodePort, at one of the node's addresses."""
+        return await self._get(str(address), port, "/healthz")
 
-async def is_kube_proxy() -> bool:
-    """Return whether kube-proxy itself runs here. Cilium may answer on its health port, as do versions without `nodeEligible`."""
-    if isinstance(health := await _get_locally(HEALTHZ_PORT), Result):
-        return False
-    if b'"nodeEligible"' in health.body:
-        return True
-    mode = await _get_locally(METRICS_PORT, "/proxyMode")
-    return isinstance(mode, Response) and mode.body.strip() in {b"iptables", b"ipvs", b"nftables"}
+    async def is_kube_proxy(self) -> bool:
+        """Return whether kube-proxy itself runs here.
+
+        Cilium may answer on its health port, as do versions without `nodeEligible`.
+        """
+        health = await self._get_locally(HEALTHZ_PORT, "/healthz")
+        if isinstance(health, Result):
+            return False
+        if b'"nodeEligible"' in health.body:
+            return True
+        mode = await self._get_locally(METRICS_PORT, "/proxyMode")
+        return isinstance(mode, Response) and mode.body.strip() in {b"iptables", b"ipvs", b"nftables"}
+
+    async def _get_locally(self, port: int, path: str) -> Response | Result:
+        """k3s and RKE2 listen on ::1 if the node's first IP is IPv6."""
+        by_ipv4 = await self._get("127.0.0.1", port, path)
+        if by_ipv4 is not Result.REFUSED:
+            return by_ipv4
+        by_ipv6 = await self._get("::1", port, path)
+        return by_ipv4 if by_ipv6 is Result.FILTERED else by_ipv6

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from config.model import NodeName, ServiceKey
 from memberlist import effects
 from memberlist.effects import Member, MemberEvent
+from metallb_kernel.packets.sockets import OpenSocket
 from speaker.decide import interfaces
 from speaker.decide.health import Check
 from speaker.decide.penalties import has_pool
@@ -61,12 +62,21 @@ def _steady_links(world: World) -> tuple[Link, ...]:
 class StandIns:
     """Finds a stand-in for this node, and stands in for one other node at a time."""
 
-    def __init__(self, exchange: HealthExchange, hosts: Hosts, plan: Plan, observer: Observer, counters: Counters) -> None:
+    def __init__(
+        self,
+        exchange: HealthExchange,
+        hosts: Hosts,
+        plan: Plan,
+        observer: Observer,
+        counters: Counters,
+        open_socket: OpenSocket,
+    ) -> None:
         self._exchange = exchange
         self._hosts = hosts
         self._plan = plan
         self._observer = observer
         self._counters = counters
+        self._open_socket = open_socket
         self._log = get_logger("health")
         self.enabled = True
         """If not, this speaker neither asks for a stand-in nor is one."""
@@ -145,7 +155,7 @@ class StandIns:
         ):
             return
         self._end("the speaker is back")
-        self._proxy = ProxyArp(node, request, _steady_links(world), self._counters, self._log)
+        self._proxy = ProxyArp(node, request, _steady_links(world), self._counters, self._log, self._open_socket)
         self._host, self._returned = self._hosts.members[node], False
         self._ends_at = asyncio.get_running_loop().time() + STAND_IN_MAX_S
         self._began.set()

@@ -73,7 +73,7 @@ class Ownership:
         counters: OwnershipCounters,
         log: Logger,
         dirty: asyncio.Event,
-        open_socket: Callable[[InterfaceName, sockets.Protocol], sockets.PacketSocket] = sockets.PacketSocket,
+        open_socket: sockets.OpenSocket = sockets.PacketSocket,
         *,
         repeat_s: float = 0,
         moves: MoveListener | None = None,

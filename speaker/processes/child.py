@@ -8,15 +8,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import fcntl
 import os
 import shutil
 import signal
 import socket
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Final, NoReturn, Protocol, TypeAlias
 
 import msgspec
 
@@ -36,12 +37,43 @@ CANNOT_CHANGE_USER: Final = (
     "the speaker cannot change user and will not run a child process as root: use the bgp container, as in manifests/base "
     "(METALLB_BGP_STARTER), or grant the speaker the capabilities CHOWN, SETGID, SETPCAP and SETUID"
 )
+HELPER_TIMEOUT_S: Final = 15.0
+_PIPE_BYTES: Final = 1024 * 1024
 _WAIT_STEPS: Final = 10
 _STDERR_TAIL_BYTES: Final = 4096
 
 
 class LostError(Exception):
     """The child process is no longer usable; the message says why."""
+
+
+Pipes: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+
+
+class Program(Protocol):
+    """One run of ExaBGP or of the BFD process. Lines have at most `line_max` bytes, and `opened` closes the pipes."""
+
+    async def configure(self, text: str) -> None:
+        """Write the configuration file."""
+
+    def start(self, name: bytes) -> None:
+        """Start a program whose pipes come from helper_pipes()."""
+
+    async def helper_pipes(self, line_max: int, opened: contextlib.ExitStack, group: asyncio.TaskGroup) -> Pipes:
+        """Return the pipes of the program's API helper. A task in `group` raises LostError when the helper exits."""
+
+    async def start_with_pipes(self, name: bytes, line_max: int, opened: contextlib.ExitStack) -> Pipes:
+        """Start a program, and return its standard output and input."""
+
+    async def wait_for_exit(self) -> NoReturn:
+        """Raise LostError when the program exits."""
+
+
+class Programs(Protocol):
+    """Starts programs, as a Spawner does."""
+
+    def child(self) -> AbstractAsyncContextManager[Program]:
+        """Provide a program while the body runs, and kill it afterwards."""
 
 
 class Child:
@@ -85,6 +117,29 @@ class Child:
         """Start the child, with these descriptors as standard input and output."""
         with self._child_stderr:
             self._request(name, *standard, self._child_stderr.fileno())
+
+    async def start_with_pipes(self, name: bytes, line_max: int, opened: contextlib.ExitStack) -> Pipes:
+        """Start the child, and return its standard output and input."""
+        child_stdin, write_fd = os.pipe()
+        read_fd, child_stdout = os.pipe()
+        self.start(name, child_stdin, child_stdout)
+        os.close(child_stdin)
+        os.close(child_stdout)
+        return await streams(read_fd, write_fd, line_max, opened)
+
+    async def helper_pipes(self, line_max: int, opened: contextlib.ExitStack, group: asyncio.TaskGroup) -> Pipes:
+        """Receive from ExaBGP's API helper its pipes, and a socket that closes when the helper exits."""
+        try:
+            async with asyncio.timeout(HELPER_TIMEOUT_S):
+                read_fd, write_fd, helper_fd = await self.received_fds()
+        except TimeoutError:
+            raise LostError(f"API helper did not start within {HELPER_TIMEOUT_S:g} s") from None
+        helper = opened.enter_context(socket.socket(fileno=helper_fd))
+        with contextlib.suppress(OSError):  # The kernel may refuse. The default size works too, with less headroom.
+            fcntl.fcntl(read_fd, fcntl.F_SETPIPE_SZ, _PIPE_BYTES)
+        pipes = await streams(read_fd, write_fd, line_max, opened)
+        group.create_task(_until_closed(helper), name="exabgp: helper")
+        return pipes
 
     def _request(self, request: bytes, *descriptors: int) -> None:
         with contextlib.suppress(ConnectionError):  # The spawner has exited; wait_for_exit() will report it.
@@ -221,6 +276,13 @@ class Spawner(msgspec.Struct, frozen=True):
         return [setpriv, *drop, "--", sys.executable, "-IS", spawner.__file__, str(self.folder)]
 
 
+async def _until_closed(helper: socket.socket) -> None:
+    """Wait until the helper ends. ExaBGP itself notices that only at the next command."""
+    helper.setblocking(False)
+    await asyncio.get_running_loop().sock_recv(helper, 1)
+    raise LostError("API helper exited")
+
+
 async def _reap(process: asyncio.subprocess.Process) -> None:
     """Return when a process has ended; kill it if it does not end, or if the caller is cancelled."""
     ends = asyncio.create_task(process.wait())
@@ -234,9 +296,7 @@ async def _reap(process: asyncio.subprocess.Process) -> None:
         ends.cancel()
 
 
-async def streams(
-    reads: int, writes: int, limit: int, opened: contextlib.ExitStack
-) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def streams(reads: int, writes: int, limit: int, opened: contextlib.ExitStack) -> Pipes:
     """Return our ends of two pipes as streams; lines have at most `limit` bytes. `opened` closes everything in any case."""
     loop = asyncio.get_running_loop()
     ours_in, ours_out = (os.fdopen(one, mode, buffering=0) for one, mode in ((reads, "rb"), (writes, "wb")))

@@ -11,11 +11,11 @@ from collections.abc import Callable, Mapping, Sequence
 from http import HTTPStatus
 from typing import Any
 
-from config.model import InterfaceName, IPAddress
+from config.model import IPAddress
 from kube import objects
 from kube.objects import ObjectKey
 from kube.store import Store
-from metallb_kernel.packets.sockets import PacketSocket, Protocol
+from metallb_kernel.packets.sockets import OpenSocket, PacketSocket
 from metallb_kernel.packets.syn import Flow
 from speaker.decide.world import Speakers, World
 from speaker.layer2.host.links import LinkWatch
@@ -40,7 +40,7 @@ class ProbeApi:
         world: Callable[[], World],
         speakers: Callable[[], Speakers],
         log: Logger,
-        open_socket: Callable[[InterfaceName, Protocol], PacketSocket] = PacketSocket,
+        open_socket: OpenSocket = PacketSocket,
     ) -> None:
         self._services = services
         self._links = links
@@ -48,6 +48,7 @@ class ProbeApi:
         self._world = world
         self._speakers = speakers
         self._log = log
+        self._open_socket = open_socket
         self._rate_limit = TokenBucket(policy.BURST, policy.RATE_PER_S)
         self._waiting: dict[IPAddress, asyncio.Future[Sequence[Reply]]] = {}
         self._prober = Prober(
@@ -119,7 +120,7 @@ class ProbeApi:
             for one, replies in zip(requests, found, strict=True)
         ]
         try:
-            responses = iter(await connect([flow for flow in flows if flow is not None]))
+            responses = iter(await connect([flow for flow in flows if flow is not None], self._open_socket))
         except OSError as error:
             return [None if flow is None else {"error": str(error)} for flow in flows]
         rendered = ({"said": one[0].value, "after_s": round(one[1], 4)} if one else {"said": "nothing"} for one in responses)

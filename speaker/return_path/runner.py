@@ -12,6 +12,7 @@ from typing import Any, Final, TypeVar
 
 from config.gateway import ReturnPathNumbers
 from config.model import InterfaceName, IPAddress
+from metallb_kernel.host import HostKernel
 from speaker.decide.health import OFF_LINK, Check, Fault, GatewayState
 from speaker.decide.world import World
 from speaker.layer2.host.reverse_path import rp_filter
@@ -44,6 +45,7 @@ class ReturnPaths:
         warn: Callable[[str, str], None],
         own_ips: Callable[[InterfaceName], Iterable[IPAddress]],
         publish: Callable[[Mapping[Fault, GatewayState]], None],
+        host: HostKernel,
     ) -> None:
         self.settled = asyncio.Event()
         """Clear during the first rounds, before which a node should take no IP."""
@@ -52,7 +54,8 @@ class ReturnPaths:
         self._warn = warn
         self._own_ips = own_ips
         self._publish = publish
-        self._kernel = Kernel(numbers)
+        self._host = host
+        self._kernel = Kernel(numbers, host)
         self._paths: list[Path] = []
         self._gateways: dict[object, gateway.Gateway] = {}
         self._all_resolved = False
@@ -85,13 +88,13 @@ class ReturnPaths:
             self._publish(dict(self._states(world)))
             if error or self._all_resolved or number >= SETTLE_ROUNDS:
                 self.settled.set()
-            filters = [rp_filter(path.link.name) for path in self._paths]
+            filters = [rp_filter(path.link.name, self._host.read_sysctl) for path in self._paths]
             if changed or filters != seen_filters or number % ASYMMETRY_ROUNDS == 0:
                 seen_filters = filters
                 with suppress(OSError):
-                    self._asymmetric = await asymmetry.find(world)
+                    self._asymmetric = await asymmetry.find(world, self._host)
                     self._too_strict = {
-                        path for path in self._paths if await asymmetry.drops_requests_for_other_nodes(path, world)
+                        path for path in self._paths if await asymmetry.drops_requests_for_other_nodes(path, world, self._host)
                     }
             await asyncio.sleep(RETRY_S if error else INTERVAL_S)
 

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from config.model import IPAddress, NodeName, ServiceKey
 from kube.objects import Node, ObjectKey
 from memberlist.effects import Joined, MemberEvent, MessageReceived
+from metallb_kernel.host import HostKernel
 from metallb_kernel.timer import Timer
 from speaker.decide.evidence import Evidence
 from speaker.decide.health import Steers, evidence_counts
@@ -24,6 +25,7 @@ from speaker.decide.plan import Decision, Plan
 from speaker.decide.shares import Shares
 from speaker.failover.hosts import Hosts
 from speaker.gossip.membership import Membership
+from speaker.health.proxy_client import ProxyClient
 from speaker.inputs.observe import Observer
 from speaker.steering.avoidance.avoider import Avoider
 from speaker.steering.forwarding import census
@@ -32,6 +34,7 @@ from speaker.steering.loading.kernel import Kernel
 from speaker.steering.loading.loader import TICK_S
 from speaker.steering.presence import Presence
 from speaker.steering.probe.runner import Probes
+from speaker.steering.probe.sockets import OpenPort
 from speaker.steering.reporter import Reporter
 
 REPORTERS: Final = 3
@@ -52,6 +55,9 @@ class Steering:
         publish: Callable[[Steers, Evidence], None],
         *,
         probing: bool,
+        host: HostKernel,
+        proxy: ProxyClient,
+        open_port: OpenPort,
     ) -> None:
         self._on_release: Callable[[], None] = lambda: None
         self._observer = observer
@@ -64,8 +70,8 @@ class Steering:
         self._timer = Timer(self._step)
         self._forwarder = Forwarder(observer.world, plan)
         self._avoider = Avoider(self._own_node)
-        self.kernel = Kernel(self._forwarder, self._step)
-        self.probes = Probes(observer.world, self._probed, enabled=probing)
+        self.kernel = Kernel(self._forwarder, self._step, host, proxy)
+        self.probes = Probes(observer.world, self._probed, host, open_port, enabled=probing)
         self._complete = self._ready = False
         self._started = False
         """Whether the first rules are loaded, also those that waited for a probe."""

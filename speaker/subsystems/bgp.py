@@ -22,7 +22,6 @@ from speaker.bgp.sessions.bfd_watch import PathWatch
 from speaker.bgp.sessions.session_watch import SessionWatch
 from speaker.health.monitor import DELETION_S
 from speaker.health.restart import becomes_true
-from speaker.processes.child import Spawner
 from speaker.reporting.bgp import BgpReport, warn_about_bgpextras
 from speaker.subsystems.api import ApiSubsystem
 from speaker.subsystems.context import Context, Tasks
@@ -48,14 +47,14 @@ class BgpSubsystem:
             namespace=context.namespace,
             find=api.stores.configuration_object,
         )
-        spawner = Spawner(context.settings.bgp_folder, context.settings.bgp_starter)
-        supervisor = Supervisor(spawner, log, on_change=self._sessions_changed)
+        edges = context.edges
+        supervisor = Supervisor(edges.programs, log, on_change=self._sessions_changed)
         self._routers = RouterWatch(context.dirty.set, log)
-        self.bfd = PathWatch(log, supervisor, spawner, report.bfd_down)
+        self.bfd = PathWatch(log, supervisor, edges.programs, report.bfd_down, edges.router_probes)
         self._advertisers = AdvertiserLookup(context.client, context.namespace, admission.recheck)
         route_admission = RouteAdmission(admission, proxy_gate, self._advertisers)
         self.announcer = Announcer(supervisor, self._node_facts, report, self._routers, self.bfd.want, route_admission)
-        self._sessions = SessionWatch(self.announcer, report, annotate=api.state.annotate)
+        self._sessions = SessionWatch(self.announcer, report, annotate=api.state.annotate, connect=edges.router_probes)
 
     def _sessions_changed(self) -> None:
         self._context.dirty.set()
@@ -71,6 +70,7 @@ class BgpSubsystem:
             context.links.addresses,
             context.links.deprecated,
             context.links.vrfs,
+            can_bind_to_device=context.edges.programs_can_bind_to_device(),
         )
 
     def tasks(self) -> Tasks:

@@ -8,9 +8,9 @@ from typing import TypeAlias
 
 from prometheus_client import CollectorRegistry
 
-from kube.client import KubeClient
 from kube.error_isolation import Failures
 from speaker.decide.plan import Plan
+from speaker.edges import Edges
 from speaker.layer2.host.links import LinkWatch
 from speaker.reporting.metrics import Metrics
 from speaker.settings import Settings
@@ -21,12 +21,13 @@ Tasks: TypeAlias = dict[str, Callable[[], Awaitable[object]]]
 
 
 class Context:
-    """The settings, clients and state that several subsystems need."""
+    """The settings, edges and state that several subsystems need."""
 
-    def __init__(self, settings: Settings, client: KubeClient, namespace: str) -> None:
+    def __init__(self, settings: Settings, edges: Edges, namespace: str) -> None:
         self.settings = settings
         self.me = settings.node_name
-        self.client = client
+        self.edges = edges
+        self.client = edges.api
         self.namespace = namespace
         self.log = get_logger("speaker")
         self.registry = CollectorRegistry()
@@ -35,7 +36,7 @@ class Context:
         """Records the objects whose processing raised an exception."""
         self.dirty = asyncio.Event()
         """Set this after any change, to wake the reconcile loop."""
-        self.links = LinkWatch(self.dirty, self.log)
+        self.links = LinkWatch(self.dirty, self.log, edges.links)
         """Follows this node's network interfaces and their addresses."""
         self.plan = Plan()
         """The layer 2 decisions in effect."""

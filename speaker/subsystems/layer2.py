@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from functools import partial
 
 from config.model import Config, InterfaceName, IPAddress, ObjectRef
-from metallb_kernel.packets.sockets import PacketSocket
 from speaker.admission.conflict_detection import ConflictDetector
 from speaker.admission.proxy_gate import ProxyGate
 from speaker.admission.runner import Admission
@@ -47,7 +46,8 @@ class Layer2Subsystem:
         self._api = api
         self._speaker_source = membership.source
         log = context.log
-        self.request_sampler = RequestSampler(self._config)
+        edges = context.edges
+        self.request_sampler = RequestSampler(self._config, edges.request_tap)
 
         # The checks that an IP must pass before this node answers for it.
         make_prober = partial(
@@ -55,7 +55,7 @@ class Layer2Subsystem:
             log=log,
             macs=self._macs_by_interface,
             ignored=self._cluster_macs,
-            open_socket=PacketSocket,
+            open_socket=edges.packet_socket,
         )
         self._conflicts = ConflictDetector(
             context.me,
@@ -66,7 +66,7 @@ class Layer2Subsystem:
             can_annotate=lambda: api.state.is_published,
             conditions=api.stores.conditions,
         )
-        self.proxy_gate = ProxyGate(context.me, self._own_ips, membership.health.has_proxy, self._recheck)
+        self.proxy_gate = ProxyGate(context.me, self._own_ips, membership.health.has_proxy, self._recheck, edges.kube_proxy)
         self._split_brain = SplitBrainGuard(make_prober, self._recheck)
         self.admission = Admission(context.plan, context.dirty, self._split_brain, self._conflicts, self.proxy_gate)
         if steering is not None:
@@ -81,7 +81,7 @@ class Layer2Subsystem:
             context.metrics,
             log,
             context.dirty,
-            PacketSocket,
+            edges.packet_socket,
             repeat_s=context.settings.gratuitous_interval_s,
             moves=steering,
             is_delayed=self.admission.is_delayed,
@@ -96,6 +96,7 @@ class Layer2Subsystem:
             self._return_path_failed,
             self._ips_on,
             membership.health.follow_gateways,
+            edges.kernel,
         )
         if membership.memberlist is not None:
             # A node wins IPs as soon as it joins memberlist, so it must first be able to route their replies.
@@ -107,6 +108,7 @@ class Layer2Subsystem:
             self._world,
             lambda: self._speaker_source.speakers,
             log,
+            edges.packet_socket,
         )
 
     def _world(self) -> World:
@@ -153,7 +155,7 @@ class Layer2Subsystem:
             self._context.links.addresses,
             self._world(),
             self._context.plan,
-            any_interface=strict_arp.kernel_replies(),
+            any_interface=strict_arp.kernel_replies(self._context.edges.kernel.read_sysctl),
         )
 
     def tasks(self) -> Tasks:
@@ -165,13 +167,14 @@ class Layer2Subsystem:
             "networks": partial(networks.run, context.links, api.state, context.settings.excluded),
             "kube-proxy-gate": self.proxy_gate.run,
             "overheard": self.request_sampler.run,
-            "pings": PingResponder(self.ownership.owned, self._config, context.log).run,
+            "pings": PingResponder(self.ownership.owned, self._config, context.log, context.edges.packet_socket).run,
             "bound-ips": partial(bound_ips.run, context.log, api.l2_status.warn, context.me, self.find_bound_ips),
             "strict-arp": partial(
                 strict_arp.run,
                 context.log,
                 warn_on_node,
                 lambda: strict_arp.find_bound_ip(context.links.addresses, self._world().sharers),
+                context.edges.kernel.read_sysctl,
             ),
         }
 

@@ -78,6 +78,7 @@ class MembershipSubsystem:
             dirty=context.dirty,
             log=context.log,
             on_key_mismatch=self._warn_of_key_mismatch,
+            transport=context.edges.gossip,
         )
 
     def _other_speakers(self) -> Mapping[IPAddress, NodeName] | None:
@@ -92,7 +93,8 @@ class MembershipSubsystem:
             return None
         settings = self._context.settings
         addresses = partial(internal_ips, self._api.stores.nodes)
-        return Hosts(self.memberlist, addresses, enabled=settings.fast_failover or settings.traffic_steering)
+        enabled = settings.fast_failover or settings.traffic_steering
+        return Hosts(self.memberlist, addresses, self._context.edges.host_probes, enabled=enabled)
 
     def _new_health_monitor(self) -> HealthMonitor:
         context = self._context
@@ -105,7 +107,15 @@ class MembershipSubsystem:
             return monitor
         if self.memberlist is not None and self.hosts is not None:
             monitor.use_memberlist(
-                self.memberlist, self.hosts, context.links, context.plan, context.dirty, stand_in=settings.stand_in
+                self.memberlist,
+                self.hosts,
+                context.links,
+                context.plan,
+                context.dirty,
+                stand_in=settings.stand_in,
+                proxy=context.edges.kube_proxy,
+                open_probe_sockets=context.edges.data_path_probes,
+                open_socket=context.edges.packet_socket,
             )
         elif settings.pod_name:
             # Without memberlist, health is derived from the Pods and Nodes in the API server.
@@ -152,6 +162,7 @@ class MembershipSubsystem:
                 lambda: ready_speakers(self._pods, self._context.me),
                 self._api.read_own_node,
                 self._warn_of_blocked_port,
+                self._context.edges.host_probes,
             )
             tasks |= self._key_rotation_tasks(self.memberlist)
         if self._context.settings.fast_failover:

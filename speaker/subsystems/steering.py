@@ -36,6 +36,9 @@ class SteeringSubsystem:
             self._reporter,
             publish_steering_state,
             probing=context.settings.steering_probes,
+            host=context.edges.kernel,
+            proxy=context.edges.kube_proxy,
+            open_port=context.edges.steering_probes,
         )
         kernel = self.steering.kernel
         self._tasks = {

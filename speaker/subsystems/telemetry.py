@@ -15,7 +15,7 @@ from speaker.subsystems.bgp import BgpSubsystem
 from speaker.subsystems.context import Context, Tasks
 from speaker.subsystems.layer2 import Layer2Subsystem
 from speaker.subsystems.readiness import Readiness
-from telemetry.server import Listeners, TelemetryServer
+from telemetry.server import Listeners
 from telemetry.staleness_metrics import StaleViews
 
 
@@ -47,7 +47,7 @@ class TelemetrySubsystem:
         )
         readiness = Readiness(reconciler.plan_pending, reconciler.bgp_pending, time.monotonic)
         access_reviewer = AccessReviewer(context.client, clock=asyncio.get_running_loop().time)
-        self._server = TelemetryServer(
+        self._server = context.edges.http_server(
             listeners,
             registry=registry,
             status=status,

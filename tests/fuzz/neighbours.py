@@ -24,7 +24,7 @@ from scapy.layers.l2 import ARP, Ether
 from config.model import InterfaceName
 from metallb_kernel.packets import arp, ndp
 from speaker.decide.world import Link
-from speaker.layer2.host.links import FAILURES, apply_message
+from speaker.layer2.host.link_reader import FAILURES, apply_message
 from speaker.layer2.responder.state_machine import Claimed, InterfaceState, Own, Received, Responder, SendFrame, SetInterfaces
 from tests.fuzz.runs import drive
 from tests.recorded.netlink import messages

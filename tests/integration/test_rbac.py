@@ -17,6 +17,7 @@ from kube.resources import CONFIG_MAPS, LEASES, NODES, SECRETS, SERVICE_L2_STATU
 from lab.waiting import until
 from speaker.decide.plan import Announce, Decision
 from speaker.decide.reason import Reason
+from speaker.edges import linux_edges
 from speaker.run import Speaker
 from speaker.settings import read
 from tests.api_servers import client_of
@@ -78,7 +79,7 @@ async def speak(cluster: Cluster, token: str) -> None:
     )
     decision = Decision(key, announce.addresses, announce, Reason.WON_ELECTION, "", (NodeName("a"),))
     async with client_of(cluster.server, token) as client, asyncio.TaskGroup() as group:
-        speaker = Speaker(settings, client, NAMESPACE)
+        speaker = Speaker(settings, linux_edges(settings, client), NAMESPACE)
         tasks = speaker.start(group)
         try:
             async with asyncio.timeout(PATIENCE_S):

@@ -71,6 +71,7 @@ class KernelSite(SteeredSite):
         self.apps, self.maintenance, self.rejections = [App(100), App(101)], set(), Counter()
         self.listeners: dict[socket.socket, str] = {}
         self._stack = stack
+        self._use_namespaces(patch)
         stack.enter_context(namespaces(*map(name, (*self.hosts, "client"))))
         run("client", f"ip link add eth0 address 02:00:00:00:01:ff up type bridge mcast_snooping 0; {_add('eth0', CLIENTS)}")
         for host in self.hosts.values():
@@ -97,7 +98,10 @@ class KernelSite(SteeredSite):
         with setns.inside(name(host)):
             return socket.socket(FAMILY[version], kind | socket.SOCK_NONBLOCK)
 
-    def replace_kernel(self, patch) -> None:
+    def netfilter(self, kernel):
+        return kernel
+
+    def _use_namespaces(self, patch) -> None:
         def on_this_node(function):
             def call(*arguments):
                 with setns.inside(name(this_host().name)):

@@ -13,6 +13,7 @@ from ipaddress import ip_address
 from pyroute2 import netns
 
 from config.model import IPAddress
+from metallb_kernel.host import LINUX
 from metallb_kernel.netfilter.ruleset import Ruleset
 from metallb_kernel.netfilter.table import Table
 from speaker.decide.buckets import ALL
@@ -117,7 +118,7 @@ class Network:
                 await self.tables[node].check(forward_rules.render(policies))
                 if tracked := {ip: one for ip, one in policies.items() if one.tracks}:
                     await self.tables[node].load(forward_rules.render_beside_inherited(tracked), partial=True)
-                    await connections.seed(self.tables[node], {self.vip: ALL}, tracked)
+                    await connections.seed(self.tables[node], LINUX.conntrack, {self.vip: ALL}, tracked)
                 await self.tables[node].load(forward_rules.render(policies))
 
     async def load(self, node: str, table: Table, rules: Ruleset) -> None:

@@ -16,6 +16,8 @@ from lab.faults.injector import Delayer
 from lab.network import namespaces, netns, topology
 from lab.network.topology import Topology
 from speaker.failover import host_probe
+from speaker.failover.host_probe import HostProber
+from speaker.failover.host_sockets import PingSockets
 from speaker.failover.host_watch import HostState
 from tests.patience import PATIENCE_S
 
@@ -61,7 +63,7 @@ def test_silence_counts_only_where_a_live_host_responds(
     firewall(hosts, n2=target, n3=control)
     addresses = ([getattr(hosts.node(name), family)] for name in ("n2", "n3"))
     with namespaces.inside(hosts.netns("n1")):
-        assert asyncio.run(host_probe.probe(*addresses, 7946)) is expected
+        assert asyncio.run(HostProber(PingSockets).probe(*addresses, 7946)) is expected
 
 
 @pytest.mark.parametrize("family", ["ip", "ip6"])
@@ -77,15 +79,15 @@ def test_another_hosts_icmp_is_no_reply_although_it_arrives_before_the_socket_is
 
     with namespaces.inside(hosts.netns("n1")), monkeypatch.context() as patched:
         patched.setattr(socket.socket, "connect", connect_after_icmp)
-        assert asyncio.run(host_probe.probe([dead], [live], 7946)) is HostState.SILENT
+        assert asyncio.run(HostProber(PingSockets).probe([dead], [live], 7946)) is HostState.SILENT
 
 
 def test_a_host_that_replied_late_is_given_the_time_that_it_needs(hosts: Topology, tmp_path: Path) -> None:
     firewall(hosts, n2="", n3="")
     slow, control = [hosts.node("n2").ip], [hosts.node("n3").ip]
-    round_trips, delayer = host_probe.RoundTrips(), Delayer(hosts, tmp_path)
+    prober, delayer = HostProber(PingSockets), Delayer(hosts, tmp_path)
 
-    patience = partial(round_trips.patience, "n2")
+    patience = partial(prober.patience, "n2")
 
     async def behind_a_slow_link() -> None:
         try:
@@ -94,20 +96,20 @@ def test_a_host_that_replied_late_is_given_the_time_that_it_needs(hosts: Topolog
                 async with asyncio.timeout(PATIENCE_S):  # A busy machine distorts single measurements.
                     while (
                         patience() == host_probe.ROUNDS
-                        or await host_probe.probe(slow, control, 7946, patience) is not HostState.ALIVE
+                        or await prober.probe(slow, control, 7946, patience) is not HostState.ALIVE
                     ):
-                        await round_trips.measure("n2", slow)
-                assert await round_trips.measure("n3", control)
+                        await prober.measure("n2", slow)
+                assert await prober.measure("n3", control)
         finally:
             await delayer.follow({})
 
     asyncio.run(behind_a_slow_link())
-    assert round_trips.patience("n3") == host_probe.ROUNDS
+    assert prober.patience("n3") == host_probe.ROUNDS
 
 
 def test_a_host_that_returns_from_a_fault_is_not_taken_for_slow(hosts: Topology) -> None:
     firewall(hosts, n2=NO_PING + "tcp dport 10250 numgen inc mod 1000 < 3 drop;")  # It answers the first retransmitted SYN.
-    round_trips = host_probe.RoundTrips()
+    prober = HostProber(PingSockets)
     with namespaces.inside(hosts.netns("n1")):
-        assert asyncio.run(round_trips.measure("n2", [hosts.node("n2").ip]))
-    assert round_trips.patience("n2") == host_probe.ROUNDS
+        assert asyncio.run(prober.measure("n2", [hosts.node("n2").ip]))
+    assert prober.patience("n2") == host_probe.ROUNDS

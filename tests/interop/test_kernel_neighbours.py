@@ -22,6 +22,7 @@ from config.model import AddressRange, Config, InterfaceName, IPAddress, Pool, P
 from lab.waiting import until
 from metallb_kernel.packets.arp import ArpRequest, read
 from metallb_kernel.packets.sockets import FRAMES_PER_WAKE, PacketSocket, Protocol, max_instructions
+from speaker.layer2.host.link_reader import LinkReader
 from speaker.layer2.host.links import LinkWatch
 from speaker.layer2.responder.request_sampler import RequestSampler
 from speaker.layer2.responder.state_machine import ANNOUNCE_GAP_S
@@ -101,7 +102,7 @@ class Deafened(AsyncIPRoute):  # type: ignore[misc]  # pyroute2 has no types.
 
 async def test_netlink_overflow_triggers_a_resync(wire: Wire) -> None:
     log = Lines()
-    watch = LinkWatch(asyncio.Event(), log, open_netlink=Deafened, retry_s=0.01)
+    watch = LinkWatch(asyncio.Event(), log, LinkReader(open_netlink=Deafened, retry_s=0.01))
     async with asyncio.TaskGroup() as group:
         watching = group.create_task(watch.run(), name="links")
         await until(lambda: watch.synced, "the first list")

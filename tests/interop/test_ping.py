@@ -13,6 +13,7 @@ import pytest
 
 from config.model import AddressRange, Config, IPAddress, Pool, PoolName
 from lab.waiting import until
+from metallb_kernel.packets.sockets import PacketSocket
 from speaker.layer2.responder.ping import PingResponder
 from tests.interop.cable import HERE, a_cable
 from tests.wires import Lines
@@ -40,7 +41,7 @@ async def test_ping_is_answered_while_the_address_is_here_and_its_pool_allows_it
     now = allowed
 
     async with a_cable() as wire:
-        pings = asyncio.create_task(PingResponder(wire.engine.owned, lambda: now, Lines()).run())
+        pings = asyncio.create_task(PingResponder(wire.engine.owned, lambda: now, Lines(), PacketSocket).run())
 
         async def answered(*, wanted: bool) -> bool:
             command = ("ip", "netns", "exec", wire.client, sys.executable, "-c", PING, str(address))

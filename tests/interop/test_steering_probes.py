@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import pytest
 
 from lab.waiting import until
+from metallb_kernel.host import LINUX
 from metallb_kernel.netlink import routing
 from metallb_kernel.netlink.routing import ReturnRoute
 from metallb_kernel.packets.ip import FOREIGN
@@ -26,13 +27,13 @@ from tests.wires import Lines, at_work
 pytestmark = pytest.mark.needs("root", "nft")
 
 
-@pytest.fixture(params=[4, 6])
-async def net(request, monkeypatch):
-    def port(link, *rest):
-        with inside(next(node for node in NODES if mac(node) == link.mac.hex(":"))):
-            return Port(link, *rest)
+def port_on_its_node(link, *rest):
+    with inside(next(node for node in NODES if mac(node) == link.mac.hex(":"))):
+        return Port(link, *rest)
 
-    monkeypatch.setattr("speaker.steering.probe.runner.Port", port)
+
+@pytest.fixture(params=[4, 6])
+async def net(request):
     made = Network(request.param)
     with made.stack:
         made.build()
@@ -57,7 +58,7 @@ async def world_of(net, me, *, addresses):
 async def probed(net, addresses=NODES):
     """Yield each node's probes once they have a verdict, and a function that has one node forward all connections to another."""
     worlds = {node: await world_of(net, node, addresses=addresses) for node in NODES}
-    probes = {node: Probes(world, lambda: None, enabled=True) for node, world in worlds.items()}
+    probes = {node: Probes(world, lambda: None, LINUX, port_on_its_node, enabled=True) for node, world in worlds.items()}
 
     async def served_by(announcer, holder):
         neighbors = Neighbors(worlds[announcer])

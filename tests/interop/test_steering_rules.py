@@ -19,6 +19,7 @@ from scapy.layers import inet
 from scapy.layers.l2 import Dot1Q, Ether
 
 from lab.waiting import until
+from metallb_kernel.host import LINUX
 from metallb_kernel.netfilter import conntrack
 from metallb_kernel.netfilter.flows import Flow, Frontend
 from metallb_kernel.netfilter.program import ENVIRONMENT
@@ -336,7 +337,9 @@ async def test_new_flows_of_clients_and_the_node_reach_live_endpoints_and_old_on
 async def obstacles() -> tuple[str, str]:
     forwarding, avoiding = Table(forward_rules.KIND), Table(avoid_rules.KIND)
     try:
-        return await support.forwarding_obstacle(forwarding), await support.avoidance_obstacle(avoiding)
+        return await support.forwarding_obstacle(forwarding, LINUX.conntrack), await support.avoidance_obstacle(
+            avoiding, LINUX.conntrack
+        )
     finally:
         forwarding.close()
         avoiding.close()
@@ -386,12 +389,12 @@ async def test_only_kube_proxy_itself_counts_as_kube_proxy(host: str, fields: di
 
         return await asyncio.start_server(reply, host, port)
 
-    assert await support.proxy_obstacle() == support.NO_KUBE_PROXY
+    assert await support.proxy_obstacle(LINUX, proxy_client.ProxyClient()) == support.NO_KUBE_PROXY
     health = json.dumps({"lastUpdated": "2026-01-01T00:00:00Z", **fields}).encode()
     async with await serve(proxy_client.HEALTHZ_PORT, health), await serve(proxy_client.METRICS_PORT if mode else 0, mode):
-        assert (await support.proxy_obstacle() == "") == works
+        assert (await support.proxy_obstacle(LINUX, proxy_client.ProxyClient()) == "") == works
         ip("link", "add", support.CALICO_EBPF_LINK, "type", "veth")
-        assert "Calico" in await support.proxy_obstacle()
+        assert "Calico" in await support.proxy_obstacle(LINUX, proxy_client.ProxyClient())
 
 
 def add_set_as_nft_1_1_does(node: str) -> None:

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from config.gateway import GATEWAY, gateways
 from lab.network.setns import inside
 from lab.waiting import until
+from metallb_kernel.host import LINUX
 from speaker import settings
 from speaker.decide.world import Node
 from speaker.layer2.host.links import LinkWatch
@@ -136,6 +137,7 @@ async def speaker(annotations, *flags, replaced=False, interfaces=None):
         lambda *one: warnings.append(one),
         own_ips,
         lambda _: None,
+        LINUX,
     )
     paths.warnings = warnings
     try:

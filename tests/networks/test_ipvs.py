@@ -15,6 +15,7 @@ from kube.resources import ENDPOINT_SLICES, L2_ADVERTISEMENTS, NODES
 from lab.cluster import binaries
 from lab.network.setns import inside
 from lab.waiting import until
+from metallb_kernel import sysctl
 from speaker.layer2.host import strict_arp
 from tests.networks import rack
 from tests.networks.fake_server import fake_cluster
@@ -79,7 +80,7 @@ async def test_the_kernel_replies_beside_the_speaker_until_strict_arp_is_set(kub
                 await until(lambda: "strict_arp_off" in log.read_text())
                 await rack.until_repliers(VIP4, [MAC1, MAC1])
             with running(*proxy, "--ipvs-strict-arp", log=tmp_path / "proxy.log"):
-                await until(lambda: not strict_arp.kernel_replies())
+                await until(lambda: not strict_arp.kernel_replies(sysctl.read))
                 await rack.until_repliers(VIP4, [MAC1])
                 ip(CLIENT, "neighbor flush all")
                 await until(connects)

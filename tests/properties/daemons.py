@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import fields, is_dataclass
@@ -9,7 +10,6 @@ from ipaddress import ip_interface
 from typing import Any
 
 import msgspec
-import pytest
 from prometheus_client import CollectorRegistry
 
 from config.model import ServiceKey
@@ -28,6 +28,7 @@ from kube.events import EventRecorder
 from kube.informer import Reflector
 from kube.leader_election import LeaderElector
 from kube.store import Store
+from speaker.edges import linux_edges
 from speaker.run import Speaker
 from speaker.settings import read
 from telemetry.tasks import restart_counter
@@ -128,12 +129,11 @@ class Node(Daemon):
     """A speaker, as speaker.run assembles it; only sockets and links are fake."""
 
     def __init__(self, client: KubeClient, cluster: Cluster, name: str = "a") -> None:
-        self.speaker = Speaker(read(["--node-name", name], {}), client, OWN)
-        # Unlike an assignment, this fails if the attribute is renamed. Real sockets would send on this machine's eth0.
-        pytest.MonkeyPatch().setattr(self.speaker.layer2.ownership._engine._sockets, "_open_socket", Wires())
+        settings = read(["--node-name", name], {})
+        self.speaker = Speaker(settings, dataclasses.replace(linux_edges(settings, client), packet_socket=Wires()), OWN)
         link, own = a_link(), ip_interface("198.51.100.100/24")
-        self.speaker.context.links._bare = {link.index: link}
-        self.speaker.context.links._set_addresses({link.index: (own,)})
+        self.speaker.context.links.set_links({link.index: link})
+        self.speaker.context.links.set_addresses({link.index: (own,)}, frozenset(), frozenset())
         super().__init__(self.speaker.reflectors().values(), cluster)
 
     def announces(self, service: str) -> bool:

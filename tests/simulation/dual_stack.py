@@ -45,7 +45,7 @@ class DualStackSite(Site):
         document["spec"]["addresses"].append("2001:db8:1::100/120")
         document["metadata"]["annotations"] = {ASK_FIRST: str(conflict_detection).lower()}
         self._pool = IP_ADDRESS_POOLS.from_mapping(document)
-        patch.setattr("speaker.health.proxy_client.get", self._ask_proxy)
+        patch.setattr("speaker.health.proxy_client.ProxyClient.get_service_health", self._ask_proxy)
 
     def objects(self, stores) -> list:
         return [

@@ -8,6 +8,7 @@ path probes and BGP sessions do not run; routes are what the BGP decision return
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import gc
 import math
 import random
@@ -36,6 +37,7 @@ from speaker import run, settings
 from speaker.bgp.advertising import routes
 from speaker.decide.election import elect
 from speaker.decide.world import Link
+from speaker.edges import linux_edges
 from speaker.failover.host_probe import LATE_ROUNDS, ROUND_S, ROUNDS
 from speaker.failover.host_watch import HostState
 from speaker.health.kube_proxy import Result
@@ -184,7 +186,8 @@ class Speaker(run.Speaker):
 
     def __init__(self, site: Site, host: Host) -> None:
         flags = [f"--node-name={host.name}", f"--pod-name={host.name}", f"--ml-bindaddr={host.ip}", "--ml-labels=a=b"]
-        super().__init__(settings.read([*flags, *site.flags], {}), site.client, NAMESPACE)
+        chosen = settings.read([*flags, *site.flags], {})
+        super().__init__(chosen, site.edges(linux_edges(chosen, site.client)), NAMESPACE)
         self._site, self.ownership = site, self.layer2.ownership
         self.api.read_own_node = self.membership.memberlist._partition._read = partial(site.read_node, host)
         self.api.state.is_published = True
@@ -207,7 +210,7 @@ class Speaker(run.Speaker):
         watch._addresses = {index: (ip_interface(f"{net}.{host.number}/24"),) for index, net in enumerate(SUBNETS.values(), 1)}
         for index, net in enumerate(SUBNETS6.values(), 1) if self._site.dual_stack else ():
             watch._addresses[index] += tuple(ip_interface(f"{one}:{host.number:x}/64") for one in (net, "fe80:"))
-        watch._set_gateways(frozenset((1, ip_address(one)) for one in host.gateways))
+        watch.set_gateways(frozenset((1, ip_address(one)) for one in host.gateways))
 
     def set_pods(self, site: Site) -> None:
         self.membership._pods.replace([one.pod for one in site.hosts.values() if one.pod is not None], id)
@@ -252,14 +255,11 @@ class Site:
         seeds = count(seed * 1000)
         seeded = SimpleNamespace(Random=lambda: random.Random(next(seeds)))  # noqa: S311
         for name, value in {
-            "memberlist.agent.Transport": partial(Transport, self),
             "memberlist.agent.random": seeded,
             "speaker.gossip.joiner.random": seeded,
-            "speaker.health.checks.get_healthz": self._healthz,
-            "speaker.failover.host_probe.probe": self._probe_host,
-            "speaker.failover.host_probe.RoundTrips.measure": self._measure,
-            "speaker.health.proxy_arp._OwnSource": lambda link, protocol: Wire(self, link.name, protocol),
-            "speaker.subsystems.layer2.PacketSocket": partial(Wire, self),
+            "speaker.health.proxy_client.ProxyClient.get_healthz": self._healthz,
+            "speaker.failover.host_probe.HostProber.probe": self._probe_host,
+            "speaker.failover.host_probe.HostProber.measure": self._measure,
             "speaker.layer2.probe.prober.random": random.Random(seed),  # noqa: S311
             **{
                 f"speaker.{one}.get_logger": self._logger
@@ -267,6 +267,9 @@ class Site:
             },
         }.items():
             patch.setattr(name, value)
+
+    def edges(self, real):
+        return dataclasses.replace(real, gossip=partial(Transport, self), packet_socket=partial(Wire, self))
 
     def _an_ip_of(self, host: Host, net: str) -> IPv4Address:
         ips = (IPv4Address(f"{net}.{number}") for number in range(100, 255))

@@ -6,6 +6,7 @@ tests/interop/test_steering_rules.py shows that the real rules do what `SteeredS
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import random
 from collections import Counter, defaultdict
 from contextvars import copy_context
@@ -109,31 +110,29 @@ class SteeredSite(Site):
         """The frames that the switch drops, by node and interface."""
         self.loss, self.sent = 0.0, Counter()
         self.routes = defaultdict(lambda: ReturnRoute.USABLE)
-        patch.setattr("speaker.steering.probe.runner.Port", partial(Port, self))
-        patch.setattr(
-            "metallb_kernel.netlink.routing.return_route", lambda _, **__: asyncio.sleep(0, self.routes[this_host().name])
-        )
-        # The sysctls of the simulated nodes: only eth0 answers ARP for other interfaces, so eth1 forwards by MAC address.
-        patch.setattr(
-            "speaker.layer2.host.reverse_path._is_on", lambda setting: "forwarding" in setting.name or "eth1" in setting.parts
-        )
         self.tables: dict[Host, str] = {}
         self.flows: dict[Host, set[Flow]] = defaultdict(set)
         self.dump_s = 0.02
         self.commits, self.dumps = Counter(), Counter()
         self._policies: dict[Host, dict] = {}
         self._ports = count(1024, 7)
-        self.replace_kernel(patch)
-        patch.setattr("speaker.health.proxy_client.is_kube_proxy", partial(asyncio.sleep, 0, result=True))
+        patch.setattr("speaker.health.proxy_client.ProxyClient.is_kube_proxy", partial(asyncio.sleep, 0, result=True))
         patch.setattr("speaker.steering.reporter.get_logger", self._logger)
 
-    def replace_kernel(self, patch: pytest.MonkeyPatch) -> None:
+    def edges(self, real):
+        kernel = dataclasses.replace(
+            self.netfilter(real.kernel),
+            routing=SimpleNamespace(return_route=lambda _, **__: asyncio.sleep(0, self.routes[this_host().name])),
+            # Only eth0 answers ARP for other interfaces, so eth1 forwards by MAC address.
+            read_sysctl=lambda setting: int("forwarding" in setting.name or "eth1" in setting.parts),
+        )
+        return dataclasses.replace(super().edges(real), kernel=kernel, steering_probes=partial(Port, self))
+
+    def netfilter(self, kernel):
         conntrack = SimpleNamespace(
             flows_to=self._dump, delete_closed=partial(asyncio.sleep, 0), check=partial(asyncio.sleep, 0)
         )
-        patch.setattr("speaker.steering.loading.kernel.Table", partial(Table, self))
-        for module in ("kernel", "loader", "connections", "support"):
-            patch.setattr(f"speaker.steering.loading.{module}.conntrack", conntrack)
+        return dataclasses.replace(kernel, open_table=partial(Table, self), conntrack=conntrack)
 
     def objects(self, stores) -> list:
         def annotated(view):

@@ -17,8 +17,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import fcntl
-import socket
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import Path
@@ -35,10 +33,9 @@ from speaker.bgp.exabgp.reasons import NO_EXABGP
 from speaker.bgp.exabgp.rib import GRACEFUL_SHUTDOWN_S, Command, Effect, Rejected, SessionDown, Sessions, SessionUp
 from speaker.bgp.model import Neighbor, NeighborKey, Prefix
 from speaker.bgp.state import Routes
-from speaker.processes.child import Child, LostError, Spawner, responds, restart_with_backoff, streams, until_lost
+from speaker.processes.child import LostError, Program, Programs, responds, restart_with_backoff, until_lost
 from telemetry.log_protocol import Logger
 
-READY_TIMEOUT_S: Final = 15.0
 PING_INTERVAL_S: Final = 10.0
 PING_TIMEOUT_S: Final = 15.0
 """On a CPU-starved host, a hundred sessions keep ExaBGP busy for more than 5 s; killing it would end them all."""
@@ -48,7 +45,6 @@ STDERR_WAIT_S: Final = 0.2
 LEAVE_TIMEOUT_S: Final = 2.0
 FLUSH_S: Final = 0.05
 """How long after its acknowledgement ExaBGP may need to send the routes."""
-_PIPE_BYTES: Final = 1024 * 1024
 _PYTHON: Final = Path(sys.executable).resolve()
 
 
@@ -58,7 +54,7 @@ class Supervisor:
     `on_change` is called whenever the state of a session may have changed.
     """
 
-    def __init__(self, spawner: Spawner, log: Logger, *, on_change: Callable[[], None]) -> None:
+    def __init__(self, spawner: Programs, log: Logger, *, on_change: Callable[[], None]) -> None:
         self._spawner = spawner
         self._log = log
         self._on_change = on_change
@@ -199,42 +195,25 @@ class Supervisor:
         finally:
             self._exited.set()
 
-    async def _serve(self, child: Child) -> None:
+    async def _serve(self, child: Program) -> None:
         """Connect to a started ExaBGP and run its tasks. The first that raises LostError ends them all."""
         try:
             with contextlib.ExitStack() as opened:
                 async with until_lost() as group:
                     group.create_task(child.wait_for_exit(), name="exabgp: exit")
-                    helper, reader, self._writer = await self._connect(child, opened)
+                    reader, self._writer = await child.helper_pipes(api.LINE_MAX, opened, group)
                     self.sessions.started()
                     self._routes_acknowledged.set()
-                    group.create_task(_until_closed(helper), name="exabgp: helper")
                     group.create_task(self._read(reader), name="exabgp: lines")
                     group.create_task(self._ping(), name="exabgp: liveness")
                     group.create_task(self._sync_config(child), name="exabgp: configuration")
         finally:
             self._writer = None
 
-    async def _write_config(self, child: Child, neighbors: tuple[Neighbor, ...]) -> None:
+    async def _write_config(self, child: Program, neighbors: tuple[Neighbor, ...]) -> None:
         self._generation += 1
         run = f"{_PYTHON} -SE {exabgp_relay.__file__}"
         await child.configure(config_file.render(neighbors, run=run, generation=self._generation))
-
-    @staticmethod
-    async def _connect(
-        child: Child, opened: contextlib.ExitStack
-    ) -> tuple[socket.socket, asyncio.StreamReader, asyncio.StreamWriter]:
-        """Receive from the API helper ExaBGP's pipes, and a socket that closes when the helper exits."""
-        try:
-            async with asyncio.timeout(READY_TIMEOUT_S):
-                read_fd, write_fd, helper_fd = await child.received_fds()
-        except TimeoutError:
-            raise LostError(f"API helper did not start within {READY_TIMEOUT_S:g} s") from None
-        helper = opened.enter_context(socket.socket(fileno=helper_fd))
-        with contextlib.suppress(OSError):  # The kernel may refuse. The default size works too, with less headroom.
-            fcntl.fcntl(read_fd, fcntl.F_SETPIPE_SZ, _PIPE_BYTES)
-        reader, writer = await streams(read_fd, write_fd, api.LINE_MAX, opened)
-        return helper, reader, writer
 
     # Reading.
 
@@ -340,7 +319,7 @@ class Supervisor:
             if not all_acknowledged and not made_progress:
                 raise LostError(f"commands not acknowledged for {PING_TIMEOUT_S:g} s")
 
-    async def _sync_config(self, child: Child) -> None:
+    async def _sync_config(self, child: Program) -> None:
         """Load every change of the neighbors into ExaBGP."""
         while True:
             self._neighbors_changed.clear()
@@ -358,7 +337,7 @@ class Supervisor:
         self._applied = neighbors
         self.active.applied(neighbors)
 
-    async def _reload(self, child: Child, neighbors: tuple[Neighbor, ...]) -> bool:
+    async def _reload(self, child: Program, neighbors: tuple[Neighbor, ...]) -> bool:
         """Write the file and make ExaBGP load it; return false if other neighbors are wanted by then.
 
         ExaBGP may drop a reload that it acknowledged, so wait until it shows the new generation.
@@ -394,10 +373,3 @@ class Supervisor:
     def _tick(self) -> None:
         now = asyncio.get_running_loop().time()
         self._apply_effects(self.sessions.tick(now))
-
-
-async def _until_closed(helper: socket.socket) -> None:
-    """Wait until the helper ends. ExaBGP itself notices that only at the next command."""
-    helper.setblocking(False)
-    await asyncio.get_running_loop().sock_recv(helper, 1)
-    raise LostError("API helper exited")

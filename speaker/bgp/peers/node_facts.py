@@ -18,7 +18,6 @@ from kube import objects
 from kube.objects import ObjectKey
 from kube.store import Store
 from speaker.bgp.peers.model import NodeFacts
-from speaker.processes.capabilities import unprivileged_bind_to_device
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +65,8 @@ def collect(
     links: Mapping[InterfaceName, tuple[InterfaceAddress, ...]],
     deprecated: frozenset[InterfaceAddress],
     vrfs: Mapping[InterfaceName, InterfaceName] = MappingProxyType({}),
+    *,
+    can_bind_to_device: bool = True,
 ) -> NodeFacts:
     """Return the facts of this node; the caller adds those learned from routers."""
     node = nodes.get(ObjectKey(me))
@@ -79,7 +80,7 @@ def collect(
         vrfs=vrfs,
         node_addresses=() if node is None else _internal_ips(node),
         secrets=_passwords(secrets),
-        can_bind_to_device=unprivileged_bind_to_device(),
+        can_bind_to_device=can_bind_to_device,
     )
 
 

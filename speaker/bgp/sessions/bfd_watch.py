@@ -26,8 +26,8 @@ from speaker.bgp.model import Neighbor, NeighborKey
 from speaker.bgp.peers.neighbors import Peering
 from speaker.bgp.sessions.bfd_gate import PROBE_INTERVAL_S, BfdGate
 from speaker.bgp.sessions.health import REPORT_INTERVAL_S, ConnectResult
-from speaker.bgp.sessions.probe import connect
-from speaker.processes.child import Spawner
+from speaker.bgp.sessions.probe import Connect, connect_by_tcp
+from speaker.processes.child import Programs
 from telemetry.log_protocol import Logger
 
 
@@ -50,10 +50,16 @@ class PathWatch:
     """Monitors the peers passed to want() with BFD, and blocks their BGP sessions."""
 
     def __init__(
-        self, log: Logger, bgp: BgpSessions, spawner: Spawner, on_down: Callable[[PeerName, str], None] = lambda *_: None
+        self,
+        log: Logger,
+        bgp: BgpSessions,
+        spawner: Programs,
+        on_down: Callable[[PeerName, str], None] = lambda *_: None,
+        connect: Connect = connect_by_tcp,
     ) -> None:
         """`on_down` gets each peer whose BFD session stays down, with the likely cause, and again every REPORT_INTERVAL_S."""
         self._on_down = on_down
+        self._connect = connect
         self._down_causes: dict[PeerName, str] = {}
         """The likely cause for each peer whose BFD session stays down."""
         self._next_report_at: dict[PeerName, float] = {}
@@ -79,7 +85,7 @@ class PathWatch:
                 group.create_task(self._probe(name, neighbor), name=f"bfd: probe of {name.peer}")
 
     async def _probe(self, name: PathName, neighbor: Neighbor) -> None:
-        if await connect(neighbor, PROBE_INTERVAL_S) is ConnectResult.ACCEPTED:
+        if await self._connect(neighbor, PROBE_INTERVAL_S) is ConnectResult.ACCEPTED:
             self._gate.reached(name, asyncio.get_running_loop().time())
             self._apply_gate()
 

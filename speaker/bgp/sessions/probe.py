@@ -11,7 +11,8 @@ import contextlib
 import errno
 import socket
 import struct
-from typing import Final
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
@@ -28,30 +29,11 @@ _IPV6_MINHOPCOUNT: Final = 73
 _TTL_MAX: Final = 255
 _UNREACHABLE_ERRNOS: Final = frozenset({errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EHOSTDOWN, errno.ENETDOWN})
 
-
-async def probe(neighbor: Neighbor, timeout_s: float = TIMEOUT_S) -> ConnectResult:
-    """Connect with this session's settings and return the result; takes at most three times the timeout."""
-    result = await connect(neighbor, timeout_s)
-    if result is not ConnectResult.SILENT:
-        return result
-    # A wrong TTL or password makes packets vanish without an error. Each variant removes one of
-    # these obstacles, and its key is the conclusion if the router then accepts.
-    with_other_ttl = replace(neighbor, outgoing_ttl=_TTL_MAX, incoming_ttl=None)
-    variants = {ConnectResult.ACCEPTED_WITH_OTHER_TTL: with_other_ttl}
-    if neighbor.password:
-        variants[ConnectResult.ACCEPTED_WITHOUT_PASSWORD] = replace(neighbor, password="")
-    for conclusion, variant in variants.items():
-        result = await connect(variant, timeout_s)
-        if result is ConnectResult.ACCEPTED:
-            return conclusion
-        if result is not ConnectResult.SILENT:
-            # The changed setting revealed another error. For example, the TCP reset from a closed port
-            # has no MD5 signature, so only the try without a password sees it.
-            return result
-    return ConnectResult.SILENT
+Connect: TypeAlias = Callable[[Neighbor, float], Awaitable[ConnectResult]]
+"""Tries a router's BGP port once, with a timeout."""
 
 
-async def connect(neighbor: Neighbor, timeout_s: float) -> ConnectResult:
+async def connect_by_tcp(neighbor: Neighbor, timeout_s: float) -> ConnectResult:
     """Connect once with this session's settings, and close the connection."""
     if connections_with(neighbor.peer, neighbor.port, neighbor.local, neighbor.interface):
         return ConnectResult.IN_USE  # A second connection from this node may end the existing one.
@@ -75,6 +57,28 @@ async def connect(neighbor: Neighbor, timeout_s: float) -> ConnectResult:
         except OSError as error:
             return ConnectResult.UNREACHABLE if error.errno in _UNREACHABLE_ERRNOS else ConnectResult.SILENT
     return ConnectResult.ACCEPTED
+
+
+async def probe(neighbor: Neighbor, timeout_s: float = TIMEOUT_S, connect: Connect = connect_by_tcp) -> ConnectResult:
+    """Connect with this session's settings and return the result; takes at most three times the timeout."""
+    result = await connect(neighbor, timeout_s)
+    if result is not ConnectResult.SILENT:
+        return result
+    # A wrong TTL or password makes packets vanish without an error. Each variant removes one of
+    # these obstacles, and its key is the conclusion if the router then accepts.
+    with_other_ttl = replace(neighbor, outgoing_ttl=_TTL_MAX, incoming_ttl=None)
+    variants = {ConnectResult.ACCEPTED_WITH_OTHER_TTL: with_other_ttl}
+    if neighbor.password:
+        variants[ConnectResult.ACCEPTED_WITHOUT_PASSWORD] = replace(neighbor, password="")
+    for conclusion, variant in variants.items():
+        result = await connect(variant, timeout_s)
+        if result is ConnectResult.ACCEPTED:
+            return conclusion
+        if result is not ConnectResult.SILENT:
+            # The changed setting revealed another error. For example, the TCP reset from a closed port
+            # has no MD5 signature, so only the try without a password sees it.
+            return result
+    return ConnectResult.SILENT
 
 
 def _prepare(sock: socket.socket, neighbor: Neighbor) -> None:

@@ -36,7 +36,7 @@ from speaker.bgp.sessions.health import (
     SessionSnapshot,
     likely_cause,
 )
-from speaker.bgp.sessions.probe import probe
+from speaker.bgp.sessions.probe import Connect, connect_by_tcp, probe
 
 BFD_DOWN: Final = "BFD reports the path to the router down"
 MAX_CONCURRENT_PROBES: Final = 32
@@ -69,9 +69,11 @@ class SessionWatch:
         *,
         report_after_s: float = REPORT_AFTER_S,
         annotate: Callable[[Mapping[str, str | None]], None] = lambda _: None,
+        connect: Connect = connect_by_tcp,
     ) -> None:
         """`annotate` sets annotations on this speaker's ConfigurationState, where the controller reads which sessions are up."""
         self._annotate = annotate
+        self._connect = connect
         self._announcer = announcer
         self._listener = listener
         self._health = SessionHealth(report_after_s)
@@ -159,7 +161,7 @@ class SessionWatch:
             return f"{BFD_DOWN}; BGP is held down until the path recovers"
 
         async with self._probe_slots:
-            result = await probe(peering.neighbor)
+            result = await probe(peering.neighbor, connect=self._connect)
         diagnosed_before = peer in self._announcer.causes
         if result is ConnectResult.ACCEPTED and diagnosed_before:
             # The earlier cause, such as a closed port, may just have been fixed. The session's state would then

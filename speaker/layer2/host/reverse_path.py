@@ -10,6 +10,7 @@ from typing import Final
 
 from config.model import IPAddress
 from config.networks import Network
+from metallb_kernel.sysctl import ReadSysctl
 from speaker.decide.world import Link
 
 IPV4_SETTINGS: Final = Path("/proc/sys/net/ipv4/conf")
@@ -29,31 +30,33 @@ def source_address(subnet: Network, own: Collection[IPAddress]) -> IPAddress | N
         return None
 
 
-def rp_filter(interface: str) -> int | None:
+def rp_filter(interface: str, read: ReadSysctl) -> int | None:
     """Return the mode in effect on an interface: 0 off, 1 strict, 2 loose; None if it cannot be read."""
-    try:
-        return max(int((IPV4_SETTINGS / name / "rp_filter").read_text()) for name in ("all", interface))
-    except (OSError, ValueError):
+    for_all = read(IPV4_SETTINGS / "all" / "rp_filter")
+    own = read(IPV4_SETTINGS / interface / "rp_filter")
+    if for_all is None or own is None:
         return None
+    return max(for_all, own)
 
 
-def forwarding(interface: str) -> Mapping[str, bool | None]:
+def forwarding(interface: str, read: ReadSysctl) -> Mapping[str, bool | None]:
     """Return for each family whether packets from an interface are forwarded; None if that cannot be read.
 
     For IPv6, the interface's own `forwarding` does not decide that.
     """
+    forced = _is_on(read(IPV6_SETTINGS / interface / "force_forwarding"))
     return {
-        "ipv4": _is_on(IPV4_SETTINGS / interface / "forwarding"),
-        "ipv6": _is_on(IPV6_SETTINGS / interface / "force_forwarding") or _is_on(IPV6_SETTINGS / "all" / "forwarding"),
+        "ipv4": _is_on(read(IPV4_SETTINGS / interface / "forwarding")),
+        "ipv6": forced or _is_on(read(IPV6_SETTINGS / "all" / "forwarding")),
     }
 
 
-def arp_flux(shared_segments: Iterable[tuple[Link, Link]]) -> list[tuple[str, str]]:
+def arp_flux(shared_segments: Iterable[tuple[Link, Link]], read: ReadSysctl) -> list[tuple[str, str]]:
     """Return each interface for whose IPv4 address the kernel also answers on another, and that other one."""
 
     def answers_for_all(name: str) -> bool:
         guards = ("arp_ignore", "arp_filter", "rp_filter")
-        return all(_is_on(IPV4_SETTINGS / scope / guard) is False for scope in ("all", name) for guard in guards)
+        return all(read(IPV4_SETTINGS / scope / guard) == 0 for scope in ("all", name) for guard in guards)
 
     return sorted(
         (link.name, other.name)
@@ -62,21 +65,18 @@ def arp_flux(shared_segments: Iterable[tuple[Link, Link]]) -> list[tuple[str, st
     )
 
 
-def _is_on(setting: Path) -> bool | None:
-    try:
-        return int(setting.read_text()) != 0
-    except (OSError, ValueError):
-        return None
+def _is_on(value: int | None) -> bool | None:
+    return None if value is None else value != 0
 
 
-def report(links: Iterable[Link]) -> Mapping[str, object]:
+def report(links: Iterable[Link], read: ReadSysctl) -> Mapping[str, object]:
     """Describe the interfaces for /status, from which lbctl tells why traffic is dropped."""
     return {
         link.name: {
             "mac": link.mac.hex(":"),
             "carrier": link.carrier,
-            "rp_filter": rp_filter(link.name),
-            "forwarding": forwarding(link.name),
+            "rp_filter": rp_filter(link.name, read),
+            "forwarding": forwarding(link.name, read),
             "default_routes": sorted({one.version for one in link.gateways}),
             "subnets": list(map(str, link.subnets)),
             "routed_elsewhere": list(map(str, link.routed_elsewhere)),

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from config.model import InterfaceAddress, InterfaceName, IPAddress
+from metallb_kernel.sysctl import ReadSysctl
 from telemetry.log_protocol import Logger
 
 ARP_IGNORE: Final = Path("/proc/sys/net/ipv4/conf/all/arp_ignore")
@@ -29,25 +30,24 @@ def find_bound_ip(interfaces: Mapping[InterfaceName, Iterable[InterfaceAddress]]
     return ""
 
 
-def kernel_replies(arp_ignore: Path = ARP_IGNORE) -> bool:
-    """Return whether the kernel replies to ARP requests for the addresses of other interfaces."""
-    try:
-        return int(arp_ignore.read_text()) == 0
-    except (OSError, ValueError):  # Unknown, so do not warn.
-        return False
+def kernel_replies(read: ReadSysctl) -> bool:
+    """Return whether the kernel is known to reply to ARP requests for the addresses of other interfaces."""
+    return read(ARP_IGNORE) == 0
 
 
-def is_off(interfaces: Mapping[InterfaceName, Iterable[InterfaceAddress]], services: Container[IPAddress]) -> bool:
+def is_off(
+    interfaces: Mapping[InterfaceName, Iterable[InterfaceAddress]], services: Container[IPAddress], read: ReadSysctl
+) -> bool:
     """Return whether the kernel replies for a Service IP on kube-proxy's interface."""
-    return bool(find_bound_ip(interfaces, services)) and kernel_replies()
+    return bool(find_bound_ip(interfaces, services)) and kernel_replies(read)
 
 
-async def run(log: Logger, warn: Callable[[str, str], None], find_ip: Callable[[], str], arp_ignore: Path = ARP_IGNORE) -> None:
+async def run(log: Logger, warn: Callable[[str, str], None], find_ip: Callable[[], str], read: ReadSysctl) -> None:
     """Check periodically; each time the problem appears, log it and call `warn` with an Event reason and message."""
     reported = False
     while True:
         found = find_ip()
-        affected = bool(found) and kernel_replies(arp_ignore)
+        affected = bool(found) and kernel_replies(read)
         if affected and not reported:
             text = f"this node has {found} and replies to ARP requests for all such Service IPs, even if another node announces them: {REMEDY}"
             log.warning("strict_arp_off", problem=text)

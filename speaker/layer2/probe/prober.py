@@ -9,7 +9,7 @@ from typing import Final
 
 from config.model import InterfaceName, IPAddress
 from metallb_kernel.packets import arp, ndp
-from metallb_kernel.packets.sockets import Key, Listeners, PacketSocket, Protocol
+from metallb_kernel.packets.sockets import Key, Listeners, OpenSocket, PacketSocket, Protocol
 from metallb_kernel.timer import Timer
 from speaker.layer2.probe.arp_probe import Effect, Probe, ProbeResult, ProbeSchedule, ProbeScheduler
 from speaker.layer2.responder.engine import PRECISE_FILTER_MAX
@@ -33,7 +33,7 @@ class Prober:
         macs: Callable[[], Mapping[InterfaceName, bytes]],
         ignored: Callable[[], Container[bytes]],
         on_result: Callable[[ProbeResult], None],
-        open_socket: Callable[[InterfaceName, Protocol], PacketSocket] = PacketSocket,
+        open_socket: OpenSocket = PacketSocket,
     ) -> None:
         self._scheduler = ProbeScheduler(schedule, random.random)
         self._log = log

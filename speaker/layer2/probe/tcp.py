@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from config.model import InterfaceName, IPAddress
 from metallb_kernel.packets import syn
-from metallb_kernel.packets.sockets import Key, Listeners, Protocol
+from metallb_kernel.packets.sockets import Key, Listeners, OpenSocket, PacketSocket, Protocol
 from metallb_kernel.packets.syn import Flow, Outcome
 from metallb_kernel.timer import wait_until
 
@@ -28,7 +28,9 @@ Response = tuple[Outcome, float]
 """The outcome, and the seconds since the first SYN."""
 
 
-async def connect(flows: Sequence[tuple[InterfaceName, Flow]]) -> Sequence[Response | None]:
+async def connect(
+    flows: Sequence[tuple[InterfaceName, Flow]], open_socket: OpenSocket = PacketSocket
+) -> Sequence[Response | None]:
     """Return the response for each flow; None for a timeout. The flows' source ports are ignored.
 
     Raises:
@@ -55,7 +57,7 @@ async def connect(flows: Sequence[tuple[InterfaceName, Flow]]) -> Sequence[Respo
             if len(responses) == len(wanted):
                 complete.set()
 
-        sockets: Listeners = stack.enter_context(contextlib.closing(Listeners(read)))
+        sockets: Listeners = stack.enter_context(contextlib.closing(Listeners(read, open_socket)))
         for name, flow in flows:
             sockets.listen((name, _PROTOCOLS[flow.source.version]), [port.to_bytes(2, "big") for port in ports])
         began = loop.time()

@@ -15,7 +15,7 @@ from typing import Protocol as Interface
 
 from config.model import InterfaceName, IPAddress
 from metallb_kernel.packets import arp, ndp
-from metallb_kernel.packets.sockets import Key, Listeners, PacketSocket, Protocol
+from metallb_kernel.packets.sockets import Key, Listeners, OpenSocket, PacketSocket, Protocol
 from metallb_kernel.timer import Timer
 from speaker.decide import interfaces
 from speaker.decide.world import Link
@@ -80,7 +80,7 @@ class Engine:
         self,
         counters: Counters,
         log: Logger,
-        open_socket: Callable[[InterfaceName, Protocol], PacketSocket] = PacketSocket,
+        open_socket: OpenSocket = PacketSocket,
         *,
         on_claim: Callable[[Claimed], None],
         on_change: Callable[[], None] = lambda: None,

@@ -12,7 +12,7 @@ from typing import Final
 
 from config.model import Config
 from metallb_kernel.packets import echo
-from metallb_kernel.packets.sockets import Key, Listeners, Protocol
+from metallb_kernel.packets.sockets import Key, Listeners, OpenSocket, Protocol
 from speaker.layer2.responder.ping_policy import Owned, TokenBucket, targets
 from telemetry.log_protocol import Logger
 
@@ -24,12 +24,12 @@ PROTOCOLS: Final = {4: Protocol.ECHO, 6: Protocol.ECHO6}
 class PingResponder:
     """Owns a socket for each interface and family with pingable IPs. `owned` and `config` return the current state."""
 
-    def __init__(self, owned: Callable[[], Owned], config: Callable[[], Config], log: Logger) -> None:
+    def __init__(self, owned: Callable[[], Owned], config: Callable[[], Config], log: Logger, open_socket: OpenSocket) -> None:
         self._owned = owned
         self._config = config
         self._log = log
         self._bucket = TokenBucket()
-        self._sockets = Listeners(self._read)
+        self._sockets = Listeners(self._read, open_socket)
         self._failed: dict[Key, str] = {}
 
     async def run(self) -> None:

@@ -10,9 +10,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from ipaddress import IPv4Address
-from typing import Final
+from typing import Final, Protocol
 
 from config.model import Config, IPAddress
 from metallb_kernel.packets import arp, bpf
@@ -25,37 +25,73 @@ MAX_ADDRESSES: Final = 4096
 """How many IPs to remember; the least recently requested one is evicted."""
 
 
+class RequestTap(Protocol):
+    """Queues some of the ARP requests on all interfaces."""
+
+    def set_ranges(self, ranges: Sequence[tuple[int, int]]) -> None:
+        """Queue only the requests for these ranges of IPv4 addresses."""
+
+    def frames(self) -> Iterable[bytes]:
+        """Return the queued requests."""
+
+    def close(self) -> None:
+        """Stop listening."""
+
+
+class SocketTap:
+    """The RequestTap of this network namespace. Raises PermissionError without CAP_NET_RAW."""
+
+    def __init__(self) -> None:
+        with contextlib.ExitStack() as on_error:
+            self._socket = on_error.enter_context(open_socket(arp.ETHERTYPE_ARP))
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_OCTETS)
+            on_error.pop_all()
+
+    def set_ranges(self, ranges: Sequence[tuple[int, int]]) -> None:
+        """Replace the kernel's filter."""
+        attach(self._socket, bpf.restrict_to_link(bpf.arp_request_filter(ranges, max_instructions())))
+
+    def frames(self) -> Iterator[bytes]:
+        """Yield the queued requests."""
+        return waiting(self._socket)
+
+    def close(self) -> None:
+        """Close the socket."""
+        self._socket.close()
+
+
 class RequestSampler:
     """The recently requested IPs. `config` returns the current configuration, whose pools are sampled."""
 
-    def __init__(self, config: Callable[[], Config]) -> None:
+    def __init__(self, config: Callable[[], Config], open_tap: Callable[[], RequestTap] = SocketTap) -> None:
         self._config = config
+        self._open_tap = open_tap
         self._requested: dict[IPv4Address, None] = {}  # The most recently requested IP is last.
-        self._socket: socket.socket | None = None
+        self._tap: RequestTap | None = None
         self._listening_for: Config | None = None
 
     async def run(self) -> None:
-        """Listen until cancelled, in the network namespace of this process."""
-        with contextlib.suppress(PermissionError), open_socket(arp.ETHERTYPE_ARP) as opened:
-            opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_OCTETS)
-            self._socket, self._listening_for = opened, None
-            self._set_filter(opened)
+        """Listen until cancelled."""
+        with contextlib.suppress(PermissionError), contextlib.closing(self._open_tap()) as tap:
+            self._tap = tap
+            self._listening_for = None
+            self._set_filter(tap)
             self._sample()
             self._requested.clear()  # Some frames came in before the filter was there.
             try:
                 while True:
                     await asyncio.sleep(SAMPLE_INTERVAL_S)
-                    self._set_filter(opened)
+                    self._set_filter(tap)
                     self._sample()
             finally:
-                self._socket = None
+                self._tap = None
 
     def newest_first(self) -> Sequence[IPAddress]:
         """Return the requested IPs, most recent first."""
         self._sample()
         return tuple(reversed(self._requested))
 
-    def _set_filter(self, opened: socket.socket) -> None:
+    def _set_filter(self, tap: RequestTap) -> None:
         config = self._config()
         if config is self._listening_for:
             return
@@ -63,12 +99,12 @@ class RequestSampler:
         ranges = [
             (int(one.first), int(one.last)) for pool in config.pools.values() for one in pool.ranges if one.first.version == 4
         ]
-        attach(opened, bpf.restrict_to_link(bpf.arp_request_filter(ranges, max_instructions())))
+        tap.set_ranges(ranges)
 
     def _sample(self) -> None:
-        if self._socket is None:
+        if self._tap is None:
             return
-        for frame in waiting(self._socket):
+        for frame in self._tap.frames():
             target = IPv4Address(frame[arp.TARGET_IP])
             self._requested.pop(target, None)
             self._requested[target] = None

@@ -7,9 +7,8 @@ from collections.abc import AsyncIterator, Mapping
 from typing import Final, TypeAlias
 
 from config.model import IPAddress
-from metallb_kernel.netfilter import conntrack
+from metallb_kernel.host import Conntrack, NftTable
 from metallb_kernel.netfilter.flows import Flow
-from metallb_kernel.netfilter.table import Table
 from speaker.steering.forwarding import forward_rules
 from speaker.steering.forwarding.routes import Policy
 
@@ -19,10 +18,10 @@ ELEMENTS_AT_ONCE: Final = 5000
 Buckets: TypeAlias = Mapping[IPAddress, int]
 
 
-async def seed(table: Table, buckets: Buckets, policies: Mapping[IPAddress, Policy]) -> None:
+async def seed(table: NftTable, conntrack: Conntrack, buckets: Buckets, policies: Mapping[IPAddress, Policy]) -> None:
     """Add this node's open connections in these buckets to the sets."""
     elements: dict[str, list[str]] = defaultdict(list)
-    async for flows in _flows_in(buckets, policies):
+    async for flows in _flows_in(conntrack, buckets, policies):
         for flow in flows:
             if not flow.ended:
                 name, element = forward_rules.element(flow, policies[flow.address])
@@ -33,14 +32,16 @@ async def seed(table: Table, buckets: Buckets, policies: Mapping[IPAddress, Poli
         await table.add(name, some)
 
 
-async def count(table: Table, buckets: Buckets, policies: Mapping[IPAddress, Policy]) -> Mapping[IPAddress, Counter[int]]:
+async def count(
+    table: NftTable, conntrack: Conntrack, buckets: Buckets, policies: Mapping[IPAddress, Policy]
+) -> Mapping[IPAddress, Counter[int]]:
     """Return how many connections each of these buckets has: those that conntrack has and whose packets still pass.
 
     Connections that the server has reset are removed from the sets. The rules see only the client's packets, and so have missed that.
     """
     counts = {ip: Counter[int]() for ip in buckets}
     stale: dict[str, set[int]] = {"open": set(), "opening": set()}
-    async for flows in _flows_in(buckets, policies):
+    async for flows in _flows_in(conntrack, buckets, policies):
         live = {flow.fingerprint: flow for flow in flows if not flow.ended}
         in_use = table.contains("open", live)
         for flow in (live[key] for key in in_use | table.contains("closing", live.keys() - in_use)):
@@ -54,6 +55,6 @@ async def count(table: Table, buckets: Buckets, policies: Mapping[IPAddress, Pol
     return counts
 
 
-async def _flows_in(buckets: Buckets, policies: Mapping[IPAddress, Policy]) -> AsyncIterator[list[Flow]]:
+async def _flows_in(conntrack: Conntrack, buckets: Buckets, policies: Mapping[IPAddress, Policy]) -> AsyncIterator[list[Flow]]:
     async for flows in conntrack.flows_to(buckets):
         yield [flow for flow in flows if buckets[flow.address] >> flow.bucket(by_client=policies[flow.address].by_client) & 1]

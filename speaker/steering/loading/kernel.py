@@ -8,13 +8,12 @@ from collections.abc import Set as AbstractSet
 from contextlib import suppress
 
 from config.model import IPAddress
-from metallb_kernel.netfilter import conntrack
+from metallb_kernel.host import HostKernel
 from metallb_kernel.netfilter.flows import Frontend
 from metallb_kernel.netfilter.ruleset import Ruleset
-from metallb_kernel.netfilter.table import Table
 from metallb_kernel.timer import wait_until
-from speaker.health import proxy_client
 from speaker.health.kube_proxy import DOWN_S, Result
+from speaker.health.proxy_client import ProxyClient
 from speaker.steering.avoidance import avoid_rules
 from speaker.steering.avoidance.endpoints import Redirects
 from speaker.steering.forwarding import forward_rules
@@ -28,7 +27,7 @@ from speaker.steering.loading.loader import TICK_S, Loader
 class Kernel:
     """Each `problem` is empty while that part works. `changed` is called after anything here has changed."""
 
-    def __init__(self, forwarder: Forwarder, changed: Callable[[], None]) -> None:
+    def __init__(self, forwarder: Forwarder, changed: Callable[[], None], host: HostKernel, proxy: ProxyClient) -> None:
         self.checked = asyncio.Event()
         self.forwarding_problem = self.avoidance_problem = "it is starting"
         self.proxy_problem = support.NO_KUBE_PROXY
@@ -37,9 +36,12 @@ class Kernel:
         self.avoidance_error = ""
         """Why the last update failed, while the rules from before stay in effect."""
         self._changed = changed
+        self._host = host
+        self._proxy = proxy
         self._now = asyncio.get_running_loop().time
-        self._forwarding, self._avoiding = Table(forward_rules.KIND), Table(avoid_rules.KIND)
-        self.loader = Loader(forwarder, self._forwarding, changed)
+        self._forwarding = host.open_table(forward_rules.KIND)
+        self._avoiding = host.open_table(avoid_rules.KIND)
+        self.loader = Loader(forwarder, self._forwarding, host.conntrack, changed)
         self._avoid_wake = asyncio.Event()
         self._redirects = Redirects()
         self._doomed: AbstractSet[tuple[Frontend, IPAddress]] = frozenset()
@@ -57,7 +59,7 @@ class Kernel:
     async def proxy_polled(self, result: Result, starting: bool) -> None:  # noqa: FBT001 - a callback
         """Take note of a health check of the Service proxy. kube-proxy's rules keep working while it restarts."""
         if result in {Result.SYNCED, Result.NOT_SYNCED, Result.STALE}:
-            problem = await support.proxy_obstacle()
+            problem = await support.proxy_obstacle(self._host, self._proxy)
             if not problem:
                 self._proxy_seen_at = self._now()
         elif result is Result.TIMEOUT and (self.proxy_starting or not self.proxy_problem):
@@ -72,7 +74,7 @@ class Kernel:
     async def poll_proxy(self) -> None:
         """Make those checks, for a speaker without node health."""
         while True:
-            await self.proxy_polled(await proxy_client.get_healthz(), starting=False)
+            await self.proxy_polled(await self._proxy.get_healthz(), starting=False)
             await asyncio.sleep(CENSUS_S)
 
     async def stop(self, *, replaced: bool) -> None:
@@ -89,7 +91,7 @@ class Kernel:
     async def forward(self) -> None:
         """Wait until this node can forward, and then keep the forwarding table up to date until cancelled."""
         while True:
-            problem = await support.forwarding_obstacle(self._forwarding)
+            problem = await support.forwarding_obstacle(self._forwarding, self._host.conntrack)
             try:
                 if not problem:
                     await self.loader.inherit()
@@ -108,7 +110,7 @@ class Kernel:
         """Keep the table that avoids endpoints up to date until cancelled."""
         while True:
             try:
-                self.avoidance_problem = await support.avoidance_obstacle(self._avoiding)
+                self.avoidance_problem = await support.avoidance_obstacle(self._avoiding, self._host.conntrack)
                 if not self.avoidance_problem:
                     await self._avoiding.load(Ruleset())  # That of a speaker that was killed.
                     self._avoidance_checked.set()
@@ -132,7 +134,7 @@ class Kernel:
 
     async def _delete_flows(self) -> None:
         if due := (self._doomed & self.redirects_loaded.flows.keys()) - self._deleted:
-            await conntrack.delete_flows(due)
+            await self._host.conntrack.delete_flows(due)
             self._deleted |= due & self._doomed
 
     async def _keep_avoiding(self) -> None:

@@ -9,9 +9,8 @@ from collections.abc import Set as AbstractSet
 from typing import Final
 
 from config.model import IPAddress
-from metallb_kernel.netfilter import conntrack
+from metallb_kernel.host import Conntrack, NftTable
 from metallb_kernel.netfilter.ruleset import Ruleset
-from metallb_kernel.netfilter.table import Table
 from speaker.steering.forwarding import forward_rules
 from speaker.steering.forwarding.census import CENSUS_S
 from speaker.steering.forwarding.forwarder import Forwarder
@@ -29,10 +28,13 @@ PAUSE_FACTOR: Final = 20
 class Loader:
     """`changed` is called after anything here has changed."""
 
-    def __init__(self, forwarder: Forwarder, table: Table, changed: Callable[[], None]) -> None:
+    def __init__(self, forwarder: Forwarder, table: NftTable, conntrack: Conntrack, changed: Callable[[], None]) -> None:
         self.hears_clients: bool | None = None
         """Whether a packet for a watched IP has arrived since the watch began; None before the first look."""
-        self._forwarder, self._table, self._changed = forwarder, table, changed
+        self._forwarder = forwarder
+        self._table = table
+        self._conntrack = conntrack
+        self._changed = changed
         self._now = asyncio.get_running_loop().time
         self._tracking = Tracking()
         self._watched: AbstractSet[tuple[Device, IPAddress]] = frozenset()
@@ -112,7 +114,7 @@ class Loader:
         """Tell the rules about the connections that are older than they are."""
         tracking = self._tracking
         if unread := tracking.begin_reading():
-            await connections.seed(self._table, unread, tracking.recorded)
+            await connections.seed(self._table, self._conntrack, unread, tracking.recorded)
             tracking.end_reading()
             self._loading.wake.set()
 
@@ -121,7 +123,9 @@ class Loader:
         forwarder, began = self._forwarder, self._now()
         if draining := forwarder.to_count():
             policies = {ip: forwarder.loaded.get(ip) or Policy(()) for ip in draining}
-            forwarder.census.counted(await connections.count(self._table, draining, policies), began, self._now())
+            forwarder.census.counted(
+                await connections.count(self._table, self._conntrack, draining, policies), began, self._now()
+            )
             self._changed()
             await asyncio.sleep(min(30 * CENSUS_S, max(CENSUS_S, PAUSE_FACTOR * (self._now() - began))))
             self._counting.wake.set()
@@ -130,7 +134,7 @@ class Loader:
         """Make sure that the clients of a lost node get a reset from this one."""
         self._unpurged |= self._forwarder.take_orphaned()
         if self._unpurged:
-            await conntrack.delete_closed(self._unpurged)
+            await self._conntrack.delete_closed(self._unpurged)
             self._unpurged = set()
 
 

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import socket
 from ipaddress import ip_address
 from typing import Final
 
 from config.model import InterfaceName
-from metallb_kernel.netfilter import conntrack
+from metallb_kernel.host import Conntrack, HostKernel, NftTable
 from metallb_kernel.netfilter.flows import Frontend
 from metallb_kernel.netfilter.program import ProgramError
 from metallb_kernel.netfilter.ruleset import Ruleset
-from metallb_kernel.netfilter.table import Table
-from speaker.health import proxy_client
+from speaker.health.proxy_client import ProxyClient
 from speaker.steering.avoidance import avoid_rules
 from speaker.steering.forwarding import forward_rules
 from speaker.steering.forwarding.routes import Device, Policy, Route
@@ -22,27 +20,29 @@ NO_KUBE_PROXY: Final = "kube-proxy does not answer on port 10256 of localhost; a
 _IP: Final = ip_address("192.0.2.255")
 
 
-async def proxy_obstacle() -> str:
+async def proxy_obstacle(host: HostKernel, proxy: ProxyClient) -> str:
     """Return why Service traffic may not pass through netfilter, or an empty string."""
-    if any(name == CALICO_EBPF_LINK for _, name in socket.if_nameindex()):
+    if any(name == CALICO_EBPF_LINK for _, name in host.interfaces()):
         return "Calico's eBPF data plane bypasses nftables"
-    return "" if await proxy_client.is_kube_proxy() else NO_KUBE_PROXY
+    return "" if await proxy.is_kube_proxy() else NO_KUBE_PROXY
 
 
-async def forwarding_obstacle(table: Table) -> str:
+async def forwarding_obstacle(table: NftTable, conntrack: Conntrack) -> str:
     """Return why packets cannot be passed to other nodes, or an empty string."""
     loopback = Device(InterfaceName("lo"), bytes(6), ((1, InterfaceName("lo")),))
     policy = Policy(((loopback, (Route(1, _IP, bytes(6), 2),)),), shared=True, udp=True, nodes=frozenset({_IP}))
-    return await _obstacle(table, forward_rules.render({_IP: policy}), "the netdev family, nft_fwd_netdev and nft_hash")
+    return await _obstacle(
+        table, conntrack, forward_rules.render({_IP: policy}), "the netdev family, nft_fwd_netdev and nft_hash"
+    )
 
 
-async def avoidance_obstacle(table: Table) -> str:
+async def avoidance_obstacle(table: NftTable, conntrack: Conntrack) -> str:
     """Return why endpoints cannot be avoided, or an empty string."""
     rules = avoid_rules.render({Frontend(_IP, "tcp", 1): ((_IP, 1),)})
-    return await _obstacle(table, rules, "the inet family, nft_ct, nft_masq, nft_nat and nft_numgen")
+    return await _obstacle(table, conntrack, rules, "the inet family, nft_ct, nft_masq, nft_nat and nft_numgen")
 
 
-async def _obstacle(table: Table, rules: Ruleset, needs: str) -> str:
+async def _obstacle(table: NftTable, conntrack: Conntrack, rules: Ruleset, needs: str) -> str:
     try:
         await table.check(rules)
         await conntrack.check()

@@ -11,7 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from config.model import NodeName
-from metallb_kernel.netlink import routing
+from metallb_kernel.host import HostKernel
 from metallb_kernel.netlink.routing import ReturnRoute
 from metallb_kernel.packets.ip import FOREIGN
 from metallb_kernel.timer import wait_until
@@ -21,7 +21,7 @@ from speaker.layer2.host import reverse_path
 from speaker.steering.probe import frames, targets
 from speaker.steering.probe.path import Path, Verdict
 from speaker.steering.probe.results import Results, summarize
-from speaker.steering.probe.sockets import Port
+from speaker.steering.probe.sockets import OpenPort, ProbePort
 from speaker.steering.probe.targets import Key, Target
 from telemetry.log import get_logger
 
@@ -38,11 +38,15 @@ class Probes:
     restarts has its evidence before it joins.
     """
 
-    def __init__(self, world: World, changed: Callable[[], None], *, enabled: bool) -> None:
+    def __init__(
+        self, world: World, changed: Callable[[], None], host: HostKernel, open_port: OpenPort, *, enabled: bool
+    ) -> None:
         self.results = Results()
         self.settled = asyncio.Event()
         self._world = world
         self._changed = changed
+        self._host = host
+        self._open_port = open_port
         self._enabled = enabled
         self._now = asyncio.get_running_loop().time
         self._wake, self._started = asyncio.Event(), asyncio.Event()
@@ -52,7 +56,7 @@ class Probes:
         self._targets: Mapping[Key, Target] = {}
         self._routed_pools = targets.routed_pools(world)
         self._paths: dict[Key, Path] = {}
-        self._ports: dict[Key, Port] = {}
+        self._ports: dict[Key, ProbePort] = {}
         self._tapped: dict[Key, list[Link]] = {}
         self._route_failures: Counter[int] = Counter()
         self._routes_due_at = 0.0
@@ -125,7 +129,9 @@ class Probes:
     def _may_have_arp_flux(self, link: Link) -> bool:
         """Only a node that announces an IP learns which of its interfaces share a segment, so any may."""
         others = (other for other in self._world.links if other.carrier and interfaces.unusable_reason(other) is None)
-        return not link.routed_elsewhere and any(reverse_path.arp_flux([(link, other)]) for other in others)
+        return not link.routed_elsewhere and any(
+            reverse_path.arp_flux([(link, other)], self._host.read_sysctl) for other in others
+        )
 
     def _bridge_ports(self, key: Key) -> list[Link]:
         """Return the oldest, because the uplinks come before the ports of virtual machines, and each costs a socket."""
@@ -133,11 +139,13 @@ class Probes:
         ports = (replace(link, pvid=bridge.pvid) for link in self._world.links if link.bridge == bridge.index)
         return sorted(ports, key=lambda link: link.index)[:BRIDGE_PORTS_MAX]
 
-    def _open(self, key: Key) -> Port | None:
+    def _open(self, key: Key) -> ProbePort | None:
         if key not in self._ports:
             try:
                 self._tapped[key] = self._bridge_ports(key)
-                self._ports[key] = Port(self._paths[key].link, key[1], partial(self._received, key), self._tapped[key])
+                self._ports[key] = self._open_port(
+                    self._paths[key].link, key[1], partial(self._received, key), self._tapped[key]
+                )
             except OSError as error:
                 if self._logged != str(error):
                     self._logged = str(error)
@@ -168,7 +176,7 @@ class Probes:
         before, self._route_failures = self._route_failures, Counter()
         for version in {version for _, version in self._targets} if self._enabled else ():
             try:
-                found = await routing.return_route(FOREIGN[version], in_doubt=self._has_lost_routers())
+                found = await self._host.routing.return_route(FOREIGN[version], in_doubt=self._has_lost_routers())
             except OSError:  # That says nothing about the route.
                 continue
             if found is not ReturnRoute.USABLE:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
-from typing import Final
+from typing import Final, Protocol, TypeAlias
 
 from metallb_kernel.packets import bpf, sockets
 from metallb_kernel.packets.ip import IP_ETHERTYPE
@@ -17,6 +17,19 @@ from speaker.decide.world import Link
 from speaker.steering.probe.frames import BODY_OFFSET, ETHERTYPE, EVERY_HOST, MAGIC
 
 _DESTINATION_OFFSET: Final = {4: bpf.IPV4_TARGET_OFFSET, 6: bpf.IPV6_DESTINATION_OFFSET}
+
+
+class ProbePort(Protocol):
+    """What steering probes need from a Port."""
+
+    def send(self, frame: bytes) -> None:
+        """Send a frame."""
+
+    def close(self) -> None:
+        """Stop receiving."""
+
+
+OpenPort: TypeAlias = Callable[[Link, int, Callable[[bytes], None], Sequence[Link]], ProbePort]
 
 
 class Port:
@@ -43,7 +56,11 @@ class Port:
             for opened in self._sockets:
                 loop.add_reader(opened, self._read)
                 stack.callback(loop.remove_reader, opened)
-            self.close = stack.pop_all().close
+            self._opened = stack.pop_all()
+
+    def close(self) -> None:
+        """Close the sockets."""
+        self._opened.close()
 
     def send(self, frame: bytes) -> None:
         """Send a frame. An error is one more way to lose it."""

@@ -320,7 +320,7 @@ async def test_leave_finishes_if_exabgp_exits_before_the_cease(tmp_path: Path, m
         await until(lambda: stage.state().up, "the session is up")
         leaving = asyncio.create_task(stage.supervisor.leave(restarting=False))
         await until(lambda: not stage.state().sent and stage.supervisor.sessions.idle, "the route is withdrawn")
-        monkeypatch.setattr(module, "READY_TIMEOUT_S", 0)  # No restart succeeds.
+        monkeypatch.setattr("speaker.processes.child.HELPER_TIMEOUT_S", 0)  # No restart succeeds.
         exabgp.end("crashed\n")
         await leaving
         assert not stage.state().up

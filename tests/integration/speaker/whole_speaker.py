@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 
 from msgspec.structs import replace
 
+from speaker.edges import linux_edges
 from speaker.run import Speaker
 from speaker.settings import read
 from tests.api_servers import client_of
@@ -28,7 +29,7 @@ async def a_speaker(cluster: Cluster, *flags: str) -> AsyncIterator[Speaker]:
     nobody = cluster.path / "nobody.sock"  # No spawner listens here, so ExaBGP never starts.
     settings = replace(read([*own, *flags], {}), excluded=NO_INTERFACE, bgp_starter=nobody)
     async with client_of(cluster.server) as client, asyncio.TaskGroup() as group:
-        speaker = Speaker(settings, client, NAMESPACE)
+        speaker = Speaker(settings, linux_edges(settings, client), NAMESPACE)
         tasks = speaker.start(group)
         try:
             yield speaker

@@ -24,6 +24,7 @@ from speaker.decide import interfaces
 from speaker.decide.plan import Plan
 from speaker.decide.world import Link, Speakers
 from speaker.gossip.sticky import StickyTable
+from speaker.health.proxy_client import ProxyClient
 from speaker.inputs.observe import Observer
 from speaker.inputs.stores import Stores, config_fingerprint, node_fingerprint, service_fingerprint, slice_fingerprint
 from speaker.layer2.host.links import LinkWatch
@@ -74,7 +75,11 @@ class Stage:
             ME, prober, self._recheck, self.log, annotate=self.annotations.update, can_annotate=lambda: self.can_annotate
         )
         self.admission = Admission(
-            plan, self.dirty, SplitBrainGuard(prober, self._recheck), self.conflicts, ProxyGate(ME, list, bool, self._recheck)
+            plan,
+            self.dirty,
+            SplitBrainGuard(prober, self._recheck),
+            self.conflicts,
+            ProxyGate(ME, list, bool, self._recheck, ProxyClient()),
         )
         self.ownership = Ownership(plan, self, self.sticky_table, metrics, self.log, self.dirty, self.wires, memberlist=self)
         self.recorder = EventRecorder(client, "metallb-speaker", ME)

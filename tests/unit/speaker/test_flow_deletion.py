@@ -3,7 +3,9 @@
 import pytest
 
 from lab.waiting import until
+from metallb_kernel.host import LINUX
 from speaker.decide.plan import Plan
+from speaker.health.proxy_client import ProxyClient
 from speaker.steering.avoidance.endpoints import Redirects
 from speaker.steering.forwarding.forwarder import Forwarder
 from speaker.steering.loading.kernel import Kernel
@@ -18,7 +20,10 @@ async def test_a_failed_deletion_is_retried_unless_the_node_has_returned(tmp_pat
     repaired, deleted = tmp_path / "repaired", tmp_path / "deleted"
     deleted.touch()
     install_conntrack(tmp_path, monkeypatch, f"[ -e {repaired} ] || {{ {FAIL}; }}; echo ${{5#*=}} >> {deleted}")
-    kernel, redirects = Kernel(Forwarder(a_world(), Plan()), lambda: None), Redirects(flows=dict.fromkeys(FLOWS, "b"))
+    kernel, redirects = (
+        Kernel(Forwarder(a_world(), Plan()), lambda: None, LINUX, ProxyClient()),
+        Redirects(flows=dict.fromkeys(FLOWS, "b")),
+    )
 
     async def doom(*flows):
         kernel.want(redirects, set(flows))

@@ -2,8 +2,10 @@
 
 import pytest
 
+from metallb_kernel.host import LINUX
 from speaker.decide.plan import Plan
 from speaker.health.kube_proxy import LATE_STARTUP_S, ProxyCheck, Result
+from speaker.health.proxy_client import ProxyClient
 from speaker.health.report import KubeProxyState
 from speaker.steering.forwarding.forwarder import Forwarder
 from speaker.steering.loading.kernel import Kernel
@@ -20,7 +22,7 @@ from tests.builders_speaker import a_world
     ],
 )
 async def test_a_kube_proxy_that_is_slow_at_boot_does_not_turn_steering_off(polls, steers):
-    kernel, check = Kernel(Forwarder(a_world("a"), Plan()), lambda: None), ProxyCheck(0)
+    kernel, check = Kernel(Forwarder(a_world("a"), Plan()), lambda: None, LINUX, ProxyClient()), ProxyCheck(0)
     for now, result in polls.items():
         check.polled(result, now, endpoints=0, works_elsewhere=True)
         await kernel.proxy_polled(result, check.state is KubeProxyState.STARTING)

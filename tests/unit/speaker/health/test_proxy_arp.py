@@ -11,7 +11,7 @@ from speaker.health.proxy_arp import CannotAnswerError, ProxyArp
 from speaker.reporting.metrics import Metrics
 from tests.builders_speaker import OTHER_MAC, a_service, a_world
 from tests.unit.speaker.health.builders import LINK, SUBNET
-from tests.wires import Lines
+from tests.wires import Lines, Wires
 
 
 @pytest.mark.parametrize(("other", "answers"), [("192.0.0.0/16", True), ("192.0.2.0/25", False)])
@@ -19,6 +19,6 @@ async def test_a_stand_in_needs_only_the_longest_prefix_that_contains_an_ip(othe
     world = a_world("a b", service := a_service(), members="b")
     interfaces = (Interface("eth0", OTHER_MAC, (SUBNET,), ()), Interface("tap0", OTHER_MAC, (other,), ()))
     request = StandInRequest(interfaces, frozenset({service.key}))
-    proxy = ProxyArp("b", request, [LINK], Metrics(CollectorRegistry(), "a"), Lines())
+    proxy = ProxyArp("b", request, [LINK], Metrics(CollectorRegistry(), "a"), Lines(), Wires())
     with closing(proxy), nullcontext() if answers else pytest.raises(CannotAnswerError):
         proxy.follow([(service.key, decide(service, world))], world)

@@ -30,5 +30,5 @@ async def test_a_response_may_arrive_byte_by_byte(monkeypatch, rest, expected):
 
     async with await asyncio.start_server(reply, "127.0.0.1", 0) as server:
         monkeypatch.setattr(proxy_client, "HEALTHZ_PORT", server.sockets[0].getsockname()[1])
-        assert await proxy_client.get_healthz() is expected
+        assert await proxy_client.ProxyClient().get_healthz() is expected
         await done.wait()

@@ -10,7 +10,8 @@ import pytest
 
 from speaker.decide.interfaces import unusable_reason
 from speaker.decide.world import Link
-from speaker.layer2.host.links import LinkWatch, apply_message, read_link
+from speaker.layer2.host.link_reader import apply_message, read_link
+from speaker.layer2.host.links import LinkWatch
 from tests.builders_speaker import ETH0, MAC
 from tests.wires import Lines, at_work
 

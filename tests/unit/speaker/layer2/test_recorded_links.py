@@ -18,7 +18,7 @@ from config.model import InterfaceName, NodeName
 from metallb_kernel.packets.sockets import Protocol
 from speaker.decide.interfaces import unusable_reason
 from speaker.decide.world import Link
-from speaker.layer2.host.links import apply_message
+from speaker.layer2.host.link_reader import apply_message
 from speaker.layer2.responder.engine import Engine
 from speaker.reporting.metrics import Metrics
 from tests.recorded.netlink import messages

@@ -8,6 +8,7 @@ import pytest
 
 from config.model import InterfaceName
 from lab.waiting import until
+from metallb_kernel import sysctl
 from speaker.layer2.host import strict_arp
 from speaker.layer2.host.strict_arp import find_bound_ip
 from tests.patience import PATIENCE_S
@@ -35,7 +36,9 @@ async def test_warns_once_per_occurrence(tmp_path: Path, monkeypatch: pytest.Mon
     told: asyncio.Queue[str] = asyncio.Queue()
     log, arp_ignore = Lines(), tmp_path / "arp_ignore"
     arp_ignore.write_text("0\n")
-    watching = strict_arp.run(log, lambda _, text: told.put_nowait(text), lambda: "192.0.2.10 on kube-ipvs0", arp_ignore)
+    watching = strict_arp.run(
+        log, lambda _, text: told.put_nowait(text), lambda: "192.0.2.10 on kube-ipvs0", lambda _: sysctl.read(arp_ignore)
+    )
     async with at_work(watching), asyncio.timeout(PATIENCE_S):
         assert "192.0.2.10 on kube-ipvs0" in await told.get()
         arp_ignore.write_text("1\n")

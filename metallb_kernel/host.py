@@ -1,0 +1,113 @@
+"""A node's netfilter, routing and settings as interfaces. LINUX is the real kernel, whose modules document each method."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import AsyncIterator, Callable, Collection, Container, Iterable
+from dataclasses import dataclass
+from typing import Final, Protocol
+
+from config.model import IPAddress
+from metallb_kernel import sysctl
+from metallb_kernel.netfilter import conntrack
+from metallb_kernel.netfilter.flows import Flow, Frontend
+from metallb_kernel.netfilter.ruleset import Kind, Ruleset
+from metallb_kernel.netfilter.table import Table
+from metallb_kernel.netlink import gateways, routing
+from metallb_kernel.netlink.model import Route, Rule
+from metallb_kernel.netlink.routing import ReturnRoute
+
+
+class NftTable(Protocol):
+    """One nftables table, as in netfilter/table.py."""
+
+    loaded: bool
+
+    async def check(self, rules: Ruleset) -> None:
+        """Verify rules without committing them."""
+
+    async def load(self, rules: Ruleset, *, partial: bool = False) -> None:
+        """Replace the table's content."""
+
+    def renew(self) -> bool:
+        """Renew the lease; return False if the table is gone."""
+
+    async def listing(self) -> str:
+        """Return the table as text."""
+
+    def contains(self, name: str, numbers: Iterable[int]) -> set[int]:
+        """Return those of the numbers that are in a set."""
+
+    async def add(self, name: str, elements: Collection[object]) -> None:
+        """Add elements to a set."""
+
+    async def discard(self, name: str, elements: Collection[object]) -> None:
+        """Remove elements from a set."""
+
+    def close(self) -> None:
+        """Stop renewing the lease."""
+
+
+class Conntrack(Protocol):
+    """The connection tracking table, as in netfilter/conntrack.py."""
+
+    async def check(self) -> None:
+        """Raise OSError if it cannot be read."""
+
+    def flows_to(self, addresses: Collection[IPAddress]) -> AsyncIterator[list[Flow]]:
+        """Yield batches of the flows to these IPs."""
+
+    async def delete_closed(self, addresses: Collection[IPAddress]) -> None:
+        """Delete the TIME_WAIT entries of these IPs."""
+
+    async def delete_flows(self, doomed: Collection[tuple[Frontend, IPAddress]]) -> None:
+        """Delete the flows from these frontends to these endpoints."""
+
+
+class Routing(Protocol):
+    """Routing rules and routes, as in netlink/routing.py."""
+
+    def rules(self) -> AsyncIterator[Rule]:
+        """Yield all rules."""
+
+    def routes(self, table: int) -> AsyncIterator[Route]:
+        """Yield the routes of a table."""
+
+    async def add(self, entry: Rule | Route) -> None:
+        """Add a rule or a route."""
+
+    async def delete(self, entry: Rule | Route) -> None:
+        """Delete a rule or a route."""
+
+    async def look_up(self, client: IPAddress, mark: int = 0) -> tuple[int, IPAddress | None] | None:
+        """Return the interface index and the gateway of the route to a client."""
+
+    async def return_route(self, client: IPAddress, *, in_doubt: bool = False) -> ReturnRoute:
+        """Return whether this node could reply to a client."""
+
+    def set_src_valid_mark(self, interface: str, *, on: bool) -> None:
+        """Let reverse path filtering on an interface see the mark."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class HostKernel:
+    """What traffic steering and the return path need from the kernel, apart from packet sockets."""
+
+    open_table: Callable[[Kind], NftTable]
+    conntrack: Conntrack
+    routing: Routing
+    routes_through: Callable[[Container[int], int], AsyncIterator[Route]]
+    """Yields the routes of an IP version that have a gateway behind one of these interfaces."""
+    interfaces: Callable[[], list[tuple[int, str]]]
+    """Returns the index and name of every interface."""
+    read_sysctl: sysctl.ReadSysctl
+
+
+LINUX: Final = HostKernel(
+    open_table=Table,
+    conntrack=conntrack,
+    routing=routing,
+    routes_through=gateways.routes_through,
+    interfaces=socket.if_nameindex,
+    read_sysctl=sysctl.read,
+)

@@ -1,0 +1,100 @@
+"""Everything outside the process that a speaker talks to. linux_edges() returns the real things.
+
+The simulated cluster (tests/simulation/cluster/) supplies others. Two optional features still open their own sockets:
+router discovery for unnumbered BGP peers, and the check of an L2Advertisement's gateway.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+from prometheus_client import CollectorRegistry
+
+from kube.client import KubeClient
+from memberlist.transport import MakeSockets, Transport
+from metallb_kernel.host import LINUX, HostKernel
+from metallb_kernel.packets.sockets import OpenSocket, PacketSocket
+from speaker.bgp.sessions.probe import Connect, connect_by_tcp
+from speaker.failover.host_sockets import OpenPings, PingSockets
+from speaker.health.probe_sockets import DataPathSockets, ProbeSockets
+from speaker.health.proxy_client import ProxyClient
+from speaker.layer2.host.link_reader import LinkReader, LinkSource
+from speaker.layer2.responder.request_sampler import RequestTap, SocketTap
+from speaker.processes.capabilities import unprivileged_bind_to_device
+from speaker.processes.child import Programs, Spawner
+from speaker.settings import Settings
+from speaker.steering.probe.sockets import OpenPort, Port
+from telemetry.server import Authorize, Listeners, ProbeHandler, TelemetryServer
+
+
+class HttpServer(Protocol):
+    """Serves metrics, status and the kubelet's probes."""
+
+    async def run(self) -> None:
+        """Serve until cancelled."""
+
+
+class MakeHttpServer(Protocol):
+    """The constructor of a TelemetryServer."""
+
+    def __call__(
+        self,
+        listeners: Listeners,
+        *,
+        registry: CollectorRegistry,
+        status: Callable[[], Mapping[str, Any]],
+        authorize: Authorize,
+        ask: ProbeHandler,
+        not_ready: Callable[[], str],
+    ) -> HttpServer:
+        """Return a server that is not listening yet."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Edges:
+    """The subsystems pass each component the edges that it needs."""
+
+    # Kubernetes and the other speakers.
+    api: KubeClient
+    kube_proxy: ProxyClient
+    gossip: MakeSockets
+    http_server: MakeHttpServer
+
+    # Netlink, nftables, conntrack and sysctls.
+    links: LinkSource
+    kernel: HostKernel
+
+    # Packet sockets.
+    packet_socket: OpenSocket
+    request_tap: Callable[[], RequestTap]
+    data_path_probes: Callable[[], DataPathSockets]
+    steering_probes: OpenPort
+    host_probes: OpenPings
+
+    # BGP.
+    programs: Programs
+    """ExaBGP and the BFD process."""
+    programs_can_bind_to_device: Callable[[], bool]
+    router_probes: Connect
+
+
+def linux_edges(settings: Settings, api: KubeClient) -> Edges:
+    """Return the edges of a real node. Sockets are opened, and programs started, only when they are needed."""
+    return Edges(
+        api=api,
+        kube_proxy=ProxyClient(),
+        gossip=Transport,
+        http_server=TelemetryServer,
+        links=LinkReader(),
+        kernel=LINUX,
+        packet_socket=PacketSocket,
+        request_tap=SocketTap,
+        data_path_probes=ProbeSockets,
+        steering_probes=Port,
+        host_probes=PingSockets,
+        programs=Spawner(settings.bgp_folder, settings.bgp_starter),
+        programs_can_bind_to_device=unprivileged_bind_to_device,
+        router_probes=connect_by_tcp,
+    )

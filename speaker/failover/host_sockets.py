@@ -1,0 +1,86 @@
+"""The sockets of host probes: ICMP echo requests, and TCP connections that count whether accepted or refused.
+
+Replies wait in the sockets until they are polled, so a speaker that is short of CPU does not mistake its own delay for silence.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+import struct
+from collections.abc import Callable, Collection
+from contextlib import ExitStack, suppress
+from typing import Final, Protocol, TypeAlias
+
+from config.model import IPAddress
+
+_FAMILY: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
+_ICMP: Final = {4: socket.IPPROTO_ICMP, 6: socket.IPPROTO_ICMPV6}
+
+
+class Pings(Protocol):
+    """The requests of one probe."""
+
+    def send(self, address: IPAddress, ports: Collection[int]) -> None:
+        """Send an echo request, and connect to these TCP ports. Raises OSError if no socket can be opened."""
+
+    def answered(self) -> bool:
+        """Return whether any request has got a reply."""
+
+    def close(self) -> None:
+        """Stop waiting for replies."""
+
+
+OpenPings: TypeAlias = Callable[[int], Pings]
+"""Takes the identifier of the echo requests. Unless it is 0, other ICMP from the host is ignored."""
+
+
+class PingSockets:
+    """Pings through this node's kernel, with a socket for each request."""
+
+    def __init__(self, identifier: int) -> None:
+        self._identifier = identifier
+        self._opened = ExitStack()
+        self._sent: dict[socket.socket, IPAddress] = {}
+
+    def send(self, address: IPAddress, ports: Collection[int]) -> None:
+        """Send an echo request, and connect to these TCP ports."""
+        ping = self._open(address, socket.SOCK_RAW, _ICMP[address.version])
+        with suppress(OSError):  # No route: a CNI may have withdrawn it.
+            ping.connect((str(address), 0))
+            ping.send(_echo_request(address.version, self._identifier))
+            self._sent[ping] = address
+        for port in ports:
+            tcp = self._open(address, socket.SOCK_STREAM)
+            tcp.connect_ex((str(address), port))
+            self._sent[tcp] = address
+
+    def _open(self, address: IPAddress, kind: int, protocol: int = 0) -> socket.socket:
+        return self._opened.enter_context(socket.socket(_FAMILY[address.version], kind | socket.SOCK_NONBLOCK, protocol))
+
+    def answered(self) -> bool:
+        """Return whether any request has got a reply."""
+        return any(_has_reply(sock, host, self._identifier) for sock, host in self._sent.items())
+
+    def close(self) -> None:
+        """Close the sockets."""
+        self._opened.close()
+
+
+def _echo_request(version: int, identifier: int) -> bytes:
+    """The kernel computes the checksum for ICMPv6."""
+    kind, checksum = (8, 0xF7FF - identifier) if version == 4 else (128, 0)
+    return struct.pack("!BxHHxx", kind, checksum, identifier)
+
+
+def _has_reply(sock: socket.socket, host: IPAddress, identifier: int) -> bool:
+    """A raw socket also holds the ICMP that other hosts sent between its creation and its connect()."""
+    suffix = struct.pack("!Hxx", identifier) if identifier else b""
+    try:
+        while sock.type == socket.SOCK_RAW:  # An empty socket ends the loop with an error.
+            packet, (sender, *_) = sock.recvfrom(128)
+            if socket.inet_pton(sock.family, sender) == host.packed and packet.endswith(suffix):
+                return True
+        return sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == errno.ECONNREFUSED or bool(sock.getpeername())
+    except OSError:
+        return False
