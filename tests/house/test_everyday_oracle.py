@@ -4,8 +4,9 @@ import re
 
 import pytest
 
+from tests.allowed_losses import EXCEPTIONS, WHILE_IT_LASTS
 from tests.e2e.everyday.client import Request
-from tests.e2e.everyday.oracle import EXCEPTIONS, UNTIL_IT_RETURNS, Cell, Event, Outage, objection
+from tests.e2e.everyday.oracle import Cell, Event, Outage, objection
 from tests.e2e.everyday.setups import BGP, DNS, WEB, Setup
 from tests.house.markdown import ROOT
 
@@ -16,7 +17,7 @@ def test_the_manual_states_each_exception_with_its_limit() -> None:
     stated = {}
     for line in table.splitlines()[2:]:
         name, _, duration, *_ = line.removeprefix("| ").split(" | ")
-        stated[name] = UNTIL_IT_RETURNS if duration.startswith("until") else float(re.search(r"([\d.]+) s", duration)[1])
+        stated[name] = WHILE_IT_LASTS if duration.startswith("until") else float(re.search(r"([\d.]+) s", duration)[1])
     assert stated == {row.name: row.limit_s for row in EXCEPTIONS}
 
 

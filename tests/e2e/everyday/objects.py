@@ -67,14 +67,16 @@ def configuration(topology: Topology, mode: Mode, networks: Sequence[str]) -> li
     if mode.peer is None:
         return [pool, custom_resource("L2Advertisement", mode.name, ipAddressPools=[mode.name])]
     advertisement = custom_resource("BGPAdvertisement", mode.name, ipAddressPools=[mode.name], peers=[mode.peer.name])
-    return [pool, *_peer(topology, mode.peer, dual_stack=len(networks) > 1), advertisement]
+    address = address_of(topology.machine(mode.peer.router), mode.peer.ip_version)
+    return [pool, *bgp_peer(mode.peer, address, dual_stack=len(networks) > 1), advertisement]
 
 
-def _peer(topology: Topology, peer: Peer, *, dual_stack: bool) -> list[Document]:
+def bgp_peer(peer: Peer, address: str, *, dual_stack: bool) -> list[Document]:
+    """Return the BGPPeer, after its BFDProfile if it has one."""
     spec = {
         "myASN": fabric.SPEAKER_AS,
         "peerASN": fabric.ROUTER_AS,
-        "peerAddress": address_of(topology.machine(peer.router), peer.ip_version),
+        "peerAddress": address,
         "holdTime": f"{HOLD_TIME_S}s",
         "dualStackAddressFamily": dual_stack,
         "enableGracefulRestart": peer.graceful_restart,

@@ -1,24 +1,24 @@
 """What an event may cost a Service.
 
-1. No new connection fails, unless a row of EXCEPTIONS applies. docs/explanation/failover.md states the same rows.
+1. No new connection fails, unless a row of tests/allowed_losses.py applies.
 2. A Service on a shared IP does no worse than on an IP of its own, while some node has Pods of all.
 """
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final
 
+from tests import allowed_losses
+from tests.allowed_losses import WHILE_IT_LASTS, AllowedLoss, Cause
 from tests.e2e.everyday.client import INTERVAL_S, Request
-from tests.e2e.everyday.setups import BFD_INTERVAL_MS, BFD_MULTIPLIER, DNS, HOLD_TIME_S, MAIL, Setup
+from tests.e2e.everyday.setups import DNS, MAIL, Setup
 
 PAUSE_S: Final = 1.5
 SLACK_S: Final = 4.0
 """What a busy machine may add to an outage that is allowed. It excuses no other. bench/ measures exact times."""
-UNTIL_IT_RETURNS: Final = math.inf
 
 
 class Event(StrEnum):
@@ -44,67 +44,28 @@ class Cell:
     setup: Setup
     recommended: bool
 
-    @property
-    def bgp(self) -> bool:
-        return self.setup.mode.peer is not None
-
-    @property
-    def bfd(self) -> bool:
-        return self.bgp and self.setup.mode.peer.bfd
-
-    @property
-    def graceful_restart(self) -> bool:
-        return self.bgp and self.setup.mode.peer.graceful_restart
-
-
-@dataclass(frozen=True, slots=True)
-class AllowedLoss:
-    """An exception: in these events, new connections may fail for a time."""
-
-    name: str
-    events: Collection[Event]
-    applies: Callable[[Cell], bool]
-    limit_s: float
-
-
-EXCEPTIONS: Final = (
-    AllowedLoss(
-        "Only Pod",
-        {Event.POD_CRASH, Event.SHUTDOWN, Event.POWER_CUT, Event.COLD_BOOT},
-        lambda cell: cell.setup.workload == MAIL,
-        UNTIL_IT_RETURNS,
-    ),
-    AllowedLoss("Crashed Pod", {Event.POD_CRASH}, lambda cell: cell.setup.workload == DNS, UNTIL_IT_RETURNS),
-    AllowedLoss(
-        "No common node",
-        {Event.DAEMON_SET_UPDATE, Event.POD_CRASH},
-        lambda cell: cell.setup.is_shared and cell.setup.needs_one_node,
-        UNTIL_IT_RETURNS,
-    ),
-    AllowedLoss(
-        "Only route",
-        {Event.SPEAKER_REPLACED, Event.SPEAKER_KILLED},
-        lambda cell: cell.bgp and not cell.graceful_restart and cell.setup.needs_one_node,
-        UNTIL_IT_RETURNS,
-    ),
-    AllowedLoss(
-        "Stopped Pod",
-        {Event.REBOOT, Event.SHUTDOWN},
-        lambda cell: cell.setup.policy == "Cluster" and cell.setup.workload != MAIL,
-        limit_s=10,
-    ),
-    AllowedLoss("No drain", {Event.SHUTDOWN}, lambda cell: cell.setup.needs_one_node, limit_s=3),
-    AllowedLoss("Paused node", {Event.PAUSE}, lambda _: True, PAUSE_S),
-    AllowedLoss("Dead node, layer 2", {Event.POWER_CUT}, lambda cell: not cell.bgp, limit_s=4),
-    AllowedLoss("Dead node, BFD", {Event.POWER_CUT}, lambda cell: cell.bfd, BFD_INTERVAL_MS * BFD_MULTIPLIER / 1000),
-    AllowedLoss("Dead node, no BFD", {Event.POWER_CUT}, lambda cell: cell.bgp and not cell.bfd, HOLD_TIME_S),
-    AllowedLoss(
-        "Dead endpoints",
-        {Event.POWER_CUT},
-        lambda cell: cell.setup.policy == "Cluster" and not cell.recommended,
-        limit_s=55,
-    ),
-)
+    def causes(self) -> Iterator[Cause]:
+        """Yield what the event does to the Service. Its node has the single Pod, and wins every layer 2 election."""
+        event = self.event
+        setup = self.setup
+        if setup.workload == MAIL and event in {Event.POD_CRASH, Event.SHUTDOWN, Event.POWER_CUT, Event.COLD_BOOT}:
+            yield Cause.NO_POD
+        if setup.workload == DNS and event is Event.POD_CRASH:
+            yield Cause.CRASHED_POD
+        if setup.workload != MAIL and event in {Event.REBOOT, Event.SHUTDOWN}:
+            yield Cause.STOPPED_POD
+        if setup.needs_one_node:
+            if setup.is_shared and event in {Event.DAEMON_SET_UPDATE, Event.POD_CRASH}:
+                yield Cause.NO_COMMON_NODE
+            if event in {Event.SPEAKER_REPLACED, Event.SPEAKER_KILLED}:
+                yield Cause.ONLY_SPEAKER_RESTARTS
+            if event is Event.SHUTDOWN:
+                yield Cause.ONLY_NODE_SHUTS_DOWN
+        if event is Event.PAUSE:
+            yield Cause.PAUSE
+        if event is Event.POWER_CUT:
+            yield Cause.DEAD_NODE
+            yield Cause.DEAD_POD
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,7 +92,11 @@ class Outage:
 
 
 def _exceptions(cell: Cell) -> list[AllowedLoss]:
-    return [row for row in EXCEPTIONS if cell.event in row.events and row.applies(cell)]
+    traffic = allowed_losses.Cell(cell.setup.mode, cell.setup.policy, cell.recommended)
+    rows = [row for cause in cell.causes() for row in allowed_losses.exceptions(cause, traffic)]
+    if cell.event is Event.PAUSE:  # Only of this cause is it known how long it lasts.
+        return [replace(row, limit_s=PAUSE_S) for row in rows]
+    return rows
 
 
 def must_recover(cell: Cell) -> bool:
@@ -139,7 +104,7 @@ def must_recover(cell: Cell) -> bool:
     node_stays_off = cell.event in {Event.SHUTDOWN, Event.POWER_CUT}
     if not node_stays_off:
         return True
-    return all(row.limit_s != UNTIL_IT_RETURNS for row in _exceptions(cell))
+    return all(row.limit_s != WHILE_IT_LASTS for row in _exceptions(cell))
 
 
 def objection(cell: Cell, outage: Outage, unshared: Outage) -> str | None:
@@ -150,7 +115,7 @@ def objection(cell: Cell, outage: Outage, unshared: Outage) -> str | None:
     if not exceptions:
         return "no exception applies"
     widest = max(exceptions, key=lambda row: row.limit_s)
-    if widest.limit_s == UNTIL_IT_RETURNS:
+    if widest.limit_s == WHILE_IT_LASTS:
         return None
     if outage.length_s > widest.limit_s + SLACK_S:
         return f"'{widest.name}' allows {widest.limit_s:g} s"
