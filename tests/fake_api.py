@@ -1,15 +1,20 @@
 """An API server in memory, for virtual time and for the slow guest kernel. All other tests use a real one (tests/api_servers.py).
 
-It knows only what those tests do: get, list, watch, create, patch and delete, with resource versions, and the rules of
-Services on which the controller relies. tests/simulation/test_fake_api.py compares it with a real server.
+It knows only what those tests do: get, list, watch, create, update, patch and delete, with resource versions and
+selectors, and the rules of Services on which the controller relies.
+
+tests/simulation/test_fake_api.py compares it with a real server.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+import re
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
+from functools import lru_cache, reduce
+from operator import getitem
 from typing import Any, Final
 
 import msgspec
@@ -17,7 +22,10 @@ import msgspec
 from kube.client import PatchKind
 
 Json = dict[str, Any]
+Query = Mapping[str, str]
+NO_QUERY: Final[Query] = {}
 EPOCH: Final = datetime(2026, 1, 1, tzinfo=UTC)
+_CLUSTER_IPS: Final = {"IPv4": "10.96.0.2", "IPv6": "fd00:10:96::2"}
 _REASONS: Final = {404: "NotFound", 409: "Conflict", 410: "Expired", 422: "Invalid", 500: "InternalError"}
 
 
@@ -38,22 +46,41 @@ class Change:
     type: str
     path: str
     body: bytes
+    labels: Mapping[str, str] = field(default_factory=dict)
 
     def line(self) -> bytes:
         return b'{"type":"%s","object":%s}\n' % (self.type.encode(), self.body)
 
 
+class Selector:
+    """The objects of a collection that a query selects. It knows `=` and `in` for labels, and `=` for the name."""
+
+    def __init__(self, collection: str, query: Query) -> None:
+        self._collection = collection
+        self._name = query.get("fieldSelector", "").removeprefix("metadata.name=")
+        labels = query.get("labelSelector", "")
+        self._labels = [(key, values.split(",")) for key, values in re.findall(r"([^ ,]+) in \(([^)]*)\)", labels)]
+        self._labels += [(key, [value]) for key, value in re.findall(r"([^ ,=]+)=([^,]*)", labels)]
+
+    def selects(self, path: str, labels: Mapping[str, str]) -> bool:
+        if self._collection not in _collections(path):
+            return False
+        if self._name and not path.endswith(f"/{self._name}"):
+            return False
+        return all(labels.get(key) in values for key, values in self._labels)
+
+
 @dataclass(eq=False)
 class Watcher:
-    """The lines that a watch of a collection has yet to deliver."""
+    """The lines that a watch has yet to deliver. It does not notice that an object's labels stop matching."""
 
-    collection: str
+    selector: Selector
     pending: list[bytes] = field(default_factory=list)
     ended: bool = False
     wake: asyncio.Event = field(default_factory=asyncio.Event)
 
     def offer(self, change: Change) -> None:
-        if _is_in(change.path, self.collection):
+        if self.selector.selects(change.path, change.labels):
             self.pending.append(change.line())
             self.wake.set()
 
@@ -64,6 +91,7 @@ class FakeApi:
     def __init__(self) -> None:
         self.now_s = 0.0
         self.objects: dict[str, bytes] = {}
+        self._labels: dict[str, Mapping[str, str]] = {}
         self.listeners: list[Callable[[Change], None]] = []
         self._watchers: list[Watcher] = []
         self._history: list[Change] = []
@@ -74,18 +102,34 @@ class FakeApi:
             raise ApiError(404, f"{path} not found")
         return self.objects[path]
 
-    def read(self, path: str) -> bytes:
-        """Get an object, or list a collection. After the API version, only the path of an object has pairs of parts."""
-        is_object = path.count("/") % 2 == (0 if path.startswith("/api/") else 1)
-        return self.get(path) if is_object else self._list(path)
+    def execute(self, method: str, path: str, query: Query = NO_QUERY, body: bytes | None = None, media: str = "") -> bytes:
+        """Answer any request but a watch. `media` is the type of the body."""
+        match method:
+            case "GET":
+                return self.read(path, query)
+            case "POST":
+                return self.create(path, msgspec.json.decode(body))
+            case "PUT":
+                return self.update(path, msgspec.json.decode(body))
+            case "PATCH":
+                return self.patch(path, msgspec.json.decode(body), PatchKind(media))
+        assert method == "DELETE", method
+        return self.delete(path)
 
-    def _list(self, collection: str) -> bytes:
-        items = b",".join(body for path, body in sorted(self.objects.items()) if _is_in(path, collection))
+    def read(self, path: str, query: Query = NO_QUERY) -> bytes:
+        """Get an object, or list a collection. After the API version, only the path of an object has pairs of parts."""
+        path = path.removesuffix("/status")
+        is_object = path.count("/") % 2 == (0 if path.startswith("/api/") else 1)
+        return self.get(path) if is_object else self._list(Selector(path, query))
+
+    def _list(self, selector: Selector) -> bytes:
+        paths = [path for path, labels in self._labels.items() if selector.selects(path, labels)]
+        items = b",".join(self.objects[path] for path in sorted(paths))
         return b'{"metadata":{"resourceVersion":"%d"},"items":[%s]}' % (self._version, items)
 
-    def watch(self, collection: str, after_version: int) -> Watcher:
+    def watch(self, collection: str, after_version: int, query: Query = NO_QUERY) -> Watcher:
         """Start a watch, which lasts until stop()."""
-        watcher = Watcher(collection, ended=after_version < self._compacted)
+        watcher = Watcher(Selector(collection, query), ended=after_version < self._compacted)
         if watcher.ended:
             watcher.pending.append(Change("ERROR", "", msgspec.json.encode(ApiError(410, "too old").status)).line())
         else:
@@ -108,29 +152,40 @@ class FakeApi:
         self._compacted = self._version
 
     def create(self, collection: str, document: Mapping[str, Any]) -> bytes:
-        path = f"{collection}/{document['metadata']['name']}"
+        given = document["metadata"]
+        name = given.get("name") or f"{given['generateName']}{self._version}"
+        path = f"{collection}/{name}"
         if path in self.objects:
             raise ApiError(409, f"{path} already exists", "AlreadyExists")
         created = (EPOCH + timedelta(seconds=self.now_s)).strftime("%Y-%m-%dT%H:%M:%SZ")
-        metadata = {"uid": f"uid-{self._version}", "creationTimestamp": created}
+        metadata = {"name": name, "uid": f"uid-{self._version}", "creationTimestamp": created}
         if "/namespaces/" in collection:
             metadata["namespace"] = collection.split("/")[-2]
         if collection.startswith("/apis/metallb.io/"):
             metadata["generation"] = 1
         return self._write("ADDED", path, _completed(_merged(_merged({}, document), {"metadata": metadata})))
 
-    def patch(self, path: str, patch: Mapping[str, Any], kind: PatchKind = PatchKind.MERGE) -> bytes:
-        """Patch an object or its /status. A patch of one leaves the other alone, and both may change metadata."""
+    def update(self, path: str, document: Json) -> bytes:
+        """Replace an object that has no status."""
+        old = msgspec.json.decode(self.get(path))
+        return self._modify(path, old, _merged({"metadata": old["metadata"]}, document))
+
+    def patch(self, path: str, patch: Any, kind: PatchKind = PatchKind.MERGE) -> bytes:
+        """Patch an object or its /status. A merge patch of one leaves the other alone, and both may change metadata."""
         path, fixed = (path.removesuffix("/status"), "spec") if path.endswith("/status") else (path, "status")
         old = msgspec.json.decode(self.get(path))
-        new = _merged(msgspec.json.decode(self.get(path)), {key: patch[key] for key in patch if key != fixed}, kind)
+        new = msgspec.json.decode(self.get(path))
+        if kind is PatchKind.JSON:
+            new = _json_patched(new, patch)
+        else:
+            new = _merged(new, {key: patch[key] for key in patch if key != fixed}, kind)
+        return self._modify(path, old, new)
+
+    def _modify(self, path: str, old: Json, new: Json) -> bytes:
         if new["metadata"]["resourceVersion"] != old["metadata"]["resourceVersion"]:
             raise ApiError(409, f"{path} has been modified")
-        if (
-            fixed == "spec"
-            and new.get("status", {}).get("loadBalancer", {}).get("ingress")
-            and new["spec"]["type"] != "LoadBalancer"
-        ):
+        gets_ip = new.get("status") != old.get("status") and new["status"].get("loadBalancer", {}).get("ingress")
+        if gets_ip and new["spec"]["type"] != "LoadBalancer":
             raise ApiError(422, "status.loadBalancer.ingress may only be used when `spec.type` is 'LoadBalancer'")
         if _completed(new) == old:
             return self.objects[path]
@@ -144,20 +199,35 @@ class FakeApi:
     def _write(self, type_: str, path: str, document: Json) -> bytes:
         self._version += 1
         document["metadata"]["resourceVersion"] = str(self._version)
-        change = Change(type_, path, msgspec.json.encode(document))
+        change = Change(type_, path, msgspec.json.encode(document), document["metadata"].get("labels") or {})
         self.objects[path] = change.body
+        self._labels[path] = change.labels
         if type_ == "DELETED":
             del self.objects[path]
+            del self._labels[path]
         self._history.append(change)
         for listener in (*(watcher.offer for watcher in self._watchers), *self.listeners):
             listener(change)
         return change.body
 
 
-def _is_in(path: str, collection: str) -> bool:
-    """Whether an object belongs to a collection, which is of one namespace or of all."""
+@lru_cache(maxsize=1 << 12)
+def _collections(path: str) -> tuple[str, str]:
+    """Return the collections that an object belongs to: that of its namespace, and that of all."""
     parts = path.split("/")
-    return collection in {"/".join(parts[:-1]), "/".join([*parts[:-4], parts[-2]])}
+    return "/".join(parts[:-1]), "/".join([*parts[:-4], parts[-2]])
+
+
+def _json_patched(document: Json, operations: Sequence[Json]) -> Json:
+    """Apply the operations `test` and `replace` of a JSON patch (RFC 6902)."""
+    for operation in operations:
+        *parents, last = [int(part) if part.isdigit() else part for part in operation["path"].split("/")[1:]]
+        parent = reduce(getitem, parents, document)
+        if operation["op"] == "replace":
+            parent[last] = operation["value"]
+        elif parent[last] != operation["value"]:
+            raise ApiError(422, f"the test of {operation['path']} failed")
+    return document
 
 
 def _merged(old: Any, patch: Any, kind: PatchKind = PatchKind.MERGE) -> Any:
@@ -182,7 +252,9 @@ def _completed(document: Json) -> Json:
     if document.get("kind") != "Service":
         return document
     metadata, spec, status = document["metadata"], document["spec"], document.setdefault("status", {"loadBalancer": {}})
-    spec |= {"clusterIP": "10.96.0.2", "clusterIPs": ["10.96.0.2"], "ipFamilies": ["IPv4"], "ipFamilyPolicy": "SingleStack"}
+    spec.setdefault("ipFamilyPolicy", "SingleStack")
+    spec["clusterIPs"] = [_CLUSTER_IPS[family] for family in spec.setdefault("ipFamilies", ["IPv4"])]
+    spec["clusterIP"] = spec["clusterIPs"][0]
     spec["ports"] = [{"protocol": "TCP", "targetPort": one["port"]} | one for one in spec["ports"]]
     ingress = [{"ipMode": "VIP"} | one for one in status["loadBalancer"].get("ingress", ())]
     if spec["type"] == "LoadBalancer":

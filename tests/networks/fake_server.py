@@ -6,14 +6,13 @@ It authenticates nobody and ignores selectors, so it suits one node only.
 from __future__ import annotations
 
 import contextlib
-import json
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from pathlib import Path
 
 from aiohttp import web
 
-from kube.client import KubeClient, PatchKind
+from kube.client import KubeClient
 from lab.clients.kubeconfig import admin_credentials, write_kubeconfig
 from tests.fake_api import ApiError, FakeApi
 from tests.ports import free_port
@@ -31,25 +30,15 @@ class FakeServer:
         try:
             if "watch" in request.query:
                 return await self._stream(request)
-            body = json.loads(await request.read() or "{}")
-            return web.json_response(body=self._carry_out(request, body))
+            body = await request.read()
+            return web.json_response(
+                body=self.api.execute(request.method, request.path, request.query, body, request.content_type)
+            )
         except ApiError as error:
             return _refusal(error)
 
-    def _carry_out(self, request: web.BaseRequest, body: dict) -> bytes:
-        match request.method:
-            case "GET":
-                return self.api.read(request.path)
-            case "POST":
-                metadata = body.setdefault("metadata", {})
-                metadata.setdefault("name", f"{metadata.get('generateName', '')}{len(self.api.objects)}")
-                return self.api.create(request.path, body)
-            case "DELETE":
-                return self.api.delete(request.path)
-        return self.api.patch(request.path, body, PatchKind.STRATEGIC)
-
     async def _stream(self, request: web.BaseRequest) -> web.StreamResponse:
-        watcher = self.api.watch(request.path, int(request.query["resourceVersion"]))
+        watcher = self.api.watch(request.path, int(request.query["resourceVersion"]), request.query)
         response = web.StreamResponse(headers={"Content-Type": "application/json"})
         try:
             await response.prepare(request)

@@ -6,9 +6,10 @@ The seed determines everything: no socket is read and nothing really waits, so a
 from __future__ import annotations
 
 import asyncio
-import selectors
+import heapq
 from collections.abc import Callable, Coroutine, Generator
-from contextvars import ContextVar, copy_context
+from contextvars import Context, ContextVar, copy_context
+from itertools import count
 from typing import Any, TypeVar
 
 R = TypeVar("R")
@@ -66,42 +67,91 @@ class _Counted(Coroutine[Any, Any, R]):
         return self._inner.__await__()
 
 
-TURNS_MAX = 100_000
-TURNS_EARLY = 50
-"""asyncio runs a timer up to a nanosecond early. Whoever then sets it again must see the time pass."""
+class Gate:
+    """While it is closed, the loop runs no callback whose context has it, and keeps them in `waiting` instead."""
 
-
-class _Nothing(selectors.SelectSelector):
-    """A selector on which no file is ever ready; waiting advances the clock."""
-
-    now = 0.0
-    turns = 0
-
-    def select(self, timeout: float | None = None) -> list[Any]:
-        assert timeout is not None, "everybody waits for something that will never come"
-        self.turns = 0 if timeout > 0 else self.turns + 1
-        assert self.turns < TURNS_MAX, "somebody goes on for ever without waiting"
-        self.now += max(0.0, timeout) if self.turns < TURNS_EARLY else 1e-9
-        return []
-
-
-class VirtualLoop(asyncio.SelectorEventLoop):
-    """The loop."""
+    of_context: ContextVar[Gate | None] = ContextVar("gate", default=None)
 
     def __init__(self) -> None:
-        self._nothing = _Nothing()
-        super().__init__(self._nothing)
+        self.closed = False
+        self.waiting: list[asyncio.Handle] = []
+
+
+TURNS_MAX = 100_000
+TICK_S = 1e-9
+"""Timers fire this much late, so that whoever sets one again for the same time sees the time pass."""
+
+
+class VirtualLoop(asyncio.BaseEventLoop):
+    """A loop without a selector. Timers that are due at the same time fire in the order in which they were set."""
+
+    def __init__(self, now: float = 0.0) -> None:
+        super().__init__()
+        self.now = now
+        self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []
+        self._timer_numbers = count()
+        self._busy_turns = 0
+        self._readers: dict[int, asyncio.Handle] = {}
         self.set_task_factory(_task)
         self.set_exception_handler(_fail)
 
     def time(self) -> float:
-        """Virtual seconds."""
-        return self._nothing.now
+        return self.now
+
+    def call_at(self, when: float, callback: Callable[..., object], *arguments: Any, context: Context | None = None):
+        timer = asyncio.TimerHandle(when, callback, arguments, self, context)
+        heapq.heappush(self._timers, (when, next(self._timer_numbers), timer))
+        return timer
+
+    def add_reader(self, descriptor: int, callback: Callable[..., object], *arguments: Any) -> None:
+        self._readers[descriptor] = asyncio.Handle(callback, arguments, self)
+
+    def remove_reader(self, descriptor: int) -> None:
+        if reader := self._readers.pop(descriptor, None):
+            reader.cancel()
 
     def readable(self, descriptor: int) -> None:
-        """Call the reader of a simulated socket."""
-        reader, _ = self._nothing.get_key(descriptor).data
-        reader._run()
+        """Have the reader of a simulated socket called, if it has one."""
+        if reader := self._readers.get(descriptor):
+            self._ready.append(reader)
+
+    def open(self, gate: Gate) -> None:
+        """Open a gate, and run what has been waiting at it."""
+        gate.closed = False
+        self._ready.extend(gate.waiting)
+        gate.waiting.clear()
+
+    def _write_to_self(self) -> None:
+        """The loop never sleeps, so nothing has to wake it."""
+
+    def _run_once(self) -> None:
+        ready = self._ready
+        timers = self._timers
+        if not ready:
+            self._advance()
+        self._busy_turns += 1
+        assert self._busy_turns < TURNS_MAX, "somebody goes on for ever without waiting"
+        while timers and timers[0][0] <= self.now:
+            ready.append(heapq.heappop(timers)[2])
+        for _ in range(len(ready)):
+            handle = ready.popleft()
+            if handle._cancelled:
+                continue
+            gate = handle._context.get(Gate.of_context)
+            if gate is not None and gate.closed:
+                gate.waiting.append(handle)
+            else:
+                handle._run()
+
+    def _advance(self) -> None:
+        timers = self._timers
+        while timers and timers[0][2]._cancelled:
+            heapq.heappop(timers)
+        assert timers, "everybody waits for something that will never come"
+        due_at = timers[0][0]
+        if due_at > self.now + 10 * TICK_S:
+            self._busy_turns = 0
+        self.now = max(self.now, due_at) + TICK_S
 
 
 def _fail(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:

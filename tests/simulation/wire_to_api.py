@@ -20,7 +20,7 @@ import msgspec
 from yarl import URL
 
 from kube.auth import Access, Credentials
-from kube.client import KubeClient, PatchKind
+from kube.client import KubeClient
 from tests.fake_api import ApiError, FakeApi, Watcher
 from tests.simulation.virtual_time import Process
 
@@ -84,7 +84,9 @@ class _Body:
 
 
 @dataclass
-class _Answer:
+class Answer:
+    """As aiohttp.ClientResponse."""
+
     status: int
     body: bytes
     url: URL
@@ -115,7 +117,7 @@ class Wire:
 
     def client(self) -> KubeClient:
         """Return a client that uses this network."""
-        return KubeClient(cast("Any", self), _CONTEXT, Credentials(lambda: _ACCESS))
+        return client_over(self)
 
     async def travel(self) -> None:
         """Wait for the latency of one message."""
@@ -123,7 +125,7 @@ class Wire:
         if self.process.dead:
             await asyncio.get_running_loop().create_future()
 
-    async def request(self, method: str, url: URL, *, headers: Mapping[str, str], data: bytes | None, **more: Any) -> _Answer:
+    async def request(self, method: str, url: URL, *, headers: Mapping[str, str], data: bytes | None, **more: Any) -> Answer:
         """As aiohttp.ClientSession.request."""
         limits: aiohttp.ClientTimeout = more["timeout"]
         rng, loop = self.rng, asyncio.get_running_loop()
@@ -133,7 +135,7 @@ class Wire:
             await loop.create_future()
         if fate == "no connection":
             raise aiohttp.ConnectionTimeoutError("no connection")
-        answered: asyncio.Future[_Answer] = loop.create_future()
+        answered: asyncio.Future[Answer] = loop.create_future()
 
         def arrive() -> None:
             if self.process.dead and rng.random() < 0.5:
@@ -160,43 +162,42 @@ class Wire:
 
     def _answer(
         self, fate: str, method: str, url: URL, query: Mapping[str, list[str]], data: bytes | None, media: str
-    ) -> _Answer:
+    ) -> Answer:
         self.cluster.now_s = asyncio.get_running_loop().time()
         self.cluster.writer = self
         try:
             return self._attempt(fate, method, url, query, data, media)
         except ApiError as error:
-            return _Answer(error.code, msgspec.json.encode(error.status), url)
+            return Answer(error.code, msgspec.json.encode(error.status), url)
         finally:
             self.cluster.writer = None
 
     def _attempt(
         self, fate: str, method: str, url: URL, query: Mapping[str, list[str]], data: bytes | None, media: str
-    ) -> _Answer:
+    ) -> Answer:
         match fate:
             case "409" if method == "PATCH":
                 raise ApiError(409, "somebody was faster")
             case "410" if method == "GET":
                 raise ApiError(410, "too old")
             case "429":
-                return _Answer(429, b"", url, {"Retry-After": str(self.rng.randint(0, 2))})
+                return Answer(429, b"", url, {"Retry-After": str(self.rng.randint(0, 2))})
             case "500":
                 raise ApiError(500, "no")
         if "watch" in query:
             watcher = self.cluster.watch(url.path, int(query["resourceVersion"][0]))
             end_s = self.cluster.now_s + float(query["timeoutSeconds"][0])
-            return _Answer(200, b"", url, content=_Stream(self, watcher, end_s))
-        body = self._carry_out(method, url.path, data, media)
+            return Answer(200, b"", url, content=_Stream(self, watcher, end_s))
+        body = self.cluster.execute(method, url.path, body=data, media=media)
         self.writes += method != "GET"
         if fate == "500 after":
             raise ApiError(500, "done, but the answer is lost")
-        return _Answer(200, body, url)
+        return Answer(200, body, url)
 
-    def _carry_out(self, method: str, path: str, data: bytes | None, media: str) -> bytes:
-        if method == "GET":
-            return self.cluster.read(path)
-        assert (method, data is None) == ("PATCH", False), f"{method} {path} is not for this simulation"
-        return self.cluster.patch(path, msgspec.json.decode(data), PatchKind(media))
+
+def client_over(session: object) -> KubeClient:
+    """Return a client that uses a stand-in for its aiohttp session."""
+    return KubeClient(cast("Any", session), _CONTEXT, Credentials(lambda: _ACCESS))
 
 
 _CONTEXT: Final = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

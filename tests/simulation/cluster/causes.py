@@ -1,0 +1,277 @@
+"""Follows which causes of tests/allowed_losses.py hold for each Service. It reads the models, never a speaker's opinion.
+
+An exception's time passes only while somebody could act. It stands still during a pause. For a cause that only Kubernetes
+can report, it also stands still while the API server is down, or a watch or kube-proxy is stalled.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from tests.allowed_losses import AllowedLoss, Cause, Cell, exceptions
+from tests.simulation.cluster.clients import Clients, Connection
+from tests.simulation.cluster.cluster import Cluster, Service
+from tests.simulation.cluster.containers import SpeakerContainer
+from tests.simulation.cluster.node import Node
+from tests.simulation.cluster.plan import SECOND
+from tests.simulation.cluster.pods import Pod
+
+FOLLOW_S: Final = 2.5
+"""How long the kubelet, the watches and kube-proxy need to follow a change."""
+RECONNECT_S: Final = 5.0
+"""How long watches need to resume after an outage of the API server."""
+SLACK_S: Final = 1.0
+"""The manual's limits are approximate."""
+PAUSE_MAX_S: Final = 2.05
+RESTART_MAX_S: Final = 60.0
+
+_KNOWN_BY_KUBERNETES: Final = frozenset(
+    {Cause.CRASHED_POD, Cause.STOPPED_POD, Cause.DEAD_POD, Cause.ONLY_NODE_SHUTS_DOWN, Cause.ONLY_SPEAKER_RESTARTS, Cause.ONLY_SPEAKER_GONE}
+)  # fmt: skip
+_AFTERMATH_S: Final = {
+    Cause.NO_POD: 0,
+    Cause.NO_COMMON_NODE: 0,
+    Cause.PAUSE: 0,
+    Cause.DEAD_NODE: math.inf,
+    Cause.DEAD_LINK: math.inf,
+}
+"""How long a loss may outlast its cause, within the exception's limit. For the others it is FOLLOW_S."""
+
+
+class _Time(NamedTuple):
+    network: float
+    kubernetes: float
+
+    def since(self, earlier: _Time, cause: Cause) -> float:
+        if cause in _KNOWN_BY_KUBERNETES:
+            return self.kubernetes - earlier.kubernetes
+        return self.network - earlier.network
+
+
+@dataclass
+class _Span:
+    began: _Time
+    ended: _Time | None = None
+
+
+class Causes:
+    """Call observe() before each round of requests."""
+
+    def __init__(self, cluster: Cluster, clients: Clients) -> None:
+        self._cluster = cluster
+        self._clients = clients
+        self._world = cluster.world
+        self._nodes = list(cluster.nodes.values())
+        self._time = _Time(0, 0)
+        self._observed_at = self._world.now
+        self._kubernetes_at_change = 0.0
+        self._api_down_at = -math.inf
+        self._spans: dict[Service, dict[tuple[Cause, object], _Span]] = {service: {} for service in cluster.services}
+        self._able_since: dict[Service, dict[tuple[Node, Pod], float]] = {}
+        """Since when a node could bring a Service's requests to a Pod, by the clock of Kubernetes."""
+        self._deleted_at: dict[Pod, float] = {}
+        self._carried: dict[Node, set[Service]] = {}
+        """The Services whose traffic each node gets; without a speaker, those that it got when the speaker left."""
+        self._speaker_seen_at: dict[Node, float] = {}
+        self._last_speaker: dict[Node, SpeakerContainer] = {}
+        """The last speaker that was ready on each node."""
+        self._only_node: dict[Service, Node | None] = {}
+        self._reached_at: dict[Node, float] = {}
+        self._silent_at: dict[Node, float] = {}
+        """When a node was last found silent for longer than a pause."""
+        self._update(since=-math.inf)
+
+    def observe(self) -> None:
+        self._advance_clocks()
+        has_changed = self._world.changed_at >= self._observed_at
+        self._observed_at = self._world.now
+        if has_changed:
+            self._kubernetes_at_change = self._time.kubernetes
+        if self._time.kubernetes - self._kubernetes_at_change < FOLLOW_S + SLACK_S or not all(map(_has_speaker, self._nodes)):
+            self._update(since=self._time.kubernetes)
+        self._follow_silence()
+
+    def exception(self, service: Service, cell: Cell) -> AllowedLoss | None:
+        """Return a row of the table that allows a loss now."""
+        for (cause, _), span in self._spans[service].items():
+            if span.ended is not None and self._time.since(span.ended, cause) >= _AFTERMATH_S.get(cause, FOLLOW_S):
+                continue
+            for row in exceptions(cause, cell):
+                if self._time.since(span.began, cause) <= row.limit_s + SLACK_S:
+                    return row
+        return None
+
+    def exception_for(self, connection: Connection, cell: Cell) -> AllowedLoss | None:
+        """Return a row that allows a connection to break. Its client may notice that only when its node is back."""
+        for node in (connection.node, connection.tracked.pod.node):
+            if self._silent_at.get(node, 0) > connection.opened_at:
+                return exceptions(Cause.SILENT_NODE, cell)[0]
+        return self.exception(connection.service, cell)
+
+    def _advance_clocks(self) -> None:
+        now = self._world.now
+        if not self._cluster.api.up:
+            self._api_down_at = now
+        if any(node.paused for node in self._nodes):
+            return
+        passed_s = now - self._observed_at
+        is_held_up = now - self._api_down_at < RECONNECT_S or any(map(_is_stalled, self._nodes))
+        self._time = _Time(self._time.network + passed_s, self._time.kubernetes + (0 if is_held_up else passed_s))
+
+    def _follow_silence(self) -> None:
+        switch = self._cluster.switch
+        now = self._world.now
+        for node in self._nodes:
+            is_reached = switch.passes(switch.outsiders["client"], node) and not node.dead_links
+            if is_reached and not self._is_partitioned():
+                self._reached_at[node] = now
+            elif now - self._reached_at.get(node, now) > PAUSE_MAX_S:
+                self._silent_at[node] = now
+
+    def _update(self, since: float) -> None:
+        services = self._cluster.services
+        for node in self._nodes:
+            if _has_speaker(node):
+                self._speaker_seen_at[node] = self._world.now
+                self._last_speaker[node] = node.speaker
+                self._carried[node] = {service for service in services if node in self._first_hops(service)}
+            elif not node.powered:
+                self._carried[node] = set()
+        for pod in self._cluster.control_plane.pods.values():
+            if pod.deleted:
+                self._deleted_at.setdefault(pod, self._time.kubernetes)
+        serving = {service: self._serving(service, since) for service in services}
+        for service in services:
+            current = [*self._from_pods(service, serving), *self._from_nodes(service)]
+            self._record(self._spans[service], current)
+
+    def _record(self, spans: dict[tuple[Cause, object], _Span], current: list[tuple[Cause, object]]) -> None:
+        for key in current:
+            if key not in spans or spans[key].ended is not None:
+                spans[key] = _Span(self._time)
+        for key, span in spans.items():
+            if span.ended is None and key not in current:
+                span.ended = self._time
+
+    def _first_hops(self, service: Service) -> list[Node]:
+        return self._clients.first_hops(service, service.addresses[0])
+
+    def _is_alive(self, node: Node) -> bool:
+        switch = self._cluster.switch
+        return switch.connects(switch.outsiders["client"], node)
+
+    def _is_partitioned(self) -> bool:
+        alive = list(filter(self._is_alive, self._nodes))
+        return not all(self._cluster.switch.connects(alive[0], node) for node in alive)
+
+    # Who could serve.
+
+    def _serving(self, service: Service, since: float) -> list[tuple[Node, Pod]]:
+        """Return the ways to a Service's Pods that have worked for long enough that everybody can know it."""
+        before = self._able_since.get(service, {})
+        able_since = self._able_since[service] = {way: before.get(way, since) for way in self._able(service)}
+        return [way for way, began in able_since.items() if self._time.kubernetes - began >= FOLLOW_S]
+
+    def _able(self, service: Service) -> Iterator[tuple[Node, Pod]]:
+        switch = self._cluster.switch
+        pods = [pod for pod in self._cluster.control_plane.pods_of(service.workload) if pod.runs and pod.vouched_for]
+        for node in self._nodes:
+            is_reached = switch.connects(switch.outsiders["client"], node, service.pool.network)
+            can_attract = _has_speaker(node) or service in self._carried[node]
+            if is_reached and can_attract and node.kube_proxy.synced and node not in service.pool.deselected:
+                for pod in pods:
+                    if pod.node is node or (service.ip.policy == "Cluster" and switch.connects(node, pod.node)):
+                        yield node, pod
+
+    def _from_pods(self, service: Service, serving: dict[Service, list[tuple[Node, Pod]]]) -> Iterator[tuple[Cause, object]]:
+        if not serving[service]:
+            yield Cause.NO_POD, None
+            return
+        sharers = self._cluster.services_on(service.ip.host)
+        common = set.intersection(*(_best_nodes(serving[sharer]) for sharer in sharers if serving[sharer]))
+        if not common:
+            yield Cause.NO_COMMON_NODE, None
+        elif not any(node.kubelet.shutting_down for node in common):
+            self._only_node[service] = next(iter(common)) if len(common) == 1 else None
+        yield from self._from_only_speaker(service, common)
+        for pod in self._cluster.control_plane.pods_of(service.workload):
+            if pod.ready_in_api and (cause := self._cause_of(pod)):
+                yield cause, pod
+                if cause is Cause.STOPPED_POD and pod.node is self._only_node.get(service):
+                    yield Cause.ONLY_NODE_SHUTS_DOWN, pod
+
+    def _cause_of(self, endpoint: Pod) -> Cause | None:
+        if not self._is_alive(endpoint.node):
+            return Cause.DEAD_POD
+        if endpoint.runs:
+            return None
+        if not endpoint.container.finished_pre_stop:
+            return Cause.CRASHED_POD
+        if not endpoint.deleted:
+            return Cause.STOPPED_POD
+        had_time = self._time.kubernetes - self._deleted_at[endpoint] >= FOLLOW_S + SLACK_S
+        return None if had_time else Cause.CRASHED_POD
+
+    def _from_only_speaker(self, service: Service, common: set[Node]) -> Iterator[tuple[Cause, object]]:
+        """With BGP, a node that does not advertise yet cannot know that the others have stopped."""
+        nodes = common
+        if service.pool.router is not None:
+            nodes = {node for node in self._nodes if service in self._carried[node] and self._is_alive(node)}
+        if not nodes or any(map(_has_speaker, nodes)):
+            return
+        restarts = any(map(self._restarts_in_place, nodes))
+        yield Cause.ONLY_SPEAKER_RESTARTS if restarts else Cause.ONLY_SPEAKER_GONE, None
+
+    def _restarts_in_place(self, node: Node) -> bool:
+        speaker = self._last_speaker[node]
+        was_stopped = speaker.terminated and not speaker.pod.deleted
+        return not was_stopped and self._world.now - self._speaker_seen_at[node] < RESTART_MAX_S
+
+    # Faults of nodes and of the network.
+
+    def _from_nodes(self, service: Service) -> Iterator[tuple[Cause, object]]:
+        router = service.pool.router
+        for node in self._nodes:
+            if node.paused:
+                yield Cause.PAUSE, node
+            if not self._is_alive(node) and not _has_shut_down(node):
+                yield Cause.DEAD_NODE, node
+            if service.pool.network is SECOND and node.dead_links:
+                is_noticed = router is not None or node.without_carrier
+                yield Cause.DEAD_NODE if is_noticed else Cause.DEAD_LINK, (node, SECOND)
+            if router is not None and router.retains_routes(node) and not (router.connects(node) and node.kube_proxy.synced):
+                yield Cause.DEAD_WITHOUT_SESSION, node
+            if node.powered and not _has_speaker(node) and not self._last_speaker[node].terminated and self._carried[node]:
+                yield Cause.CRASHED_SPEAKER, node
+        if self._is_partitioned():
+            yield Cause.PARTITION, None
+            yield Cause.DEAD_NODE, None
+        if sum(not _has_speaker(node) or not self._is_alive(node) for node in self._nodes) > 1:
+            yield Cause.TWO_SPEAKERS_DOWN, None
+
+
+def _best_nodes(ways: list[tuple[Node, Pod]]) -> set[Node]:
+    """Return the nodes that lead to a Pod which is not terminating; if there are none, all."""
+    lasting = {node for node, pod in ways if not pod.deleted}
+    return lasting or {node for node, _ in ways}
+
+
+def _has_speaker(node: Node) -> bool:
+    speaker = node.speaker
+    return speaker.pod.ready and not speaker.terminated and not speaker.exited and not _speaker_is_stalled(node)
+
+
+def _speaker_is_stalled(node: Node) -> bool:
+    process = node.speaker.process
+    return process.stops > node.paused and not process.exited
+
+
+def _has_shut_down(node: Node) -> bool:
+    return not node.powered and node.kubelet.shutting_down and node.speaker.terminated
+
+
+def _is_stalled(node: Node) -> bool:
+    return node.powered and bool(node.watch_stalls or node.kube_proxy.process.closed or _speaker_is_stalled(node))

@@ -1,0 +1,168 @@
+"""Assembles the models of a story's layout, and offers what a user can do to them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+import msgspec
+
+from config.model import IPAddress
+from kube.resources import resource_of
+from speaker.decide.shares import DIRECT_RETURN
+from tests.simulation.cluster import plan
+from tests.simulation.cluster.api import ApiServer
+from tests.simulation.cluster.bfd import BfdNetwork
+from tests.simulation.cluster.containers import RECOMMENDED_FLAGS, ServerContainer, SpeakerContainer, start_controller
+from tests.simulation.cluster.control_plane import SERVICES, ControlPlane
+from tests.simulation.cluster.gossip import Gossip
+from tests.simulation.cluster.kube_proxy import KubeProxy
+from tests.simulation.cluster.kubelet import Kubelet
+from tests.simulation.cluster.node import Node
+from tests.simulation.cluster.packet_path import PacketPath
+from tests.simulation.cluster.plan import FIRST, SECOND, Document, Network
+from tests.simulation.cluster.pods import SPEAKER, SYSTEM, Container, Pod
+from tests.simulation.cluster.programs import Sidecar
+from tests.simulation.cluster.router import Router
+from tests.simulation.cluster.sockets import Place
+from tests.simulation.cluster.story import Ip, Layout
+from tests.simulation.cluster.switch import Switch
+from tests.simulation.cluster.world import World
+
+FIRST_HEALTH_PORT: Final = 30000
+
+
+@dataclass(eq=False)
+class Pool:
+    """A mode's pool and advertisement, as the user has last written them. `router` is None in layer 2 mode."""
+
+    mode: str
+    network: Network
+    router: Router | None
+    renumbered: bool = False
+    deselected: list[Node] = field(default_factory=list)
+
+
+@dataclass(eq=False)
+class Service:
+    """A Service as the user has last written it."""
+
+    ip: Ip
+    workload: str
+    pool: Pool
+    health_port: int
+    direct_since: float
+
+    def __post_init__(self) -> None:
+        self.name = plan.service_name(self.ip, self.workload)
+        self.port = plan.WORKLOADS[self.workload].port
+        self.addresses: tuple[IPAddress, IPAddress] = plan.external_ips(self.ip)
+
+    def __repr__(self) -> str:
+        return self.name
+
+
+class Cluster:
+    """The speakers have the flags of the layout's install, and `flags` after them."""
+
+    def __init__(self, world: World, layout: Layout, flags: Sequence[str] = ()) -> None:
+        self.world = world
+        self.layout = layout
+        self._flags = [*(RECOMMENDED_FLAGS if layout.recommended else ()), *flags]
+        self.nodes: dict[str, Node] = {}
+        for name in layout.node_names:
+            self.nodes[name] = Node(world, name, (FIRST, SECOND) if name in layout.second_network else (FIRST,))
+        nodes = list(self.nodes.values())
+        self.switch = Switch(world, nodes)
+        self.api = ApiServer(world, self.switch)
+        self.control_plane = ControlPlane(world, self.api, self.nodes, layout)
+        self.packet_path = PacketPath(world, self.switch, self.control_plane)
+        self.gossip = Gossip(world, self.switch, nodes)
+        self._bfd = BfdNetwork(world, self.switch)
+        self._routers: dict[IPAddress, Router] = {}
+        self.pools = {mode: self._new_pool(mode) for mode in plan.modes_of(layout)}
+        self.services: list[Service] = []
+        self._install()
+        self.start_controller()
+        for node in nodes:
+            self.boot(node)
+
+    def _new_pool(self, mode: str) -> Pool:
+        network = plan.network_of(mode, self.layout)
+        peer = plan.MODES[mode].peer
+        if peer is None:
+            return Pool(mode, network, None)
+        router = Router(self.world, self.switch, self._bfd, peer, network, list(self.nodes.values()))
+        self._routers[plan.peer_address(mode, self.layout)] = router
+        return Pool(mode, network, router)
+
+    def _install(self) -> None:
+        for name in ("default", SYSTEM):
+            self.api.create("/api/v1/namespaces", {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
+        for document in plan.configuration(self.layout):
+            self.configure(document)
+        for ip in self.layout.ips:
+            for workload in ip.workloads:
+                health_port = FIRST_HEALTH_PORT + len(self.services)
+                self.services.append(Service(ip, workload, self.pools[ip.mode], health_port, direct_since=0))
+                self._write_service(self.services[-1])
+
+    # What a user does.
+
+    def configure(self, document: Document) -> None:
+        """Create or update one of MetalLB's custom resources."""
+        plural = resource_of(document["kind"]).plural
+        self.api.apply(f"/apis/{document['apiVersion']}/namespaces/{SYSTEM}/{plural}", document)
+
+    def write_pool(self, pool: Pool) -> None:
+        self.configure(plan.pool(pool.mode, renumbered=pool.renumbered))
+        self.configure(plan.advertisement(pool.mode, {node.name for node in pool.deselected}))
+        for service in self.services:
+            service.addresses = plan.external_ips(service.ip, renumbered=service.pool.renumbered)
+        self.world.changed()
+
+    def services_on(self, host: int) -> list[Service]:
+        return [service for service in self.services if service.ip.host == host]
+
+    def edit(self, service: Service, **changes: object) -> None:
+        """Change fields of a Service's `ip`."""
+        if changes.get("direct"):
+            service.direct_since = self.world.now
+        service.ip = msgspec.structs.replace(service.ip, **changes)
+        self._write_service(service)
+        self.world.note(service.name, f"is now {service.ip.policy}{' with direct server return' * service.ip.direct}")
+
+    def _write_service(self, service: Service) -> None:
+        document = plan.service(service.ip, service.workload)
+        document["metadata"]["annotations"].setdefault(DIRECT_RETURN, None)
+        document["spec"]["healthCheckNodePort"] = service.health_port if service.ip.policy == "Local" else None
+        self.api.apply(SERVICES, document)
+
+    def start_controller(self) -> None:
+        self.controller = start_controller(self.world, self.api, self.switch.outsiders["cp"])
+
+    def power_off(self, node: Node) -> None:
+        self.world.note(node.name, "loses power")
+        node.power_off()
+        node.kube_proxy.rules = {}
+        node.kube_proxy.synced = False
+        self.switch.changed()
+
+    def boot(self, node: Node, kube_proxy_late_s: float = 0) -> None:
+        node.powered = True
+        health_port = self.layout.proxy_health_port
+        node.kube_proxy = KubeProxy(
+            self.world, self.api, self.control_plane, node, late_s=kube_proxy_late_s, health_port=health_port
+        )
+        node.kubelet = Kubelet(self.world, self.api, self.control_plane, node, self._start_container)
+        self.world.note(node.name, "boots")
+        self.switch.changed()
+
+    def _start_container(self, pod: Pod) -> Container:
+        if pod.workload != SPEAKER:
+            return ServerContainer(self.world, pod)
+        node = pod.node
+        place = Place(self.world, self.switch, self.packet_path, node, node.start_process(SPEAKER))
+        node.speaker = SpeakerContainer(pod, Sidecar(place, self._routers, self._bfd), self.api, self.gossip, self._flags)
+        return node.speaker

@@ -1,0 +1,133 @@
+"""What runs in the Pods: a server, or a whole speaker. Also the controller, which runs beside the API server."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+from controller import run as controller
+from controller import settings as controller_settings
+from speaker import settings as speaker_settings
+from speaker.edges import Edges
+from speaker.health.proxy_client import ProxyClient
+from speaker.run import Speaker
+from tests.simulation.cluster import netfilter, sockets
+from tests.simulation.cluster.api import ApiServer
+from tests.simulation.cluster.gossip import Gossip, GossipSockets
+from tests.simulation.cluster.plan import FIRST, PRE_STOP_S
+from tests.simulation.cluster.pods import SPEAKER_LABELS, SYSTEM, Pod
+from tests.simulation.cluster.programs import Sidecar
+from tests.simulation.cluster.switch import Host
+from tests.simulation.cluster.world import Process, World
+
+RECOMMENDED_FLAGS: Final = ("--fast-failover", "--fast-failover-scope=All", "--traffic-steering")
+CONTROLLER_FLAGS: Final = ("--port=0", "--health-probe-port=0", "--status-socket=", "--webhook-mode=disabled")
+
+
+class ServerContainer:
+    """It serves from its start until PRE_STOP_S after it is told to stop."""
+
+    def __init__(self, world: World, pod: Pod) -> None:
+        self.finished_pre_stop = False
+        self._process = pod.node.start_process(pod.name)
+        self._process.at_exit.append(partial(world.note, "Pod", f"{pod} stops listening"))
+        world.note("Pod", f"{pod} listens")
+
+    @property
+    def exited(self) -> bool:
+        return self._process.exited
+
+    def is_ready(self) -> bool:
+        return True
+
+    def terminate(self) -> None:
+        self._process.after(PRE_STOP_S, self._finish)
+
+    def _finish(self) -> None:
+        self.finished_pre_stop = True
+        self.kill()
+
+    def kill(self) -> None:
+        self._process.kill()
+
+
+class SpeakerContainer:
+    """A speaker as it is shipped, with the simulation's edges. It is also their HTTP server, which only the kubelet asks."""
+
+    def __init__(self, pod: Pod, sidecar: Sidecar, api: ApiServer, gossip: Gossip, flags: Sequence[str]) -> None:
+        place = sidecar.place
+        self.pod = pod
+        self.process = place.process
+        self.terminated = False
+        self.speaker: Speaker | None = None
+        self._world = place.world
+        self._stop = asyncio.Event()
+        self._not_ready: Callable[[], str] = lambda: "it is starting"
+        own_flags = [
+            f"--node-name={pod.node.name}",
+            f"--pod-name={pod.name}",
+            f"--ml-bindaddr={FIRST.address(pod.node.name, 4)}",
+            f"--ml-labels={','.join(map('='.join, SPEAKER_LABELS.items()))}",
+        ]
+        settings = speaker_settings.read([*own_flags, *flags], {})
+        self.process.at_exit.append(partial(self._world.note, self.process.name, "has exited"))
+        self.process.spawn(self._run(settings, self._edges(sidecar, api, gossip)))
+        self._world.note(self.process.name, "starts")
+
+    def _edges(self, sidecar: Sidecar, api: ApiServer, gossip: Gossip) -> Edges:
+        place = sidecar.place
+        node = place.node
+        return Edges(
+            api=api.client(place.process, node, lambda: node.watch_stalls),
+            kube_proxy=ProxyClient(node.kube_proxy.get),
+            gossip=partial(GossipSockets, gossip, node, place.process),
+            http_server=self._http_server,
+            links=netfilter.Links(place.world, node),
+            kernel=netfilter.host_kernel(place.world, node),
+            packet_socket=partial(sockets.NeighborSocket, place),
+            request_tap=sockets.EmptyTap,
+            data_path_probes=partial(sockets.DataPathProbes, place),
+            steering_probes=partial(sockets.SteeringPort, place),
+            host_probes=partial(sockets.HostPings, place),
+            programs=sidecar,
+            programs_can_bind_to_device=lambda: True,
+            router_probes=sidecar.connect,
+        )
+
+    async def _run(self, settings: speaker_settings.Settings, edges: Edges) -> None:
+        try:
+            self.speaker = Speaker(settings, edges, SYSTEM)
+            await self.speaker.serve(self._stop)
+        finally:
+            self.kill()
+
+    def _http_server(self, *_: object, not_ready: Callable[[], str], **__: Any) -> SpeakerContainer:
+        self._not_ready = not_ready
+        return self
+
+    async def run(self) -> None:
+        """Serve HTTP."""
+
+    @property
+    def exited(self) -> bool:
+        return self.process.exited
+
+    def is_ready(self) -> bool:
+        return not self.process.closed and not self._not_ready()
+
+    def terminate(self) -> None:
+        self.terminated = True
+        self._world.note(self.process.name, "gets SIGTERM")
+        self._stop.set()
+
+    def kill(self) -> None:
+        self.process.kill()
+
+
+def start_controller(world: World, api: ApiServer, host: Host) -> Process:
+    process = Process(world, "controller")
+    settings = controller_settings.settings([*CONTROLLER_FLAGS, f"--namespace={SYSTEM}", "--pod-name=controller"], {})
+    process.spawn(controller.serve(settings, api.client(process, host), asyncio.Event()))
+    return process

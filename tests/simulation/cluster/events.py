@@ -1,0 +1,256 @@
+"""Plays the events of a story in the simulated cluster. tests/e2e/stories/ plays them in the lab."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import singledispatchmethod
+
+from tests.simulation.cluster import plan, story
+from tests.simulation.cluster.cluster import Cluster
+from tests.simulation.cluster.containers import SpeakerContainer
+from tests.simulation.cluster.control_plane import NODES
+from tests.simulation.cluster.kubelet import GRACE_S
+from tests.simulation.cluster.node import Node
+from tests.simulation.cluster.plan import DRAIN_AFTER_S, SECOND
+from tests.simulation.cluster.pods import SPEAKER
+from tests.simulation.cluster.story import Event
+from tests.simulation.cluster.world import Process
+
+
+class Player:
+    """A user's request waits while the API server is down."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._world = cluster.world
+        self._control_plane = cluster.control_plane
+        self._nodes = cluster.nodes
+        self._in_maintenance: list[Node] = []
+
+    async def play(self, event: Event) -> None:
+        """Begin an event now, and return when it has ended."""
+        self._world.note("EVENT", str(event))
+        await self._play(event)
+
+    @singledispatchmethod
+    async def _play(self, event: Event) -> None:
+        raise NotImplementedError(event)
+
+    async def _api(self) -> None:
+        await self._world.until(lambda: self._cluster.api.up)
+
+    def _running_speaker(self, name: str) -> SpeakerContainer | None:
+        speaker = self._nodes[name].speaker
+        return None if speaker is None or speaker.exited or speaker.terminated else speaker
+
+    async def _lasting(self, event: Event, undo: Callable[[], object]) -> None:
+        await asyncio.sleep(event.seconds)
+        undo()
+        self._world.note("END OF", str(event))
+
+    async def _stall(self, process: Process, event: Event) -> None:
+        process.stop()
+        self._world.changed()
+        await self._lasting(event, process.resume)
+
+    # Workloads.
+
+    @_play.register
+    async def _update(self, event: story.Update) -> None:
+        await self._api()
+        if event.workload == "mail":
+            self._control_plane.mail_prefers = self._nodes[event.node]
+        self._control_plane.revisions[event.workload] += 1
+        self._control_plane.sync_soon()
+
+    @_play.register
+    async def _crash_pod(self, event: story.CrashPod) -> None:
+        for pod in self._control_plane.pods_of(event.workload, self._nodes[event.node]):
+            if pod.runs:
+                pod.container.kill()
+
+    @_play.register
+    async def _toggle_web_pod(self, event: story.ToggleWebPod) -> None:
+        await self._api()
+        node = self._nodes[event.node]
+        web_on = self._control_plane.web_on
+        if node not in web_on:
+            web_on.append(node)
+        elif len(web_on) > 1:
+            web_on.remove(node)
+        self._control_plane.sync_soon()
+
+    # Speakers.
+
+    @_play.register
+    async def _replace_speaker(self, event: story.ReplaceSpeaker) -> None:
+        await self._api()
+        if speaker := self._running_speaker(event.node):
+            speaker.pod.node.speaker_delay_s = event.seconds
+            self._control_plane.delete(speaker.pod)
+
+    @_play.register
+    async def _roll_out_speakers(self, _: story.RollOutSpeakers) -> None:
+        await self._api()
+        self._control_plane.revisions[SPEAKER] += 1
+        self._control_plane.sync_soon()
+
+    @_play.register
+    async def _kill_speaker(self, event: story.KillSpeaker) -> None:
+        if speaker := self._running_speaker(event.node):
+            speaker.pod.node.speaker_delay_s = event.seconds
+            speaker.kill()
+
+    @_play.register
+    async def _stop_speaker(self, event: story.StopSpeaker) -> None:
+        if speaker := self._running_speaker(event.node):
+            speaker.pod.node.speaker_delay_s = event.seconds
+            speaker.terminate()
+            await self._world.until(lambda: speaker.exited, GRACE_S[SPEAKER])
+            speaker.kill()
+
+    @_play.register
+    async def _stall_speaker(self, event: story.StallSpeaker) -> None:
+        if speaker := self._running_speaker(event.node):
+            await self._stall(speaker.process, event)
+
+    # Nodes.
+
+    @_play.register
+    async def _maintain(self, event: story.Maintain) -> None:
+        await self._api()
+        node = self._nodes[event.node]
+        if node in self._in_maintenance:
+            return
+        self._in_maintenance.append(node)
+        self._cluster.api.patch(f"{NODES}/{node}", plan.maintenance_patch(on=True))
+        if event.drain:
+            await asyncio.sleep(DRAIN_AFTER_S)
+            await self._api()
+            self._control_plane.cordoned.append(node)
+            for pod in self._control_plane.pods_of("mail", node):
+                self._control_plane.delete(pod)
+        await asyncio.sleep(event.seconds)
+        await self._api()
+        if event.drain:
+            self._control_plane.cordoned.remove(node)
+        self._cluster.api.patch(f"{NODES}/{node}", plan.maintenance_patch(on=False))
+        self._in_maintenance.remove(node)
+        self._world.note("END OF", str(event))
+
+    @_play.register
+    async def _pause(self, event: story.Pause) -> None:
+        node = self._nodes[event.node]
+        if node.powered and not node.paused:
+            node.pause()
+            self._cluster.switch.changed()
+            await self._lasting(event, node.resume)
+            self._cluster.switch.changed()
+
+    @_play.register
+    async def _reboot(self, event: story.Reboot) -> None:
+        node = self._nodes[event.node]
+        if not node.powered or node.kubelet.shutting_down:
+            return
+        if event.gracefully:
+            await node.kubelet.shut_down()
+        self._cluster.power_off(node)
+        await asyncio.sleep(event.seconds)
+        self._cluster.boot(node, event.kube_proxy_late_s)
+        await asyncio.sleep(event.kube_proxy_late_s)
+
+    # The network.
+
+    @_play.register(story.Isolate)
+    @_play.register(story.Partition)
+    async def _cut_off(self, event: story.Isolate | story.Partition) -> None:
+        switch = self._cluster.switch
+        some = [self._nodes[name] for name in event.nodes]
+        others = [node for node in self._nodes.values() if node not in some]
+        if isinstance(event, story.Isolate):
+            others += switch.outsiders.values()
+        with switch.cut(some, others):
+            await self._lasting(event, lambda: None)
+
+    @_play.register
+    async def _cut_second_link(self, event: story.CutSecondLink) -> None:
+        node = self._nodes[event.node]
+        if SECOND not in node.networks or SECOND in node.dead_links:
+            return
+
+        def repair() -> None:
+            node.dead_links.clear()
+            node.without_carrier.clear()
+
+        node.dead_links.append(SECOND)
+        if not event.keeps_carrier:
+            node.without_carrier.append(SECOND)
+        self._cluster.switch.changed()
+        await self._lasting(event, repair)
+
+    # Kubernetes.
+
+    @_play.register
+    async def _stop_api(self, event: story.StopApi) -> None:
+        api = self._cluster.api
+        if api.up:
+            api.crash()
+            await self._lasting(event, api.restart)
+
+    @_play.register
+    async def _stall_watches(self, event: story.StallWatches) -> None:
+        node = self._nodes[event.node]
+
+        def catch_up() -> None:
+            node.watch_stalls -= 1
+
+        node.watch_stalls += 1
+        await self._lasting(event, catch_up)
+
+    @_play.register
+    async def _stall_kube_proxy(self, event: story.StallKubeProxy) -> None:
+        proxy = self._nodes[event.node].kube_proxy
+        if proxy.synced:
+            await self._stall(proxy.process, event)
+
+    @_play.register
+    async def _kill_controller(self, event: story.KillController) -> None:
+        if not self._cluster.controller.exited:
+            self._cluster.controller.kill()
+            await self._lasting(event, self._cluster.start_controller)
+
+    # Edits.
+
+    @_play.register
+    async def _toggle_policy(self, event: story.TogglePolicy) -> None:
+        await self._api()
+        service, *sharers = self._cluster.services_on(event.host)
+        if not sharers:
+            self._cluster.edit(service, policy="Cluster" if service.ip.policy == "Local" else "Local")
+
+    @_play.register
+    async def _toggle_direct(self, event: story.ToggleDirect) -> None:
+        await self._api()
+        for service in self._cluster.services_on(event.host):
+            self._cluster.edit(service, direct=not service.ip.direct)
+
+    @_play.register
+    async def _change_prefix(self, event: story.ChangePrefix) -> None:
+        await self._api()
+        pool = self._cluster.pools[event.mode]
+        pool.renumbered = not pool.renumbered
+        self._cluster.write_pool(pool)
+
+    @_play.register
+    async def _deselect(self, event: story.Deselect) -> None:
+        await self._api()
+        pool = self._cluster.pools[event.mode]
+        node = self._nodes[event.node]
+        pool.deselected.append(node)
+        self._cluster.write_pool(pool)
+        await asyncio.sleep(event.seconds)
+        await self._api()
+        pool.deselected.remove(node)
+        self._cluster.write_pool(pool)
+        self._world.note("END OF", str(event))

@@ -1,0 +1,90 @@
+"""A node's kube-proxy: rules that lag behind the API server, and the health ports that tell a speaker about them."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from config.model import IPAddress
+from metallb_kernel.local_http import Response
+from speaker.health.kube_proxy import Result
+from speaker.health.proxy_client import HEALTHZ_PORT, HEALTHZ_TIMEOUT_S
+from tests.simulation.cluster.api import ApiServer
+from tests.simulation.cluster.control_plane import ControlPlane, ServiceView
+from tests.simulation.cluster.node import Node
+from tests.simulation.cluster.pods import Pod
+from tests.simulation.cluster.world import World
+
+MIN_SYNC_PERIOD_S: Final = 1.0
+SYNC_S: Final = (0.03, 0.3)
+RESPONSE_S: Final = 0.001
+HEALTHY: Final = b'{"lastUpdated":"2026-01-01T00:00:00Z","nodeEligible":true,"healthy":true,"status":{"IPv4":{},"IPv6":{}}}'
+
+
+class KubeProxy:
+    """One run, from a boot until the power goes. `rules` has the endpoints of each external IP and port."""
+
+    def __init__(
+        self, world: World, api: ApiServer, control_plane: ControlPlane, node: Node, *, late_s: float, health_port: bool
+    ) -> None:
+        self.rules: dict[tuple[IPAddress, int], list[Pod]] = {}
+        self.synced = False
+        self.process = node.start_process("kube-proxy")
+        self._world = world
+        self._api = api
+        self._control_plane = control_plane
+        self._node = node
+        self._has_health_port = health_port
+        self._local_endpoints: dict[int, int] = {}
+        """By healthCheckNodePort."""
+        self.process.spawn(self._run(late_s))
+
+    async def get(self, _host: str, port: int, _path: str) -> Response | Result:
+        """Answer a speaker's request. The kernel accepts the connection also while the process is stopped."""
+        await asyncio.sleep(RESPONSE_S)
+        is_open = port in self._local_endpoints or (port == HEALTHZ_PORT and self._has_health_port)
+        if not self.synced or not is_open:
+            return Result.REFUSED
+        if self.process.closed and not await self._world.until(lambda: not self.process.closed, HEALTHZ_TIMEOUT_S):
+            return Result.TIMEOUT
+        if port == HEALTHZ_PORT:
+            return Response(200, HEALTHY)
+        endpoints = self._local_endpoints.get(port, 0)
+        return Response(200 if endpoints else 503, b'{"localEndpoints": %d}' % endpoints)
+
+    async def _run(self, late_s: float) -> None:
+        await asyncio.sleep(late_s)
+        chance = self._world.chance("kube-proxy", self._node.name)
+        services = None
+        while True:
+            await self._world.until(lambda seen=services: self._control_plane.services is not seen)
+            await self._api.wait_for(self._node)
+            services = self._control_plane.services
+            took_s = chance.uniform(*SYNC_S)
+            await asyncio.sleep(took_s)
+            self._program(services)
+            await asyncio.sleep(MIN_SYNC_PERIOD_S - took_s)
+
+    def _program(self, services: tuple[ServiceView, ...]) -> None:
+        self.rules = {}
+        self._local_endpoints = {}
+        serving: set[Pod] = set()
+        for service in services:
+            ready = self._usable(service, service.ready)
+            for ip in service.ips:
+                self.rules[ip, service.port] = ready or self._usable(service, service.terminating)
+            if service.health_port:
+                self._local_endpoints[service.health_port] = len(ready)
+            serving.update(service.ready, service.terminating)
+        self._forget_udp_flows(serving)
+        self.synced = True
+        self._world.note(self.process.name, "has updated its rules")
+
+    def _usable(self, service: ServiceView, pods: tuple[Pod, ...]) -> list[Pod]:
+        return [pod for pod in pods if pod.node is self._node or not service.health_port]
+
+    def _forget_udp_flows(self, serving: set[Pod]) -> None:
+        conntrack = self._node.conntrack
+        for packet, tracked in list(conntrack.items()):
+            if packet.flow.protocol == "udp" and tracked.pod not in serving:
+                del conntrack[packet]

@@ -1,0 +1,202 @@
+"""A speaker's edges to its node's kernel: nft, conntrack, routing, sysctls and the list of interfaces."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Collection, Iterable
+from functools import partial
+from ipaddress import ip_interface
+from pathlib import Path
+from typing import Final
+
+from config.model import IPAddress
+from metallb_kernel.host import HostKernel
+from metallb_kernel.netfilter.flows import Flow, Frontend
+from metallb_kernel.netfilter.ruleset import Kind, Ruleset
+from metallb_kernel.netlink.routing import ReturnRoute
+from speaker.decide.world import Link
+from speaker.layer2.host.link_reader import LinkListener
+from tests.simulation.cluster.nftables import Table
+from tests.simulation.cluster.node import Node
+from tests.simulation.cluster.plan import FIRST, Network
+from tests.simulation.cluster.world import World
+
+PROGRAM_S: Final = (0.01, 0.06)
+"""How long one run of nft or conntrack takes."""
+
+
+def host_kernel(world: World, node: Node) -> HostKernel:
+    return HostKernel(
+        open_table=partial(Nft, world, node),
+        conntrack=Conntrack(world, node),
+        routing=Routing(),
+        routes_through=_nothing,
+        interfaces=lambda: [(index_of(network), network.interface) for network in node.networks],
+        read_sysctl=_read_sysctl,
+    )
+
+
+def index_of(network: Network) -> int:
+    return 2 + network.number - FIRST.number
+
+
+def _read_sysctl(setting: Path) -> int:
+    """The kernel's defaults, with forwarding on."""
+    return int("forwarding" in setting.name)
+
+
+async def _nothing(*_: object) -> AsyncIterator[object]:
+    for entry in ():
+        yield entry
+
+
+async def _run_program(world: World, node: Node, *name: str) -> None:
+    await asyncio.sleep(world.chance(node.name, *name).uniform(*PROGRAM_S))
+
+
+class Nft:
+    """An NftTable. A commit that has begun happens even if the speaker dies or stalls meanwhile."""
+
+    def __init__(self, world: World, node: Node, kind: Kind) -> None:
+        self.loaded = False
+        self._world = world
+        self._node = node
+        self._kind = kind
+        self._writing = asyncio.Lock()
+
+    @property
+    def _table(self) -> Table | None:
+        return self._node.tables.get(self._kind.family)
+
+    async def check(self, _rules: Ruleset) -> None:
+        await self._run_nft()
+
+    async def load(self, rules: Ruleset, *, partial: bool = False) -> None:
+        async with self._writing:
+            took_s = self._world.chance(self._node.name, "commit", self._kind.family).uniform(*PROGRAM_S)
+            self._world.after(took_s, self._commit, rules, partial, self._node.boots)
+            await asyncio.sleep(took_s)
+            self.loaded = bool(rules.chains)
+
+    def _commit(self, rules: Ruleset, is_partial: bool, boots: int) -> None:  # noqa: FBT001 - a callback
+        node = self._node
+        family = self._kind.family
+        if boots != node.boots:
+            return
+        if not rules.chains:
+            if node.tables.pop(family, None):
+                self._world.note(f"{node} nft", f"deletes the {family} table")
+            return
+        if self._table is None:
+            node.tables[family] = Table(self._kind, self._world, self._world.chance(node.name, "numgen"))
+        self._table.commit(rules, partial=is_partial)
+        self._world.note(f"{node} nft", f"{'extends' if is_partial else 'loads'} the {family} table")
+
+    def renew(self) -> bool:
+        if self.loaded and self._table is not None:
+            self._table.update("lease", 0)
+        return not self.loaded or self._table is not None
+
+    async def listing(self) -> str:
+        await self._run_nft()
+        return "" if self._table is None else self._table.listing()
+
+    def contains(self, name: str, numbers: Iterable[int]) -> set[int]:
+        table = self._table
+        return {number for number in numbers if table is not None and table.contains(name, number)}
+
+    async def add(self, name: str, elements: Collection[str]) -> None:
+        async with self._writing:
+            if elements and self._has_set(name):
+                await self._run_nft()
+                for element in elements:
+                    number, _, timeout_s = element.removesuffix("s").partition(" timeout ")
+                    if not self._table.contains(name, int(number)):
+                        self._table.update(name, int(number), int(timeout_s))
+                self._world.changed()
+
+    async def discard(self, name: str, elements: Collection[int]) -> None:
+        async with self._writing:
+            if elements and self._has_set(name):
+                await self._run_nft()
+                for number in elements:
+                    self._table.delete(name, number)
+
+    def close(self) -> None:
+        self.loaded = False
+
+    def _has_set(self, name: str) -> bool:
+        return self.loaded and self._table is not None and self._table.has_set(name)
+
+    async def _run_nft(self) -> None:
+        await _run_program(self._world, self._node, "nft", self._kind.family)
+
+
+class Conntrack:
+    """It has only the flows that clients keep open."""
+
+    def __init__(self, world: World, node: Node) -> None:
+        self._world = world
+        self._node = node
+
+    async def check(self) -> None:
+        await _run_program(self._world, self._node, "conntrack")
+
+    async def flows_to(self, addresses: Collection[IPAddress]) -> AsyncIterator[list[Flow]]:
+        await self.check()
+        current = [packet.flow for packet, tracked in self._node.conntrack.items() if tracked.expires_at > self._world.now]
+        yield [flow for flow in current if flow.address in addresses]
+
+    async def delete_closed(self, _addresses: Collection[IPAddress]) -> None:
+        await self.check()
+
+    async def delete_flows(self, doomed: Collection[tuple[Frontend, IPAddress]]) -> None:
+        await self.check()
+        conntrack = self._node.conntrack
+        before = len(conntrack)
+        for packet, tracked in list(conntrack.items()):
+            flow = packet.flow
+            if (Frontend(flow.address, flow.protocol, flow.port), tracked.pod.ips[flow.address.version]) in doomed:
+                del conntrack[packet]
+        if len(conntrack) < before:
+            self._world.note(f"{self._node} conntrack", f"deletes {before - len(conntrack)} flows")
+
+
+class Routing:
+    """A default route through r1, and no policy routing."""
+
+    rules = staticmethod(_nothing)
+    routes = staticmethod(_nothing)
+
+    async def look_up(self, client: IPAddress, _mark: int = 0) -> tuple[int, IPAddress]:
+        return index_of(FIRST), FIRST.address("r1", client.version)
+
+    async def return_route(self, _client: IPAddress, *, in_doubt: bool = False) -> ReturnRoute:
+        return ReturnRoute.USABLE
+
+
+class Links:
+    """A LinkSource."""
+
+    def __init__(self, world: World, node: Node) -> None:
+        self._world = world
+        self._node = node
+
+    async def run(self, listener: LinkListener, _log: object) -> None:
+        node = self._node
+        addresses = {index_of(network): self._addresses(network) for network in node.networks}
+        listener.set_addresses(addresses, frozenset(), frozenset())
+        listener.set_gateways(frozenset((index_of(FIRST), FIRST.address("r1", version)) for version in (4, 6)))
+        while True:
+            without_carrier = list(node.without_carrier)
+            listener.set_links({index_of(network): self._link(network) for network in node.networks})
+            await self._world.until(lambda reported=without_carrier: node.without_carrier != reported)
+
+    def _link(self, network: Network) -> Link:
+        has_carrier = network not in self._node.without_carrier
+        return Link(index_of(network), network.interface, self._node.macs[network], carrier=has_carrier)
+
+    def _addresses(self, network: Network) -> tuple[object, ...]:
+        name = self._node.name
+        link_local = f"fe80::{network.number}:{self._node.number}/64"
+        return tuple(map(ip_interface, (f"{network.address(name, 4)}/24", f"{network.address(name, 6)}/64", link_local)))

@@ -1,0 +1,80 @@
+"""A node: its power, its processes, and what its kernel keeps beyond their end."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from tests.simulation.cluster.nftables import Packet, Table
+from tests.simulation.cluster.plan import Network
+from tests.simulation.cluster.switch import Host
+from tests.simulation.cluster.world import Process, World
+
+if TYPE_CHECKING:
+    from tests.simulation.cluster.containers import SpeakerContainer
+    from tests.simulation.cluster.kube_proxy import KubeProxy
+    from tests.simulation.cluster.kubelet import Kubelet
+    from tests.simulation.cluster.pods import Pod
+
+
+@dataclass(eq=False, slots=True)
+class Tracked:
+    """A conntrack entry: where a flow was sent. The container is the one that had the Pod's sockets then."""
+
+    pod: Pod
+    container: object
+    expires_at: float = math.inf
+
+
+class Node(Host):
+    """The flows in `conntrack` are known by their Packet, of which each has one."""
+
+    kubelet: Kubelet
+    kube_proxy: KubeProxy
+
+    def __init__(self, world: World, name: str, networks: Collection[Network]) -> None:
+        super().__init__(name, networks)
+        self.number = int(name.removeprefix("n"))
+        self.boots = 0
+        self.without_carrier: list[Network] = []
+        self.tables: dict[str, Table] = {}
+        """The speaker's nftables tables, by family."""
+        self.conntrack: dict[Packet, Tracked] = {}
+        self.speaker: SpeakerContainer | None = None
+        """The last one that was started."""
+        self.speaker_delay_s = 0.0
+        """How much longer the next start of a speaker takes."""
+        self.watch_stalls = 0
+        """How many reasons there are for its speaker's watches to deliver nothing."""
+        self._world = world
+        self._processes: list[Process] = []
+
+    def start_process(self, name: str) -> Process:
+        process = Process(self._world, f"{self.name} {name}")
+        self._processes.append(process)
+        if self.paused:
+            process.stop()
+        return process
+
+    def pause(self) -> None:
+        self.paused = True
+        for process in self._processes:
+            process.stop()
+
+    def resume(self) -> None:
+        if self.paused:
+            self.paused = False
+            for process in self._processes:
+                process.resume()
+
+    def power_off(self) -> None:
+        self.powered = False
+        self.paused = False
+        self.boots += 1
+        for process in self._processes:
+            process.kill()
+        self._processes.clear()
+        self.tables.clear()
+        self.conntrack.clear()

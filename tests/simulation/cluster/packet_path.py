@@ -1,0 +1,109 @@
+"""The way of a client's packet from its first node to a Pod: the speaker's rules, conntrack, and kube-proxy's rules."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+from tests.simulation.cluster.control_plane import ControlPlane
+from tests.simulation.cluster.nftables import ACCEPT, DROP, Packet
+from tests.simulation.cluster.node import Node, Tracked
+from tests.simulation.cluster.plan import Network
+from tests.simulation.cluster.pods import Pod
+from tests.simulation.cluster.switch import Host, Switch
+from tests.simulation.cluster.world import World
+
+
+class Loss(StrEnum):
+    """Why a packet got no answer, or a wrong one."""
+
+    NO_ARP_REPLY = "nobody answers ARP or NDP"
+    NO_ROUTE = "the router has no route"
+    SILENT_NODE = "sent to a silent node"
+    FORWARDED_TO_SILENT_NODE = "forwarded to a silent node"
+    DROPPED = "dropped by the steering rules"
+    NO_RULES = "kube-proxy has no rules for it"
+    NO_ENDPOINT = "the node has no endpoint"
+    SILENT_POD = "sent to a Pod on a silent node"
+    STOPPED_POD = "sent to a stopped Pod"
+    SPLIT_HANDSHAKE = "the handshake reaches two nodes"
+    WRONG_NODE = "reaches a node that does not have it"
+    FORGOTTEN = "its conntrack entry was deleted"
+
+
+@dataclass(slots=True)
+class Trip:
+    """The nodes that a packet was sent to. Unless it is lost, the last one gives it to `pod`."""
+
+    nodes: list[Node]
+    loss: Loss | None = None
+    pod: Pod | None = None
+
+    def __str__(self) -> str:
+        stops = [*self.nodes, self.pod] if self.pod else self.nodes
+        return " > ".join(map(str, stops))
+
+
+class PacketPath:
+    def __init__(self, world: World, switch: Switch, control_plane: ControlPlane) -> None:
+        self._world = world
+        self._switch = switch
+        self._control_plane = control_plane
+
+    def forward(self, packet: Packet, sender: Host, node: Node, network: Network) -> Trip:
+        """Follow a packet until the forwarding rules of a node let it in."""
+        trip = Trip([node])
+        while self._switch.passes(sender, node, network):
+            table = node.tables.get("netdev")
+            if table is None:
+                return trip
+            packet.mac = node.macs[network]
+            verdict = table.run(network.interface, packet)
+            if verdict is ACCEPT:
+                return trip
+            if verdict is DROP:
+                trip.loss = Loss.DROPPED
+                return trip
+            sender = node
+            node, network = self._switch.port_of(verdict.to)
+            trip.nodes.append(node)
+        trip.loss = Loss.SILENT_NODE if len(trip.nodes) == 1 else Loss.FORWARDED_TO_SILENT_NODE
+        return trip
+
+    def deliver(self, packet: Packet, sender: Host, first: Node, network: Network) -> Trip:
+        """Follow a packet to its Pod. A flow that the last node does not track gets an endpoint, as a new one would."""
+        trip = self.forward(packet, sender, first, network)
+        if trip.loss:
+            return trip
+        node = trip.nodes[-1]
+        if tracked := self.tracked(node, packet):
+            trip.pod = tracked.pod
+        else:
+            self._choose_endpoint(packet, trip)
+        if trip.pod is None:
+            return trip
+        if not self._switch.passes(node, trip.pod.node):
+            trip.loss = Loss.SILENT_POD
+        elif not trip.pod.runs:
+            trip.loss = Loss.STOPPED_POD
+        return trip
+
+    def tracked(self, node: Node, packet: Packet) -> Tracked | None:
+        tracked = node.conntrack.get(packet)
+        return tracked if tracked and tracked.expires_at > self._world.now else None
+
+    def _choose_endpoint(self, packet: Packet, trip: Trip) -> None:
+        node = trip.nodes[-1]
+        flow = packet.flow
+        avoiding = node.tables.get("inet")
+        verdict = ACCEPT if avoiding is None else avoiding.run("nat hook prerouting", packet)
+        if verdict is not ACCEPT:
+            trip.pod = self._control_plane.pods_by_ip[verdict.to]
+            return
+        endpoints = node.kube_proxy.rules.get((flow.address, flow.port))
+        if endpoints is None:
+            trip.loss = Loss.NO_RULES
+        elif not endpoints:
+            trip.loss = Loss.NO_ENDPOINT
+        else:
+            trip.pod = endpoints[flow.client_port // 7 % len(endpoints)]  # As good as random, and the same in every run.

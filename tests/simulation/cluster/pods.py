@@ -1,0 +1,90 @@
+"""A Pod, as the control plane and its kubelet know it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from ipaddress import ip_address
+from typing import Final, Protocol
+
+from config.model import IPAddress
+from tests.simulation.cluster.node import Node
+from tests.simulation.cluster.plan import FIRST, Document
+
+SYSTEM: Final = "metallb-system"
+SPEAKER: Final = "speaker"
+SPEAKER_LABELS: Final = {"app": "metallb", "component": "speaker"}
+
+
+class Container(Protocol):
+    exited: bool
+
+    def is_ready(self) -> bool: ...
+
+    def terminate(self) -> None: ...
+
+    def kill(self) -> None: ...
+
+
+@dataclass(eq=False)
+class Pod:
+    """`workload` is one of the story's, or SPEAKER."""
+
+    workload: str
+    number: int
+    node: Node
+    revision: int
+    uid: str = ""
+    deleted: bool = False
+    ready_in_api: bool = False
+    """Speakers and the node lifecycle controller may have set this against the kubelet's opinion."""
+
+    # The kubelet's view.
+    container: Container | None = None
+    ready: bool = False
+    finished: bool = False
+    vouched_for: bool = False
+    """Whether the kubelet has reported it as ready since its container started."""
+
+    ips: dict[int, IPAddress] = field(init=False)
+
+    def __post_init__(self) -> None:
+        node = self.node.number
+        self.ips = {4: ip_address(f"198.18.{node}.{self.number}"), 6: ip_address(f"2001:db8:198:{node}::{self.number}")}
+
+    def __repr__(self) -> str:
+        return f"{self.name} on {self.node}"
+
+    @property
+    def name(self) -> str:
+        return f"{self.workload}-{self.number}"
+
+    @property
+    def namespace(self) -> str:
+        return SYSTEM if self.workload == SPEAKER else "default"
+
+    @property
+    def collection(self) -> str:
+        return f"/api/v1/namespaces/{self.namespace}/pods"
+
+    @property
+    def path(self) -> str:
+        return f"{self.collection}/{self.name}"
+
+    @property
+    def runs(self) -> bool:
+        return self.container is not None and not self.container.exited
+
+    def document(self) -> Document:
+        labels = SPEAKER_LABELS if self.workload == SPEAKER else {"app": self.workload}
+        kind = "ReplicaSet" if self.workload == "mail" else "DaemonSet"
+        owner = {"apiVersion": "apps/v1", "kind": kind, "name": self.workload, "uid": self.workload}
+        metadata = {"name": self.name, "labels": labels, "ownerReferences": [owner]}
+        return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {"nodeName": self.node.name}}
+
+    def status(self) -> Document:
+        """Return what the kubelet reports. A speaker has the node's IP."""
+        condition = {"type": "Ready", "status": str(self.ready)}
+        if self.container is None:
+            return {"phase": "Pending", "conditions": [condition]}
+        ip = FIRST.address(self.node.name, 4) if self.workload == SPEAKER else self.ips[4]
+        return {"phase": "Running", "podIP": str(ip), "conditions": [condition]}

@@ -1,0 +1,29 @@
+"""Describes the outcome of a story for a reader."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from tests.e2e.everyday.client import INTERVAL_S
+from tests.simulation.cluster.oracle import Outcome
+from tests.simulation.cluster.story import Story, dump
+from tests.simulation.cluster.world import Line
+
+COMMAND: Final = ".venv/bin/python -m tests.simulation.cluster"
+
+
+def timeline(lines: Iterable[Line]) -> str:
+    return "\n".join(f"{line.at:8.3f}  {line.source}: {line.text}" for line in lines)
+
+
+def describe(story: Story, outcome: Outcome, name: object, *, logs: bool = False) -> str:
+    """Return the story, its timeline, what its clients saw, and the command that replays it from a seed or a file."""
+    lines = [line for line in outcome.timeline if line.at >= 0 and (logs or not line.logged)]
+    losses = []
+    for service in sorted(outcome.failed | outcome.failed_new_clients | outcome.broken):
+        lost = f"{outcome.failed[service] * INTERVAL_S:.1f} s lost"
+        new_clients = f"{outcome.failed_new_clients[service]} requests of new clients failed"
+        losses.append(f"{service}: {lost}, {new_clients}, {outcome.broken[service]} connections broke")
+    verdicts = [f"FAULT {finding}" for finding in outcome.findings.values()] or ["No fault."]
+    return "\n".join([dump(story), timeline(lines), "", *losses, *verdicts, f"Replay it with: {COMMAND} show {name}"])

@@ -1,0 +1,194 @@
+"""A router's side of one BGPPeer: ECMP, the hold timer, graceful restart, graceful shutdown and BFD."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+from typing import Final, Literal
+
+from config.model import IPAddress
+from speaker.bfd.hub import Forget, Report
+from speaker.bfd.messages import SessionSpec
+from speaker.bfd.packet import State
+from tests.e2e.everyday.setups import BFD_INTERVAL_MS, BFD_MULTIPLIER, HOLD_TIME_S, Peer
+from tests.simulation.cluster.bfd import BfdEnd, BfdNetwork
+from tests.simulation.cluster.node import Node
+from tests.simulation.cluster.plan import Network
+from tests.simulation.cluster.switch import Switch
+from tests.simulation.cluster.world import Process, World
+
+RESTART_TIME_S: Final = 120
+KEEPALIVE_S: Final = HOLD_TIME_S / 3
+UPDATE_S: Final = 0.03
+"""From the speaker's command until the router forwards by it."""
+TICK_S: Final = 0.2
+
+Message = Literal["announce", "drain", "withdraw", "end-of-rib", "cease", "close"]
+
+
+@dataclass(eq=False)
+class Session:
+    """A TCP connection. `on_lost` tells ExaBGP that it has ended."""
+
+    node: Node
+    boots: int
+    on_lost: Callable[[], None]
+    heard_at: float
+    in_flight: deque[tuple[Message, Collection[IPAddress]]] = field(default_factory=deque)
+
+
+@dataclass
+class _Routes:
+    """The routes from one node, with whether each is preferred. It is not while it is being drained."""
+
+    preferred: dict[IPAddress, bool] = field(default_factory=dict)
+    stale: set[IPAddress] = field(default_factory=set)
+    stale_until: float | None = None
+
+
+class Router:
+    """`next_hops` is the forwarding table."""
+
+    def __init__(self, world: World, switch: Switch, bfd: BfdNetwork, peer: Peer, network: Network, nodes: list[Node]) -> None:
+        self.peer = peer
+        self.network = network
+        self.next_hops: dict[IPAddress, list[Node]] = {}
+        self._world = world
+        self._switch = switch
+        self._host = switch.outsiders[peer.router]
+        self._routes = {node: _Routes() for node in nodes if network in node.networks}
+        self._sessions: dict[Node, Session] = {}
+        self._ended: list[Session] = []
+        """The sessions whose nodes do not know yet that the router has ended them."""
+        self._process = Process(world, peer.name)
+        self._process.spawn(self._run(bfd))
+
+    def reaches(self, node: Node) -> bool:
+        return self._switch.passes(node, self._host, self.network)
+
+    def connects(self, node: Node) -> bool:
+        """Return whether it reaches a node, or will after a pause."""
+        return self._switch.connects(node, self._host, self.network)
+
+    def has_session(self, node: Node) -> bool:
+        return node in self._sessions
+
+    def retains_routes(self, node: Node) -> bool:
+        """Return whether it has routes from a node, but no session that would tell it of the node's death."""
+        return node in self._routes and self._routes[node].stale_until is not None
+
+    def accept(self, node: Node, on_lost: Callable[[], None]) -> Session:
+        if node in self._sessions:
+            self._receive(node, "close")
+        self._routes[node].stale_until = None
+        self._sessions[node] = Session(node, node.boots, on_lost, self._world.now)
+        self._world.note(self.peer.name, f"has a session with {node}")
+        return self._sessions[node]
+
+    def send(self, session: Session, message: Message, ips: Collection[IPAddress] = ()) -> None:
+        """Send a message from a node."""
+        session.in_flight.append((message, ips))
+        if len(session.in_flight) == 1:
+            self._world.after(UPDATE_S, self._deliver, session)
+
+    def _deliver(self, session: Session) -> None:
+        node = session.node
+        if session.boots != node.boots or not self.reaches(node):
+            return
+        while session.in_flight and self._sessions.get(node) is session:
+            self._receive(node, *session.in_flight.popleft())
+            session.heard_at = self._world.now
+        self._update_forwarding()
+
+    def _receive(self, node: Node, message: Message, ips: Collection[IPAddress] = ()) -> None:
+        routes = self._routes[node]
+        routes.stale.difference_update(ips)
+        match message:
+            case "announce" | "drain":
+                routes.preferred |= dict.fromkeys(ips, message == "announce")
+            case "withdraw":
+                for ip in ips:
+                    routes.preferred.pop(ip, None)
+            case "end-of-rib":
+                routes.preferred = {ip: preferred for ip, preferred in routes.preferred.items() if ip not in routes.stale}
+                routes.stale.clear()
+            case "close" if self.peer.graceful_restart:
+                del self._sessions[node]
+                routes.stale = set(routes.preferred)
+                routes.stale_until = self._world.now + RESTART_TIME_S
+                self._world.note(self.peer.name, f"keeps the routes of {node} for a graceful restart")
+            case "close" | "cease":
+                self._drop(node, f"after a {message}")
+
+    def _drop(self, node: Node, why: str) -> None:
+        if session := self._sessions.pop(node, None):
+            self._ended.append(session)
+        self._routes[node] = _Routes()
+        self._world.note(self.peer.name, f"drops the routes of {node} {why}")
+        self._update_forwarding()
+
+    def _update_forwarding(self) -> None:
+        offers: dict[IPAddress, dict[Node, bool]] = {}
+        for node, routes in self._routes.items():
+            for ip, preferred in routes.preferred.items():
+                offers.setdefault(ip, {})[node] = preferred
+        before = self.next_hops
+        self.next_hops = {}
+        for ip, offered in offers.items():
+            best = [node for node, preferred in offered.items() if preferred]
+            self.next_hops[ip] = best or list(offered)
+        for ip in sorted(before.keys() | offers.keys(), key=int):
+            if before.get(ip) != self.next_hops.get(ip):
+                self._world.note(self.peer.name, f"routes {ip} to {self.next_hops.get(ip, 'nobody')}")
+
+    async def _run(self, bfd: BfdNetwork) -> None:
+        if self.peer.bfd:
+            BfdEnd(bfd, self._host, self._process, self._follow_bfd).apply(self._bfd_spec(node).config for node in self._routes)
+        while True:
+            await asyncio.sleep(TICK_S)
+            for session in list(self._sessions.values()):
+                self._keep_alive(session)
+            for session in list(self._ended):
+                self._tell_node(session)
+            for node, routes in self._routes.items():
+                if routes.stale_until is not None and routes.stale_until < self._world.now:
+                    self._drop(node, "at the end of the restart time")
+
+    def _keep_alive(self, session: Session) -> None:
+        node = session.node
+        if session.in_flight:
+            self._deliver(session)
+        silent_s = self._world.now - session.heard_at
+        if silent_s < KEEPALIVE_S or self._sessions.get(node) is not session:
+            return
+        if not self.reaches(node):
+            if silent_s > HOLD_TIME_S:
+                self._drop(node, "at the end of the hold time")
+        elif session.boots == node.boots:
+            session.heard_at = self._world.now
+        else:  # The node has rebooted, and resets the connection.
+            self._receive(node, "close")
+
+    def _tell_node(self, session: Session) -> None:
+        """ExaBGP learns it from the router, or from its own hold timer."""
+        if self.reaches(session.node) or self._world.now - session.heard_at > HOLD_TIME_S:
+            self._ended.remove(session)
+            session.on_lost()
+
+    def _bfd_spec(self, node: Node) -> SessionSpec:
+        return SessionSpec(
+            peer=str(self.network.address(node.name, self.peer.ip_version)),
+            transmit_interval_ms=BFD_INTERVAL_MS,
+            receive_interval_ms=BFD_INTERVAL_MS,
+            detect_multiplier=BFD_MULTIPLIER,
+        )
+
+    def _follow_bfd(self, report: Report | Forget) -> None:
+        """Routes that are kept for a graceful restart stay, as the manual says of FRR."""
+        node, _ = self._switch.port_of(report.path.peer)
+        change = report.change
+        has_failed = change.before is State.UP and change.peer_state is not State.ADMIN_DOWN
+        if has_failed and node in self._sessions:
+            self._drop(node, "because BFD is down")

@@ -1,0 +1,97 @@
+"""Runs fresh stories on all cores, and shrinks the first that shows each symptom."""
+
+from __future__ import annotations
+
+import gc
+import os
+import sys
+import time
+from collections import defaultdict
+from collections.abc import Iterator
+from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from tests.simulation.cluster import report, story
+from tests.simulation.cluster.run import judge
+from tests.simulation.cluster.shrink import shrink
+from tests.simulation.cluster.story import Story
+
+PROGRESS_S: Final = 10.0
+
+
+class _Judged(NamedTuple):
+    story: Story
+    symptoms: list[str]
+
+
+@dataclass(frozen=True)
+class Search:
+    """It stops when `stories` end or `seconds` are over. Shrunk stories are saved in `folder`."""
+
+    stories: Iterator[Story]
+    seconds: float
+    jobs: int
+    folder: Path
+    shrinks: bool = True
+
+    def run(self) -> dict[str, list[int]]:
+        """Return the seeds that show each symptom."""
+        seeds: dict[str, list[int]] = defaultdict(list)
+        judged = failed = 0
+        began_at = reported_at = time.monotonic()
+        with ProcessPoolExecutor(self.jobs) as workers:
+            running: set[Future[_Judged | str]] = set()
+            while True:
+                has_time = time.monotonic() - began_at < self.seconds
+                while has_time and len(running) < self.jobs and (fresh := next(self.stories, None)):
+                    running.add(workers.submit(_judge, fresh))
+                if not running:
+                    break
+                done, running = wait(running, PROGRESS_S, FIRST_COMPLETED)
+                for result in (future.result() for future in done):
+                    if isinstance(result, str):
+                        _say(result)
+                        continue
+                    judged += 1
+                    failed += bool(result.symptoms)
+                    for symptom in result.symptoms:
+                        if self.shrinks and not seeds[symptom]:
+                            running.add(workers.submit(shrink_and_save, result.story, symptom, self.folder))
+                        seeds[symptom].append(result.story.seed)
+                if time.monotonic() - reported_at >= PROGRESS_S:
+                    reported_at = time.monotonic()
+                    _say(f"{reported_at - began_at:.0f} s: {judged} stories, {failed} failed, {len(seeds)} symptoms")
+        for symptom, found_by in sorted(seeds.items()):
+            _say(f"{symptom}: seeds {' '.join(map(str, sorted(found_by)))}")
+        _say(f"stories: {judged - failed} passed, {failed} failed")
+        return seeds
+
+
+def cores() -> int:
+    return len(os.sched_getaffinity(0))
+
+
+def shrink_and_save(failing: Story, symptom: str, folder: Path) -> str:
+    """Return the description of the shrunk story."""
+    shrunk = shrink(failing, symptom)
+    folder.mkdir(parents=True, exist_ok=True)
+    path = folder / f"{failing.seed}-{symptom.replace(':', '').replace(' ', '-')}.yaml"
+    path.write_text(story.dump(shrunk))
+    return report.describe(shrunk, judge(shrunk), path) + "\n"
+
+
+def _judge(fresh: Story) -> _Judged:
+    try:
+        symptoms = list(judge(fresh).findings)
+    except (Exception, SystemExit) as error:
+        error.add_note(f"in the story of seed {fresh.seed}")
+        raise
+    gc.collect()
+    return _Judged(fresh, symptoms)
+
+
+def _say(text: str) -> None:
+    sys.stdout.write(f"{text}\n")
+    sys.stdout.flush()

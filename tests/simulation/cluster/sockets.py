@@ -1,0 +1,187 @@
+"""A speaker's packet sockets: for ARP and NDP, and for its three kinds of probes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
+from itertools import count
+from typing import Final
+
+from config.model import IPAddress
+from metallb_kernel.netfilter.flows import Flow
+from metallb_kernel.packets.sockets import Protocol
+from speaker.decide.world import Link
+from speaker.health.probes import Replies, Resolve, Syn
+from speaker.steering.probe import frames as steering_frames
+from tests.simulation.cluster.nftables import Packet
+from tests.simulation.cluster.node import Node
+from tests.simulation.cluster.packet_path import Loss, PacketPath
+from tests.simulation.cluster.plan import FIRST, SECOND
+from tests.simulation.cluster.switch import Switch
+from tests.simulation.cluster.world import Process, World
+
+NETWORKS: Final = {network.interface: network for network in (FIRST, SECOND)}
+ROUND_TRIP_S: Final = 0.001
+ARP: Final = b"\x08\x06"
+IPV6: Final = b"\x86\xdd"
+_descriptors: Final = count(1 << 20)
+
+
+@dataclass(frozen=True)
+class Place:
+    """Where a speaker runs."""
+
+    world: World
+    switch: Switch
+    packet_path: PacketPath
+    node: Node
+    process: Process
+
+
+class NeighborSocket:
+    """A FrameSocket for ARP or NDP. Like the real filter, it passes the frames that are about its targets."""
+
+    def __init__(self, place: Place, interface: str, protocol: Protocol) -> None:
+        assert protocol in {Protocol.ARP, Protocol.NDP}, f"the simulation has no socket for {protocol}"
+        self._place = place
+        self._network = NETWORKS[interface]
+        self._ethertype = ARP if protocol is Protocol.ARP else IPV6
+        self._descriptor = next(_descriptors)
+        self._targets: frozenset[bytes] = frozenset()
+        self._arrived: list[bytes] = []
+        place.switch.attach(place.node, self._network, self._receive)
+        place.process.at_exit.append(self.close)
+
+    def fileno(self) -> int:
+        return self._descriptor
+
+    def set_targets(self, targets: Sequence[bytes], *, coarse: bool = False) -> None:
+        self._targets = frozenset(targets)
+
+    def frames(self) -> list[bytes]:
+        arrived = self._arrived
+        self._arrived = []
+        return arrived
+
+    def send(self, frame: bytes) -> None:
+        self._place.switch.send(self._place.node, self._network, frame)
+
+    def close(self) -> None:
+        self._place.switch.detach(self._network, self._receive)
+
+    def _receive(self, frame: bytes) -> None:
+        if frame[12:14] != self._ethertype:
+            return
+        subjects = (frame[28:32], frame[38:42]) if self._ethertype == ARP else (frame[62:78],)
+        if not self._targets.isdisjoint(subjects):
+            self._arrived.append(frame)
+            self._place.world.loop.readable(self._descriptor)
+
+
+class EmptyTap:
+    """A RequestTap. The sample only orders the announcements of thousands of IPs."""
+
+    def set_ranges(self, _ranges: object) -> None:
+        pass
+
+    def frames(self) -> list[bytes]:
+        return []
+
+    def close(self) -> None:
+        pass
+
+
+class SteeringPort:
+    """A ProbePort."""
+
+    def __init__(
+        self, place: Place, link: Link, _version: int, receive: Callable[[bytes], None], _bridge_ports: object
+    ) -> None:
+        self._place = place
+        self._network = NETWORKS[link.name]
+        self._receive = receive
+        self._is_open = True
+        place.switch.attach(place.node, self._network, self._arrive)
+        place.process.at_exit.append(self.close)
+
+    def send(self, frame: bytes) -> None:
+        self._place.switch.send(self._place.node, self._network, frame)
+
+    def close(self) -> None:
+        self._is_open = False
+        self._place.switch.detach(self._network, self._arrive)
+
+    def _arrive(self, frame: bytes) -> None:
+        if steering_frames.MAGIC in frame:
+            self._place.process.soon(self._read, frame)
+
+    def _read(self, frame: bytes) -> None:
+        if self._is_open:
+            self._receive(frame)
+
+
+class DataPathProbes:
+    """DataPathSockets. A SYN takes the way of a client's."""
+
+    def __init__(self, place: Place) -> None:
+        self.all_answered = asyncio.Event()
+        self._place = place
+        self._replies = Replies()
+
+    def send(self, probes: Sequence[Syn | Resolve]) -> None:
+        self.all_answered.clear()
+        answered = [self._connect(probe) if isinstance(probe, Syn) else self._resolve(probe) for probe in probes]
+        only_syns = all(isinstance(probe, Syn) for probe in probes)
+        if answered and all(answered) and only_syns:
+            self._place.process.after(ROUND_TRIP_S, self.all_answered.set)
+
+    def _connect(self, probe: Syn) -> bool:
+        place = self._place
+        via, network = place.switch.port_of(probe.mac)
+        port = place.world.chance("probe port", place.node.name, probe.service).randrange(32768, 61000)
+        flow = Flow("tcp", "SYN_SENT", probe.group.source, port, probe.address, probe.port)
+        trip = place.packet_path.deliver(Packet(flow).reset("syn"), place.node, via, network)
+        if trip.loss not in {None, Loss.STOPPED_POD}:  # A reset is a reply too.
+            return False
+        self._replies.answered[probe] = trip.nodes[-1].macs[network]
+        return True
+
+    def _resolve(self, probe: Resolve) -> bool:
+        switch = self._place.switch
+        host, network = switch.port_of(probe.address)
+        if switch.passes(self._place.node, host, network):
+            self._replies.macs[probe.address] = host.macs[network]
+            return True
+        if switch.passes(switch.outsiders["client"], self._place.node, network):
+            self._replies.receiving.add(network.interface)
+        return False
+
+    def collect(self) -> Replies:
+        replies = self._replies
+        self._replies = Replies()
+        return replies
+
+    def keep(self, _groups: object) -> None:
+        pass
+
+    def close(self) -> None:
+        pass
+
+
+class HostPings:
+    """Pings. A host's kernel answers, whatever its speaker does."""
+
+    def __init__(self, place: Place, _identifier: int) -> None:
+        self._place = place
+        self._answered = False
+
+    def send(self, address: IPAddress, _ports: Collection[int]) -> None:
+        host, network = self._place.switch.port_of(address)
+        self._answered |= self._place.switch.passes(self._place.node, host, network)
+
+    def answered(self) -> bool:
+        return self._answered
+
+    def close(self) -> None:
+        pass
