@@ -61,7 +61,7 @@ class PoolStatuses:
 
     def enqueue(self, touched: Iterable[PoolName]) -> None:
         """Note that the counters of these pools may have changed."""
-        for name in touched:
+        for name in sorted(touched):
             self._worker.request(str(name))
 
     @property

@@ -89,10 +89,10 @@ class Transport:
         self._access = credentials.access
         self._retry_for_s = retry_for_s
         self._needs_new_connections = False
-        self._stream_timeouts: set[asyncio.Timeout] = set()
-        """The timeouts of the streams that are waiting for data."""
+        self._stream_timeouts: dict[asyncio.Timeout, None] = {}
+        """The timeouts of the streams that are waiting for data, oldest first."""
         self._unreachable = False
-        self._waiting: set[asyncio.Future[None]] = set()
+        self._waiting: list[asyncio.Future[None]] = []
         self.requests = 0
         """How many requests were sent, for metrics and for tests that bound it."""
 
@@ -191,14 +191,14 @@ class Transport:
             await asyncio.sleep(limit_s)
             return
         waiting: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting.add(waiting)
+        self._waiting.append(waiting)
         try:
             async with asyncio.timeout(limit_s):
                 await waiting
         except TimeoutError:
             pass
         finally:
-            self._waiting.discard(waiting)
+            self._waiting.remove(waiting)
 
     async def _send(self, request: Request, limit_s: float, head_limit_s: float | None = None) -> _Reply:
         """Return a successful response once its headers arrive. For streams, the headers have their own timeout."""
@@ -271,7 +271,7 @@ class Transport:
             timeout = asyncio.timeout(limit_s)
             try:
                 async with timeout:
-                    self._stream_timeouts.add(timeout)
+                    self._stream_timeouts[timeout] = None
                     chunk = await anext(chunks, b"")
             except (aiohttp.ClientError, OSError) as error:
                 if timeout.expired() and timeout in self._stream_timeouts:
@@ -280,7 +280,7 @@ class Transport:
                     f"{request.method} {request.path}: the stream was interrupted: {_describe(error)}", phase="exchange"
                 ) from error
             finally:
-                self._stream_timeouts.discard(timeout)
+                self._stream_timeouts.pop(timeout, None)
             if not chunk:
                 return
             yield chunk
@@ -290,7 +290,8 @@ class Transport:
     def _end_streams(self) -> None:
         """Time out all streams that are waiting for data. Other requests keep their time: the server may only be slow."""
         self._needs_new_connections = True
-        timeouts, self._stream_timeouts = self._stream_timeouts, set()
+        timeouts = self._stream_timeouts
+        self._stream_timeouts = {}
         for timeout in timeouts:
             if not timeout.expired():
                 timeout.reschedule(0.0)

@@ -164,7 +164,7 @@ class HealthChecker:
             self._groups = targets.groups(world, self._addresses)
             sockets.keep(self._groups.values())
         probes = []
-        for scope in {one.group.scope for one in replies.answered} - self._probed:
+        for scope in sorted({syn.group.scope for syn in replies.answered} - self._probed):
             self._probed.add(scope)
             get_logger("health").info("data_path_probes_pass", network=scope)
         for effect in self._prober.round(world, self._groups, replies, self._exchange.membership.speakers.node_of):

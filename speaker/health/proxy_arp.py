@@ -118,7 +118,9 @@ class ProxyArp:
                 raise CannotAnswerError(f"no interface on the network of {key}")
             verdicts = {ip: admit(ip, [there], theirs, self._facts(ip, world), now=0) for ip in there.addresses}
             touched |= self._plan.adopt(apply_verdicts(there, verdicts, self._plan.decisions.get(key)))
-        wanted: dict[IPAddress, frozenset[InterfaceName]] = {one: self._plan.interfaces_of(one) for one in touched}
+        wanted: dict[IPAddress, frozenset[InterfaceName]] = {
+            ip: self._plan.interfaces_of(ip) for ip in sorted(touched, key=int)
+        }
         self._engine.own(wanted)
 
     def answers_for(self, service: ServiceKey) -> bool:

@@ -218,7 +218,7 @@ class Observer:
         if not touched:
             return before.services, before.sharers, frozenset()
         updates: dict[ServiceKey, tuple[Service | None, Service | None]] = {}
-        for key in touched:
+        for key in sorted(touched):  # The World's order of Services decides which is announced first.
             old = new = before.services.get(key)
             with self.failures.isolate(f"Service {key}", READING):
                 new = self._service(key)

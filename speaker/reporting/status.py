@@ -296,12 +296,12 @@ class StatusReporter:
 
     def _enqueue(self) -> None:
         """Queue the necessary writes, including repairs of objects that others changed or an earlier process left."""
-        for key in self.store.take_changed():
+        for key in sorted(self.store.take_changed()):
             view = self.store.get(key)
             if view is not None and service_of(view) is None:
                 self._log.warning("status_without_labels", object=key)
             self._pending |= self._record(key, view)
-        for service in self._pending:
+        for service in sorted(self._pending):
             self._writer.request(service, reset_backoff=True)
         self._pending.clear()
         if self._taken_over and self.kind.exclusive:

@@ -6,7 +6,7 @@ import datetime as dt
 import random
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import cache
 from types import FunctionType, ModuleType
@@ -65,7 +65,11 @@ def _seeded(seed: int) -> Iterator[None]:
     def seeded_random(own_seed: object = None) -> random.Random:
         return real(source().getrandbits(64) if own_seed is None else own_seed)
 
-    with patch.multiple(random, Random=seeded_random, random=lambda: source().random()):
+    def from_own_source(name: str) -> Callable[..., object]:
+        return lambda *arguments: getattr(source(), name)(*arguments)
+
+    functions = {name: from_own_source(name) for name in ("choice", "randint", "random", "randrange", "uniform")}
+    with patch.multiple(random, Random=seeded_random, **functions):
         yield
 
 
