@@ -67,35 +67,39 @@ class Causes:
         self._nodes = list(cluster.nodes.values())
         self._time = _Time(0, 0)
         self._observed_at = self._world.now
-        self._kubernetes_at_change = 0.0
+        self._updated_at = -math.inf
         self._api_down_at = -math.inf
         self._spans: dict[Service, dict[tuple[Cause, object], _Span]] = {service: {} for service in cluster.services}
         self._able_since: dict[Service, dict[tuple[Node, Pod], float]] = {}
         """Since when a node could bring a Service's requests to a Pod, by the clock of Kubernetes."""
         self._deleted_at: dict[Pod, float] = {}
-        self._carried: dict[Node, set[Service]] = {}
+        self._carried: dict[Node, set[Service]] = {node: set() for node in self._nodes}
         """The Services whose traffic each node gets; without a speaker, those that it got when the speaker left."""
         self._speaker_seen_at: dict[Node, float] = {}
         self._last_speaker: dict[Node, SpeakerContainer] = {}
         """The last speaker that was ready on each node."""
         self._only_node: dict[Service, Node | None] = {}
-        self._reached_at: dict[Node, float] = {}
+        self._reached_at = dict.fromkeys(self._nodes, self._world.now)
         self._silent_at: dict[Node, float] = {}
         """When a node was last found silent for longer than a pause."""
-        self._update(since=-math.inf)
+        self._follow_speakers()
+        for service in cluster.services:
+            self._able_since[service] = dict.fromkeys(self._able(service), -math.inf)
+        self._update()
 
     def observe(self) -> None:
         self._advance_clocks()
         has_changed = self._world.changed_at >= self._observed_at
         self._observed_at = self._world.now
-        if has_changed:
-            self._kubernetes_at_change = self._time.kubernetes
-        if self._time.kubernetes - self._kubernetes_at_change < FOLLOW_S + SLACK_S or not all(map(_has_speaker, self._nodes)):
-            self._update(since=self._time.kubernetes)
+        self._follow_speakers()
         self._follow_silence()
+        if has_changed:
+            self._update()
 
     def exception(self, service: Service, cell: Cell) -> AllowedLoss | None:
         """Return a row of the table that allows a loss now."""
+        if self._updated_at < self._observed_at:  # Time alone may have changed something.
+            self._update()
         for (cause, _), span in self._spans[service].items():
             if span.ended is not None and self._time.since(span.ended, cause) >= _AFTERMATH_S.get(cause, FOLLOW_S):
                 continue
@@ -124,26 +128,31 @@ class Causes:
     def _follow_silence(self) -> None:
         switch = self._cluster.switch
         now = self._world.now
+        is_partitioned = self._is_partitioned()
         for node in self._nodes:
             is_reached = switch.passes(switch.outsiders["client"], node) and not node.dead_links
-            if is_reached and not self._is_partitioned():
+            if is_reached and not is_partitioned:
                 self._reached_at[node] = now
-            elif now - self._reached_at.get(node, now) > PAUSE_MAX_S:
+            elif now - self._reached_at[node] > PAUSE_MAX_S:
                 self._silent_at[node] = now
 
-    def _update(self, since: float) -> None:
+    def _follow_speakers(self) -> None:
+        for node in filter(_has_speaker, self._nodes):
+            self._speaker_seen_at[node] = self._world.now
+            self._last_speaker[node] = node.speaker
+
+    def _update(self) -> None:
+        self._updated_at = self._world.now
         services = self._cluster.services
         for node in self._nodes:
             if _has_speaker(node):
-                self._speaker_seen_at[node] = self._world.now
-                self._last_speaker[node] = node.speaker
                 self._carried[node] = {service for service in services if node in self._first_hops(service)}
             elif not node.powered:
                 self._carried[node] = set()
         for pod in self._cluster.control_plane.pods.values():
             if pod.deleted:
                 self._deleted_at.setdefault(pod, self._time.kubernetes)
-        serving = {service: self._serving(service, since) for service in services}
+        serving = {service: self._serving(service) for service in services}
         for service in services:
             current = [*self._from_pods(service, serving), *self._from_nodes(service)]
             self._record(self._spans[service], current)
@@ -169,10 +178,10 @@ class Causes:
 
     # Who could serve.
 
-    def _serving(self, service: Service, since: float) -> list[tuple[Node, Pod]]:
+    def _serving(self, service: Service) -> list[tuple[Node, Pod]]:
         """Return the ways to a Service's Pods that have worked for long enough that everybody can know it."""
-        before = self._able_since.get(service, {})
-        able_since = self._able_since[service] = {way: before.get(way, since) for way in self._able(service)}
+        before = self._able_since[service]
+        able_since = self._able_since[service] = {way: before.get(way, self._time.kubernetes) for way in self._able(service)}
         return [way for way, began in able_since.items() if self._time.kubernetes - began >= FOLLOW_S]
 
     def _able(self, service: Service) -> Iterator[tuple[Node, Pod]]:
@@ -196,7 +205,7 @@ class Causes:
             yield Cause.NO_COMMON_NODE, None
         elif not any(node.kubelet.shutting_down for node in common):
             self._only_node[service] = next(iter(common)) if len(common) == 1 else None
-        yield from self._from_only_speaker(service, common)
+        yield from self._from_only_speaker(service, common, {node for node, _ in serving[service]})
         for pod in self._cluster.control_plane.pods_of(service.workload):
             if pod.ready_in_api and (cause := self._cause_of(pod)):
                 yield cause, pod
@@ -215,11 +224,12 @@ class Causes:
         had_time = self._time.kubernetes - self._deleted_at[endpoint] >= FOLLOW_S + SLACK_S
         return None if had_time else Cause.CRASHED_POD
 
-    def _from_only_speaker(self, service: Service, common: set[Node]) -> Iterator[tuple[Cause, object]]:
+    def _from_only_speaker(self, service: Service, common: set[Node], serving: set[Node]) -> Iterator[tuple[Cause, object]]:
         """With BGP, a node that does not advertise yet cannot know that the others have stopped."""
         nodes = common
         if service.pool.router is not None:
-            nodes = {node for node in self._nodes if service in self._carried[node] and self._is_alive(node)}
+            advertising = {node for node in serving if service in self._carried[node]}
+            nodes = (advertising & common) or advertising
         if not nodes or any(map(_has_speaker, nodes)):
             return
         restarts = any(map(self._restarts_in_place, nodes))

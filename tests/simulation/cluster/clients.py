@@ -252,8 +252,9 @@ class Clients:
     def _send_on(self, connection: Connection) -> None:
         service = connection.service
         packet = connection.packet
-        has_ended = connection.tracked.container.exited or connection.boots != connection.node.boots
-        if has_ended or not self._is_in_use(service, packet.flow.address):
+        node = connection.node
+        is_node_down = connection.boots != node.boots or (node.kubelet.shutting_down and node.speaker.terminated)
+        if is_node_down or connection.tracked.container.exited or not self._is_in_use(service, packet.flow.address):
             self.close(connection)
             return
         trip = self._next_packet(connection)
