@@ -1,6 +1,6 @@
 # Entry points for users and CI. The logic is in the modules that they call.
 .PHONY: help demo demo-bgp lab cluster down clean bench compare generate docs parity image release
-.PHONY: test-quick test test-system test-all test-long test-lowest test-oldest test-nftables test-versions
+.PHONY: simulate test-quick test test-system test-all test-long test-lowest test-oldest test-nftables test-versions
 .PHONY: test-code test-units test-parts test-lab test-kernel test-cluster test-helm compare-apiserver
 
 PYTHON := .venv/bin/python
@@ -76,6 +76,9 @@ test: set-up-core  ## lint, unit and property tests, short simulations, and the 
 
 test-system: set-up-tests  ## containers, Helm, the guest kernel, the browser, parity with MetalLB, tutorials, the lab's own tests
 	@$(SIDE_BY_SIDE) --note='Other tiers: make test (lint, unit tests, the main job), make test-all (everything)' $(SYSTEM_JOBS)
+
+simulate: set-up-python  ## fresh stories in the simulated cluster, on all cores; needs no root; MINUTES=10, SEED=the first
+	@$(PYTHON) -m tests.simulation.cluster search $(if $(MINUTES),--minutes=$(MINUTES)) $(if $(SEED),--seed=$(SEED))
 
 test-all: set-up-tests  ## everything, in two hours or more: the real cluster with the oldest Kubernetes and with nftables, then test-long and test-lowest
 	@$(MAKE) --no-print-directory --jobs=1 --keep-going $(SET_UP_DONE) test-oldest test-nftables test-long test-lowest
@@ -165,6 +168,7 @@ bench: set-up-tests  ## timings, for a quiet machine; the first table has MetalL
 	@$(PYTHON) -m bench.addresses
 	@$(PYTHON) -m bench.bfd
 	@$(PYTHON) -m bench.bgp
+	@$(PYTHON) -m bench.simulation
 
 compare: set-up-cluster-tests  ## the README's comparison with MetalLB, on an idle machine; needs Go or METALLB_BIN; MODE=layer2 or bgp for one half
 	@$(PYTHON) -m bench.comparison $(if $(MODE),--modes $(MODE))

@@ -168,7 +168,8 @@ class FakeApi:
     def update(self, path: str, document: Json) -> bytes:
         """Replace an object that has no status."""
         old = msgspec.json.decode(self.get(path))
-        return self._modify(path, old, _merged({"metadata": old["metadata"]}, document))
+        kept = {key: old["metadata"][key] for key in ("namespace", "uid", "creationTimestamp", "resourceVersion")}
+        return self._modify(path, old, _merged({"metadata": kept}, document))
 
     def patch(self, path: str, patch: Any, kind: PatchKind = PatchKind.MERGE) -> bytes:
         """Patch an object or its /status. A merge patch of one leaves the other alone, and both may change metadata."""

@@ -74,8 +74,8 @@ async def ask_real(client: KubeClient, verb: str | PatchKind, path: str, body: A
 def ask_fake(fake: FakeApi, verb: str | PatchKind, path: str, body: Any) -> Json | int:
     try:
         if isinstance(verb, PatchKind):
-            return json.loads(fake.patch(path, body, verb))
-        return json.loads(fake.create(path, body) if verb == CREATE else {"GET": fake.get, DELETE: fake.delete}[verb](path))
+            return json.loads(fake.execute("PATCH", path, body=json.dumps(body).encode(), media=verb.value))
+        return json.loads(fake.execute(verb, path, body=json.dumps(body).encode()))
     except ApiError as error:
         return error.code
 
@@ -92,3 +92,42 @@ async def test_the_fake_answers_and_reports_as_a_real_server_does(tmp_path: Path
             for expected in reported:
                 event = await anext(events)
                 assert comparable(event.object.document) == comparable(expected["object"])
+
+
+MAPS = "/api/v1/namespaces/default/configmaps"
+
+
+def a_map(metadata: Json, **data: str) -> Json:
+    return {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}
+
+
+def set_if(old: str, new: str) -> list[Json]:
+    return [{"op": "test", "path": "/data/key", "value": old}, {"op": "replace", "path": "/data/key", "value": new}]
+
+
+async def test_the_fake_updates_and_selects_as_a_real_server_does(tmp_path: Path) -> None:
+    requests = [
+        (CREATE, MAPS, a_map({"name": "a", "labels": {"node": "n1", "app": "web"}}, key="1", other="1")),
+        (CREATE, MAPS, a_map({"name": "b", "labels": {"node": "n2", "app": "web"}}, key="1")),
+        (PatchKind.JSON, f"{MAPS}/a", set_if("1", "2")),
+        (PatchKind.JSON, f"{MAPS}/a", set_if("1", "3")),
+        ("PUT", f"{MAPS}/a", a_map({"name": "a", "resourceVersion": "1"}, key="4")),
+        ("PUT", f"{MAPS}/a", a_map({"name": "a", "labels": {"node": "n3"}}, key="5")),
+    ]
+    queries = [
+        {"labelSelector": "app=web,node=n2"},
+        {"labelSelector": "node in (n1,n3)"},
+        {"fieldSelector": "metadata.name=b"},
+    ]
+    fake = FakeApi()
+    async with running_server(tmp_path) as server, client_of(server) as client:
+        for request in requests:
+            assert comparable(ask_fake(fake, *request)) == comparable(await ask_real(client, *request)), request
+        for query in queries:
+            real_list = await client._call("GET", MAPS, query=list(query.items()))
+            fake_names, real_names = (names_in(listed) for listed in (fake.read(MAPS, query), real_list))
+            assert fake_names == real_names != [], query
+
+
+def names_in(listed: bytes) -> list[str]:
+    return [item["metadata"]["name"] for item in json.loads(listed)["items"]]

@@ -206,13 +206,15 @@ class Causes:
         elif not any(node.kubelet.shutting_down for node in common):
             self._only_node[service] = next(iter(common)) if len(common) == 1 else None
         yield from self._from_only_speaker(service, common, {node for node, _ in serving[service]})
+        has_lasting_pod = any(not pod.deleted for _, pod in serving[service])
         for pod in self._cluster.control_plane.pods_of(service.workload):
-            if pod.ready_in_api and (cause := self._cause_of(pod)):
+            if pod.ready_in_api and (cause := self._cause_of(pod, has_successor=has_lasting_pod)):
                 yield cause, pod
                 if cause is Cause.STOPPED_POD and pod.node is self._only_node.get(service):
                     yield Cause.ONLY_NODE_SHUTS_DOWN, pod
 
-    def _cause_of(self, endpoint: Pod) -> Cause | None:
+    def _cause_of(self, endpoint: Pod, *, has_successor: bool) -> Cause | None:
+        """A terminating Pod that exits before its traffic could move does the harm of one that crashes."""
         if not self._is_alive(endpoint.node):
             return Cause.DEAD_POD
         if endpoint.runs:
@@ -222,7 +224,7 @@ class Causes:
         if not endpoint.deleted:
             return Cause.STOPPED_POD
         had_time = self._time.kubernetes - self._deleted_at[endpoint] >= FOLLOW_S + SLACK_S
-        return None if had_time else Cause.CRASHED_POD
+        return None if had_time and has_successor else Cause.CRASHED_POD
 
     def _from_only_speaker(self, service: Service, common: set[Node], serving: set[Node]) -> Iterator[tuple[Cause, object]]:
         """With BGP, a node that does not advertise yet cannot know that the others have stopped."""

@@ -66,7 +66,7 @@ def _seeded(seed: int) -> Iterator[None]:
         return real(source().getrandbits(64) if own_seed is None else own_seed)
 
     def from_own_source(name: str) -> Callable[..., object]:
-        return lambda *arguments: getattr(source(), name)(*arguments)
+        return lambda *arguments: getattr(source(), name)(*arguments)  # noqa: PLW0108 - the source is chosen at each call
 
     functions = {name: from_own_source(name) for name in ("choice", "randint", "random", "randrange", "uniform")}
     with patch.multiple(random, Random=seeded_random, **functions):

@@ -189,6 +189,7 @@ def _logging_to(world: World) -> Iterator[None]:
 
 
 def _refuse_real_edges(event: str, _arguments: object) -> None:
+    """An audit hook. It raises SystemExit, because the daemons confine other exceptions."""
     if event in {"socket.__new__", "subprocess.Popen"} and Gate.of_context.get() is not None:
         raise SystemExit(f"{Gate.of_context.get().name} has gone around speaker/edges.py: {''.join(traceback.format_stack())}")
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import gc
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import cache
 
 from msgspec.structs import replace
@@ -15,25 +15,28 @@ from tests.simulation.cluster.story import Event, Layout, Story
 
 
 def shrink(story: Story, symptom: str) -> Story:
-    """Make one simplification after the other, until none is left with which the story still shows the symptom."""
+    """Return the shortest story that could be found with the same symptom."""
 
     @cache
     def finding_of(candidate: Story) -> Finding | None:
         gc.collect()
         return judge(candidate, stop_at=symptom).findings.get(symptom)
 
-    def simplify(story: Story) -> Story:
-        for step in (_fewer_events, _fewer_ips, _plainer_layout, _plainer_events):
-            while simpler := next(filter(finding_of, (other for other in step(story) if other != story)), None):
-                story = simpler
-        return story
-
     assert finding_of(story), f"the story does not show: {symptom}"
-    if finding_of(shortcut := _only_what_is_concerned(story, finding_of(story))):
-        story = shortcut
-    while (simpler := simplify(story)) != story:
+    shortcut = _only_what_is_concerned(story, finding_of(story))
+    shrunk = shrink_while(shortcut if finding_of(shortcut) else story, finding_of)
+    return replace(shrunk, fails_with=symptom)
+
+
+def shrink_while(story: Story, fails: Callable[[Story], object]) -> Story:
+    """Make one simplification after the other, until none is left with which the story still fails."""
+    steps = (_fewer_events, _fewer_ips, _plainer_layout, _plainer_events)
+    while True:
+        candidates = (candidate for step in steps for candidate in step(story) if candidate != story)
+        simpler = next(filter(fails, candidates), None)
+        if simpler is None:
+            return story
         story = simpler
-    return replace(story, fails_with=symptom)
 
 
 def _only_what_is_concerned(story: Story, finding: Finding) -> Story:
