@@ -6,11 +6,20 @@ import random
 from collections.abc import Callable
 from typing import Final
 
+from msgspec.structs import replace
+
 from tests.e2e.everyday.setups import IP_USERS
 from tests.simulation.cluster import plan, story
 from tests.simulation.cluster.story import Event, Ip, Layout, Story
 
 BGP_MODES: Final = ("bgp", "bgp-graceful", "bgp-bfd", "bgp-graceful-bfd")
+OTHER_ROUTER: Final = {
+    "bgp": "bgp-graceful",
+    "bgp-graceful": "bgp",
+    "bgp-bfd": "bgp-graceful-bfd",
+    "bgp-graceful-bfd": "bgp-bfd",
+}
+BOTH_ROUTERS: Final = 0.5
 IPS: Final = 5
 SAME_NODE: Final = 0.5
 """How often an event happens to the node of the one that it is aimed at."""
@@ -20,7 +29,19 @@ def generate(seed: int, nodes: int = 0) -> Story:
     """Return the story of a seed. It has two to five nodes, unless their number is given."""
     chance = random.Random(seed)
     layout = _layout(chance, nodes)
-    return Story(seed=seed, layout=layout, events=_Events(chance, layout).draw())
+    events = _Events(chance, layout).draw()
+    if layout.second_network and chance.random() < BOTH_ROUTERS:
+        layout = _with_both_routers(layout)
+    return Story(seed=seed, layout=layout, events=events)
+
+
+def _with_both_routers(layout: Layout) -> Layout:
+    """Add an IP for the other router, if the layout uses one. The nodes then have a BGP session on each network."""
+    routed = next((ip for ip in layout.ips if ip.mode in OTHER_ROUTER), None)
+    if routed is None:
+        return layout
+    host = next(host for host in plan.HOSTS if all(ip.host != host for ip in layout.ips))
+    return replace(layout, ips=(*layout.ips, replace(routed, host=host, mode=OTHER_ROUTER[routed.mode])))
 
 
 def _layout(chance: random.Random, nodes: int) -> Layout:
