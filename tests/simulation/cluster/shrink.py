@@ -30,13 +30,19 @@ def shrink(story: Story, symptom: str) -> Story:
 
 def shrink_while(story: Story, fails: Callable[[Story], object]) -> Story:
     """Make one simplification after the other, until none is left with which the story still fails."""
-    steps = (_fewer_events, _fewer_ips, _plainer_layout, _plainer_events)
-    while True:
-        candidates = (candidate for step in steps for candidate in step(story) if candidate != story)
-        simpler = next(filter(fails, candidates), None)
-        if simpler is None:
-            return story
-        story = simpler
+    before = None
+    while story != before:
+        before = story
+        for step in (_fewer_events, _fewer_ips, _plainer_layout, _plainer_events):
+            story = _repeat(step, story, fails)
+    return story
+
+
+def _repeat(step: Callable[[Story], Iterator[Story]], story: Story, fails: Callable[[Story], object]) -> Story:
+    for candidate in step(story):
+        if candidate != story and fails(candidate):
+            return _repeat(step, candidate, fails)
+    return story
 
 
 def _only_what_is_concerned(story: Story, finding: Finding) -> Story:
