@@ -106,9 +106,9 @@ def run_story(story: Story, *, stop_at: str = "") -> Outcome:
 
 
 def run_script(
-    layout: Layout, script: Callable[[Stage], Awaitable[None]], *, seed: int = 0, flags: Sequence[str] = ()
+    layout: Layout, script: Callable[[Stage], Awaitable[None]], *, seed: int = 0, flags: Sequence[str] = (), warm: bool = True
 ) -> Outcome:
-    """Start a cluster, and run a script once it serves. The speakers also get `flags`."""
+    """Start a cluster, and run a script once it serves; unless `warm`, at once and without clients. The speakers also get `flags`."""
     outcome = Outcome()
     with _without_garbage_collection(), asyncio.Runner(loop_factory=partial(VirtualLoop, BOOTED_AT)) as runner:
         loop = runner.get_loop()
@@ -116,18 +116,25 @@ def run_script(
         loop.set_exception_handler(partial(_log_exception, world))
         with clocks.virtual(loop, seed), _logging_to(world):
             try:
-                runner.run(_run(world, layout, flags, script, outcome))
+                runner.run(_run(world, layout, flags, script, outcome, warm=warm))
             finally:
                 _clean_up(world, runner)
     return outcome
 
 
 async def _run(
-    world: World, layout: Layout, flags: Sequence[str], script: Callable[[Stage], Awaitable[None]], outcome: Outcome
+    world: World,
+    layout: Layout,
+    flags: Sequence[str],
+    script: Callable[[Stage], Awaitable[None]],
+    outcome: Outcome,
+    *,
+    warm: bool,
 ) -> None:
     stage = Stage(world, layout, flags, outcome)
     try:
-        await stage.warm_up()
+        if warm:
+            await stage.warm_up()
         await script(stage)
     except AssertionError as error:
         error.add_note(report.timeline(stage.timeline()))
