@@ -71,7 +71,7 @@ class SpeakerContainer:
             f"--ml-bindaddr={FIRST.address(pod.node.name, 4)}",
             f"--ml-labels={','.join(map('='.join, SPEAKER_LABELS.items()))}",
         ]
-        settings = speaker_settings.read([*own_flags, *flags], {})
+        settings = speaker_settings.read([*own_flags, *flags, *pod.node.quirks.flags], {})
         self.process.at_exit.append(partial(self._world.note, self.process.name, "has exited"))
         self.process.spawn(self._run(settings, self._edges(sidecar, api, gossip)))
         self._world.note(self.process.name, "starts")
@@ -85,7 +85,7 @@ class SpeakerContainer:
             gossip=partial(GossipSockets, gossip, node, place.process),
             http_server=self._http_server,
             links=netfilter.Links(place.world, node),
-            kernel=netfilter.host_kernel(place.world, node),
+            kernel=node.quirks.kernel or netfilter.host_kernel(place.world, node),
             packet_socket=partial(sockets.NeighborSocket, place),
             request_tap=sockets.EmptyTap,
             data_path_probes=partial(sockets.DataPathProbes, place),

@@ -28,7 +28,10 @@ class _Port:
     number: int
     endpoint: Endpoint
     sockets: GossipSockets | None = None
-    cable: bool = True
+
+    @property
+    def cable(self) -> bool:
+        return FIRST not in self.node.without_carrier
 
     @property
     def power(self) -> Power:
@@ -38,9 +41,14 @@ class _Port:
 
 
 class Gossip:
+    """A firewall drops memberlist's packets between the pairs in `blocked`. Call Switch.changed() after changing it."""
+
     def __init__(self, world: World, switch: Switch, nodes: Collection[Node]) -> None:
         seed = world.chance("gossip").getrandbits(32)
         self.network = Network(world, seed=seed, link=Link(), packet=_receive_packet, stream=_receive_from_stream)
+        self.blocked: list[set[Node]] = []
+        self.rewrite: Callable[[bytes], bytes] = bytes
+        """Changes what a speaker sends first on a stream, to imitate another release."""
         self.ports = {}
         for node in nodes:
             endpoint = Endpoint(FIRST.address(node.name, 4), PORT)
@@ -50,7 +58,9 @@ class Gossip:
 
     def _follow_switch(self) -> None:
         for sender, to in permutations(self.ports.values(), 2):
-            self.network.set_link(sender, to, cut=not self._switch.passes(sender.node, to.node))
+            passes = self._switch.passes(sender.node, to.node) and {sender.node, to.node} not in self.blocked
+            delay_s = self.network.link.delay_s + max(sender.node.delay_s, to.node.delay_s)
+            self.network.set_link(sender, to, cut=not passes, delay_s=delay_s)
 
 
 class GossipSockets:
@@ -59,6 +69,7 @@ class GossipSockets:
     port = PORT
 
     def __init__(self, gossip: Gossip, node: Node, process: Process, report: Callable[[effects.Input], None]) -> None:
+        self._gossip = gossip
         self._network = gossip.network
         self._ports = gossip.ports
         self._own = gossip.ports[FIRST.address(node.name, 4)]
@@ -94,7 +105,7 @@ class GossipSockets:
         self._network.knock(self._own, self._ports[to.address], timeout_s, answer)
 
     def open_stream(self, number: int, to: Endpoint, data: bytes) -> None:
-        self._network.connect(self._own, number, self._ports[to.address], data)
+        self._network.connect(self._own, number, self._ports[to.address], self._gossip.rewrite(data))
 
     def write_stream(self, number: int, data: bytes) -> None:
         self._network.write(self._own, number, data)

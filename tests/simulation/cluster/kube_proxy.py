@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from ipaddress import ip_address
 from typing import Final
 
 from config.model import IPAddress
@@ -39,9 +40,12 @@ class KubeProxy:
         """By healthCheckNodePort."""
         self.process.spawn(self._run(late_s))
 
-    async def get(self, _host: str, port: int, _path: str) -> Response | Result:
+    async def get(self, host: str, port: int, _path: str) -> Response | Result:
         """Answer a speaker's request. The kernel accepts the connection also while the process is stopped."""
         await asyncio.sleep(RESPONSE_S)
+        health_check = self._node.quirks.health_check
+        if health_check is not None and port != HEALTHZ_PORT:
+            return health_check(ip_address(host))
         is_open = port in self._local_endpoints or (port == HEALTHZ_PORT and self._has_health_port)
         if not self.synced or not is_open:
             return Result.REFUSED

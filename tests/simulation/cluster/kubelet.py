@@ -85,7 +85,7 @@ class Kubelet:
         def is_over() -> bool:
             return must_stop() or not pod.runs
 
-        while not await self._world.until(must_stop, self._start_delay_s(pod)):
+        while await self._wait_to_start(pod, must_stop):
             pod.container = self._start(pod)
             pod.vouched_for = False
             self._report_soon()
@@ -101,6 +101,15 @@ class Kubelet:
         pod.finished = True
         pod.ready = False
         self._report_soon()
+
+    async def _wait_to_start(self, pod: Pod, must_stop: Callable[[], bool]) -> bool:
+        """Return whether the container is still wanted."""
+        quirks = self._node.quirks
+        if pod.workload == SPEAKER and quirks.holds_speaker:
+            await self._world.until(lambda: must_stop() or not quirks.holds_speaker)
+        else:
+            await self._world.until(must_stop, self._start_delay_s(pod))
+        return not must_stop()
 
     def _start_delay_s(self, pod: Pod) -> float:
         delay_s = self._world.chance("container start", self._node.name, pod.workload).uniform(*START_S)

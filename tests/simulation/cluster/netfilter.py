@@ -29,10 +29,10 @@ def host_kernel(world: World, node: Node) -> HostKernel:
     return HostKernel(
         open_table=partial(Nft, world, node),
         conntrack=Conntrack(world, node),
-        routing=Routing(),
+        routing=Routing(node),
         routes_through=_nothing,
         interfaces=lambda: [(index_of(network), network.interface) for network in node.networks],
-        read_sysctl=_read_sysctl,
+        read_sysctl=partial(_read_sysctl, node),
     )
 
 
@@ -40,8 +40,10 @@ def index_of(network: Network) -> int:
     return 2 + network.number - FIRST.number
 
 
-def _read_sysctl(setting: Path) -> int:
+def _read_sysctl(node: Node, setting: Path) -> int:
     """The kernel's defaults, with forwarding on."""
+    if setting.name == "arp_ignore":
+        return int(setting.parent.name == node.quirks.ignores_arp_on)
     return int("forwarding" in setting.name)
 
 
@@ -73,6 +75,8 @@ class Nft:
 
     async def load(self, rules: Ruleset, *, partial: bool = False) -> None:
         async with self._writing:
+            if self._node.quirks.nft_fails:
+                await self._run_nft()
             took_s = self._world.chance(self._node.name, "commit", self._kind.family).uniform(*PROGRAM_S)
             self._world.after(took_s, self._commit, rules, partial, self._node.boots)
             await asyncio.sleep(took_s)
@@ -130,6 +134,8 @@ class Nft:
 
     async def _run_nft(self) -> None:
         await _run_program(self._world, self._node, "nft", self._kind.family)
+        if self._node.quirks.nft_fails:
+            raise OSError("cannot run nft")
 
 
 class Conntrack:
@@ -143,6 +149,9 @@ class Conntrack:
         await _run_program(self._world, self._node, "conntrack")
 
     async def flows_to(self, addresses: Collection[IPAddress]) -> AsyncIterator[list[Flow]]:
+        self._node.conntrack_dumps += 1
+        if dump_s := self._node.quirks.conntrack_dump_s:
+            await asyncio.sleep(dump_s)
         await self.check()
         current = [packet.flow for packet, tracked in self._node.conntrack.items() if tracked.expires_at > self._world.now]
         yield [flow for flow in current if flow.address in addresses]
@@ -168,11 +177,14 @@ class Routing:
     rules = staticmethod(_nothing)
     routes = staticmethod(_nothing)
 
+    def __init__(self, node: Node) -> None:
+        self._node = node
+
     async def look_up(self, client: IPAddress, _mark: int = 0) -> tuple[int, IPAddress]:
         return index_of(FIRST), FIRST.address("r1", client.version)
 
     async def return_route(self, _client: IPAddress, *, in_doubt: bool = False) -> ReturnRoute:
-        return ReturnRoute.USABLE
+        return self._node.quirks.return_route
 
 
 class Links:
@@ -186,7 +198,8 @@ class Links:
         node = self._node
         addresses = {index_of(network): self._addresses(network) for network in node.networks}
         listener.set_addresses(addresses, frozenset(), frozenset())
-        listener.set_gateways(frozenset((index_of(FIRST), FIRST.address("r1", version)) for version in (4, 6)))
+        gateways = (FIRST.address("r1", 4), FIRST.address("r1", 6), *node.quirks.more_gateways)
+        listener.set_gateways(frozenset((index_of(FIRST), gateway) for gateway in gateways))
         while True:
             without_carrier = list(node.without_carrier)
             listener.set_links({index_of(network): self._link(network) for network in node.networks})

@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from metallb_kernel.netlink.routing import ReturnRoute
 from tests.simulation.cluster.nftables import Packet, Table
 from tests.simulation.cluster.plan import Network
 from tests.simulation.cluster.switch import Host
 from tests.simulation.cluster.world import Process, World
 
 if TYPE_CHECKING:
+    from config.model import IPAddress
+    from metallb_kernel.host import HostKernel
+    from metallb_kernel.local_http import Response
+    from speaker.health.kube_proxy import Result
     from tests.simulation.cluster.containers import SpeakerContainer
     from tests.simulation.cluster.kube_proxy import KubeProxy
     from tests.simulation.cluster.kubelet import Kubelet
@@ -26,6 +31,28 @@ class Tracked:
     pod: Pod
     container: object
     expires_at: float = math.inf
+
+
+@dataclass
+class Quirks:
+    """What a test's script may change about a node. No story does."""
+
+    holds_speaker: bool = False
+    """Whether the kubelet waits with the next start of a speaker. It starts as soon as this ends."""
+    flags: tuple[str, ...] = ()
+    """More flags for its speakers."""
+    more_gateways: tuple[IPAddress, ...] = ()
+    """Default gateways on the first network, besides the router."""
+    return_route: ReturnRoute = ReturnRoute.USABLE
+    ignores_arp_on: str = ""
+    """An interface that has the sysctl arp_ignore."""
+    nft_fails: bool = False
+    conntrack_dump_s: float = 0
+    """How much longer a dump of conntrack takes."""
+    health_check: Callable[[IPAddress], Response | Result] | None = None
+    """What every healthCheckNodePort answers at one of the node's IPs, whatever kube-proxy's rules are."""
+    kernel: HostKernel | None = None
+    """What its speakers get instead of the models in netfilter.py."""
 
 
 class Node(Host):
@@ -42,6 +69,8 @@ class Node(Host):
         self.tables: dict[str, Table] = {}
         """The speaker's nftables tables, by family."""
         self.conntrack: dict[Packet, Tracked] = {}
+        self.conntrack_dumps = 0
+        self.quirks = Quirks()
         self.speaker: SpeakerContainer | None = None
         """The last one that was started."""
         self.speaker_delay_s = 0.0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from itertools import count
@@ -174,14 +175,17 @@ class HostPings:
 
     def __init__(self, place: Place, _identifier: int) -> None:
         self._place = place
-        self._answered = False
+        self._answered_at = math.inf
 
     def send(self, address: IPAddress, _ports: Collection[int]) -> None:
-        host, network = self._place.switch.port_of(address)
-        self._answered |= self._place.switch.passes(self._place.node, host, network)
+        place = self._place
+        host, network = place.switch.port_of(address)
+        if place.switch.passes(place.node, host, network):
+            round_trip_s = 2 * max(place.node.delay_s, host.delay_s)
+            self._answered_at = min(self._answered_at, place.world.now + round_trip_s)
 
     def answered(self) -> bool:
-        return self._answered
+        return self._answered_at <= self._place.world.now
 
     def close(self) -> None:
         pass

@@ -18,7 +18,10 @@ Receiver = Callable[[bytes], None]
 
 
 class Host:
-    """A machine. `dead_links` are the networks on which it is silent, although it runs."""
+    """A machine. `dead_links` are the networks on which it is silent, although it runs.
+
+    `delay_s` slows its link for memberlist and pings, in each direction.
+    """
 
     def __init__(self, name: str, networks: Collection[Network] = (FIRST, SECOND)) -> None:
         self.name = name
@@ -26,6 +29,7 @@ class Host:
         self.powered = True
         self.paused = False
         self.dead_links: list[Network] = []
+        self.delay_s = 0.0
         number = HOST_NUMBERS.get(name) or 10 + int(name.removeprefix("n"))
         self.macs = {network: bytes([2, 0, 0, 0, network.number, number]) for network in networks}
 
@@ -38,6 +42,8 @@ class Switch:
 
     def __init__(self, world: World, nodes: Collection[Host]) -> None:
         self.listeners: list[Callable[[], None]] = []
+        self.filters: list[Callable[[Host, Network, bytes], bool]] = []
+        """Each sees every frame with its sender, and returns whether to drop it."""
         self.outsiders = {name: Host(name) for name in HOST_NUMBERS}
         """The control plane, the client and the routers, which never fail."""
         self._world = world
@@ -101,6 +107,9 @@ class Switch:
         self._receivers[network].pop(receiver, None)
 
     def send(self, sender: Host, network: Network, frame: bytes) -> None:
+        for drops in self.filters:
+            if drops(sender, network, frame):
+                return
         self._world.after(FRAME_S, self._deliver, sender, network, frame)
 
     def _deliver(self, sender: Host, network: Network, frame: bytes) -> None:
