@@ -6,7 +6,6 @@ A flow whose Pod and node live stays with that Pod. A TCP connection whose Pod i
 from __future__ import annotations
 
 import asyncio
-import gc
 import random
 import select
 import socket
@@ -19,11 +18,10 @@ from itertools import count
 import pytest
 
 from config.model import IPAddress
-from tests.interop.kernel_site import CLIENTS, PROXY, App, KernelSite, RoutedKernelSite, address
+from tests.interop.kernel_site import CLIENTS, PROXY, App, KernelSite, RoutedKernelSite, client_address
 from tests.interop.steered import nft, run
 from tests.marks import long
-from tests.simulation import virtual_time
-from tests.simulation.network import Power
+from tests.simulation.scripts import controls as scripts
 
 pytestmark = pytest.mark.needs("root", "nft", "conntrack")
 
@@ -151,13 +149,13 @@ class Sequence:
         }
         for app in site.apps:
             self._create(app, local=True)
-        for host in site.hosts.values():
-            site.start(host)
+        site.publish()
+        await site.controls.wait_for_pods()
         await asyncio.sleep(12)
         self.check()
         while done < steps:
             (event,) = self.chance.choices(list(weights), list(weights.values()))
-            app, node = self.chance.choice(site.apps), self.chance.choice(list(site.hosts))
+            app, node = self.chance.choice(site.apps), self.chance.choice(list(site.nodes))
             site.note(f"STEP {done}: {event.__name__} {node} {app}, in maintenance {sorted(site.maintenance)}")
             done += await event(app, node) is not False
             self.check()
@@ -174,7 +172,7 @@ class Sequence:
 
     def _create(self, app: App, *, local: bool) -> None:
         app.services, app.local, app.direct = [f"s{next(self._names)}"], local, local and self.chance.random() < 0.5
-        for node in self.site.hosts:
+        for node in self.site.nodes:
             self.site.set_pods(app, node, 1)
 
     def _can_spare(self, node: str, *apps: App) -> bool:
@@ -183,7 +181,9 @@ class Sequence:
     async def connect(self, app, _node):
         for ip in app.ips:
             for kind in (TCP, TCP, UDP):
-                self.clients.open(Flow(ip, kind, (str(address(ip.version, self.chance.choice(CLIENTS))), next(self._ports))))
+                self.clients.open(
+                    Flow(ip, kind, (str(client_address(ip.version, self.chance.choice(CLIENTS))), next(self._ports)))
+                )
         while len(self.clients.flows) > FLOWS_MAX:
             self.clients.close(self.chance.choice(self.clients.flows))
 
@@ -243,20 +243,22 @@ class Sequence:
         await self._watch(7)
 
     async def restart_speaker(self, _app, node):
-        site, host = self.site, self.site.hosts[node]
-        await self.chance.choice((site.kill, site.delete_pod))(host)
+        site = self.site
+        controls = site.controls
+        stop = self.chance.choice((controls.kill_speaker, controls.delete_speaker))
+        await stop(site.nodes[node])
         await asyncio.sleep(self.chance.uniform(0.5, 2))
         self.check()
         site.rejections[node] = 0
-        site.start(host)
+        await controls.start_speaker(site.nodes[node])
         await self._watch(5)
 
     async def cut_power(self, _app, node):
-        site, host = self.site, self.site.hosts[node]
+        site = self.site
         if applies := self._can_spare(node, *site.apps):
             lost = [flow for app in site.apps for flow in self.clients.lose(app, node)]
             run("client", f"ip link set {node} nomaster")
-            await site.kill(host, Power.HOST_GONE)
+            site.controls.cluster.power_off(site.nodes[node])
             await asyncio.sleep(site.reset_after_s)
             self.check()
             self.clients.check_lost(lost)
@@ -265,8 +267,8 @@ class Sequence:
             for app in site.apps:
                 site.set_pods(app, node, 1)
             run("client", f"ip link set {node} master eth0")
-            host.power, site.rejections[node] = Power.PROCESS_KILLED, 0
-            site.start(host)
+            site.rejections[node] = 0
+            await site.controls.start_speaker(site.nodes[node])
             await self._watch(8)
         return applies
 
@@ -309,21 +311,18 @@ SET_UPS = {"layer2": (KernelSite, Sequence), "bgp": (RoutedKernelSite, RoutedSeq
 def test_flows_stay_with_their_pods_through_any_sequence_of_events(mode, seed, steps, monkeypatch):
     make_site, make_sequence = SET_UPS[mode]
 
-    async def scenario():
-        with ExitStack() as stack:
-            site = make_site(3 + seed % 2, seed, monkeypatch, stack)
-            stack.callback(gc.unfreeze)
-            stack.callback((clients := Clients(site)).stop)
-            try:
-                await make_sequence(site, clients, seed).play(steps)
-            except AssertionError:
-                for host in (one for one in site.hosts.values() if one.speaker):
-                    for ip, holders in host.speaker.steering.steering._forwarder.placement.holders.items():
-                        rings = [ring for ring, mask in holders.rings.items() if mask >> clients.bucket & 1]
-                        site.note(f"RINGS on {host.name} for {ip}: {rings}, joining {holders.joining >> clients.bucket & 1}")
-                print(*site.log, sep="\n")  # noqa: T201
-                raise
-            finally:
-                await site.down()
+    async def script(controls):
+        site = make_site(controls, monkeypatch, stack)
+        clients = Clients(site)
+        stack.callback(clients.stop)
+        try:
+            await make_sequence(site, clients, seed).play(steps)
+        except AssertionError:
+            for node, speaker in controls.speakers().items():
+                for ip, holders in speaker.steering.steering._forwarder.placement.holders.items():
+                    rings = [ring for ring, mask in holders.rings.items() if mask >> clients.bucket & 1]
+                    site.note(f"RINGS on {node} for {ip}: {rings}, joining {holders.joining >> clients.bucket & 1}")
+            raise
 
-    virtual_time.run(scenario)
+    with ExitStack() as stack:
+        scripts.run(make_site.layout(3 + seed % 2), script, seed=seed)

@@ -1,7 +1,6 @@
-"""With BGP and direct server return, the router's choice of node does not matter. See routed.py."""
+"""With BGP and direct server return, the router's choice of node does not matter."""
 
 import asyncio
-from contextlib import asynccontextmanager
 
 import pytest
 
@@ -9,191 +8,207 @@ from metallb_kernel.netlink.routing import ReturnRoute
 from speaker.steering.forwarding.forward_rules import IDLE_S
 from speaker.steering.probe.frames import Kind
 from tests.marks import LONG, long
-from tests.simulation.network import Power
-from tests.simulation.routed import RoutedSite
-from tests.simulation.steered import Clients
-from tests.simulation.virtual_time import run
+from tests.simulation.cluster.plan import FIRST
+from tests.simulation.cluster.story import Ip, Layout
+from tests.simulation.scripts.connections import Connections
+from tests.simulation.scripts.controls import run, speaker_on
+from tests.simulation.scripts.probe_filter import ProbeFilter
 
 each_seed = pytest.mark.parametrize("seed", range(9 if LONG else 1))
+"""A seed also sets the number of nodes, from 2 to 4."""
 
 
-@asynccontextmanager
-async def a_site(seed, patch, size=0, **settings):
-    site = RoutedSite(size or 2 + (seed + 1) % 3, seed, patch)
-    vars(site).update(settings)
-    try:
-        await site.up()
-        clients = Clients(site)
-        clients.connect(16)
-        yield site, clients, site.chance.choice(list(site.hosts.values()))
-        clients.stop()
-    except AssertionError:
-        print(*site.log, sep="\n")  # noqa: T201
-        raise
-    finally:
-        await site.down()
+def simulate(script, seed=0, *, nodes=0, direct=True, sprays=True, dropped=()):
+    """Run a script once there are open connections to one Cluster Service. Return the probes that were sent."""
+    nodes = nodes or 2 + (seed + 1) % 3
+    names = tuple(f"n{number}" for number in range(1, nodes + 1))
+    ip = Ip(host=100, mode="bgp-graceful", policy="Cluster", workloads=("web",), direct=direct)
+    sent = []
+
+    async def with_connections(controls):
+        probe_filter = ProbeFilter(controls)
+        probe_filter.dropped.update(dropped)
+        await controls.wait_for_pods()
+        await asyncio.sleep(15)
+        connections = Connections(controls, sprays=sprays)
+        connections.connect(16)
+        assert not connections.unanswered
+        await script(controls, connections)
+        sent.extend(probe_filter.sent)
+
+    run(Layout(nodes=nodes, recommended=True, ips=(ip,), web_on=names), with_connections, seed=seed)
+    return sent
 
 
-async def keep_connecting(clients, seconds, interval_s=0.25):
+async def keep_connecting(connections, seconds, interval_s=0.25):
     for _ in range(round(seconds / interval_s)):
-        clients.connect(1)
+        connections.connect(1)
         await asyncio.sleep(interval_s)
 
 
-def test_without_the_annotation_a_rehash_resets_connections_and_no_probe_is_sent(monkeypatch):
-    async def scenario():
-        async with a_site(0, monkeypatch, annotated=False) as (site, clients, _):
-            await asyncio.sleep(1)
-            assert not clients.open
-            assert not site.sent
-            assert not site.tables
-
-    run(scenario)
+def annotate(controls, *, direct):
+    (service,) = controls.cluster.services
+    controls.stagger_watches()
+    controls.cluster.edit(service, direct=direct)
 
 
-@each_seed
-def test_maintenance_breaks_no_connection(seed, monkeypatch):
-    async def scenario():
-        async with a_site(seed, monkeypatch) as (site, clients, _):
-            hosts = list(site.hosts.values())
-            for _ in range(8):
-                site.exclude(*site.chance.sample(hosts, site.chance.randrange(len(hosts))))
-                await asyncio.sleep(0.5)  # A node that has not seen the change cannot know of connections that are newer.
-                await keep_connecting(clients, site.chance.uniform(0.5, 3))
-                clients.close(site.chance.choice(hosts))
-            assert not clients.reset
+def nodes_with_rules(controls):
+    return [node for node in controls.nodes if "netdev" in node.tables]
 
-    run(scenario)
+
+def test_without_the_annotation_a_rehash_resets_connections_and_no_probe_is_sent():
+    async def script(controls, connections):
+        for _ in range(25):
+            connections.send_on_all()
+        assert not connections.open
+        assert not nodes_with_rules(controls)
+
+    assert simulate(script, direct=False) == []
 
 
 @each_seed
-def test_speaker_crash_and_rollout_break_no_connection(seed, monkeypatch):
-    async def scenario():
-        async with a_site(seed, monkeypatch) as (site, clients, host):
-            for stop in (site.kill, site.delete_pod):
-                await stop(host)
-                await keep_connecting(clients, 2)
-                site.start(host)
-                await keep_connecting(clients, 7)
-            assert not clients.reset
+def test_maintenance_breaks_no_connection(seed):
+    async def script(controls, connections):
+        nodes = controls.nodes
+        chance = controls.chance
+        for _ in range(8):
+            controls.set_maintenance(*chance.sample(nodes, chance.randrange(len(nodes))))
+            await asyncio.sleep(0.5)  # A node that has not seen the change cannot know of connections that are newer.
+            await keep_connecting(connections, chance.uniform(0.5, 3))
+            connections.close(chance.choice(nodes))
+        assert not connections.reset
 
-    run(scenario)
+    simulate(script, seed)
 
 
 @each_seed
-def test_power_cut_and_boot_break_only_the_nodes_own_connections(seed, monkeypatch):
-    async def scenario():
-        async with a_site(seed, monkeypatch) as (site, clients, host):
-            served = sum(server is host for server in clients.open.values())
-            await site.kill(host, Power.HOST_GONE)
-            await asyncio.sleep(12)
-            assert [node for _, _, node in clients.reset] == [host.name] * served
-            host.power = Power.PROCESS_KILLED
-            site.start(host)
-            await keep_connecting(clients, 8)
-            assert len(clients.reset) == served
-            assert host in clients.open.values()
+def test_speaker_crash_and_rollout_break_no_connection(seed):
+    async def script(controls, connections):
+        node = controls.chance.choice(controls.nodes)
+        for stop in (controls.kill_speaker, controls.delete_speaker):
+            await stop(node)
+            await keep_connecting(connections, 2)
+            await controls.start_speaker(node)
+            await keep_connecting(connections, 7)
+        assert not connections.reset
 
-    run(scenario)
+    simulate(script, seed)
 
 
-@pytest.mark.parametrize("seed", range(9) if LONG else [4])  # With seed 4, the node does not notice a short pause.
+@each_seed
+def test_power_cut_and_boot_break_only_the_nodes_own_connections(seed):
+    async def script(controls, connections):
+        node = controls.chance.choice(controls.nodes)
+        served = connections.count_on(node)
+        controls.cluster.power_off(node)
+        await asyncio.sleep(12)
+        assert connections.nodes_of_resets() == [node] * served
+        await controls.start_speaker(node)
+        await keep_connecting(connections, 8)
+        assert len(connections.reset) == served
+        assert connections.count_on(node)
+
+    simulate(script, seed)
+
+
+@pytest.mark.parametrize("seed", range(9) if LONG else [4])
 @pytest.mark.parametrize("seconds", [1.5, 6])
-def test_pause_within_the_hold_time_breaks_no_connection(seed, seconds, monkeypatch):
-    async def scenario():
-        async with a_site(seed, monkeypatch, sprays=False) as (site, clients, host):
-            site.change(host, silent=True)
-            await asyncio.sleep(seconds)
-            clients.connect(16)
-            clients.close(None)  # The router sent these to the silent node.
-            site.change(host, silent=False)
-            await keep_connecting(clients, 3, interval_s=0.1)
-            await asyncio.sleep(8)
-            assert not clients.reset
+def test_pause_within_the_hold_time_breaks_no_connection(seed, seconds):
+    async def script(controls, connections):
+        node = controls.chance.choice(controls.nodes)
+        controls.set_silent(node, silent=True)
+        await asyncio.sleep(seconds)
+        connections.connect(16)
+        controls.set_silent(node, silent=False)
+        await keep_connecting(connections, 3, interval_s=0.1)
+        await asyncio.sleep(8)
+        assert not connections.reset
 
-    run(scenario)
-
-
-@each_seed
-def test_closed_memberlist_port_breaks_no_connection(seed, monkeypatch):
-    async def scenario():
-        async with a_site(seed, monkeypatch, sprays=False) as (site, clients, host):
-            for closed in (True, False):
-                site.note(f"the port of {host.name} is closed: {closed}")
-                for other in site.hosts.values():
-                    site.network.set_link(host, other, cut=closed)
-                    site.network.set_link(other, host, cut=closed)
-                await keep_connecting(clients, 20, interval_s=0.5)
-                assert (len(host.speaker.reconciler.world.cluster.members) == 1) == closed
-            assert not clients.reset
-
-    run(scenario)
+    simulate(script, seed, sprays=False)
 
 
 @each_seed
-def test_turning_on_and_off_breaks_no_connection(seed, monkeypatch):
-    async def scenario():
-        async with a_site(seed, monkeypatch, annotated=False, sprays=False) as (site, clients, _):
-            site.annotate(on=True)
-            await keep_connecting(clients, 1.5, interval_s=0.02)
-            await asyncio.sleep(3)
-            site.sprays = True
-            await asyncio.sleep(1)
-            site.sprays = False
-            site.annotate(on=False)
-            await keep_connecting(clients, 1, interval_s=0.02)
-            await asyncio.sleep(3)
-            assert not clients.reset
+def test_closed_memberlist_port_breaks_no_connection(seed):
+    async def script(controls, connections):
+        node = controls.chance.choice(controls.nodes)
+        for closed in (True, False):
+            controls.block_memberlist(node, controls.nodes if closed else [])
+            await keep_connecting(connections, 20, interval_s=0.5)
+            is_alone = len(speaker_on(node).reconciler.world.cluster.members) == 1
+            assert is_alone == closed
+        assert not connections.reset
 
-    run(scenario)
+    simulate(script, seed, sprays=False)
+
+
+@each_seed
+def test_turning_on_and_off_breaks_no_connection(seed):
+    async def script(controls, connections):
+        annotate(controls, direct=True)
+        await keep_connecting(connections, 1.5, interval_s=0.02)
+        await asyncio.sleep(3)
+        connections.sprays = True
+        for _ in range(25):
+            connections.send_on_all()
+            await asyncio.sleep(0.04)
+        connections.sprays = False
+        annotate(controls, direct=False)
+        await keep_connecting(connections, 1, interval_s=0.02)
+        await asyncio.sleep(3)
+        assert not connections.reset
+
+    simulate(script, seed, direct=False, sprays=False)
 
 
 @long
-def test_turning_on_with_more_nodes_than_a_ring_holds(monkeypatch):
-    async def scenario():
-        async with a_site(0, monkeypatch, size=9, annotated=False, sprays=False) as (site, clients, _):
-            clients.connect(200)
-            site.annotate(on=True)
-            await asyncio.sleep(8)
-            assert len(site.tables) == 9
-            assert not clients.reset
+def test_turning_on_with_more_nodes_than_a_ring_holds():
+    async def script(controls, connections):
+        connections.connect(200)
+        annotate(controls, direct=True)
+        await asyncio.sleep(8)
+        assert len(nodes_with_rules(controls)) == 9
+        assert not connections.reset
 
-    run(scenario)
+    simulate(script, nodes=9, direct=False, sprays=False)
 
 
 @long
-def test_rules_end_after_turning_off(monkeypatch):
-    async def scenario():
-        async with a_site(2, monkeypatch) as (site, clients, _):
-            clients.stop()
-            site.annotate(on=False)
-            await asyncio.sleep(IDLE_S - 5)
-            assert site.tables
-            await asyncio.sleep(10)
-            assert not site.tables
+def test_rules_end_after_turning_off():
+    async def script(controls, connections):
+        connections.stop_sending()
+        annotate(controls, direct=False)
+        await asyncio.sleep(IDLE_S - 5)
+        assert nodes_with_rules(controls)
+        await asyncio.sleep(10)
+        assert not nodes_with_rules(controls)
 
-    run(scenario)
-
-
-def test_node_behind_a_source_filter_neither_forwards_nor_holds_a_share(monkeypatch):
-    async def scenario():
-        async with a_site(0, monkeypatch, dropped={("n2", "eth0"): {Kind.PROBE}}, sprays=False) as (site, _, _):
-            assert not site.commits["n2"]
-            (shares,) = site.hosts["n1"].speaker.layer2.direct_return.shares.values()
-            assert set(shares.weights) == {"n1", "n3"}
-            assert site.gets_traffic(site.hosts["n2"])
-            assert not site.hosts["n1"].speaker.membership.memberlist.patient
-
-    run(scenario)
+    simulate(script, 2)
 
 
-def test_connections_of_a_node_that_lost_the_router_are_reset(monkeypatch):
-    async def scenario():
-        async with a_site(0, monkeypatch) as (site, clients, host):
-            served = sum(server is host for server in clients.open.values())
-            site.routes[host.name] = ReturnRoute.MISSING
+def test_node_behind_a_source_filter_neither_forwards_nor_holds_a_share():
+    async def script(controls, _connections):
+        (service,) = controls.cluster.services
+        speaker = speaker_on(controls.node("n1"))
+        assert not controls.lines("the netdev table", source="n2")
+        for ip in service.addresses:
+            assert set(speaker.layer2.direct_return.shares[ip].weights) == {"n1", "n3"}
+            assert controls.node("n2") in service.pool.router.next_hops[ip]
+        assert not speaker.membership.memberlist.patient
+
+    simulate(script, dropped={("n2", FIRST): {Kind.PROBE}}, sprays=False)
+
+
+def test_connections_of_a_node_that_lost_the_router_are_reset():
+    async def script(controls, connections):
+        node = controls.chance.choice(controls.nodes)
+        served = connections.count_on(node)
+        switch = controls.cluster.switch
+        (service,) = controls.cluster.services
+        with switch.cut([node], [switch.outsiders["r1"]]):
+            await controls.wait_for(lambda: not service.pool.router.has_session(node))
+            node.quirks.return_route = ReturnRoute.MISSING
             await asyncio.sleep(6)
-            assert served
-            assert [node for _, _, node in clients.reset] == [host.name] * served
+        assert served
+        assert connections.nodes_of_resets() == [node] * served
 
-    run(scenario)
+    simulate(script)

@@ -1,94 +1,76 @@
 """The Event MemberlistUnreachable reports a closed memberlist port, and nothing else."""
 
 import asyncio
+import math
 
 import pytest
-from msgspec.structs import replace
 
-from kube.objects import Condition
 from speaker.health.blocked_port import CONFIRM_S
-from tests.simulation.network import Power
-from tests.simulation.speakers import Site
-from tests.simulation.virtual_time import run
+from tests.simulation.cluster.story import Layout
+from tests.simulation.scripts.controls import run
 
 
-def set_ready(site, host, *, ready=True):
-    conditions = (Condition(type="Ready", status=str(ready)),)
-    host.pod = replace(host.pod, status=replace(host.pod.status, conditions=conditions))
-    for other in site.hosts.values():
-        if other.speaker is not None:
-            other.speaker.set_pods(site)
-
-
-def set_firewall(site, host, *, closed=True):
-    """Cut memberlist's links. Host probes and the API server still answer."""
-    for other in set(site.hosts.values()) - {host}:
-        site.network.set_link(host, other, cut=closed)
-        site.network.set_link(other, host, cut=closed)
-
-
-def warned_nodes(monkeypatch, size, *, closed=(), fault=None):
+def warned_nodes(size, *, closed=(), fault=None):
     """Install with the port `closed` on some nodes, apply a fault to n1, and return the Node of each Event."""
+    names = []
 
-    async def main():
-        site = Site(size, 0, monkeypatch)
-        try:
-            for name in closed:
-                set_firewall(site, site.hosts[name])
-            for host in site.hosts.values():
-                site.start(host)
-                set_ready(site, host)
-            await asyncio.sleep(10)
-            if fault is not None:
-                await fault(site, site.hosts["n1"])
-            await asyncio.sleep(CONFIRM_S + 40)
-            for queue in (host.speaker.api.recorder.correlator for host in site.hosts.values() if host.speaker is not None):
-                while event := queue.take():
-                    queue.given_up(event)
-                    if event.occurrence.reason == "MemberlistUnreachable":
-                        assert "TCP and UDP port 7946" in event.occurrence.note
-                        nodes.extend([event.occurrence.name] * event.repeats)
-        finally:
-            await site.down()
+    async def script(controls):
+        api = controls.cluster.api
+        for name in closed:
+            controls.block_memberlist(controls.node(name))
+        await asyncio.sleep(10)
+        if fault is not None:
+            await controls.wait_for_pods()
+            await fault(controls, controls.node("n1"))
+        await asyncio.sleep(CONFIRM_S + 40)
+        if not api.up:
+            api.restart()
+            await asyncio.sleep(30)  # The speakers send the Events that have waited.
+        for event in (api.document(path) for path in api.objects if "/events/" in path):
+            if event["reason"] == "MemberlistUnreachable":
+                assert "TCP and UDP port 7946" in event["message"]
+                names.extend([event["involvedObject"]["name"]] * event["count"])
 
-    nodes = []
-    run(main)
-    return nodes
+    run(Layout(nodes=size, recommended=False, ips=(), web_on=()), script)
+    return sorted(names)
 
 
 @pytest.mark.parametrize("closed", [["n1", "n2", "n3"], ["n3"]])
-def test_each_node_with_a_closed_port_gets_one_event(monkeypatch, closed):
-    assert warned_nodes(monkeypatch, 3, closed=closed) == closed
+def test_each_node_with_a_closed_port_gets_one_event(closed):
+    assert warned_nodes(3, closed=closed) == closed
 
 
-def test_a_single_node_gets_no_event(monkeypatch):
-    assert warned_nodes(monkeypatch, 1) == []
+def test_a_single_node_gets_no_event():
+    assert warned_nodes(1) == []
 
 
-async def power_cut_that_kubernetes_misses(site, host):
-    await site.kill(host, Power.HOST_GONE)
+async def power_cut_that_kubernetes_misses(controls, node):
+    controls.cluster.power_off(node)
+    controls.cluster.control_plane.heard_at[node] = math.inf
 
 
-async def slow_rollout(site, host):
-    await site.delete_pod(host)
+async def slow_rollout(controls, node):
+    await controls.delete_speaker(node)
 
 
-async def crash_loop(site, host):
-    await site.kill(host)
-    set_ready(site, host, ready=False)
+async def crash_loop(controls, node):
+    await controls.kill_speaker(node)
 
 
-async def two_short_partitions(site, host):
-    for closed in (True, False, True, False):
-        set_firewall(site, host, closed=closed)
+async def two_short_partitions(controls, node):
+    for others in (controls.nodes, [], controls.nodes, []):
+        controls.block_memberlist(node, others)
         await asyncio.sleep(CONFIRM_S * 2 / 3)
 
 
 @pytest.mark.parametrize("fault", [power_cut_that_kubernetes_misses, slow_rollout, crash_loop, two_short_partitions])
-def test_other_causes_of_a_missing_member_give_no_event(monkeypatch, fault):
-    assert warned_nodes(monkeypatch, 2, fault=fault) == []
+def test_other_causes_of_a_missing_member_give_no_event(fault):
+    assert warned_nodes(2, fault=fault) == []
 
 
-def test_a_stale_pod_list_gives_no_event(monkeypatch):
-    monkeypatch.setattr(Site, "read_node", lambda *_: asyncio.sleep(0.01, "connection refused"))
-    assert warned_nodes(monkeypatch, 2, fault=Site.kill) == []
+def test_a_stale_pod_list_gives_no_event():
+    async def crash_without_api_server(controls, node):
+        controls.cluster.api.crash()
+        await controls.kill_speaker(node)
+
+    assert warned_nodes(2, fault=crash_without_api_server) == []

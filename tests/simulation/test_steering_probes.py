@@ -1,7 +1,6 @@
-"""Traffic steering acts only where a probe has passed, and neither loss nor a restart turns it off. See steered.py."""
+"""Traffic steering acts only where a probe has passed, and neither loss nor a restart turns it off."""
 
 import asyncio
-from contextlib import asynccontextmanager
 from itertools import permutations
 
 import pytest
@@ -10,143 +9,154 @@ from metallb_kernel.netlink.routing import ReturnRoute
 from speaker.decide.health import Steers
 from speaker.steering.probe.frames import Kind
 from speaker.steering.probe.path import PERIOD_S
-from tests.simulation.network import Power
-from tests.simulation.steered import SteeredSite
-from tests.simulation.virtual_time import run
+from tests.simulation.cluster.plan import FIRST, SECOND
+from tests.simulation.scripts.connections import Connections
+from tests.simulation.scripts.controls import run, speaker_on
+from tests.simulation.scripts.owners import Owners, layout_with_homes
+from tests.simulation.scripts.probe_filter import ProbeFilter
 
 ALL = {"n1", "n2", "n3"}
 
 
-@asynccontextmanager
-async def a_site(patch, size=3, dropped=(), flags=()):
-    site = SteeredSite(size, 0, patch, shared=True)
-    site.dropped.update(dropped)
-    site.flags += flags
-    try:
-        await site.up()
-        yield site
-    finally:
-        await site.down()
+class Observer:
+    """What a test sees of steering, in a cluster whose Services all have direct server return."""
+
+    def __init__(self, controls):
+        self.owners = Owners(controls)
+        self.filter = ProbeFilter(controls)
+        self._controls = controls
+        self._connections = Connections(controls)
+
+    def serving(self, announcer, network=FIRST):
+        """Return the nodes that get new connections to the IP that a node announces."""
+        on_network = (service for service in self._controls.cluster.services if service.pool.network is network)
+        (service,) = (service for service in on_network if self.owners.home[service.addresses[0]].name == announcer)
+        return self._connections.serving(service)
+
+    def problems(self):
+        reports = {node.name: speaker.steering.report() for node, speaker in self._controls.speakers().items()}
+        return {name: report["problem"] for name, report in reports.items() if report["problem"]}
+
+    def warnings(self):
+        return self._controls.lines("traffic_steering_unavailable")
 
 
-def serving(site, announcer, interface="eth0"):
-    """Return the nodes that get new connections to the IP that a node announces."""
-    ip = next(ip for ip, host in site.home.items() if host.name == announcer and site.interface_of(ip) == interface)
-    found = {site.connect(ip)[1].name for _ in range(32)}
-    site.flows.clear()
-    return found
+def simulate(script, nodes=3, *, networks=2, dropped=(), flags=()):
+    async def observed(controls):
+        for node in controls.nodes:
+            node.quirks.ignores_arp_on = SECOND.interface  # So the second network forwards by MAC address.
+        observer = Observer(controls)
+        observer.filter.dropped.update(dropped)
+        await observer.owners.settle(10)
+        await script(controls, observer)
+
+    run(layout_with_homes(nodes, networks=networks, recommended=True, direct=True), observed, flags=flags)
 
 
-def shares(host):
-    return {ip: one.weights for ip, one in host.speaker.layer2.direct_return.shares.items()}
-
-
-def problems(site):
-    reports = {name: host.speaker.steering.report() for name, host in site.hosts.items() if host.speaker}
-    return {name: one["problem"] for name, one in reports.items() if one["problem"]}
-
-
-def warnings(site):
-    return [line for line in site.log if "traffic_steering_unavailable" in line]
+def shares(node):
+    return {ip: shares.weights for ip, shares in speaker_on(node).layer2.direct_return.shares.items()}
 
 
 @pytest.mark.parametrize(("kinds", "cause"), [({Kind.PROBE}, "client's source IP"), (set(Kind), "no other speaker answers")])
-def test_a_filter_turns_steering_off_for_its_node_and_link_until_it_is_removed(kinds, cause, monkeypatch):
-    async def scenario():
-        async with a_site(monkeypatch, dropped={("n2", "eth1"): kinds}) as site:
-            assert problems(site).keys() == {"n2"}
-            assert cause in problems(site)["n2"]
-            assert "on eth1 (IPv4);" in problems(site)["n2"]
-            assert len(warnings(site)) == 1
-            assert (serving(site, "n1", "eth1"), serving(site, "n2", "eth1")) == ({"n1", "n3"}, {"n2"})
-            assert serving(site, "n1") == serving(site, "n2") == ALL
+def test_a_filter_turns_steering_off_for_its_node_and_link_until_it_is_removed(kinds, cause):
+    async def script(controls, observer):
+        assert observer.problems().keys() == {"n2"}
+        assert cause in observer.problems()["n2"]
+        assert "on eth1 (IPv4), eth1 (IPv6);" in observer.problems()["n2"]
+        assert len(observer.warnings()) == 1
+        assert observer.serving("n1", SECOND) == {"n1", "n3"}
+        assert observer.serving("n2", SECOND) == {"n2"}
+        assert observer.serving("n1") == observer.serving("n2") == ALL
 
-            site.change(site.hosts["n1"], silent=True)
-            await asyncio.sleep(1.5)
-            site.change(site.hosts["n1"], silent=False)
-            site.dropped.clear()
-            await asyncio.sleep(PERIOD_S)
-            assert not site.moves
-            assert (problems(site), serving(site, "n2", "eth1")) == ({}, ALL)
+        await controls.silence(controls.node("n1"), 1.5)
+        observer.filter.dropped.clear()
+        await asyncio.sleep(PERIOD_S)
+        assert not observer.owners.moves
+        assert not observer.problems()
+        assert observer.serving("n2", SECOND) == ALL
 
-            site.dropped["n3", "eth1"] = kinds
-            await asyncio.sleep(PERIOD_S + 40)
-            assert problems(site).keys() == {"n3"}
+        observer.filter.dropped["n3", SECOND] = kinds
+        await asyncio.sleep(PERIOD_S + 40)
+        assert observer.problems().keys() == {"n3"}
 
-    run(scenario)
-
-
-def test_an_older_speaker_is_told_that_a_node_with_a_filter_does_not_steer_at_all(monkeypatch):
-    async def scenario():
-        async with a_site(monkeypatch, dropped={("n2", "eth1"): {Kind.PROBE}}) as site:
-            older = site.hosts["n3"].speaker
-            publish = older.membership.health.publish_steers
-            older.steering.steering._publish = lambda steers, _: publish(steers, None)
-            publish(Steers.READY, None)
-            await asyncio.sleep(3)
-            assert older.reconciler.world.cluster.health["n2"].steers is Steers.NO
-            assert serving(site, "n3", "eth1") == serving(site, "n1") == {"n1", "n3"}
-
-    run(scenario)
+    simulate(script, dropped={("n2", SECOND): kinds})
 
 
-def test_ten_minutes_with_three_percent_loss_never_turn_steering_off(monkeypatch):
-    async def scenario():
-        async with a_site(monkeypatch, 2) as site:
-            site.loss = 0.03
-            for a, b in permutations(site.hosts.values(), 2):
-                site.network.set_link(a, b, loss=site.loss)
-            site.sent.clear()
-            for _ in range(600):
-                await asyncio.sleep(1)
-                assert not problems(site)
-            assert not warnings(site)
-            assert (
-                40 <= site.sent[Kind.RECEIVED] < site.sent[Kind.HELLO] < 60
-            )  # One test a minute on four links; some repeated.
+def test_an_older_speaker_is_told_that_a_node_with_a_filter_does_not_steer_at_all():
+    async def script(controls):
+        n3 = controls.node("n3")
+        n3.quirks.flags = ("--traffic-steering=false",)  # Otherwise it would publish its evidence.
+        observer = Observer(controls)
+        observer.filter.dropped["n2", SECOND] = {Kind.PROBE}
+        await controls.wait_for(lambda: n3.speaker)
+        await asyncio.sleep(0.001)
+        older = speaker_on(n3)
+        n3.speaker.process.soon(older.membership.health.publish_steers, Steers.READY, None)
+        await observer.owners.settle(10)
+        assert older.reconciler.world.cluster.health["n2"].steers is Steers.NO
+        assert observer.serving("n1", SECOND) == observer.serving("n1") == {"n1", "n3"}
 
-    run(scenario)
-
-
-def test_no_node_loses_its_share_in_a_rollout_and_a_dead_peer_is_no_filter(monkeypatch):
-    async def scenario():
-        async with a_site(monkeypatch, 2) as site:
-            assert serving(site, "n1") == {"n1", "n2"}
-            before = shares(site.hosts["n1"])
-            for host, other in permutations(site.hosts.values()):
-                await site.delete_pod(host)
-                site.start(host)
-                for _ in range(140):
-                    await asyncio.sleep(0.05)
-                    assert shares(other) == before
-                assert shares(host) == before
-            await site.kill(site.hosts["n2"], Power.HOST_GONE)
-            await asyncio.sleep(PERIOD_S + 40)
-            assert (problems(site), warnings(site)) == ({}, [])
-
-    run(scenario)
+    run(layout_with_homes(3, networks=2, recommended=True, direct=True), script)
 
 
-def test_a_node_takes_no_share_while_it_cannot_reply_to_remote_clients(monkeypatch):
-    async def scenario():
-        async with a_site(monkeypatch) as site:
-            for route, seconds, expected in (
-                (ReturnRoute.MISSING, 4, {"n1", "n3"}),
-                (ReturnRoute.USABLE, 4, ALL),
-                (ReturnRoute.UNRESOLVED, 5, ALL),
-                (ReturnRoute.UNRESOLVED, 5, {"n1", "n3"}),
-            ):
-                site.routes["n2"] = route
-                await asyncio.sleep(seconds)
-                assert serving(site, "n1") == expected
+def test_ten_minutes_with_three_percent_loss_never_turn_steering_off():
+    async def script(controls, observer):
+        gossip = controls.cluster.gossip
+        observer.filter.loss = 0.03
+        for sender, to in permutations(gossip.ports.values(), 2):
+            gossip.network.set_link(sender, to, loss=0.03)
+        sent = observer.filter.sent
+        sent.clear()
+        for _ in range(600):
+            await asyncio.sleep(1)
+            assert not observer.problems()
+        assert not observer.warnings()
+        # One test a minute for two nodes and two families; some are repeated.
+        assert 40 <= sent[Kind.RECEIVED] < sent[Kind.HELLO] < 60
 
-    run(scenario)
+    simulate(script, 2, networks=1)
 
 
-def test_with_probes_turned_off_none_is_sent_and_the_speakers_steer_without_proof(monkeypatch):
-    async def scenario():
-        async with a_site(monkeypatch, flags=("--disable-steering-probes",)) as site:
-            assert (site.sent, problems(site), serving(site, "n1")) == ({}, {}, ALL)
-            assert "turned off" in site.hosts["n1"].speaker.steering.report()["untested"]
+def test_no_node_loses_its_share_in_a_rollout_and_a_dead_peer_is_no_filter():
+    async def script(controls, observer):
+        assert observer.serving("n1") == {"n1", "n2"}
+        before = shares(controls.node("n1"))
+        for node, other in permutations(controls.nodes):
+            await controls.delete_speaker(node)
+            starting = controls.world.spawn(controls.start_speaker(node))
+            for _ in range(180):
+                await asyncio.sleep(0.05)
+                assert shares(other) == before
+            await starting
+            assert shares(node) == before
+        controls.cluster.power_off(controls.node("n2"))
+        await asyncio.sleep(PERIOD_S + 40)
+        assert not observer.problems()
+        assert not observer.warnings()
 
-    run(scenario)
+    simulate(script, 2)
+
+
+def test_a_node_takes_no_share_while_it_cannot_reply_to_remote_clients():
+    async def script(controls, observer):
+        for route, seconds, expected in (
+            (ReturnRoute.MISSING, 4, {"n1", "n3"}),
+            (ReturnRoute.USABLE, 4, ALL),
+            (ReturnRoute.UNRESOLVED, 5, ALL),
+            (ReturnRoute.UNRESOLVED, 5, {"n1", "n3"}),
+        ):
+            controls.node("n2").quirks.return_route = route
+            await asyncio.sleep(seconds)
+            assert observer.serving("n1") == expected
+
+    simulate(script, networks=1)
+
+
+def test_with_probes_turned_off_none_is_sent_and_the_speakers_steer_without_proof():
+    async def script(controls, observer):
+        assert not observer.filter.sent
+        assert not observer.problems()
+        assert observer.serving("n1") == ALL
+        assert "turned off" in speaker_on(controls.node("n1")).steering.report()["untested"]
+
+    simulate(script, networks=1, flags=["--disable-steering-probes"])

@@ -1,0 +1,121 @@
+"""TCP connections that a script opens and closes. Their packets pass the speakers' nftables rules.
+
+Each is served by the Pod on the node that lets it in, so that only steering decides its fate.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from ipaddress import ip_address
+from itertools import count
+from typing import Final, NamedTuple
+
+from metallb_kernel.netfilter.flows import Flow
+from tests.simulation.cluster.cluster import Service
+from tests.simulation.cluster.nftables import Packet
+from tests.simulation.cluster.node import Node, Tracked
+from tests.simulation.scripts.controls import Controls
+
+CLIENT: Final = ip_address("203.0.113.1")
+SEND_S: Final = 0.04
+QUIET_SEND_S: Final = 1.0
+"""While no model changes, fewer packets save CPU time."""
+
+
+class Reset(NamedTuple):
+    at: float
+    node: Node
+    """The node that had the connection."""
+
+
+class Connections:
+    """Every open connection keeps sending. `reset` has those that have reached a node which does not have them.
+
+    With `sprays`, a router chooses a next hop for every packet, and otherwise by the client's port.
+    """
+
+    def __init__(self, controls: Controls, *, sprays: bool = False) -> None:
+        self.sprays = sprays
+        self.open: dict[Packet, Node] = {}
+        self.reset: list[Reset] = []
+        self.unanswered = 0
+        """How many attempts to connect have reached no node."""
+        self._controls = controls
+        self._cluster = controls.cluster
+        self._world = controls.world
+        self._services = {service.addresses[0]: service for service in controls.cluster.services}
+        self._ports = count(1024, 7)
+        self._sending = controls.world.spawn(self._keep_sending())
+
+    def connect(self, each: int = 4) -> None:
+        """Open connections to every Service."""
+        for service in self._services.values():
+            for _ in range(each):
+                self._connect(service)
+
+    def _connect(self, service: Service) -> None:
+        packet = self._new_packet(service)
+        node = self._send(packet, "syn")
+        if node is None:
+            self.unanswered += 1
+            return
+        pod, *_ = self._cluster.control_plane.pods_of(service.workload, node)
+        node.conntrack[packet] = Tracked(pod, pod.container)
+        self.open[packet] = node
+
+    def serving(self, service: Service) -> set[str]:
+        """Return the names of the nodes that get a Service's new connections."""
+        return {str(self._send(self._new_packet(service), "syn")) for _ in range(32)}
+
+    def count_on(self, node: Node) -> int:
+        return list(self.open.values()).count(node)
+
+    def nodes_of_resets(self) -> list[Node]:
+        return [reset.node for reset in self.reset]
+
+    def close(self, *nodes: Node) -> None:
+        """Close all connections of these nodes."""
+        for packet, node in list(self.open.items()):
+            if node in nodes:
+                self._send(packet, "rst")
+                self._forget(packet)
+
+    def stop_sending(self) -> None:
+        self._sending.cancel()
+
+    def send_on_all(self) -> None:
+        for packet, node in list(self.open.items()):
+            reached = self._send(packet, "ack")
+            if reached is not None and packet not in reached.conntrack:
+                self._world.note("client", f"{reached} resets a connection to {packet.flow.address} on {node}")
+                self.reset.append(Reset(self._world.now, node))
+                self._forget(packet)
+
+    async def _keep_sending(self) -> None:
+        sent_at = 0.0
+        while True:
+            await asyncio.sleep(SEND_S)
+            if self._world.changed_at >= sent_at or self._world.now - sent_at > QUIET_SEND_S:
+                sent_at = self._world.now
+                self.send_on_all()
+
+    def _forget(self, packet: Packet) -> None:
+        self.open.pop(packet).conntrack.pop(packet, None)
+
+    def _new_packet(self, service: Service) -> Packet:
+        return Packet(Flow("tcp", "ESTABLISHED", CLIENT, next(self._ports), service.addresses[0], service.port))
+
+    def _send(self, packet: Packet, flag: str) -> Node | None:
+        """Return the node that lets a packet in; None if it is lost."""
+        flow = packet.flow
+        service = self._services[flow.address]
+        first_hops = self._controls.stage.clients.first_hops(service, flow.address)
+        if not first_hops:
+            return None
+        if self.sprays:
+            first = self._world.chance("spray").choice(first_hops)
+        else:
+            first = first_hops[flow.bucket(by_client=False) % len(first_hops)]
+        client = self._cluster.switch.outsiders["client"]
+        trip = self._cluster.packet_path.forward(packet.reset(flag), client, first, service.pool.network)
+        return None if trip.loss else trip.nodes[-1]
