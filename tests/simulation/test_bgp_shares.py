@@ -111,7 +111,7 @@ def test_power_cut_and_boot_break_only_the_nodes_own_connections(seed):
     simulate(script, seed)
 
 
-@pytest.mark.parametrize("seed", range(9) if LONG else [4])
+@pytest.mark.parametrize("seed", range(9) if LONG else [4])  # With seed 4, the node does not notice a short pause.
 @pytest.mark.parametrize("seconds", [1.5, 6])
 def test_pause_within_the_hold_time_breaks_no_connection(seed, seconds):
     async def script(controls, connections):
