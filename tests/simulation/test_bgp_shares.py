@@ -7,7 +7,7 @@ import pytest
 from metallb_kernel.netlink.routing import ReturnRoute
 from speaker.steering.forwarding.forward_rules import IDLE_S
 from speaker.steering.probe.frames import Kind
-from tests.marks import LONG, long
+from tests.marks import LONG, long, system
 from tests.simulation.cluster.plan import FIRST
 from tests.simulation.cluster.story import Ip, Layout
 from tests.simulation.scripts.connections import Connections
@@ -66,6 +66,7 @@ def test_without_the_annotation_a_rehash_resets_connections_and_no_probe_is_sent
     assert simulate(script, direct=False) == []
 
 
+@system
 @each_seed
 def test_maintenance_breaks_no_connection(seed):
     async def script(controls, connections):
@@ -81,6 +82,7 @@ def test_maintenance_breaks_no_connection(seed):
     simulate(script, seed)
 
 
+@system
 @each_seed
 def test_speaker_crash_and_rollout_break_no_connection(seed):
     async def script(controls, connections):
@@ -112,7 +114,7 @@ def test_power_cut_and_boot_break_only_the_nodes_own_connections(seed):
 
 
 @pytest.mark.parametrize("seed", range(9) if LONG else [4])  # With seed 4, the node does not notice a short pause.
-@pytest.mark.parametrize("seconds", [1.5, 6])
+@pytest.mark.parametrize("seconds", [1.5, pytest.param(6, marks=system)])
 def test_pause_within_the_hold_time_breaks_no_connection(seed, seconds):
     async def script(controls, connections):
         node = controls.chance.choice(controls.nodes)

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from tests.marks import LONG, long
+from tests.marks import LONG, system
 from tests.simulation.scripts.connections import Connections
 from tests.simulation.scripts.controls import Controls, run, speaker_on
 from tests.simulation.scripts.owners import Owners, layout_with_homes
@@ -148,6 +148,7 @@ def test_a_crashed_speaker_that_is_asked_before_it_has_joined_everyone_keeps_its
     simulate(script, direct=True)
 
 
+@system
 @pytest.mark.parametrize("stop", [Controls.delete_speaker, Controls.kill_speaker])
 def test_a_node_that_finishes_draining_during_a_speaker_restart_breaks_no_other_connection(stop):
     async def script(controls, _owners, connections):
@@ -170,7 +171,7 @@ def test_a_node_that_finishes_draining_during_a_speaker_restart_breaks_no_other_
     simulate(script, direct=True)
 
 
-@pytest.mark.parametrize("direct", [False, pytest.param(True, marks=long)])
+@pytest.mark.parametrize("direct", [False, pytest.param(True, marks=system)])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_sequence_of_planned_moves_breaks_a_connection(seed, direct):
     async def script(controls, _owners, connections):

@@ -9,6 +9,7 @@ from metallb_kernel.netlink.routing import ReturnRoute
 from speaker.decide.health import Steers
 from speaker.steering.probe.frames import Kind
 from speaker.steering.probe.path import PERIOD_S
+from tests.marks import system
 from tests.simulation.cluster.plan import FIRST, SECOND
 from tests.simulation.scripts.connections import Connections
 from tests.simulation.scripts.controls import run, speaker_on
@@ -57,7 +58,10 @@ def shares(node):
     return {ip: shares.weights for ip, shares in speaker_on(node).layer2.direct_return.shares.items()}
 
 
-@pytest.mark.parametrize(("kinds", "cause"), [({Kind.PROBE}, "client's source IP"), (set(Kind), "no other speaker answers")])
+@pytest.mark.parametrize(
+    ("kinds", "cause"),
+    [({Kind.PROBE}, "client's source IP"), pytest.param(set(Kind), "no other speaker answers", marks=system)],
+)
 def test_a_filter_turns_steering_off_for_its_node_and_link_until_it_is_removed(kinds, cause):
     async def script(controls, observer):
         assert observer.problems().keys() == {"n2"}
@@ -99,6 +103,7 @@ def test_an_older_speaker_is_told_that_a_node_with_a_filter_does_not_steer_at_al
     run(layout_with_homes(3, networks=2, recommended=True, direct=True), script)
 
 
+@system
 def test_ten_minutes_with_three_percent_loss_never_turn_steering_off():
     async def script(controls, observer):
         gossip = controls.cluster.gossip
@@ -117,6 +122,7 @@ def test_ten_minutes_with_three_percent_loss_never_turn_steering_off():
     simulate(script, 2, networks=1)
 
 
+@system
 def test_no_node_loses_its_share_in_a_rollout_and_a_dead_peer_is_no_filter():
     async def script(controls, observer):
         assert observer.serving("n1") == {"n1", "n2"}
