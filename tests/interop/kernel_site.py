@@ -146,10 +146,10 @@ class KernelSite:
         self.controls.set_maintenance(*(node for node in self.controls.nodes if node.name in self.maintenance))
         for app in self.apps:
             annotations = {DIRECT_RETURN: "true" if app.direct else None}
+            # The Pods' IPs do not exist here. Without a port, no speaker redirects to them when another node dies.
+            pods = list(app.pods.elements())
             for service in app.services:
-                self._services.write(
-                    service, app.ips, ready=list(app.pods.elements()), local=app.local, annotations=annotations
-                )
+                self._services.write(service, app.ips, ready=(), without_port=pods, local=app.local, annotations=annotations)
         current = [service for app in self.apps for service in app.services]
         for service in self._published:
             if service not in current:
