@@ -119,7 +119,7 @@ class KernelSite:
                 self.listeners[listener] = node.name
             listener.listen()
         modelled = netfilter.host_kernel(self.controls.world, node)
-        node.quirks.kernel = dataclasses.replace(modelled, open_table=_NodeTable, conntrack=conntrack)
+        node.quirks.kernel = dataclasses.replace(modelled, open_table=partial(_NodeTable, self._stack), conntrack=conntrack)
         node.quirks.health_check = lambda _: SERVING
 
     def open(self, host: str, version: int, kind: int) -> socket.socket:
@@ -194,12 +194,13 @@ class RoutedKernelSite(KernelSite):
 
 
 class _NodeTable(Table):
-    """Its sockets are in the namespace of its speaker's node, and close when that speaker is killed."""
+    """Its sockets are in the namespace of its speaker's node, and close when that speaker is killed or the test ends."""
 
-    def __init__(self, kind: Kind) -> None:
+    def __init__(self, stack: ExitStack, kind: Kind) -> None:
         super().__init__(kind)
         self._node = _this_node()
         Gate.of_context.get().at_exit.append(self.close)
+        stack.callback(self.close)
 
     def contains(self, name: str, numbers: Iterable[int]) -> set[int]:
         return _in_kernel(self._node, partial(super().contains, name, numbers))
