@@ -14,6 +14,8 @@ from tests.simulation.cluster.world import World
 
 FRAME_S: Final = 0.0002
 FIRST_RETRANSMISSION_S: Final = 0.2
+LONGEST_WAIT_S: Final = 12.8
+"""TCP would back off further, but a client of the API server gives up by then and connects again."""
 Receiver = Callable[[bytes], None]
 
 
@@ -95,7 +97,7 @@ class Switch:
         wait_s = FIRST_RETRANSMISSION_S
         while not self.passes(sender, to):
             await asyncio.sleep(wait_s)
-            wait_s *= 2
+            wait_s = min(2 * wait_s, LONGEST_WAIT_S)
 
     # Frames.
 
