@@ -34,6 +34,7 @@ controller:
   gatewayServiceNamespaces:
   - envoy-gateway-system
   strategy: {}
+  revisionHistoryLimit: 3
   image: {}
   command: ''
   extraArgs: []
@@ -92,6 +93,7 @@ speaker:
     enabled: false
     resources: {}
   updateStrategy: {}
+  revisionHistoryLimit: 10
   image: {}
   command: ''
   extraArgs: []

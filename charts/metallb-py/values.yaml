@@ -67,6 +67,8 @@ controller:
   gatewayServiceNamespaces: [envoy-gateway-system]
   # -- Deployment strategy.
   strategy: {}
+  # -- How many old ReplicaSets to keep.
+  revisionHistoryLimit: 3
   # -- Overrides `image` for this component. MetalLB's images and tags are ignored.
   image: {}
   # -- Executable to run instead of the image's entrypoint.
@@ -160,6 +162,8 @@ speaker:
     resources: {}
   # -- DaemonSet update strategy.
   updateStrategy: {}
+  # -- How many old ControllerRevisions to keep.
+  revisionHistoryLimit: 10
   # -- Overrides `image` for this component. MetalLB's images and tags are ignored.
   image: {}
   # -- Executable to run instead of the image's entrypoint.

@@ -176,7 +176,7 @@ tests:
   alert_rule_test:
   - eval_time: 5m
     alertname: MetalLBNoLeader
-    exp_alerts: [{exp_labels: {severity: critical}, exp_annotations: {summary: no controller is leader}}]
+    exp_alerts: [{exp_labels: {severity: critical, namespace: metallb-system}, exp_annotations: {summary: no controller is leader}}]
 
 - name: a ServiceMonitor has overwritten the service label
   interval: 1m

@@ -19,6 +19,22 @@ from tests.programs import skip_if_missing
 
 Values = dict[str, Any]
 NAMESPACE = "metallb-system"
+EVERYTHING = """
+fastFailover: {enabled: true, scope: All}
+trafficSteering: {enabled: true}
+rbac: {asking: true}
+controller: {replicas: 2, gatewayAddresses: true}
+speaker: {bgp: false}
+networkpolicies: {enabled: true, defaultDeny: true}
+prometheus:
+  scrapeAnnotations: true
+  serviceAccount: prometheus-k8s
+  namespace: monitoring
+  podMonitor: {enabled: true}
+  serviceMonitor: {enabled: true}
+  prometheusRule: {enabled: true}
+  dashboard: {enabled: true}
+"""
 
 
 @functools.cache

@@ -17,25 +17,9 @@ from release.chart_archive import package_chart
 from release.product import product
 from tests.house.manifests import MANIFESTS, RECOMMENDED, Objects, by_name, with_components
 from tests.house.newest_metallb import NEWEST
-from tests.integration.release.helm import NAMESPACE, Values, ignored, template
+from tests.integration.release.helm import EVERYTHING, NAMESPACE, Values, ignored, template
 from tests.marks import LONG
 
-EVERYTHING = """
-fastFailover: {enabled: true, scope: All}
-trafficSteering: {enabled: true}
-rbac: {asking: true}
-controller: {replicas: 2, gatewayAddresses: true}
-speaker: {bgp: false}
-networkpolicies: {enabled: true, defaultDeny: true}
-prometheus:
-  scrapeAnnotations: true
-  serviceAccount: prometheus-k8s
-  namespace: monitoring
-  podMonitor: {enabled: true}
-  serviceMonitor: {enabled: true}
-  prometheusRule: {enabled: true}
-  dashboard: {enabled: true}
-"""
 OTHERS = {
     "scope": "LoadBalancer",
     "logLevel": "debug",
@@ -357,3 +341,17 @@ def test_limits_of_the_bgp_container(values: str, limits: Values | None) -> None
     (speakers,) = (found for found in objects(template(values)).values() if found["kind"] == "DaemonSet")
     _, bgp = speakers["spec"]["template"]["spec"]["containers"]
     assert bgp["resources"].get("limits") == limits
+
+
+@pytest.mark.parametrize("limit", [0, 25])
+def test_both_workloads_take_a_revision_history_limit(limit: int) -> None:
+    rendered = objects(template({component: {"revisionHistoryLimit": limit} for component in ("controller", "speaker")}))
+    assert rendered["Deployment", NAMESPACE, "controller"]["spec"]["revisionHistoryLimit"] == limit
+    assert rendered["DaemonSet", NAMESPACE, "speaker"]["spec"]["revisionHistoryLimit"] == limit
+
+
+def test_the_alert_about_a_missing_controller_has_the_releases_namespace() -> None:
+    rendered = objects(template("prometheus: {prometheusRule: {enabled: true}}", "--namespace=edge"))
+    rules = rendered["PrometheusRule", "edge", "metallb"]["spec"]["groups"][0]["rules"]
+    (no_leader,) = (rule for rule in rules if rule["alert"] == "MetalLBNoLeader")
+    assert '"namespace", "edge"' in no_leader["expr"]

@@ -13,7 +13,7 @@ spec:
   {{- if $replicated }}
   replicas: {{ int $values.replicas }}
   {{- end }}
-  revisionHistoryLimit: 3
+  revisionHistoryLimit: {{ int $values.revisionHistoryLimit }}
   {{- with $values.strategy }}
   strategy: {{- toYaml . | nindent 4 }}
   {{- end }}

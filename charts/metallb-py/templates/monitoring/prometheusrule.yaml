@@ -14,6 +14,7 @@
 {{- $withoutSubject := dict "MetalLBNoLeader" (not $allocates) "MetalLBAddressNotAnnounced" (not .Values.speaker.enabled) }}
 {{- $rules := list }}
 {{- range $rule := (first $shipped.spec.groups).rules }}
+  {{- $_ := set $rule "expr" (replace `"metallb-system"` (quote $.Release.Namespace) $rule.expr) }}
   {{- $settings := get $settingsByAlert $rule.alert | default $values.otherAlerts }}
   {{- if or (not $settings.enabled) (get $withoutSubject $rule.alert) }}
   {{- else if eq $rule.alert "MetalLBAddressPoolUsage75Percent" }}

@@ -10,6 +10,9 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "metallb-py.labelsWith" (list . $values.labels .Names.speaker.labels) | nindent 4 }}
 spec:
+  {{- if ne (int $values.revisionHistoryLimit) 10 }}
+  revisionHistoryLimit: {{ int $values.revisionHistoryLimit }}
+  {{- end }}
   {{- with $values.updateStrategy }}
   updateStrategy: {{- toYaml . | nindent 4 }}
   {{- end }}
