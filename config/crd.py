@@ -70,7 +70,9 @@ def _inline(schema: Mapping[str, Any], definitions: Mapping[str, Any]) -> dict[s
             case "default":
                 result |= {"default": value} if value or value is False else {}
             case "properties":
-                result["properties"] = {name: _property(name, one, definitions) for name, one in value.items()}
+                # The API server drops an empty map, and Argo CD would report that difference for ever.
+                properties = {name: _property(name, member, definitions) for name, member in value.items()}
+                result |= {"properties": properties} if properties else {}
             case "items" | "additionalProperties":
                 result[key] = _inline(value, definitions)
             case _:

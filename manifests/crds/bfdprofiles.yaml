@@ -71,7 +71,6 @@ spec:
           status:
             type: object
             description: Always empty.
-            properties: {}
     subresources:
       status: {}
     additionalPrinterColumns:

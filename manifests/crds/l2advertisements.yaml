@@ -223,7 +223,6 @@ spec:
           status:
             type: object
             description: Always empty.
-            properties: {}
     subresources:
       status: {}
     additionalPrinterColumns:

@@ -31,7 +31,6 @@ spec:
           spec:
             type: object
             description: Always empty.
-            properties: {}
           status:
             type: object
             description: The node, Service and interfaces of an announcement.

@@ -198,7 +198,6 @@ spec:
           status:
             type: object
             description: Always empty.
-            properties: {}
     subresources:
       status: {}
     additionalPrinterColumns:

@@ -119,7 +119,6 @@ spec:
           status:
             type: object
             description: Always empty.
-            properties: {}
         required:
         - spec
     subresources:
@@ -297,7 +296,6 @@ spec:
           status:
             type: object
             description: Always empty.
-            properties: {}
         required:
         - spec
     subresources:

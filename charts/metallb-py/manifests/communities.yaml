@@ -48,6 +48,5 @@ spec:
           status:
             type: object
             description: Always empty.
-            properties: {}
     subresources:
       status: {}
