@@ -128,7 +128,8 @@ class SessionMetrics(Collector):
 
     def _metallb_name(self, peering: Peering) -> SessionName:
         vrf = peering.vrf if self._bgp_type in {FRR, FRR_K8S} else None
-        return SessionName(_endpoint(peering.neighbor), vrf, suffix=peering.peer)
+        endpoint = _endpoint(peering.neighbor, brackets=self._bgp_type != FRR)
+        return SessionName(endpoint, vrf, suffix=peering.peer)
 
     def _acknowledged(self, label_sets: Sequence[Labels], peerings: Sequence[Peering]) -> Metric:
         metric = Metric(ACKNOWLEDGED, EXTRA_GAUGES[ACKNOWLEDGED], GAUGE)
@@ -181,7 +182,8 @@ def peer_labels(sessions: Sequence[SessionName]) -> list[Labels]:
     return label_sets
 
 
-def _endpoint(neighbor: Neighbor) -> str:
-    if neighbor.peer.version == 4:
+def _endpoint(neighbor: Neighbor, *, brackets: bool) -> str:
+    """FRR's exporter appends the port to an IPv6 address without brackets."""
+    if neighbor.peer.version == 4 or not brackets:
         return f"{neighbor.peer}:{neighbor.port}"
     return f"[{neighbor.peer}]:{neighbor.port}"

@@ -180,6 +180,14 @@ async def test_message_counters_add_up_across_exabgp_restarts(tmp_path: Path, bg
     assert [line for line in generate_latest(registry).decode().splitlines() if "opens_sent{" in line] == series
 
 
+async def test_frr_mode_labels_an_ipv6_peer_without_brackets(tmp_path: Path) -> None:
+    stage = Stage(tmp_path)
+    stage.look(router("six", 4, address=ip_address("2001:db8:1::4")))
+    registry = CollectorRegistry()
+    registry.register(SessionMetrics(stage.announcer, "frr"))
+    assert 'metallb_bgp_session_up{peer="2001:db8:1::4:179",vrf="default"} 0.0' in generate_latest(registry).decode()
+
+
 async def test_two_sessions_with_one_router_have_distinct_series(tmp_path: Path) -> None:
     stage = Stage(tmp_path)
     stage.look(ONE, router("twin", 1, source_address=ip_address("192.0.2.10")))
