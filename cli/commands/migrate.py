@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict
 from itertools import groupby
 
@@ -17,7 +17,7 @@ from cli.gitops.releases import find
 from cli.gitops.repository import read
 from cli.migrate.cluster import objects
 from cli.migrate.convert import FORMATS, converted, product
-from cli.migrate.helm import Upgrade, upgrade
+from cli.migrate.helm import Upgrade, node_by_node, upgrade
 from cli.migrate.installed import BGP_MODES, Version, format_version, parse_version
 from cli.migrate.plan import Plan, Stated, plan
 from cli.migrate.steps import Section
@@ -116,14 +116,7 @@ def _plan(options: argparse.Namespace) -> int:
     if found is None:
         remedy = "check the path" if options.files else "check the context and --namespace"
         raise CommandError(f"nothing was checked: found no MetalLB resources, workloads or Helm values; {remedy}")
-    flags = {"--kubeconfig": options.kubeconfig, "--kube-context": options.context, "--kube-apiserver": options.server}
-    connection = [f"{flag}={value}" for flag, value in flags.items() if value]
-    upgrades = [
-        upgrade(
-            release, namespace=namespace, repository=options.image_repository, switches=found.switches, connection=connection
-        )
-        for release in found.releases
-    ]
+    upgrades = list(_upgrades(found, namespace, options))
     status = _exit_status(found, unread)
     if options.output in {"json", "yaml"}:
         print(format_data(_data(found, upgrades, unread, status), options.output))
@@ -136,6 +129,16 @@ def _plan(options: argparse.Namespace) -> int:
     if options.files:
         print("Only files were read. Run lbctl migrate plan without files to check the cluster too.", file=sys.stderr)
     return status
+
+
+def _upgrades(found: Plan, namespace: str, options: argparse.Namespace) -> Iterator[Upgrade]:
+    flags = {"--kubeconfig": options.kubeconfig, "--context": options.context, "--server": options.server}
+    connection = {flag: value for flag, value in flags.items() if value}
+    repository = options.image_repository
+    for release in found.releases:
+        plain = upgrade(release, namespace=namespace, repository=repository, switches=found.switches, connection=connection)
+        speakers = found.frr_k8s_speakers(release)
+        yield node_by_node(plain, speakers, connection) if speakers else plain
 
 
 def _exit_status(found: Plan, unread: Sequence[str]) -> int:

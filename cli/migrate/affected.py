@@ -68,6 +68,12 @@ def layer2_speakers(installation: Installation) -> Iterator[Affected]:
         yield Affected(installation.speakers.ref)
 
 
+def bgp_speakers(installation: Installation) -> Iterator[Affected]:
+    """Yield the speakers if they have BGP peers."""
+    if installation.config.peers:
+        yield Affected(installation.speakers.ref)
+
+
 def memberlist_speakers(installation: Installation) -> Iterator[Affected]:
     """Yield the speakers if their elections depend on memberlist."""
     alone = len(installation.of_kind("Node")) == 1
@@ -177,6 +183,33 @@ def default_local_pref(installation: Installation) -> Iterator[Affected]:
         receivers = advertisement.spec.peers or internal
         if not advertisement.spec.local_pref and internal.intersection(receivers):
             yield Affected(ref, "spec.localPref")
+
+
+def zero_hold_times(installation: Installation) -> Iterator[Affected]:
+    """Yield the peers that have no hold timer."""
+    for ref, peer in _peers(installation):
+        if peer.hold_time_s == 0:
+            yield Affected(ref, "spec.holdTime")
+
+
+def default_hold_times(installation: Installation) -> Iterator[Affected]:
+    """Yield the peers that set neither timer."""
+    for ref, peer in _peers(installation):
+        if peer.hold_time_s is None:
+            yield Affected(ref, "spec.holdTime")
+
+
+def default_router_ids(installation: Installation) -> Iterator[Affected]:
+    """Yield the peers that set no router ID."""
+    for ref, peer in _peers(installation):
+        if peer.router_id is None:
+            yield Affected(ref, "spec.routerID")
+
+
+def _peers(installation: Installation) -> Iterator[tuple[ObjectRef, Peer]]:
+    refs = {ref.name: ref for ref in installation.resources(BGPPeer)}
+    for peer in installation.config.peers:
+        yield refs[peer.name], peer
 
 
 def lost_families(installation: Installation) -> Iterator[Affected]:

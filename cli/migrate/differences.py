@@ -38,11 +38,12 @@ class Difference:
     @property
     def scope(self) -> str:
         """Which MetalLB it concerns, such as "before 0.15.0 in frr mode"."""
-        words = []
+        bounds = []
         if self.since:
-            words.append(f"from {format_version(self.since)} and")
+            bounds.append(f"from {format_version(self.since)}")
         if self.before:
-            words.append(f"before {format_version(self.before)}")
+            bounds.append(f"before {format_version(self.before)}")
+        words = [" and ".join(bounds)] if bounds else []
         if self.modes != BGP_MODES:
             words.append(f"in {' or '.join(self.modes)} mode")
         return " ".join(words)
@@ -51,14 +52,15 @@ class Difference:
         """Return whether neither the version nor the BGP mode rules it out, as far as they are known."""
         if speakers.bgp_mode and speakers.bgp_mode not in self.modes:
             return False
-        if speakers.version and self.before:
-            return self.since <= speakers.version < self.before
-        return True
+        if not speakers.version:
+            return True
+        is_too_new = bool(self.before) and speakers.version >= self.before
+        return self.since <= speakers.version and not is_too_new
 
     def missing_flags(self, speakers: Component) -> list[str]:
         """Return the flags of `lbctl migrate plan` that would tell whether it concerns these speakers."""
         flags = []
-        if self.before and not speakers.version:
+        if (self.since or self.before) and not speakers.version:
             flags.append("--metallb-version")
         if self.modes != BGP_MODES and not speakers.bgp_mode:
             flags.append("--bgp-mode")
@@ -107,6 +109,14 @@ DIFFERENCES: Final = (
         ours="obeys them, so a Service can lose or change its IP",
         remedy="request the IP and the pool that the Service has, or remove the request",
         find=affected.ignored_requests,
+    ),
+    Difference(
+        name="zero-hold-time",
+        before=(0, 14, 9),
+        theirs="reads `holdTime: 0s` as 90 s, which is also what a `v1beta1` BGPPeer without timers is stored with",
+        ours="turns the hold timer off, so without BFD a dead node's routes stay indefinitely",
+        remedy="set `holdTime: 90s` and `keepaliveTime: 30s`",
+        find=affected.zero_hold_times,
     ),
     Difference(
         name="cordon",
@@ -171,6 +181,34 @@ DIFFERENCES: Final = (
         find=affected.default_local_pref,
     ),
     Difference(
+        name="default-hold-time",
+        since=(0, 14, 9),
+        modes=(FRR, FRR_K8S),
+        theirs="offers a hold time of 180 s by default",
+        ours="offers 90 s, which a router with a higher minimum rejects",
+        remedy="if yours has one, set `holdTime: 180s`",
+        find=affected.default_hold_times,
+        section=Section.AFTER,
+    ),
+    Difference(
+        name="router-id",
+        modes=(FRR, FRR_K8S),
+        theirs="lets FRR choose the router ID among all of the node's addresses, such as that of the Pod bridge",
+        ours="uses the session's source address, or for IPv6 an IPv4 address of the node",
+        remedy="update what depends on it, such as the router's filters and your monitoring",
+        find=affected.default_router_ids,
+        section=Section.AFTER,
+    ),
+    Difference(
+        name="med",
+        modes=(FRR, FRR_K8S),
+        theirs="sends a MED of 0",
+        ours="sends none, so a router that ranks a missing MED worst avoids migrated nodes while others advertise the IP",
+        remedy="turn that option off, such as FRR's `bgp bestpath med missing-as-worst`, or set the MED in the router's policy",
+        find=affected.bgp_speakers,
+        section=Section.DURING,
+    ),
+    Difference(
         name="password-whitespace",
         modes=(FRR, FRR_K8S),
         theirs="drops whitespace around a BGP password, such as the newline of `echo`",
@@ -195,7 +233,14 @@ DIFFERENCES: Final = (
         find=affected.listening_speakers,
     ),
 )
-_COMMON_SET_UPS: Final = (affected.speakers, affected.layer2_speakers, affected.memberlist_speakers)
+_COMMON_SET_UPS: Final = (
+    affected.speakers,
+    affected.layer2_speakers,
+    affected.memberlist_speakers,
+    affected.bgp_speakers,
+    affected.default_hold_times,
+    affected.default_router_ids,
+)
 """These find nearly every installation, so they are no reason to doubt a plan whose MetalLB version is unknown."""
 
 

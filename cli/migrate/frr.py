@@ -12,11 +12,15 @@ from cli.migrate.steps import Section, Step, step
 
 Document = Mapping[str, Any]
 METRICS_PAGE: Final = "docs/reference/frr-metrics.md"
+FRR_K8S_CRDS: Final = tuple(
+    f"{plural}.frrk8s.metallb.io"
+    for plural in ("bgpsessionstates", "frrconfigurations", "frrk8sconfigurations", "frrnodestates")
+)
 
 
 def losses(documents: Sequence[Document], speakers: Component, *, by_helm: bool) -> Iterator[Step]:
     """Yield what stops working, permanently or temporarily. The chart requires `migration.confirm` for the same cases."""
-    external = speakers.external_frr_k8s and (by_helm or speakers.external_frr_k8s != speakers.ref.namespace)
+    external = _is_external(speakers, by_helm=by_helm)
     for document in documents:
         ref = reference(document)
         if (ref.kind, ref.name) == ("ConfigMap", "bgpextras") and (by_helm or document.get("data")):
@@ -39,22 +43,63 @@ def losses(documents: Sequence[Document], speakers: Component, *, by_helm: bool)
                 "replace it with BGPPeers and static routes, or install frr-k8s separately",
                 name="frr-configuration",
             )
-    if speakers.bgp_mode == FRR_K8S and any(one.get("kind") == "BGPPeer" for one in documents):
+    if has_frr_k8s_sessions(documents, speakers):
         if by_helm and not external:
-            text = "the upgrade removes frr-k8s from all nodes at once, so BGP is down until the first new speaker runs"
-            yield step(
-                Section.PREREQUISITE,
-                speakers.ref,
-                "",
-                text,
-                "pull the image on the nodes first, and use a maintenance window",
-                name="bgp-outage",
+            text = (
+                "the upgrade alone removes frr-k8s from all nodes at once, and each node has no BGP until its speaker is replaced; "
+                "a Local Service is down until the rollout reaches its Pods"
             )
+            remedy = "follow the steps of the upgrade below, which interrupt BGP on one node at a time"
+            yield step(Section.PREREQUISITE, speakers.ref, "", text, remedy, name="bgp-outage")
         else:
             text = "frr-k8s keeps the BGP sessions of a migrated node, and a router accepts only one per node"
             namespace = speakers.external_frr_k8s or speakers.ref.namespace
             remedy = f"after each node: kubectl delete -n {namespace} frrconfiguration.frrk8s.metallb.io metallb-NODE"
             yield step(Section.DURING, speakers.ref, "", text, remedy)
+
+
+def has_frr_k8s_sessions(documents: Sequence[Document], speakers: Component) -> bool:
+    """Return whether frr-k8s holds BGP sessions for these speakers."""
+    return speakers.bgp_mode == FRR_K8S and any(document.get("kind") == "BGPPeer" for document in documents)
+
+
+def _is_external(speakers: Component, *, by_helm: bool) -> bool:
+    """Return whether frr-k8s is installed separately. MetalLB's manifests name its namespace even if they include it."""
+    namespace = speakers.external_frr_k8s
+    return bool(namespace) and (by_helm or namespace != speakers.ref.namespace)
+
+
+def bfd_ports(documents: Sequence[Document], speakers: Component, *, by_helm: bool) -> Iterator[Step]:
+    """Yield the peers that lose BFD, because frr-k8s stays on a migrated node. With Helm, a bundled one does not."""
+    external = _is_external(speakers, by_helm=by_helm)
+    if speakers.bgp_mode != FRR_K8S or (by_helm and not external):
+        return
+    text = (
+        "frr-k8s's bfdd holds UDP ports 3784 and 4784 even without a session, so a migrated node has no BFD while frr-k8s "
+        "runs there, and its routes stay for the hold time if it dies"
+    )
+    for document in documents:
+        ref = reference(document)
+        if ref.kind != "BGPPeer" or not at(document, "spec.bfdProfile", ""):
+            continue
+        if external:
+            remedy = "take frr-k8s off the migrated nodes, or replace the bfdProfile with a short holdTime"
+            yield step(Section.PREREQUISITE, ref, "spec.bfdProfile", text, remedy, name="bfd-ports")
+        else:
+            yield step(Section.DURING, ref, "spec.bfdProfile", text, "delete frr-k8s right after the last node")
+
+
+def leftovers(documents: Sequence[Document], speakers: Component, *, by_helm: bool) -> Iterator[Step]:
+    """Yield the objects that stay behind without a purpose."""
+    if speakers.bgp_mode == FRR_K8S and not _is_external(speakers, by_helm=by_helm):
+        text = "frr-k8s's CRDs stay, with all FRRConfigurations and FRRNodeStates"
+        remedy = f"if nothing else needs them: kubectl delete crd --ignore-not-found {' '.join(FRR_K8S_CRDS)}"
+        if by_helm:  # The chart infers the mode from these CRDs.
+            remedy += "; to keep the frrk8s_ metrics, have frrk8s.enabled=true in your values"
+        yield step(Section.AFTER, speakers.ref, "", text, remedy)
+    for ref in map(reference, documents):
+        if (ref.kind, ref.name) == ("ConfigMap", "frr-startup") and not by_helm:
+            yield step(Section.AFTER, ref, "", "stays, but is no longer read", "delete it after the last node")
 
 
 def _is_generated(configuration: Document) -> bool:

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 from cli.documents import Document
 from cli.documents.trees import at, metadata_map, reference
 from cli.gitops.releases import OUR_CHART, Release, Tool, find
+from cli.migrate.frr_k8s import Handover
 from cli.migrate.installed import FRR, FRR_K8S, NATIVE, Component, Version, components, parse_version
 from cli.migrate.steps import GUIDE, Section, Step, step
 from config.model import ObjectRef
@@ -22,6 +23,8 @@ CONFIRMED_STEPS: Final = ("frr-configuration", "bgp-outage", "pruning")
 """The prerequisites that this value accepts, as it does in the chart."""
 RELEASE_NAME: Final = "meta.helm.sh/release-name"
 FLUX_NAMESPACE: Final = "helm.toolkit.fluxcd.io/namespace"
+HELM_FLAGS: Final = {"--kubeconfig": "--kubeconfig", "--context": "--kube-context", "--server": "--kube-apiserver"}
+"""Helm's names for the flags of kubectl and lbctl."""
 FRR_BY_DEFAULT, FRR_K8S_BY_DEFAULT = (0, 13, 10), (0, 16, 0)
 """The versions in which MetalLB's chart changed its default BGP mode."""
 
@@ -96,7 +99,10 @@ def _renders_offline(release: Release) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Upgrade:
-    """How to upgrade a release. `values` are those to add. The commands are empty if another tool runs Helm."""
+    """How to upgrade a release. `values` are those to add. The commands are empty if another tool runs Helm.
+
+    With frr-k8s, the commands alone interrupt BGP. `steps` and `rollback_steps` then have the shell lines to run instead.
+    """
 
     name: str
     namespace: str
@@ -106,24 +112,30 @@ class Upgrade:
     notes: list[str]
     command: list[str]
     rollback: list[str]
+    steps: Sequence[str] = ()
+    rollback_steps: Sequence[str] = ()
 
     def lines(self) -> Iterator[str]:
         """Yield a heading, and lines to paste into a shell."""
         where = f" ({self.file})" if self.file else ""
         yield f"Upgrade of release {self.namespace}/{self.name}{where}:"
         yield from (f"# {note}" for note in self.notes)
-        if self.command:
-            yield shlex.join(self.command)
-            yield f"# Rollback: {shlex.join(self.rollback)}"
-        else:
+        if not self.command:
             yield from (f"# Add the value {key}: {_text(value)}" for key, value in self.values.items())
             yield f"# See {GUIDE}#helm"
+        if self.steps:
+            yield from self.steps
+            yield "# Rollback: without these steps, BGP can be down on all nodes until frr-k8s has started."
+            yield from (f"#   {line}" for line in self.rollback_steps)
+        elif self.command:
+            yield shlex.join(self.command)
+            yield f"# Rollback: {shlex.join(self.rollback)}"
 
 
 def upgrade(
-    release: Release, *, namespace: str, repository: str, switches: Sequence[str], connection: Sequence[str]
+    release: Release, *, namespace: str, repository: str, switches: Sequence[str], connection: Mapping[str, str]
 ) -> Upgrade:
-    """Return how to upgrade a release. `switches` are values to turn on, and `connection` Helm's flags for the cluster."""
+    """Return how to upgrade a release. `switches` are values to turn on, and `connection` lbctl's flags for the cluster."""
     name = release.name or "metallb"
     namespace = release.namespace or namespace
     values: dict[str, str | bool] = {}
@@ -137,12 +149,22 @@ def upgrade(
     rollback: list[str] = []
     if release.tool is Tool.HELM:
         # Without --wait, which fails the release while a node is down.
-        common = ["--namespace", namespace, *connection]
+        common = ["--namespace", namespace]
+        common += (f"{HELM_FLAGS[flag]}={value}" for flag, value in connection.items())
         sets = [word for key, value in values.items() for word in ("--set", f"{key}={_text(value)}")]
         command = ["helm", "upgrade", name, *_chart_arguments(release), "--reuse-values", *sets, *common]
         rollback = ["helm", "rollback", name, *common]
     notes = list(_notes(release, repository))
     return Upgrade(name, namespace, release.tool, release.source.file, values, notes, command, rollback)
+
+
+def node_by_node(plain: Upgrade, speakers: Component, connection: Mapping[str, str]) -> Upgrade:
+    """Return the upgrade with the steps that take over the BGP sessions of these speakers' frr-k8s."""
+    flags = [f"{flag}={value}" for flag, value in connection.items()]
+    handover = Handover(plain.name, plain.namespace, plain.tool, speakers.external_frr_k8s, flags)
+    command = shlex.join(plain.command) or "# Now change the release, and wait until the speakers' DaemonSet has the new image."
+    rollback = shlex.join(plain.rollback) or "# Now revert the release, and wait until the speakers' DaemonSet is back."
+    return replace(plain, steps=list(handover.forwards(command)), rollback_steps=list(handover.backwards(rollback)))
 
 
 def _key(release: Release, key: str) -> str:

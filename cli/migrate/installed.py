@@ -20,6 +20,8 @@ VERSION: Final = re.compile(r"(?P<range>[~^])?v?0\.(?P<minor>\d{1,4})(?:\.(?P<pa
 LAST_PATCH: Final = {13: 12, 14: 9, 15: 3, 16: 2}
 STANDARD_FLAGS: Final = frozenset({"port", "log-level", "health-probe-port"})
 """Flags that our manifests also set, or that affect neither allocation nor announcement."""
+STOCK_ARGUMENTS: Final = frozenset({"--tls-min-version=VersionTLS12"})
+"""What MetalLB's own manifests have passed, from 0.14.0 to 0.15.3. Another value is the user's."""
 NATIVE: Final = "native"
 FRR: Final = "frr"
 FRR_K8S: Final = "frr-k8s"
@@ -115,4 +117,5 @@ def _flags(arguments: Sequence[str]) -> tuple[str, ...]:
             found.append(one)
         elif found and "=" not in found[-1]:
             found[-1] += f"={one}"
-    return tuple(one for one in found if one.lstrip("-").partition("=")[0] not in STANDARD_FLAGS)
+    custom = (flag for flag in found if flag not in STOCK_ARGUMENTS)
+    return tuple(flag for flag in custom if flag.lstrip("-").partition("=")[0] not in STANDARD_FLAGS)

@@ -57,6 +57,12 @@ class Plan:
     speakers: list[Component]
     releases: list[Release]
     switches: list[str]
+    with_frr_k8s: list[tuple[Component, Release | None]]
+    """The speakers whose BGP sessions frr-k8s holds, each with its release."""
+
+    def frr_k8s_speakers(self, release: Release) -> Component | None:
+        """Return the speakers of a release, if frr-k8s holds their BGP sessions."""
+        return next((speakers for speakers, theirs in self.with_frr_k8s if theirs is release), None)
 
 
 def plan(documents: Sequence[Document], *, everything: bool, stated: Stated = NOTHING_STATED) -> Plan | None:
@@ -87,7 +93,8 @@ def plan(documents: Sequence[Document], *, everything: bool, stated: Stated = NO
     switches += (row.helm_switch for row in differences.DIFFERENCES if row.helm_switch and row.name in certain)
     steps = list(dict.fromkeys(_accept(found, stated.accepted, pending)))
     steps.sort(key=lambda entry: list(Section).index(entry.section))
-    return Plan(steps, [speakers for speakers, _ in compared], pending, switches)
+    with_frr_k8s = [(speakers, release) for speakers, release in compared if frr.has_frr_k8s_sessions(objects, speakers)]
+    return Plan(steps, [speakers for speakers, _ in compared], pending, switches, with_frr_k8s)
 
 
 def _speakers(
@@ -150,7 +157,10 @@ def _comparison_steps(
     for unit in units:
         yield from _rejected(objects, unit.compiled, speakers, unit.context)
         yield from differences.steps(Installation(speakers, helm_values, unit.compiled, objects))
-    yield from frr.changes(objects, speakers, by_helm=release is not None)
+    by_helm = release is not None
+    yield from frr.bfd_ports(objects, speakers, by_helm=by_helm)
+    yield from frr.changes(objects, speakers, by_helm=by_helm)
+    yield from frr.leftovers(objects, speakers, by_helm=by_helm)
 
 
 def _accept(steps: Iterable[Step], accepted: frozenset[str], pending: Sequence[Release]) -> Iterator[Step]:

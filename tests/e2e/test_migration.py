@@ -82,8 +82,9 @@ def before(home: Path) -> list[Step]:
 
 @pytest.mark.needs("root", "nft")
 def test_documented_migration_keeps_all_ips(tmp_path: Path) -> None:
+    page = re.sub(r"(?s)### frr-k8s\n.*?\n###", "###", PAGE.read_text())  # That needs Helm: tests/cluster/test_frr_k8s.py.
     # The page shows kubectl's commands without their output.
-    plan, *move, convert = steps(re.sub(r"(?m)^    (kubectl .*)", r"```console\n$ \1\n...\n```", PAGE.read_text()))
+    plan, *move, convert = steps(re.sub(r"(?m)^    (kubectl .*)", r"```console\n$ \1\n...\n```", page))
     assert len(move) == 10
     old_configuration = Step("kubectl apply -f tests/unit/cli/migrate/files/metallb-layer2.yaml", "...")
     same_ips = Step(f'[ "$({ADDRESSES})" = "$before" ]', "")

@@ -50,11 +50,11 @@ Finds the release's workloads. Under Argo CD and `helm template`, lookup returns
   {{- $frrk8s := contains `"value":"frr-k8s"` (toJson .Running.workloads.speaker) }}
   {{- if and $frrk8s .Values.frrk8s.external }}
     {{- if $peers }}
-- The external frr-k8s keeps its sessions to BGPPeers {{ $peers }}, which blocks ours. Delete FRRConfiguration metallb-NODE as each node is upgraded.
+- The external frr-k8s keeps its sessions to BGPPeers {{ $peers }}, which blocks ours. Delete FRRConfiguration metallb-NODE as each node is upgraded. BFD cannot work on a node while frr-k8s runs there.
     {{- end }}
   {{- else if $frrk8s }}
     {{- if $peers }}
-- frr-k8s is removed from all nodes at once: BGPPeers {{ $peers }} get no routes until the first new speaker runs. Pull the image on the nodes first.
+- frr-k8s is removed from all nodes at once: BGPPeers {{ $peers }} get no routes from a node until its speaker is replaced. `lbctl migrate plan` prints steps that avoid this, and steps for the rollback.
     {{- end }}
     {{- range include "metallb-py.liveNames" (list . "frrk8s.metallb.io/v1beta1" "FRRConfiguration") | splitList " " | compact }}
       {{- if not (and (hasPrefix "metallb-" .) (lookup "v1" "Node" "" (trimPrefix "metallb-" .))) }}

@@ -34,6 +34,6 @@ def test_same_verdict_everywhere(spec: dict, refusal: str, tmp_path: Path, capsy
     assert refusal in str(sessions.problems)
     file = tmp_path / "peer.yaml"
     file.write_text(json.dumps(peer))
-    for command in (["check"], ["migrate", "plan"]):
+    for command in (["check"], ["migrate", "plan", "--metallb-version=0.16.2"]):
         assert main([*command, str(file)]) == (1 if refusal else 0)
         assert refusal in " ".join(capsys.readouterr().out.split())

@@ -86,6 +86,8 @@ CASES = [
     Case("annotation-prefix", release("0.14.8"), FRR, [service({IPS: "203.0.113.2"})], [service({IPS: "203.0.113.1"})]),
     Case("annotation-prefix", release("0.14.8"), FRR, [service({"metallb.io/address-pool": "other"})], [service({})]),
     Case("annotation-prefix", release("0.14.8"), FRR, [service({IPS: "203.0.113.1"}, loadBalancerIP="203.0.113.1")]),
+    Case("zero-hold-time", release("0.14.8"), FRR, [peer(holdTime="0s", keepaliveTime="0s")], [peer(holdTime="90s")]),
+    Case("zero-hold-time", release("0.14.8"), FRR, [peer() | {"apiVersion": "metallb.io/v1beta1"}], [peer()]),
     Case("cordon", FRR, release("0.14.8")),
     Case("address-family", FRR, release("0.15.0"), [BGP, peer()], [BGP, peer(), IPV6_PEER]),
     Case("address-family", FRR, NATIVE, [BGP, IPV6_PEER], [BGP, peer(dualStackAddressFamily=True)]),
@@ -97,6 +99,10 @@ CASES = [
     Case("shared-ip-selector", release("0.16.1"), NEWEST, [SELECTING, service(SHARED)], [SELECTING, service({})]),
     Case("shared-ip-selector", release("0.16.1"), NEWEST, [SELECTING, service(SHARED, ip="")], [SELECTING, service(SHARED, zone="dmz")]),
     Case("local-pref", NATIVE, FRR, [BGP, peer(peerASN=64512)], [custom("BGPAdvertisement", localPref=100), peer(peerASN=64512)]),
+    Case("default-hold-time", FRR, release("0.14.8"), [peer()], [peer(holdTime="180s")]),
+    Case("default-hold-time", NEWEST, NATIVE, [peer()], [peer(keepaliveTime="3s")]),
+    Case("router-id", NEWEST, NATIVE, [peer()], [peer(routerID="192.0.2.1")]),
+    Case("med", FRR, NATIVE, [peer()], [L2]),
     Case("password-whitespace", FRR, NATIVE, [WITH_SECRET, secret(b"word\n")], [WITH_SECRET, secret(b"word")]),
     Case("password-whitespace", NEWEST, NATIVE, [peer(password="word\n")], [peer(password="word")]),
     Case("secret-passthrough", PASSTHROUGH, NEWEST, [WITH_SECRET, secret(b"word", "frr")], [WITH_SECRET, secret(b"word")]),
@@ -134,7 +140,7 @@ def test_upgrade_keeps_labelled_nodes_announcing() -> None:
 
 
 def test_interfaces_are_only_a_reminder() -> None:
-    assert sections(NEWEST, custom("L2Advertisement", interfaces=["eth0"])) == {"": Section.DURING}
+    assert sections(custom("L2Advertisement", interfaces=["eth0"])) == {"": Section.DURING}
 
 
 def test_confirm_value_accepts_the_outage() -> None:

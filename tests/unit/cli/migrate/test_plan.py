@@ -18,6 +18,7 @@ from cli.migrate.manifests import EXCLUDED_INTERFACES
 from cli.migrate.plan import plan
 from cli.migrate.steps import Section
 from release.product import CHART, ROOT
+from tests.unit.cli.gitops.resources import resource
 from tests.unit.cli.migrate.broken import documents, with_anything_anywhere
 
 FILES = sorted((Path(__file__).parent / "plan").glob("*.yaml"))
@@ -97,3 +98,11 @@ def test_helm_flags_match_the_readme(tmp_path: Path, capsys: pytest.CaptureFixtu
 def test_excluded_interfaces_match_the_chart() -> None:
     template = (CHART / "templates/speaker/configmap.yaml").read_text()
     assert set(re.findall(r'"\^(.*?)\$?"', template)) == EXCLUDED_INTERFACES
+
+
+@pytest.mark.parametrize(("minimum", "prerequisites"), [("VersionTLS12", []), ("VersionTLS11", ["custom-settings"])])
+def test_the_tls_version_of_the_stock_manifests_is_no_custom_setting(minimum: str, prerequisites: list[str]) -> None:
+    arguments = ["--port=7472", "--log-level=info", f"--tls-min-version={minimum}"]
+    container = {"name": "controller", "image": "quay.io/metallb/controller:v0.15.3", "args": arguments}
+    controller = resource("apps/v1", "Deployment", "controller", spec={"template": {"spec": {"containers": [container]}}})
+    assert [step.name for step in plan([Document("", controller)], everything=True).steps] == prerequisites

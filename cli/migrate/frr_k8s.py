@@ -1,0 +1,87 @@
+"""The commands that move BGP from frr-k8s to metallb-py, and back, one node at a time. Pure.
+
+Helm removes or creates frr-k8s on all nodes at once, and a speaker's readiness says nothing about its BGP sessions. So both
+directions delete the old DaemonSet without its Pods, let Helm do its work, and then delete those Pods node by node.
+
+* Forwards, frr-k8s keeps its sessions. Our speakers wait while another program on their node has a session with the router.
+* Backwards, our speakers keep theirs. MetalLB's speaker stays Pending on each node for as long as ours has the host ports.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from cli.gitops.releases import Tool
+
+INSTANCE: Final = "app.kubernetes.io/instance"
+COMPONENT: Final = "app.kubernetes.io/component"
+ON_NODE: Final = "--field-selector spec.nodeName=$NODE"
+EACH_NODE: Final = "# Do the rest for one node at a time, with NODE set to its name."
+
+
+@dataclass(frozen=True, slots=True)
+class Handover:
+    """The shell lines for one Helm release. `connection` has the flags with which kubectl and lbctl reach the cluster."""
+
+    release: str
+    namespace: str
+    tool: Tool
+    external_namespace: str
+    """That of a separately installed frr-k8s; empty if it is part of the release."""
+    connection: Sequence[str]
+
+    def forwards(self, upgrade: str) -> Iterator[str]:
+        """Yield the steps of the migration around the line that upgrades the release."""
+        is_bundled = not self.external_namespace
+        if is_bundled:
+            yield from self._orphan("frr-k8s")
+            if self.tool is Tool.ARGO_CD:  # It may track objects by this label, and would prune the Pods.
+                yield self._disown("frr-k8s")
+        yield upgrade
+        yield "# Until a node's turn, frr-k8s advertises the old routes there. Do not change Services or move their Pods meanwhile."
+        peers = shlex.join(["lbctl", "peers", f"--metallb-namespace={self.namespace}", *self.connection])
+        yield "# A node's turn has come when this shows that another program has its sessions:"
+        yield peers
+        yield EACH_NODE
+        if is_bundled:
+            yield self._kubectl(f"delete pod -l {COMPONENT}=frr-k8s {ON_NODE}")
+        yield self._kubectl(
+            "delete frrconfiguration.frrk8s.metallb.io metallb-$NODE --ignore-not-found", self.external_namespace
+        )
+        yield "# With BFD, wait for its detection time: the router resets the sessions once more when it misses frr-k8s's bfdd."
+        yield "# Repeat this until the node's sessions are up, and have sent all prefixes:"
+        yield peers
+
+    def backwards(self, rollback: str) -> Iterator[str]:
+        """Yield the steps of the rollback around the line that rolls the release back. They also suit an unfinished migration."""
+        yield from self._orphan("speaker")
+        yield self._disown("speaker")
+        yield rollback
+        # One of them is the webhook that admits FRRConfigurations.
+        yield self._kubectl(f"rollout status deployment -l {INSTANCE}={shlex.quote(self.release)}")
+        yield EACH_NODE
+        # A bundled frr-k8s starts again, because its bfdd has not got the ports that our speaker held.
+        components = "speaker" if self.external_namespace else "speaker,frr-k8s"
+        yield self._kubectl(f"delete pod -l '{COMPONENT} in ({components})' {ON_NODE}")
+        yield "# Repeat this until the node's sessions are up, and PfxSnt counts their prefixes:"
+        pod = self._kubectl(f"get pod -o name -l {COMPONENT}=frr-k8s {ON_NODE}", self.external_namespace)
+        yield self._kubectl(f"exec $({pod}) -c frr -- vtysh -c 'show bgp vrf all summary'", self.external_namespace)
+
+    def _orphan(self, component: str) -> Iterator[str]:
+        if self.tool is not Tool.HELM:
+            yield f"# Keep {self.tool} from restoring the DaemonSet that the next command deletes. Its Pods keep running."
+        yield self._kubectl(f"delete daemonset {self._selector(component)} --cascade=orphan")
+
+    def _disown(self, component: str) -> str:
+        """Return the command that keeps a new DaemonSet from adopting, and so replacing, the running Pods."""
+        return self._kubectl(f"label pod {self._selector(component)} {INSTANCE}-")
+
+    def _selector(self, component: str) -> str:
+        return f"-l {INSTANCE}={shlex.quote(self.release)},{COMPONENT}={component}"
+
+    def _kubectl(self, arguments: str, namespace: str = "") -> str:
+        program = shlex.join(["kubectl", *self.connection, "-n", namespace or self.namespace])
+        return f"{program} {arguments}"
