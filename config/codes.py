@@ -558,7 +558,8 @@ _ALL: Final = (
         "LB072",
         "Service port unreachable",
         "The right node answers for the IP, but connections are refused or time out.",
-        "Check that the Pods listen on the targetPort in that IP family, then the NetworkPolicies, and kube-proxy and the firewall on the announcing node.",
+        "Check that the Pods listen on the targetPort in that IP family, then the NetworkPolicies, and kube-proxy and the "
+        "firewall on the announcing node.",
         Symptom.REFUSED | Symptom.TIMEOUT,
     ),
     Code(
@@ -750,6 +751,28 @@ _ALL: Final = (
         "The SYN is answered, but later packets are lost. Usually a stateful firewall sees only one direction.",
         "Check whether the node's replies bypass a stateful router, as they do for a client in the nodes' subnet. If so, exempt "
         "the pool from its connection tracking, or move the clients to another subnet. Otherwise look for an overloaded endpoint.",
+        Symptom.NONE,
+    ),
+    Code(
+        "LB170",
+        "Webhook unreachable",
+        "The API server cannot call the controller's webhooks. It admits invalid resources, or with failurePolicy Fail rejects all.",
+        "Let the API server reach port 9443 of the controller's Pod: check firewalls, NetworkPolicies and the Pod network. "
+        "Check that the ValidatingWebhookConfiguration exists and has a caBundle.",
+        Symptom.NONE,
+    ),
+    Code(
+        "LB171",
+        "Node in maintenance",
+        "`lbctl maintenance start` has excluded the node, so it announces only IPs that no other node can serve.",
+        "When the work is done, run `lbctl maintenance stop NODE`.",
+        Symptom.NONE,
+    ),
+    Code(
+        "LB172",
+        "CIDR with host bits",
+        "A pool entry such as 192.0.2.200/28 means its whole network, 192.0.2.192 to 192.0.2.207.",
+        "Write the network's address if that is intended. Otherwise write first-last; Services outside it then get another IP.",
         Symptom.NONE,
     ),
 )

@@ -22,7 +22,15 @@ from config.model import AddressRange, Election
 from config.problem import Finding, Severity
 from config.selectors import check_selector, check_selectors
 from config.text import TextError, quoted
-from config.values import parse_address, parse_community, parse_duration, parse_range, parse_ranges, show_range
+from config.values import (
+    parse_address,
+    parse_community,
+    parse_duration,
+    parse_range,
+    parse_ranges,
+    show_range,
+    without_host_bits,
+)
 
 OWN_PREFIX: Final = "lb.metallb-py.io/"
 """The prefix of all annotations that MetalLB does not have."""
@@ -51,6 +59,8 @@ WEIGHT: Final = "lb.metallb-py.io/weight"
 """Annotation of a BGPAdvertisement: "endpoints" weights routes by each node's endpoint count."""
 GTSM: Final = "lb.metallb-py.io/gtsm"
 """Annotation of a BGPPeer: "true" makes its session accept only packets of direct neighbours (RFC 5082)."""
+HOST_BITS: Final = "host-bits"
+"""The code of the warning about a CIDR that starts before the address that it names."""
 
 
 def pool_rules(pool: IPAddressPool) -> Iterator[Finding]:
@@ -250,6 +260,10 @@ def _addresses(entries: Sequence[str]) -> Iterator[Finding]:
         except TextError as problem:
             yield Finding(path, "address-range", problem.message, problem.remedy, show(entry))
             continue
+        if network := without_host_bits(entry):
+            message = f"{quoted(entry)} has host bits, and means {one.first} to {one.last}"
+            remedy = f"write {network} if that is intended, or else the range as first-last"
+            yield Finding(path, HOST_BITS, message, remedy, show(entry), Severity.WARNING)
         other = occupied.overlapping(one)
         if other is None:
             occupied.add(one, "the same pool")

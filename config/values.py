@@ -102,6 +102,15 @@ def _cidr(text: str) -> AddressRange:
     return AddressRange(network[0], network[-1])
 
 
+def without_host_bits(entry: str) -> str:
+    """Return the CIDR that a valid pool entry such as 192.0.2.200/28 stands for; empty if the entry has no host bits."""
+    address_text, slash, _ = entry.partition("/")
+    addresses = parse_range(entry)
+    if slash and parse_address(address_text) != addresses.first:
+        return show_range(addresses)
+    return ""
+
+
 def _dashed(text: str) -> AddressRange:
     first_text, _, last_text = text.partition("-")
     first, last = parse_address(first_text.strip()), parse_address(last_text.strip())

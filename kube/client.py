@@ -155,9 +155,10 @@ class KubeClient(Transport):
             raise Unreachable(f"GET {request.path}: the list did not end in {LIST_LIMIT_S:g} s", phase="exchange") from None
         return reader.end()
 
-    async def create(self, resource: Resource[T], body: object, *, namespace: str | None = None) -> T:
-        """Create an object; `body` is a Struct or plain JSON values."""
-        return decode_object(resource, await self._call("POST", resource.path(namespace=namespace), body=body))
+    async def create(self, resource: Resource[T], body: object, *, namespace: str | None = None, dry_run: bool = False) -> T:
+        """Create an object; `body` is a Struct or plain JSON values. A dry run passes admission, but stores nothing."""
+        query = [("dryRun", "All")] if dry_run else []
+        return decode_object(resource, await self._call("POST", resource.path(namespace=namespace), query=query, body=body))
 
     async def patch(
         self,

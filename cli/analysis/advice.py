@@ -5,9 +5,12 @@ from __future__ import annotations
 from dataclasses import replace
 
 from cli.analysis import endpoints
+from cli.analysis.announcements import announcers
 from cli.analysis.findings import Finding
 from cli.analysis.prediction import compiled
 from cli.facts.model import Facts
+from config.codes import CODES
+from config.text import join_limited
 from controller import observe
 from controller.decide.announced import advertisements_of
 from kube.objects import Service
@@ -25,6 +28,7 @@ def _advice(code: str, service: Service, facts: Facts) -> str:
     pool = _annotation(service, observe.ADDRESS_POOL)
     request = "spec.loadBalancerIP" if spec.load_balancer_ip else _annotation(service, observe.LOAD_BALANCER_IPS)
     local = spec.external_traffic_policy == "Local"
+    by_cilium = endpoints.is_served_by_cilium(facts.about(service.key).slices)
     match code:
         case "LB003" if pool:
             return f"Use a name from `lbctl pools`, or remove {pool}."
@@ -43,6 +47,8 @@ def _advice(code: str, service: Service, facts: Facts) -> str:
             return "Recreate the Service with the class that the controller and speakers have in --lb-class."
         case "LB030" if facts.has_all_config:
             return _advertisement(service, facts)
+        case "LB031" if by_cilium:
+            return "Cilium's placeholder endpoint is on no node. Set externalTrafficPolicy: Cluster in Cilium's settings for this Service."
         case "LB031" if not spec.selector:
             return "Set the nodeName of the endpoints to nodes that may announce, or set externalTrafficPolicy: Cluster."
         case "LB032" if local:
@@ -55,10 +61,25 @@ def _advice(code: str, service: Service, facts: Facts) -> str:
             return "Limit the L2Advertisement to nodes and interfaces in that subnet."
         case "LB069" if not spec.selector:
             return "Add an EndpointSlice of that address type, or remove the family from the Service."
+        case "LB072" if by_cilium:
+            return "Check the listeners of the Ingress or Gateway, and Cilium's Envoy and the firewall on the announcing node."
+        case "LB072" if spec.selector and not local:
+            return _with_pod_network(service, facts)
         case "LB072" if not spec.selector:
             return "Check that the endpoints listen on the EndpointSlice's port, then kube-proxy and the firewall on the announcing node."
         case _:
             return ""
+
+
+def _with_pod_network(service: Service, facts: Facts) -> str:
+    """Return the remedy of LB072 with the hop to Pods on other nodes; empty if there is no such hop."""
+    hosts = {node for node in endpoints.ready_nodes(service.key, facts) if node}
+    announcing = announcers(service.key, facts).nodes
+    remote = sorted(node for node in hosts if announcing != {node})
+    if not remote:
+        return ""
+    pod_network = f"the Pod network (CNI) from the announcing node to {join_limited(remote, 3)}"
+    return f"{CODES['LB072'].remedy} Also check {pod_network}: a firewall between the nodes may block it."
 
 
 def _annotation(service: Service, name: str) -> str:

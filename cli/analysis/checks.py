@@ -19,8 +19,10 @@ from cli.analysis.pools import all_known, pools
 from cli.analysis.pools import findings as pool_findings
 from cli.analysis.prediction import compiled, excluded_nodes, gateway_requests, lb_class
 from cli.facts.model import Facts, PodInfo
+from cli.migrate import kube_vip
 from config.model import EXCLUDE_LABEL, ServiceKey
 from config.node_addresses import read as addresses_in
+from config.rules import HOST_BITS, MAINTENANCE
 from config.text import join_limited
 from controller import observe
 from controller.gateways.condition import condition_for
@@ -111,6 +113,7 @@ def installation_findings(facts: Facts) -> list[Finding]:
             _check_sessions,
             _check_pools,
             _check_gateways,
+            _check_maintenance,
         )
     )
     return [one for output in outputs if output is not None and not isinstance(output, str) for one in output]
@@ -195,8 +198,8 @@ def _check_other_load_balancers(facts: Facts) -> CheckOutput:
         return f"other load balancers not checked: this one serves only the class {served}"
     found: dict[tuple[str, bool], str] = {}
     for one in pods:
-        if one.settings.get("cp_enable") == "true" and one.settings.get("svc_enable") != "true":
-            continue  # kube-vip, only for the control plane's IP.
+        if kube_vip.serves_only_control_plane(kube_vip.settings(one.settings, one.arguments)):
+            continue
         for image in one.images:
             for name, product in PRODUCTS.items():
                 if name in image:
@@ -244,6 +247,14 @@ def _check_exclude_label(facts: Facts) -> CheckOutput:
     excluded = excluded_nodes(facts)
     every = excluded and len(excluded) == len(facts.nodes)
     return [Finding("LB065", f"all {len(excluded)} nodes have the label {EXCLUDE_LABEL}")] if every else []
+
+
+def _check_maintenance(facts: Facts) -> CheckOutput:
+    if facts.nodes is None:
+        return None
+    excluded = excluded_nodes(facts)
+    names = [node.metadata.name for node in facts.nodes if MAINTENANCE in (node.metadata.annotations or {})]
+    return [Finding("LB171", f"node {name} is in maintenance", advisory=True) for name in names if name in excluded]
 
 
 def _check_pods(facts: Facts) -> CheckOutput:
@@ -340,7 +351,10 @@ def _check_watches(facts: Facts) -> CheckOutput:
 
 def _check_configuration(facts: Facts) -> CheckOutput:
     found = list(general.config_findings(facts))
-    return found if found or facts.states else None
+    if not found and not facts.states:
+        return None
+    host_bits = (problem for problem in compiled(facts).problems if problem.code == HOST_BITS)
+    return found + [Finding("LB172", f"{problem.object}: {problem.message}", advisory=True) for problem in host_bits]
 
 
 def _check_pools(facts: Facts) -> CheckOutput:
@@ -460,4 +474,5 @@ CHECKS: Final = (
     Check("processes", "traffic steering is turned on with fast failover", fast_failover.check_steering, advisory=True),
     Check("processes", "no daemon that responded reports a rejected write", writes.check, advisory=True),
     Check("processes", "no speaker rollout waits for a node that is down", rollout.check),
+    Check("cluster", "no node is in maintenance", _check_maintenance),
 )

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
+from typing import Final
 
 from cli.analysis.findings import Finding
 from cli.facts.model import Facts
@@ -12,9 +13,19 @@ from config.model import IPAddress
 from config.text import join_limited
 from kube.objects import EndpointSlice, Service, ServicePort
 
+CILIUM_PLACEHOLDER: Final = "192.192.192.192"
+"""The only endpoint of the Service of Cilium's Ingress or Gateway. Each node passes that traffic to its own Envoy."""
+
+
+def is_served_by_cilium(slices: Iterable[EndpointSlice]) -> bool:
+    """Return whether these endpoints are a placeholder, whose ports and family say nothing about the Service."""
+    return any(CILIUM_PLACEHOLDER in endpoint.addresses for part in slices for endpoint in part.endpoints or ())
+
 
 def summary(service: Service, addresses: Sequence[IPAddress], facts: Facts) -> str:
     """Return how many endpoints are ready, and where. A dual-stack Pod is in a slice of each family, and counts once."""
+    if is_served_by_cilium(facts.about(service.key).slices):
+        return "a placeholder: Cilium's Envoy serves it on every node"
     pods: dict[str, str] = {}
     others: dict[str, Counter[str]] = {}
     for part in facts.about(service.key).slices:
@@ -28,6 +39,23 @@ def summary(service: Service, addresses: Sequence[IPAddress], facts: Facts) -> s
         return "0 ready"
     missing = "".join(f"; none for IPv{one.version}" for one in addresses if not _serving(service, facts, one.version))
     return f"{count} ready on {', '.join(sorted(set(pods.values()).union(*others.values())))}{missing}"
+
+
+def terminating(service: Service, facts: Facts) -> list[str]:
+    """Return the terminating Pods that still serve, each with its node. They can keep a Local Service's IP there."""
+    pods = set()
+    for part in facts.about(service.key).slices:
+        for endpoint in part.endpoints or ():
+            if endpoint.conditions.terminating and endpoint.conditions.serving and endpoint.target_ref is not None:
+                pods.add(f"{endpoint.target_ref.name} on {endpoint.node_name or 'no node'}")
+    return sorted(pods)
+
+
+def ready_nodes(service: str, facts: Facts) -> set[str | None]:
+    """Return the nodes of a Service's ready endpoints."""
+    return {
+        endpoint.node_name for part in facts.about(service).slices for endpoint in part.endpoints or () if endpoint.is_ready
+    }
 
 
 def odds(service: Service, version: int, facts: Facts) -> int:
@@ -45,7 +73,7 @@ def unserved_ports(service: Service, version: int, node: str | None, facts: Fact
     A Service or node without any endpoint has none: the speakers judge that, and may know more, as during a handover.
     """
     node = node if service.spec.external_traffic_policy == "Local" else None
-    if not _serving(service, facts, node=node):
+    if not _serving(service, facts, node=node) or is_served_by_cilium(facts.about(service.key).slices):
         return []
     slices = _serving(service, facts, version, node)
     served = {(one.name or "", one.protocol or "TCP") for part in slices for one in part.ports or ()}

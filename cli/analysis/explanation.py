@@ -5,7 +5,7 @@ Facts that could not be read are omitted; the others stay valid.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -14,13 +14,16 @@ from cli.analysis.advice import fitted
 from cli.analysis.announcements import Announcers, advertised, announcers, by_peer, condition, service_report, speaker_state
 from cli.analysis.bgp_reason import NOT_REPORTED, SESSION_DOWN
 from cli.analysis.findings import Finding
-from cli.analysis.prediction import NO_PREDICTION, Prediction, lb_class
+from cli.analysis.prediction import NO_PREDICTION, Prediction, compiled, lb_class
 from cli.analysis.service_causes import Cause, Label, Subject
-from cli.facts.model import Facts, Status
+from cli.facts.model import Facts, Status, labels_of
 from config import codes, node_addresses
 from config.lb_class import serves
 from config.model import IPAddress, ServiceKey
+from config.selectors import matches
 from config.text import join_limited
+from controller import observe
+from controller.decide.announced import advertisements_of
 from controller.decide.decision import Outcome
 from controller.decide.reason import Reason
 from controller.observe import ADDRESS_ASSIGNED, ANNOUNCED
@@ -410,6 +413,20 @@ def _spec_steps(view: objects.Service | None) -> list[Step]:
     return steps
 
 
+def _preference_steps(view: objects.Service, nodes: Sequence[str], facts: Facts) -> Iterator[Step]:
+    """Yield the L2Advertisements that prefer one of the announcing nodes."""
+    if not facts.has_all_config:
+        return
+    labels = labels_of(node for node in facts.nodes or () if node.metadata.name in nodes)
+    for advertisement in advertisements_of(observe.service(view), compiled(facts).config).layer2:
+        for node in nodes:
+            preferences = advertisement.preferences if node in labels else ()
+            weights = [preference.weight for preference in preferences if matches(preference.selector, labels[node])]
+            if weights:
+                fact = f"{advertisement.name} prefers {node}, with a weight of {sum(weights)}"
+                yield Step("preferred", fact, "L2Advertisement")
+
+
 def _with_spec(explanation: Explanation, view: objects.Service | None) -> Explanation:
     return replace(explanation, chain=(*explanation.chain, *_spec_steps(view)))
 
@@ -422,6 +439,8 @@ def _chain(
         steps.append(Step("address", address.detail, address.by))
     if view is not None and facts.has_read("slices", key):
         steps.append(Step("endpoints", endpoints.summary(view, _parsed(address.addresses), facts), "EndpointSlice"))
+    if view is not None and (terminating := endpoints.terminating(view, facts)):
+        steps.append(Step("terminating", f"still serving: {join_limited(terminating, 3)}", "EndpointSlice"))
     pending = facts.pending_pods.get(key, ())[: service_causes.SHOWN_MAX]
     steps += (Step("Pending", f"{pod.name}: {pod.problem or 'it has not started'}", "Pod") for pod in pending)
     steps += _spec_steps(view)
@@ -431,6 +450,8 @@ def _chain(
             "" if one.node in announcing_nodes.layer2 else f"; stale: {speaker_state(facts).why_down(one.node) or 'withdrawn'}"
         )
         steps.append(Step("layer 2", f"{one.node}{on}{stale}", "ServiceL2Status"))
+    if view is not None:
+        steps += _preference_steps(view, announcing_nodes.layer2, facts)
     for claims, state, source in (
         (advertised(key, facts.speakers.values()), "", "/status"),
         (announcing_nodes.evidence.confirmed, "", "ServiceBGPStatus"),

@@ -10,8 +10,11 @@ from typing import Any
 
 from cli.analysis import causes
 from cli.analysis.announcements import speaker_state
-from cli.analysis.findings import Finding, down_reason
+from cli.analysis.findings import Finding, config_findings, down_reason
+from cli.documents.trees import at
 from cli.facts.model import Facts, Status
+from config.cross_validation import BASIC_AUTH
+from kube.objects import RawObject
 from speaker.bgp.peers.neighbors import LAST_VALID_STAYS
 
 
@@ -87,8 +90,17 @@ def findings(facts: Facts) -> Iterator[Finding]:
                 yield Finding("LB043", f"{node}: {problem}", advisory=True)
         for peer, cause in sorted(status.get("bfd", {}).get("down", {}).items()):
             yield Finding("LB046", f"BFD between {node} and {peer} is down: {cause}", advisory=True)
-    existing = {one.metadata.name for one in facts.objects_of("BGPPeer") or () if one.uid}  # Not those from `doctor -f`.
-    for name in sorted(existing - {one["peer"] for one in found}):
+    existing = {one.metadata.name: one for one in facts.objects_of("BGPPeer") or () if one.uid}  # Not those from `doctor -f`.
+    for name in sorted(existing.keys() - {one["peer"] for one in found}):
         if facts.daemons is not None:
-            text = f"no node has a session with BGPPeer {name}: it is invalid, or its nodeSelectors match no speaker"
+            text = f"no node has a session with BGPPeer {name}: {_why_unused(existing[name], facts)}"
             yield Finding("LB043", text, advisory=True)
+
+
+def _why_unused(peer: RawObject, facts: Facts) -> str:
+    """A speaker that starts without a peer's Secret has no such peer. Its ConfigurationState says so, without the Secret's name."""
+    about_secret = f"failed to parse peer {peer.metadata.name} password secret"
+    if any(finding.text == about_secret for finding in config_findings(facts)):
+        secret = at(peer.document, "spec.passwordSecret.name", "")
+        return f"its Secret {secret} is missing, or is not a {BASIC_AUTH} Secret with a password"
+    return "it is invalid, or its nodeSelectors match no speaker"

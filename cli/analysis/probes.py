@@ -72,7 +72,7 @@ def plan(facts: Facts, probers: Sequence[str], only: str | None = None) -> Probe
     for rank, probe in sorted(wanted, key=lambda one: one[0]):  # Every IP gets a probe before any gets a second.
         nodes = [one for one in probers if one != probe.owner and _reaches(reach.get(one), probe.address)]
         if free := [one for one in nodes if len(probes.get(one, ())) < MAX_TARGETS]:
-            hosts = _endpoint_nodes(facts, probe.service)
+            hosts = endpoints.ready_nodes(probe.service, facts)
             probes.setdefault(min(free, key=lambda one: (hosts == {one}, len(probes.get(one, ())), one)), []).append(probe)
         elif nodes:
             too_many.append(rank)
@@ -166,13 +166,9 @@ def _doubt_about_timeout(facts: Facts, node: str, probe: Probe, answered: Contai
     """Return why a timeout may be the probing node's doing, as with an eBPF data plane; empty if it counts."""
     if node not in answered and not facts.speakers.get(node, {}).get("probes", {}).get("ever_answered"):
         return "no SYN from that node was ever answered: its CNI may intercept them"
-    if _endpoint_nodes(facts, probe.service) == {node}:
+    if endpoints.ready_nodes(probe.service, facts) == {node}:
         return "all endpoints are on that node: its CNI may keep their replies"
     return ""
-
-
-def _endpoint_nodes(facts: Facts, service: str) -> set[str | None]:
-    return {one.node_name for part in facts.about(service).slices for one in part.endpoints or () if one.is_ready}
 
 
 def _is_conclusive(facts: Facts, probe: Probe, result: ProbeResult) -> bool:

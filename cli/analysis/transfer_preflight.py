@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from cli.analysis.bgp_routes import BgpSimulator
+from cli.analysis.endpoints import is_served_by_cilium
 from cli.analysis.prediction import ElectionSimulator, planner_of
 from cli.facts.model import Facts
 from config.model import NodeName, ServiceKey
@@ -58,11 +59,11 @@ class Backend:
         ready = [
             part for part in self.slices or () if part.address_type == family and any(e.is_ready for e in part.endpoints or ())
         ]
+        is_unknown = self.slices is None or is_served_by_cilium(self.slices)
         return {
             f"{port.protocol}/{port.port}"
             for port in self.service.spec.ports or ()
-            if self.slices is None
-            or any(not part.ports or port.name in {one.name or "" for one in part.ports} for part in ready)
+            if is_unknown or any(not part.ports or port.name in {one.name or "" for one in part.ports} for part in ready)
         }
 
     def clients(self, ip: str) -> list[tuple[int, int]]:

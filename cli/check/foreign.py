@@ -9,6 +9,7 @@ from typing import Any, Final
 from cli.documents import Document
 from cli.documents.trees import at, is_well_formed
 from cli.gitops.folders import KUSTOMIZATIONS
+from cli.migrate import kube_vip
 from cli.migrate.convert import converted, product
 from cli.migrate.writing import as_yaml
 from cli.options import DEFAULT_NAMESPACE
@@ -31,8 +32,9 @@ def finding(source: Document, *, alone: bool) -> Finding | None:
     file, document = source.file, source.value
     owner = product(document) if is_well_formed(document) else ""
     if owner:
-        objects = converted([document], DEFAULT_NAMESPACE).documents
-        kinds = " and ".join(dict.fromkeys(str(one["kind"]) for one in objects)) or "nothing"
+        holders = kube_vip.control_planes(document)
+        if holders and all(map(kube_vip.serves_only_control_plane, holders)):
+            return None
         old = owner == "MetalLB"
         message = (
             ADDRESS_POOL_SPLIT
@@ -41,7 +43,7 @@ def finding(source: Document, *, alone: bool) -> Finding | None:
             if old
             else f"is {owner}'s configuration, which metallb-py does not read"
         )
-        remedy = f"replace it with {kinds}: lbctl migrate convert {file}"
+        remedy = _remedy(document, file, holds_api_server_ip=bool(holders))
         return Finding("", FOREIGN, message, remedy, severity=Severity.ERROR if old or alone else Severity.WARNING)
     if document.get("kind") and document.get("apiVersion"):
         return None
@@ -60,9 +62,23 @@ def finding(source: Document, *, alone: bool) -> Finding | None:
     return NO_OBJECT
 
 
+def _remedy(document: Mapping[str, Any], file: str, *, holds_api_server_ip: bool) -> str:
+    """Advise replacing only what has a replacement."""
+    command = f"lbctl migrate convert {file}"
+    if holds_api_server_ip:
+        return f"keep it for the control plane's IP, and move only its Services: {command}"
+    resources = converted([document], DEFAULT_NAMESPACE).documents
+    kinds = dict.fromkeys(str(resource["kind"]) for resource in resources)
+    if not kinds:
+        return f"before you remove it, see what would be lost: {command}"
+    return f"replace it with {' and '.join(kinds)}: {command}"
+
+
 def replacement(documents: Sequence[Mapping[str, Any]], namespace: str) -> str:
-    """Return the resources that replace the foreign ones, as YAML."""
+    """Return the resources that replace the foreign ones, as YAML; empty if there are none."""
     result = converted(documents, namespace)
+    if not result.documents:
+        return ""
     shown = [resource for resource in result.documents if resource["kind"] in SUGGESTED_KINDS]
     if result.notes or len(shown) < len(result.documents):
         return f"# Incomplete: lbctl migrate convert prints all resources, and what it cannot convert.\n{as_yaml(shown)}"

@@ -61,9 +61,9 @@ def run(options: argparse.Namespace) -> int:
             else:
                 print(one)
         places = {(one.file, one.line) for one in found if one.problem.code == foreign.FOREIGN}
-        if places:
-            legacy = [one.value for one in documents if (one.file, one.line) in places]
-            print(f"\nreplace with:\n\n{foreign.replacement(legacy, options.namespace or DEFAULT_NAMESPACE)}")
+        legacy = [one.value for one in documents if (one.file, one.line) in places]
+        if replacement := foreign.replacement(legacy, options.namespace or DEFAULT_NAMESPACE):
+            print(f"\nreplace with:\n\n{replacement}")
         known = sum(one.tool is not Tool.UNKNOWN for one in releases)
         helm = f"; checked the values of {known} Helm releases" if known else ""
         print(f"{objects} objects, {errors} errors, {len(found) - errors} warnings{helm}")

@@ -1,6 +1,6 @@
 """`lbctl doctor`: checks a cluster for known problems (cli.analysis.checks), before or after installing.
 
-Without --pre or -f, it also has speakers probe the announced IPs (cli.analysis.probes).
+Without --pre or -f, it also has speakers probe the announced IPs (cli.analysis.probes), and tries the webhook (cli.webhook_probe).
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from itertools import groupby
 
-from cli import network_probes
+from cli import network_probes, webhook_probe
 from cli.analysis import api_ip, overview
 from cli.analysis.changes import applied
 from cli.analysis.checks import CheckResult, run_checks
@@ -112,6 +112,7 @@ def run(options: argparse.Namespace) -> int:
         if not options.pre and not options.filename:
             probed = await network_probes.run(client, facts)
             probe_results.append(probed.result)
+            probe_results.append(await webhook_probe.run(client, facts))
             facts = replace(facts, uncontested=probed.uncontested)
         return await environment.read(client, facts)
 

@@ -10,6 +10,8 @@ from cli.facts import collect
 from cli.facts.model import Facts
 from cli.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, add_common_flags
 from cli.output.formats import format_data, format_message, format_table
+from config.text import TextError
+from config.values import without_host_bits
 
 
 def render(facts: Facts, output: str) -> int:
@@ -21,7 +23,7 @@ def render(facts: Facts, output: str) -> int:
     else:
         rows = [
             (one.name, _count(one.in_use), one.available, {True: "yes", False: "no", None: "?"}[one.auto_assign],
-             "?" if one.advertisements is None else ", ".join(one.advertisements) or "-", ", ".join(one.addresses))
+             "?" if one.advertisements is None else ", ".join(one.advertisements) or "-", ", ".join(map(_entry, one.addresses)))
             for one in found
         ]  # fmt: skip
         if rows:
@@ -35,6 +37,15 @@ def render(facts: Facts, output: str) -> int:
         for one in problems:
             print(format_message(f"{one.code}: {one.text}. {one.remedy}"))
     return EXIT_PROBLEM if problems else EXIT_OK if all_known(found, facts) else EXIT_ERROR
+
+
+def _entry(text: str) -> str:
+    """Return an entry of spec.addresses, and what it means if that is not what it says."""
+    try:
+        network = without_host_bits(text)
+    except TextError:
+        return text
+    return f"{text} (= {network})" if network else text
 
 
 def _count(number: int | None) -> str:

@@ -31,7 +31,10 @@ def parse_pod(pod: RawObject) -> PodInfo:
     ports = [port for container in containers for port in container.get("ports") or () if isinstance(port.get(field), int)]
     mapped = (port for port in ports if field == "hostPort" and port.get("hostIP") in {None, "", "0.0.0.0", "::"})  # noqa: S104
     settings = {str(env.get("name")): str(env.get("value") or "") for one in containers for env in one.get("env") or ()}
-    arguments = " ".join(word for container in containers for word in container.get("args") or ())
+    arguments: list[str] = []
+    for container in containers:
+        arguments += container.get("command") or ()
+        arguments += container.get("args") or ()
     return PodInfo(
         key=key_of(ObjectMeta(name=pod.metadata.name, namespace=pod.metadata.namespace)),
         uid=pod.uid,
@@ -40,9 +43,10 @@ def parse_pod(pod: RawObject) -> PodInfo:
         images=tuple(str(one.get("image") or "") for one in containers),
         ports=frozenset(port[field] for port in ports),
         settings=settings,
-        has_lb_class=settings.get("lb_class_only") == "true" or "-lb-class" in arguments,
+        has_lb_class=settings.get("lb_class_only") == "true" or "-lb-class" in " ".join(arguments),
         mapped_ports=frozenset(f"{port[field]}/{port.get('protocol', 'TCP')}" for port in mapped),
         labels=pod.metadata.labels or {},
+        arguments=tuple(arguments),
     )
 
 

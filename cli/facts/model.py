@@ -112,6 +112,8 @@ class PodInfo:
     mapped_ports: frozenset[str] = frozenset()
     """The host ports, as 80/TCP, that the CNI translates to it on all of its node's IPs."""
     labels: Mapping[str, str] = field(default_factory=dict)
+    arguments: tuple[str, ...] = ()
+    """The `command` and `args` of its containers."""
 
 
 @dataclass(frozen=True, slots=True, order=True)

@@ -17,6 +17,7 @@ from cli.migrate.writing import Document, ResourceWriter
 from config.compile import STRUCTS, compile_config
 from config.cross_validation import ReferencePolicy, ValidationContext
 from config.problem import Problem, Severity
+from config.rules import HOST_BITS
 
 FORMATS: Final = {
     "MetalLB": legacy_metallb,
@@ -60,7 +61,7 @@ def converted(documents: Sequence[Document], namespace: str) -> Converted:
     kinds = list(STRUCTS)
     written = sorted(writer.documents, key=lambda one: kinds.index(one["kind"]) if one["kind"] in kinds else len(kinds))
     problems = compile_config(written, {}, {}, ValidationContext(references=ReferencePolicy.WARN)).problems
-    notes += (problem for problem in problems if problem.code != "not-in-force")
+    notes += (problem for problem in problems if problem.code not in {"not-in-force", HOST_BITS})
     return Converted(tuple(written), tuple(dict.fromkeys(notes)), known + len(service_readers))
 
 

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from ipaddress import ip_address
 from typing import Any, Final
 
+from bootstrap.flags import is_on
 from cli.documents.trees import at, objects_at, reference
 from cli.migrate.reading import FieldReader, reader_for
 from cli.migrate.writing import Document, ResourceWriter, without_ends
@@ -23,8 +24,11 @@ INTERNALS: Final = (
     "svc_enable", "svc_election", "svc_leasename",
 )  # fmt: skip
 """Variables for what the speakers do without being configured."""
-CONTROL_PLANE: Final = ("address", "vip_address", "vip_ddns", "dns_mode", "port", "cp_namespace")
+CONTROL_PLANE: Final = ("cp_enable", "address", "vip_address", "vip_ddns", "dns_mode", "port", "cp_namespace")
 """Variables that the note on the control plane VIP covers."""
+SWITCHES: Final = {"controlplane": "cp_enable", "services": "svc_enable", "arp": "vip_arp", "ddns": "vip_ddns"}
+"""The boolean flags that decide what becomes of the control plane VIP, each with its variable."""
+TRUE: Final = frozenset({"1", "t", "true"})
 PEER: Final = re.compile(r"(?:\[([^\]]*)\]|([^:]*)):?(.*)", re.DOTALL)
 """An entry of bgp_peers: an IPv6 address in brackets or an IPv4 address, and the other fields."""
 
@@ -34,16 +38,45 @@ def can_convert(document: Document) -> bool:
     return _pools(document) is not None or bool(_containers(document))
 
 
+def settings(variables: Mapping[str, str], arguments: Sequence[str]) -> dict[str, str]:
+    """Return a container's variables, in which each of the SWITCHES is "true" or "false". A variable overrides its flag."""
+    merged = dict(variables)
+    for flag, variable in SWITCHES.items():
+        text = variables.get(variable)
+        enabled = text.lower() in TRUE if text else is_on(flag, arguments)
+        merged[variable] = "true" if enabled else "false"
+    return merged
+
+
+def serves_only_control_plane(container_settings: Mapping[str, str]) -> bool:
+    """Return whether a kube-vip with these settings() holds the API server's IP, and serves no Services."""
+    return container_settings["cp_enable"] == "true" and container_settings["svc_enable"] != "true"
+
+
+def control_planes(document: Document) -> list[dict[str, str]]:
+    """Return the settings() of a workload's kube-vip containers that hold the API server's IP."""
+    holders = []
+    for container in _containers(document):
+        variables = _environment(document, container).value
+        words = [*at(container, "command", list[Any]()), *at(container, "args", list[Any]())]
+        container_settings = settings(variables, list(map(str, words)))
+        if container_settings["cp_enable"] == "true":
+            holders.append(container_settings)
+    return holders
+
+
 def write(documents: Sequence[Document], writer: ResourceWriter) -> Iterable[FieldReader]:
     """Write the equivalent resources; yield the readers, whose notes the caller reports."""
     announcers = [_environment(document, container) for document in documents for container in _containers(document)]
+    for document in documents:
+        for holder in control_planes(document):
+            workload = FieldReader(reference(document), {})
+            workload.warn("spec", "kube-vip also announces the control plane VIP", _control_plane_advice(holder))
+            yield workload
     by_bgp = False
     by_arp = False
     interface = ""
     for environment in announcers:
-        if environment.get("cp_enable", "") == "true":
-            workload = FieldReader(environment.ref, {}, notes=environment.notes)
-            workload.warn("spec", "kube-vip also announces the control plane VIP", _control_plane_advice(environment.value))
         by_bgp |= _peers(environment, writer)
         by_arp |= environment.get("vip_arp", "") == "true"
         default_interface = environment.get("vip_interface", "")

@@ -30,6 +30,7 @@ from config.cross_validation import ReferencePolicy, ValidationContext
 from config.kinds.l2_advertisement import L2Advertisement
 from config.model import NodeName, ObjectRef
 from config.problem import Problem, Severity
+from config.rules import HOST_BITS
 
 Object = Mapping[str, Any]
 PATTERN: Final = frozenset("*?[")
@@ -142,7 +143,8 @@ def _deployment_steps(
 def _configuration_steps(objects: Sequence[Object], unit: Unit) -> Iterator[Step]:
     """Yield the steps that hold for every release of MetalLB."""
     for document, problem in unit.locate(unit.compiled.problems):
-        yield _of_problem(placeholders.explain(problem, document.value))
+        if problem.code != HOST_BITS:  # MetalLB reads such a CIDR in the same way.
+            yield _of_problem(placeholders.explain(problem, document.value))
     yield from _interfaces(objects, unit.compiled)
     yield from _nodes(objects, unit.compiled)
 

@@ -11,6 +11,12 @@ from cli.analysis.peers import sessions
 from cli.commands import peers
 from cli.commands.peers import lines
 from cli.facts.model import Facts, ReadFailure
+from config.compile import compile_config
+from config.cross_validation import ValidationContext
+from config.problem import error_summary
+from tests.unit.cli.clusters import an_object
+from tests.unit.cli.faults import cluster_with
+from tests.unit.cli.situations import a_peer
 from tests.unit.cli.statuses import DOWN, UP, bgp, controller, speaker
 
 
@@ -50,3 +56,12 @@ def test_a_service_may_be_announced_by_both_protocols_or_by_none() -> None:
     assert silent.sentence.endswith(
         "its announcement status is unknown. b does not announce it: no L2Advertisement."
     )  # Other nodes may tell a router.
+
+
+def test_a_peer_that_no_speaker_has_loaded_names_its_missing_secret(capsys: pytest.CaptureFixture[str]) -> None:
+    peer = a_peer(passwordSecret={"name": "tor-password"})
+    summary = error_summary(compile_config([peer], {}, {}, ValidationContext(secrets={})).problems)
+    state = an_object("ConfigurationState", "speaker-n1", status={"result": "Invalid", "errorSummary": summary})
+    for objects, named in (([peer, state], True), ([peer], False)):
+        peers.render(cluster_with(*objects), "wide")
+        assert ("tor-password" in capsys.readouterr().out) == named

@@ -1,0 +1,55 @@
+"""Finds out for `lbctl doctor` whether the API server reaches the validating webhook.
+
+With failurePolicy Ignore nothing reports a failed call. So this creates a pool that only the webhook rejects, as a dry run.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from cli.analysis.checks import CheckResult
+from cli.analysis.findings import Finding
+from cli.facts.model import Facts
+from config.kinds import GROUP
+from config.text import MESSAGE_MAX, sanitize
+from kube.client import KubeClient
+from kube.errors import KubeError
+from kube.resources import resource_of
+
+WEBHOOK: Final = f'webhook "ipaddresspoolvalidationwebhook.{GROUP}"'
+OVERLAPPING_POOL: Final = {
+    "apiVersion": f"{GROUP}/v1beta1",
+    "kind": "IPAddressPool",
+    "metadata": {"generateName": "lbctl-doctor-"},
+    "spec": {"addresses": ["192.0.2.0/31", "192.0.2.0/32"]},
+}
+PASSED: Final = CheckResult("processes", "the API server reaches the webhook", ())
+
+
+async def run(client: KubeClient, facts: Facts) -> CheckResult:
+    """Return the result of the check. It is skipped for a user who may not create pools."""
+    serving = [pod for pod in facts.daemons_of("controller") if pod.ready and pod.argument("webhook-mode") != "disabled"]
+    if not serving:
+        return _skipped("no ready controller serves it")
+    try:
+        await client.create(resource_of("IPAddressPool"), OVERLAPPING_POOL, namespace=facts.lb_namespace, dry_run=True)
+    except KubeError as error:
+        return _of_rejection(error)
+    finding = Finding("LB170", "the API server admits an invalid IPAddressPool (dry run)", advisory=True)
+    return replace(PASSED, warnings=(finding,))
+
+
+def _of_rejection(error: KubeError) -> CheckResult:
+    message = sanitize(error.message, MESSAGE_MAX)
+    if f"{WEBHOOK} denied" in error.message:
+        return PASSED
+    if f"failed calling {WEBHOOK}" in error.message:
+        return replace(PASSED, findings=(Finding("LB170", f"the API server rejects every IPAddressPool: {message}"),))
+    if "cannot create resource" in error.message:
+        return _skipped("that needs permission to create IPAddressPools, for a dry run")
+    return _skipped(message)
+
+
+def _skipped(reason: str) -> CheckResult:
+    return replace(PASSED, known=False, skipped=f"webhook not checked: {reason}")
