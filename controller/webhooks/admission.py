@@ -24,6 +24,7 @@ from config.crd import CONVERSION_PATH
 from config.cross_validation import ReferencePolicy, ValidationContext
 from config.kinds.meta import Labels
 from config.problem import Problem, Severity
+from config.rules import HOST_BITS
 from controller.metrics import WebhookResult
 from controller.webhooks.certificates import ServingCertificate
 from kube.client import KubeClient
@@ -122,7 +123,7 @@ def validate(
         for problem in after.problems
         if problem.severity is Severity.ERROR and (problem not in known or (is_about_new(problem) and not untouched))
     ]
-    warnings = tuple(str(one) for one in after.problems if one.code == "deprecated" and is_about_new(one))
+    warnings = tuple(str(one) for one in after.problems if one.code in {"deprecated", HOST_BITS} and is_about_new(one))
     if refused:
         return Verdict(allowed=False, message="; ".join(map(str, refused)), warnings=warnings)
     return Verdict(allowed=True, warnings=warnings)

@@ -118,6 +118,12 @@ def test_response_lists_all_problems() -> None:
     assert "spec.addresses[1]" in verdict.message
 
 
+def test_a_cidr_with_host_bits_is_admitted_with_a_warning() -> None:
+    verdict = admit(a_document("IPAddressPool", "lan", addresses=["192.0.2.10/29"]))
+    assert verdict.allowed
+    assert "192.0.2.8 to 192.0.2.15" in verdict.warnings[0]
+
+
 class TestAdvertisements:
     def test_an_aggregate_larger_than_a_pool_is_refused(self) -> None:
         ad = a_document("BGPAdvertisement", "ad", aggregationLength=26)
