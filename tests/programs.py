@@ -68,12 +68,8 @@ class Programs:
         return bool(self.named) or self.may_build
 
     def program(self, name: str, version: str) -> Path:
-        """The speaker or controller of a version such as v0.16.2."""
-        folder = Path(self.named or metallb.BUILT).resolve()
-        assert self.may_build or (folder / version / name).exists(), (
-            f"METALLB_PROGRAMS has no {version}/{name}; install Go and set METALLB_LONG_TESTS=1 to build it"
-        )
-        return metallb.build(name, version, folder)
+        """The speaker, controller or FRR exporter of a version such as v0.16.2."""
+        return metallb.build(name, version, self._folder(name, version))
 
     def speaker(self, version: str) -> Path:
         """The speaker of a version."""
@@ -84,10 +80,24 @@ class Programs:
         self.program("controller", version)
         return self.speaker(version).parent
 
+    def frr_k8s(self, version: str) -> Path:
+        """The controller of the frr-k8s that goes with a version."""
+        return metallb.build_frr_k8s(version, self._folder(metallb.FRR_K8S, version))
+
+    def _folder(self, name: str, version: str) -> Path:
+        folder = Path(self.named or metallb.BUILT).resolve()
+        file = f"{version}/{Path(name).name}"
+        assert self.may_build or (folder / file).exists(), (
+            f"METALLB_PROGRAMS has no {file}; install Go and set METALLB_LONG_TESTS=1 to build it"
+        )
+        return folder
+
     def build_all(self) -> None:
         """Build every program that a test runs."""
         self.speaker("v0.16.1")
         self.both(metallb.NEWEST)
+        self.program(metallb.FRR_EXPORTER, metallb.NEWEST)
+        self.frr_k8s(metallb.NEWEST)
 
 
 METALLB: Final = Programs()

@@ -21,7 +21,7 @@ from lab.clients import kubectl
 from lab.clients.kubectl import custom_resource
 from lab.clients.traffic_runner import Traffic, TrafficClient, clean_for_s
 from lab.clients.udp_flows import UDP_PORT
-from lab.cluster import images
+from lab.cluster import frr, images
 from lab.cluster.base_handle import Handle
 from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster
 from lab.network.setns import inside
@@ -102,8 +102,8 @@ def install_fast_failover(cluster: Cluster) -> None:
     install(cluster, "fast-failover")
 
 
-def metallb_manifests(**overrides: object) -> list[dict[str, Any]]:
-    """Return our manifests changed for MetalLB: native BGP mode, no webhooks, no probes, every permission.
+def metallb_manifests(*, bgp_mode: str = "native", **overrides: object) -> list[dict[str, Any]]:
+    """Return our manifests changed for MetalLB: the BGP mode `native` or `frr`, no webhooks, no probes, every permission.
 
     `overrides` are the fields that make a container run MetalLB's program, which is its first argument.
     """
@@ -111,8 +111,10 @@ def metallb_manifests(**overrides: object) -> list[dict[str, Any]]:
     for pod in (one["spec"]["template"]["spec"] for one in documents if one["kind"] in {"DaemonSet", "Deployment"}):
         container = {key: value for key, value in pod["containers"][0].items() if not key.endswith("Probe")}
         container["args"] += ["--webhook-mode=disabled"] if container["name"] == "controller" else []
-        container["env"].append({"name": "METALLB_BGP_TYPE", "value": "native"})
+        container["env"].append({"name": "METALLB_BGP_TYPE", "value": bgp_mode})
         pod["containers"] = [container | overrides]
+        if bgp_mode == "frr" and container["name"] == "speaker":
+            frr.add_sidecars(pod)
     binding = {
         "apiVersion": "rbac.authorization.k8s.io/v1",
         "kind": "ClusterRoleBinding",
@@ -133,6 +135,13 @@ def load_metallb(cluster: Cluster, programs: Path) -> str:
 def install_metallb(cluster: Cluster, programs: Path) -> None:
     """Run MetalLB's `controller` and `speaker` from a directory."""
     cluster.apply(*metallb_manifests(image=load_metallb(cluster, programs)))
+    cluster.wait_installed()
+
+
+def install_metallb_with_frr(cluster: Cluster, programs: Path, *tools: Path) -> None:
+    """Run MetalLB's `controller` and `speaker` from a directory, in FRR mode. FRR's containers also get the `tools`."""
+    cluster.load_image(frr.image(*tools))
+    cluster.apply(*metallb_manifests(bgp_mode="frr", image=load_metallb(cluster, programs)))
     cluster.wait_installed()
 
 

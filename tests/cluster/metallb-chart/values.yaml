@@ -2,7 +2,7 @@
 standInImage: localhost/absent
 # What --reuse-values brings along.
 crds: {enabled: true, validationFailurePolicy: Fail, global: {}}
-frrk8s: {enabled: false}
+frrk8s: {enabled: false, external: false}
 controller:
   image: {repository: mirror.example.org/lb-a, tag: stable, pullPolicy: Always}
   tlsMinVersion: VersionTLS12

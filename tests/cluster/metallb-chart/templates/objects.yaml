@@ -18,7 +18,7 @@ subjects: [{kind: ServiceAccount, name: metallb-{{ $component }}, namespace: met
 ---
 apiVersion: apps/v1
 kind: {{ $kind }}
-metadata: {name: metallb-{{ $component }}}
+metadata: {name: metallb-{{ $component }}, labels: {{ toJson $labels }}}
 spec:
   selector: {matchLabels: {{ toJson $labels }}}
   template:
@@ -41,7 +41,11 @@ spec:
         - {name: METALLB_ML_BIND_ADDR, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
         - {name: METALLB_ML_LABELS, value: "app.kubernetes.io/name=metallb,app.kubernetes.io/component=speaker"}
         - {name: METALLB_ML_SECRET_KEY_PATH, value: /etc/ml_secret_key}
-        - {name: METALLB_BGP_TYPE, value: {{ $.Values.frrk8s.enabled | ternary "frr-k8s" "native" }}}
+        - {name: METALLB_BGP_TYPE, value: {{ or $.Values.frrk8s.enabled $.Values.frrk8s.external | ternary "frr-k8s" "native" }}}
+        {{- if $.Values.frrk8s.external }}
+        - {name: FRRK8S_NAMESPACE, value: {{ $.Values.frrk8s.namespace }}}
+        {{- end }}
+        ports: [{name: memberlist-tcp, containerPort: 7946, protocol: TCP}]
         readinessProbe: {httpGet: {path: /readyz, port: 17472, host: 127.0.0.1}, periodSeconds: 1}
         volumeMounts: [{name: memberlist, mountPath: /etc/ml_secret_key}]
       hostNetwork: true
@@ -49,15 +53,13 @@ spec:
       {{- end }}
 {{- end }}
 {{- if .Values.frrk8s.enabled }}
-{{- range $kind, $group := dict "FRRConfiguration" "frrk8s.metallb.io" "AddressPool" "metallb.io" }}
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
-metadata: {name: {{ lower $kind }}s.{{ $group }}}
+metadata: {name: addresspools.metallb.io}
 spec:
-  group: {{ $group }}
+  group: metallb.io
   scope: Namespaced
-  names: {kind: {{ $kind }}, plural: {{ lower $kind }}s}
+  names: {kind: AddressPool, plural: addresspools}
   versions: [{name: v1beta1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]
-{{- end }}
 {{- end }}
