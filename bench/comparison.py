@@ -12,7 +12,7 @@ import os
 import shutil
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median_high
@@ -27,7 +27,6 @@ from lab.cluster import downloads, metallb
 from lab.cluster.testbed import BFD_MS, DNS
 from lab.paths import LabError
 
-PRODUCTS: Final = ("default", "recommended", "metallb")
 PROXY_MODE: Final = "iptables"
 IDLE_PERCENT: Final = 15
 IDLE_WAIT_S: Final = 120
@@ -43,10 +42,10 @@ class Row(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Mode:
-    """One half of the comparison. `columns` has a heading for each of the PRODUCTS."""
+    """One half of the comparison. `columns` has the products of bench.outage, each with its heading."""
 
     introduction: str
-    columns: tuple[str, str, str]
+    columns: Mapping[str, str]
     rows: tuple[Row, ...]
     scenarios: tuple[str, ...]
     """The mildest comes first, so that none suffers from the one before."""
@@ -61,7 +60,7 @@ class Mode:
 
 LAYER2: Final = Mode(
     introduction="## Layer 2\n\nA DNS request is one datagram to UDP port 53 from a new source port. It is not repeated.",
-    columns=("default", "recommended install", "MetalLB"),
+    columns={"default": "default", "recommended": "recommended install", "metallb": "MetalLB"},
     rows=(
         Row("the announcing node loses power, `externalTrafficPolicy: Local`", "power", "l2-local"),
         Row("the same with `Cluster`", "power", "l2-cluster"),
@@ -79,9 +78,14 @@ BGP: Final = Mode(
         "## BGP\n\n"
         f"All columns have the same router, FRR with ECMP, and a hold time of {HOLD_TIME_S} s.\n"
         f"The second is the recommended install with BFD at 3 x {BFD_MS} ms, graceful restart and direct server return.\n"
-        "MetalLB's FRR modes also have BFD and graceful restart. They were not measured."
+        "MetalLB's FRR mode has the same BFD and graceful restart, and runs this host's FRR."
     ),
-    columns=("default", "BFD, graceful restart, direct server return", "MetalLB, native mode"),
+    columns={
+        "default": "default",
+        "recommended": "BFD, graceful restart, direct server return",
+        "metallb": "MetalLB, native mode",
+        "metallb-frr": "MetalLB, FRR mode with BFD and graceful restart",
+    },
     rows=(
         Row("a rolling update of the Pods, `Local`", "bgp-update", "routed-local"),
         Row("a rolling update of the Pods, `Cluster`", "bgp-update", "routed-cluster"),
@@ -120,18 +124,18 @@ def main() -> int:
         mode = MODES[name]
         saved = options.output / mode.results_file
         count = mode.default_runs if options.runs is None else options.runs
-        for number, product in turns(count):
+        for number, product in turns(list(mode.columns), count):
             complete &= _take_turn(mode, product, number, programs, saved)
         print(tables(mode, runs.read(saved, PROXY_MODE)), flush=True)
         _write_report(options.output)
     return 0 if complete else 1
 
 
-def turns(count: int) -> Iterator[tuple[int, str]]:
+def turns(products: Sequence[str], count: int) -> Iterator[tuple[int, str]]:
     """Yield the round and the product. Each round begins with another product."""
     for number in range(count):
-        for place in range(len(PRODUCTS)):
-            yield number, PRODUCTS[(number + place) % len(PRODUCTS)]
+        for place in range(len(products)):
+            yield number, products[(number + place) % len(products)]
 
 
 def _take_turn(mode: Mode, product: str, number: int, programs: Path, saved: Path) -> bool:
@@ -183,7 +187,7 @@ def tables(mode: Mode, results: Sequence[Result]) -> str:
     broken = _table_head("connections broken", mode)
     waits = _table_head("longest wait", mode)
     for row in mode.rows:
-        cells = [report.runs(results, product, row.scenario, row.target) for product in PRODUCTS]
+        cells = [report.runs(results, product, row.scenario, row.target) for product in mode.columns]
         lost += _figures(row.title, cells, _lost_s, " s")
         if row.target != DNS:  # It has no open connections.
             broken += _figures(row.title, cells, lambda run: run.broken)
@@ -193,7 +197,7 @@ def tables(mode: Mode, results: Sequence[Result]) -> str:
 
 def _load_table(mode: Mode, results: Sequence[Result]) -> str:
     cells = []
-    for product in PRODUCTS:
+    for product in mode.columns:
         cell = []
         for scenario in mode.scenarios:
             cell += mode.runs_of(results, product, scenario)
@@ -215,7 +219,7 @@ def _longest_wait_s(run: Result) -> float:
 
 
 def _table_head(heading: str, mode: Mode) -> str:
-    return _line(heading, mode.columns) + _line("---", ["---"] * len(mode.columns))
+    return _line(heading, list(mode.columns.values())) + _line("---", ["---"] * len(mode.columns))
 
 
 def _figures(title: str, cells: list[list[Result]], figure: Callable[[Result], float], unit: str = "") -> str:

@@ -33,7 +33,7 @@ def main() -> int:
     """Make the missing runs, print the tables and write the chart. Exit status 1 means that a run could not be made."""
     parser = argparse.ArgumentParser(prog="python -m bench.outage", description=__doc__)
     programs = os.environ.get("METALLB_BIN", "")
-    available = [one for one in PRODUCTS if programs or one != "metallb"]
+    available = [one for one in PRODUCTS if programs or not one.startswith("metallb")]
     parser.add_argument("--products", nargs="+", choices=PRODUCTS, default=available)
     parser.add_argument("--scenarios", nargs="+", choices=SCENARIOS, help="default: those that concern each product")
     targets = sorted({target for one in SCENARIOS.values() for target in one.targets})
@@ -43,7 +43,8 @@ def main() -> int:
     parser.add_argument("--jobs", type=int, default=1, help="how many clusters run at the same time")
     parser.add_argument("--output", type=Path, default=Path("build/outage"))
     options = parser.parse_args()
-    if "metallb" in options.products and not all(Path(programs, name).is_file() for name in ("controller", "speaker")):
+    runs_metallb = any(product.startswith("metallb") for product in options.products)
+    if runs_metallb and not all(Path(programs, name).is_file() for name in ("controller", "speaker")):
         parser.error("METALLB_BIN must name a directory with MetalLB's programs controller and speaker")
     options.output.mkdir(parents=True, exist_ok=True)
     saved = options.output / "results.jsonl"

@@ -1,7 +1,7 @@
 """The testbed that compares BGP modes. Every product gets the same router and the same hold time.
 
 The router is FRR, because BIRD 2.0 cannot combine BFD with graceful restart. It offers both to every product, but only the
-recommended install uses them. That install's Services also have direct server return.
+recommended install and MetalLB's FRR mode use them. That install's Services also have direct server return.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from lab.waiting import wait_for
 from speaker.decide.shares import DIRECT_RETURN
 
 HOLD_TIME_S: Final = 9
-METALLB_READY_S: Final = 4
+METALLB_READY_S: Final = {"metallb": 4, "metallb-frr": 20}
 """MetalLB's Pods have no readiness probe here. Without this delay, a rollout would stop a speaker before the last one is back."""
 
 
@@ -30,21 +30,23 @@ class RoutedTestbed(Testbed):
     """A testbed for the targets `routed-local` and `routed-cluster`."""
 
     def __init__(self, cluster: Cluster, targets: Collection[str], product: str) -> None:
-        self._all_options = product == "recommended"
+        self._direct_return = product == "recommended"
+        self._bfd_and_graceful_restart = product in {"recommended", "metallb-frr"}
         cluster.apply(Path(__file__).with_name("graceful_web.yaml").read_text(encoding="utf-8"))
         super().__init__(cluster, sorted({*targets, "routed-local"}))  # Only a Local Service shows whether the nodes share.
-        if self._all_options:
+        if self._direct_return:
             cluster.kubectl("annotate", "services", *self.ips, f"{DIRECT_RETURN}=true")
-        if product == "metallb":
-            patch = json.dumps({"spec": {"minReadySeconds": METALLB_READY_S}})
+        if product in METALLB_READY_S:
+            patch = json.dumps({"spec": {"minReadySeconds": METALLB_READY_S[product]}})
             cluster.kubectl("patch", "daemonset/speaker", "-n", NAMESPACE, "--patch", patch)
 
     def wait_calm(self, *, unrestarted: bool = False) -> None:
         """Also wait until the options are in effect, so that no run is credited to one that was off."""
         super().wait_calm(unrestarted=unrestarted)
-        if self._all_options:
+        if self._bfd_and_graceful_restart:
             router = fabric.running(self.cluster.topology)["r1"]
             wait_for(lambda: all(router.bfd_sessions().values()), "the BFD sessions")
+        if self._direct_return:
             for node in self.cluster.nodes:
                 self._wait_sharing(node)
 
@@ -70,7 +72,7 @@ class RoutedTestbed(Testbed):
         cluster.set_routers(routers)
         cluster.route_through_first_router()
         peer = bgp_peer(cluster, holdTime=f"{HOLD_TIME_S}s")
-        if self._all_options:
+        if self._bfd_and_graceful_restart:
             cluster.apply(bfd_profile())
             peer["spec"].update(bfdProfile="bgp", enableGracefulRestart=True)
         cluster.apply(address_pool("bgp"), peer, custom_resource("BGPAdvertisement", "bgp", ipAddressPools=["bgp"]))

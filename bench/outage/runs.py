@@ -18,7 +18,7 @@ from bench.outage.scenarios import LAYOUTS, SCENARIOS
 from bench.outage.testbed import Testbed
 from lab.clients.kubectl import CommandError
 from lab.cluster.handle import running
-from lab.cluster.testbed import install, install_metallb
+from lab.cluster.testbed import install, install_metallb, install_metallb_with_frr
 from lab.paths import LabError
 
 COMPONENTS: Final = {"default": (), "fast-failover": ("fast-failover",), "recommended": ("recommended",)}
@@ -39,6 +39,8 @@ def make(product: str, scenarios: list[str], targets: Collection[str], *, proxy_
         with running(state, proxy_mode=proxy_mode, **LAYOUTS[layout]) as cluster:
             if product == "metallb":
                 install_metallb(cluster, programs)
+            elif product == "metallb-frr":
+                install_metallb_with_frr(cluster, programs)
             else:
                 install(cluster, *COMPONENTS[product])
             cluster.deploy_web()

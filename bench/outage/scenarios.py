@@ -23,6 +23,7 @@ PRODUCTS: Final = {
     "fast-failover": "metallb-py with fast-failover",
     "recommended": "metallb-py, recommended install",
     "metallb": "MetalLB",
+    "metallb-frr": "MetalLB, FRR mode",
 }
 LAYOUTS: Final[dict[str, dict[str, int]]] = {
     "standard": {},
@@ -172,7 +173,7 @@ class Scenario:
     """Connections that still fail then mean "no recovery"."""
     timeout_s: float = TIMEOUT_S
     layout: str = "standard"
-    products: tuple[str, ...] = tuple(PRODUCTS)
+    products: tuple[str, ...] = ("default", "fast-failover", "recommended", "metallb")
     """The products that run it unless the command line names it."""
 
 
@@ -189,7 +190,9 @@ def _reboot(seconds: int, products: tuple[str, ...]) -> Scenario:
 
 _lasting: Final = partial(Scenario, lasting=True, watch_s=8, limit_s=20)
 _recommended: Final = partial(_lasting, watch_s=15, limit_s=70, products=("recommended",))
-_routed: Final = partial(Scenario, targets=ROUTED, layout="routed", products=("default", "recommended", "metallb"))
+_routed: Final = partial(
+    Scenario, targets=ROUTED, layout="routed", products=("default", "recommended", "metallb", "metallb-frr")
+)
 
 SCENARIOS: Final = {
     "power": _lasting(

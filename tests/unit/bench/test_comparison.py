@@ -10,9 +10,18 @@ def power_cut(product, failures, *, recovered=True):
 
 
 def test_each_product_runs_once_in_a_round_and_takes_each_place():
-    order = [product for _, product in comparison.turns(3)]
-    for number in range(3):
-        assert set(order[3 * number : 3 * number + 3]) == set(order[number::3]) == set(comparison.PRODUCTS)
+    products = list(comparison.BGP.columns)
+    order = [product for _, product in comparison.turns(products, 4)]
+    for number in range(4):
+        assert set(order[4 * number : 4 * number + 4]) == set(order[number::4]) == set(products)
+
+
+def test_the_bgp_tables_have_a_column_for_frr_mode():
+    result = Result(
+        "metallb-frr", "bgp-power", "routed-local", 1.5, recovered=True, moved_s=None, broken=0, failed_at=[0.0] * 8
+    )
+    lines = comparison.tables(comparison.BGP, [result]).splitlines()
+    assert "| a node loses power, `Local` | not run | not run | not run | 0.4 s |" in lines
 
 
 def test_the_tables_have_medians_ranges_and_the_load_of_each_product():
