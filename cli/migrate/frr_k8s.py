@@ -1,7 +1,7 @@
 """The commands that move BGP from frr-k8s to metallb-py, and back, one node at a time. Pure.
 
-Helm removes or creates frr-k8s on all nodes at once, and a speaker's readiness says nothing about its BGP sessions. So both
-directions delete the old DaemonSet without its Pods, let Helm do its work, and then delete those Pods node by node.
+Helm removes or creates frr-k8s on all nodes at once, and MetalLB's speaker is Ready without it. So both directions
+delete the old DaemonSet without its Pods, let Helm do its work, and then delete those Pods node by node.
 
 * Forwards, frr-k8s keeps its sessions. Our speakers wait while another program on their node has a session with the router.
 * Backwards, our speakers keep theirs. MetalLB's speaker stays Pending on each node for as long as ours has the host ports.
@@ -63,7 +63,7 @@ class Handover:
         # One of them is the webhook that admits FRRConfigurations.
         yield self._kubectl(f"rollout status deployment -l {INSTANCE}={shlex.quote(self.release)}")
         yield EACH_NODE
-        # A bundled frr-k8s starts again, because its bfdd has not got the ports that our speaker held.
+        # A bundled frr-k8s starts again, because with BFD our speaker held the ports that its bfdd needs.
         components = "speaker" if self.external_namespace else "speaker,frr-k8s"
         yield self._kubectl(f"delete pod -l '{COMPONENT} in ({components})' {ON_NODE}")
         yield "# Repeat this until the node's sessions are up, and PfxSnt counts their prefixes:"
