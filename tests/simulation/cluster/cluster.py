@@ -117,7 +117,7 @@ class Cluster:
 
     def write_pool(self, pool: Pool) -> None:
         self.configure(plan.pool(pool.mode, renumbered=pool.renumbered))
-        self.configure(plan.advertisement(pool.mode, {node.name for node in pool.deselected}))
+        self.configure(plan.advertisement(pool.mode, self.layout, {node.name for node in pool.deselected}))
         for service in self.services:
             service.addresses = plan.external_ips(service.ip, renumbered=service.pool.renumbered)
         self.world.changed()

@@ -13,12 +13,6 @@ from tests.simulation.cluster import plan, story
 from tests.simulation.cluster.story import Event, Ip, Layout, Story
 
 BGP_MODES: Final = ("bgp", "bgp-graceful", "bgp-bfd", "bgp-graceful-bfd")
-OTHER_ROUTER: Final = {
-    "bgp": "bgp-graceful",
-    "bgp-graceful": "bgp",
-    "bgp-bfd": "bgp-graceful-bfd",
-    "bgp-graceful-bfd": "bgp-bfd",
-}
 BOTH_ROUTERS: Final = 0.5
 IPS: Final = 5
 SAME_NODE: Final = 0.5
@@ -37,11 +31,11 @@ def generate(seed: int, nodes: int = 0) -> Story:
 
 def _with_both_routers(layout: Layout) -> Layout:
     """Add an IP for the other router, if the layout uses one. The nodes then have a BGP session on each network."""
-    routed = next((ip for ip in layout.ips if ip.mode in OTHER_ROUTER), None)
+    routed = next((ip for ip in layout.ips if ip.mode in plan.OTHER_ROUTER), None)
     if routed is None:
         return layout
     host = next(host for host in plan.HOSTS if all(ip.host != host for ip in layout.ips))
-    return replace(layout, ips=(*layout.ips, replace(routed, host=host, mode=OTHER_ROUTER[routed.mode])))
+    return replace(layout, ips=(*layout.ips, replace(routed, host=host, mode=plan.OTHER_ROUTER[routed.mode])))
 
 
 def _layout(chance: random.Random, nodes: int) -> Layout:

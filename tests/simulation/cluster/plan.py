@@ -21,6 +21,12 @@ from tests.simulation.cluster.story import Ip, Layout
 Document = dict[str, Any]
 
 MODES: Final = {mode.name: mode for mode in (*setups.MODES, Mode("layer2-second"))}
+OTHER_ROUTER: Final = {
+    "bgp": "bgp-graceful",
+    "bgp-graceful": "bgp",
+    "bgp-bfd": "bgp-graceful-bfd",
+    "bgp-graceful-bfd": "bgp-bfd",
+}
 WORKLOADS: Final = {workload.name: workload for workload in setups.WORKLOADS}
 HOSTS: Final = range(65, 127)
 """The last bytes that an external IP may have."""
@@ -91,17 +97,24 @@ def pool(mode: str, *, renumbered: bool = False) -> Document:
     return custom_resource("IPAddressPool", mode, addresses=pool_ranges(mode, renumbered=renumbered))
 
 
-def advertisement(mode: str, without: Collection[str] = ()) -> Document:
+def advertisement(mode: str, layout: Layout, without: Collection[str] = ()) -> Document:
     """Return the advertisement of a mode's pool, for all nodes but those in `without`."""
     spec: Document = {"ipAddressPools": [mode], "nodeSelectors": []}
     if without:
         spec["nodeSelectors"] = _by_name("NotIn", without)
-    peer = MODES[mode].peer
-    if peer is not None:
-        return custom_resource("BGPAdvertisement", mode, peers=[peer.name], **spec)
+    if MODES[mode].peer is not None:
+        return custom_resource("BGPAdvertisement", mode, peers=_peers_of(mode, layout), **spec)
     if mode == "layer2-second":
         spec["interfaces"] = [SECOND.interface]
     return custom_resource("L2Advertisement", mode, **spec)
+
+
+def _peers_of(mode: str, layout: Layout) -> list[str]:
+    """With a router on each network, a pool is advertised to both. Its clients use only that of its mode."""
+    modes = [mode]
+    if layout.second_network and OTHER_ROUTER[mode] in modes_of(layout):
+        modes.append(OTHER_ROUTER[mode])
+    return [MODES[name].peer.name for name in modes]
 
 
 def _by_name(operator: str, nodes: Collection[str]) -> list[Document]:
@@ -122,7 +135,7 @@ def configuration(layout: Layout) -> list[Document]:
         documents.append(pool(mode))
         if peer := MODES[mode].peer:
             documents += _peer(mode, peer, layout)
-        documents.append(advertisement(mode))
+        documents.append(advertisement(mode, layout))
     return documents
 
 

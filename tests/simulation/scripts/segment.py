@@ -47,7 +47,7 @@ class Segment:
         pool["spec"]["addresses"] = [f"{first}-{first + POOL_SIZE}" for first in FIRST_IPS.values()]
         pool["metadata"]["annotations"] = {ASK_FIRST: str(conflict_detection).lower()}
         controls.cluster.configure(pool)
-        controls.cluster.configure(plan.advertisement("layer2"))
+        controls.cluster.configure(plan.advertisement("layer2", controls.cluster.layout))
         self.set_health_checks(lambda _: SERVING)
         self._switch.attach(self._client, FIRST, self._hear)
         self._switch.attach(self._foreign_host, FIRST, self._defend)
