@@ -16,7 +16,7 @@ from config.model import IPAddress, ServiceKey
 from controller.decide import host_parts
 from controller.decide.ipam.ledger import Ledger
 from controller.decide.ipam.own_ips import own_ips
-from controller.decide.ipam.renumbering import orphaned_host_part
+from controller.decide.ipam.renumbering import had_requested_host_part, orphaned_host_part
 from controller.decide.ipam.request import Request
 from controller.decide.retention import RetentionTable
 from controller.decide.world import Service, family_of
@@ -31,10 +31,12 @@ class Turn(IntEnum):
     """It requests particular IPs."""
     HAD_ALL = auto()
     """It can get back all the IPs that it needs, or its host part in its own pool."""
+    RETAINED_HOST_PART = auto()
+    """It requests the host part of an IP that was retained for it under an old prefix, perhaps that of another pool."""
     HAD_ONE = auto()
     """It can get back one IP of a dual-stack pair, or its host part in another pool."""
     HOST_PART_REQUEST = auto()
-    """It requests a bare host part, such as ::80, that it did not have. A Service that had it goes first."""
+    """It requests a bare host part, such as ::80, that it did not have in that pool. A Service that had it goes first."""
     REST = auto()
     """It has no claim, and takes any free IP."""
 
@@ -100,12 +102,17 @@ class AllocationOrder:
         return next(iter(by_pool.values()), ())
 
     def _turn_by_requested_ips(self, service: Service, in_status: tuple[IPAddress, ...]) -> Turn:
-        if any(service.requests(address) for address in in_status):
+        if any(address in service.wanted_addresses for address in in_status):
             return Turn.HOLDER
-        if service.wanted_host_part:
-            former = self.retention.retained_for(service.key) + self.retention.previous(service.key)
-            if not any(service.requests(address) for address in former):
-                return Turn.HOST_PART_REQUEST
+        if not service.wanted_host_part:
+            return Turn.REQUEST
+        request = self.request_of(service)
+        if not had_requested_host_part(request, self.ledger):
+            return Turn.HOST_PART_REQUEST
+        if any(map(service.requests, in_status)):
+            return Turn.HOLDER
+        if any(map(self.ledger.is_orphaned, request.retained)):
+            return Turn.RETAINED_HOST_PART
         return Turn.REQUEST
 
     def _turn_by_host_part(self, request: Request) -> Turn:

@@ -290,8 +290,11 @@ def still_requested(service: Service, held: Recorded, ledger: Ledger) -> tuple[I
     """Return the IPs in a Service's status, without those that it has given up by asking for others."""
 
     def is_requested(address: IPAddress) -> bool:
-        if service.wanted_addresses:
-            return service.requests(address)
+        if address in service.wanted_addresses:
+            return True
+        if service.wanted_addresses and not service.requests(address):
+            return False
+        # What remains is a request for any IP, or for this host part. Both depend on the pool.
         pool = ledger.pool_of(address)
         return held.pool is None or service.wanted_pool in {None, held.pool, pool and pool.name}
 

@@ -20,7 +20,7 @@ from controller.decide.ipam.checks import assign, incompatible, not_in_pool_mess
 from controller.decide.ipam.free_ips import FreeIPs
 from controller.decide.ipam.ledger import Ledger
 from controller.decide.ipam.own_ips import own_ips, refuse_while_pool_may_return
-from controller.decide.ipam.renumbering import orphaned_host_part, with_same_host_part
+from controller.decide.ipam.renumbering import orphaned_host_part, refuse_retained_host_part, with_same_host_part
 from controller.decide.ipam.request import FAMILY_NAMES, VERSIONS_OF, Allocation, Refusal, Request
 from controller.decide.ipam.shortage import describe_pools, describe_shortage
 from controller.decide.reason import Reason
@@ -63,7 +63,10 @@ def _allocate_requested(request: Request, ledger: Ledger) -> Allocation | Refusa
             actual = " and ".join(f'"{name}"' for name in sorted(names))
             detail = f'requested {requested} is in pool {actual}, not in requested pool "{request.pool}"'
             return Refusal(Reason.POOL_MISMATCH, detail)
-    return assign(request.service, request.labels, addresses, ledger, request.sharing)
+    result = assign(request.service, request.labels, addresses, ledger, request.sharing)
+    if isinstance(result, Refusal):
+        return result
+    return refuse_retained_host_part(addresses, request, ledger) or result
 
 
 def requested_ips(request: Request, ledger: Ledger) -> tuple[IPAddress, ...] | Refusal:

@@ -413,6 +413,19 @@ class Ledger:
             return False
         return namespace not in self._retained_by_namespace[address]
 
+    def is_host_part_retained_for_others(self, namespace: str, address: IPAddress) -> bool:
+        """Like is_retained_for_others(), for the orphaned IPs that have the host part of this IP."""
+        if address.version == 4 or host_part_of(address) not in self.orphaned_host_parts:
+            return False
+        pool = self.pool_of(address)
+        if pool is None or not pool.retention.own_namespace:
+            return False
+        namespaces: set[str] = set()
+        for retained, retained_for in self._retained_by_namespace.items():
+            if self.is_orphaned(retained) and host_part_of(retained) == host_part_of(address):
+                namespaces.update(retained_for)
+        return bool(namespaces) and namespace not in namespaces
+
     def has_retained(self, pool: PoolName, version: int) -> bool:
         """Return whether a pool has retained IPs of this version (4 or 6)."""
         return self._retained_in_pool[pool, version] > 0

@@ -10,7 +10,8 @@ from config.model import IPAddress, PoolName
 from controller.decide import host_parts
 from controller.decide.ipam.free_ips import FreeIPs
 from controller.decide.ipam.ledger import Ledger
-from controller.decide.ipam.request import Request
+from controller.decide.ipam.request import Refusal, Request
+from controller.decide.reason import Reason
 
 
 def orphaned_host_part(request: Request, ledger: Ledger) -> IPAddress | None:
@@ -39,6 +40,52 @@ def with_same_host_part(
         if reserved_or_unusable or ledger.is_retained(address) or in_use or requested:
             continue
         return address
+    return None
+
+
+def had_requested_host_part(request: Request, ledger: Ledger) -> bool:
+    """Return whether the Service has or had the host part that it requests, as far as is known in the same pool.
+
+    An orphaned IP does not reveal its pool. So it counts unless the status or an earlier request names another one.
+    """
+    pool = _pool_of_request(request, ledger)
+    moves_between_pools = request.last_pool != pool and request.last_pool in ledger.pools
+    for address in request.own:
+        if not _has_host_part(address, request):
+            continue
+        if own_pool := ledger.pool_of(address):
+            is_same_pool = own_pool.name == pool
+        elif address in request.displaced:
+            is_same_pool = not moves_between_pools
+        else:
+            is_same_pool = not request.given_up
+        if is_same_pool:
+            return True
+    return False
+
+
+def _has_host_part(address: IPAddress, request: Request) -> bool:
+    if address.version == 4:
+        return False
+    requested = [host_parts.host_part_of(ip) for ip in request.addresses if ip.version == 6]
+    return host_parts.host_part_of(address) in requested
+
+
+def _pool_of_request(request: Request, ledger: Ledger) -> PoolName | None:
+    """Return the pool of a requested whole IP, or else the requested pool."""
+    for address in request.addresses:
+        if pool := ledger.pool_of(address):
+            return pool.name
+    return request.pool
+
+
+def refuse_retained_host_part(addresses: tuple[IPAddress, ...], request: Request, ledger: Ledger) -> Refusal | None:
+    """Return a Refusal if a requested IP succeeds one that is retained for another namespace under an old prefix."""
+    for address in addresses:
+        is_retained = ledger.is_host_part_retained_for_others(request.namespace, address)
+        if is_retained and not had_requested_host_part(request, ledger):
+            detail = f"the host part of {address} is retained for a deleted Service in another namespace"
+            return Refusal(Reason.ADDRESS_KEPT, detail)
     return None
 
 

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from config.model import RetentionPolicy
 from controller.decide.pool_changes import NO_DOUBT, Doubt
 from controller.decide.world import FamilyPolicy
 from tests.builders import a_config, a_pool, a_service, addresses
@@ -141,3 +142,55 @@ def test_a_transfer_target_may_request_the_host_part():
     planner = site_with(source).planner
     assert not planner.transfer_blocker(source, a_service("next", wants="10.0.0.3 ::5", **REQUIRE))
     assert planner.transfer_blocker(source, a_service("next", wants="10.0.0.3 ::6", **REQUIRE))
+
+
+def test_a_request_from_another_pool_does_not_displace_a_host_part():
+    rival = a_service("rival", wants="::5", wants_pool="public", **IPV6)
+    site = site_with(a_service(created=1, holds="fc01::5", **IPV6), rival, public="fc0a::/125")
+    assert site.edit("rival", wanted_pool="lan") == {"web": "fc01::5", "rival": ""}
+    assert site.pools(lan=NEW, public="fc0b::/125") == {"web": "fc02::5", "rival": ""}
+
+
+def test_a_request_that_changes_with_the_prefix_does_not_displace_a_host_part():
+    rival = a_service("rival", wants="::5", wants_pool="public", **IPV6)
+    site = site_with(a_service(created=1, holds="fc01::5", **IPV6), rival, public="fc0a::/125")
+    edited = replace(site.planner.services["default/rival"], wanted_pool="lan")
+    pools = a_pool("lan", NEW), a_pool("public", "fc0b::/125", auto_assign=False)
+    assert site.configure(*pools, services={edited.key: edited}) == {"web": "fc02::5", "rival": ""}
+
+
+def test_a_previous_ipv4_address_is_no_claim_to_a_host_part():
+    rival = a_service("rival", wants="10.0.0.4 ::6", **REQUIRE)
+    site = site_with(a_service(created=1, holds="fc01::5", **IPV6), rival)
+    site.edit("rival", wanted_addresses=addresses("10.0.0.4 ::5"))
+    assert site.pools(lan=NEW) == {"web": "fc02::5", "rival": ""}
+
+
+def test_a_host_part_that_was_retained_in_another_pool_does_not_displace_a_holder():
+    rival = a_service("rival", wants="::5", wants_pool="public", keep_for_s=60, **IPV6)
+    site = site_with(a_service(created=1, holds="fc01::5", **IPV6), rival, public="fc0a::/125")
+    site.delete("rival")
+    site.put(replace(rival, uid="again", wanted_pool="lan"))
+    assert site.pools(lan=NEW, public="fc0b::/125") == {"web": "fc02::5", "rival": ""}
+
+
+def kept_for_namespace(ranges, name="lan"):
+    return a_pool(name, ranges, retention=RetentionPolicy(own_namespace=True))
+
+
+@pytest.mark.parametrize("wants", ["::5", "fc02::5"])
+@pytest.mark.parametrize(("namespace", "expected"), [("shop", ""), ("default", "fc02::5")])
+def test_a_retained_host_part_stays_in_its_namespace_until_it_expires(wants, namespace, expected):
+    site = site_with(a_service(holds="fc01::5", keep_for_s=60, **IPV6))
+    site.delete("web")
+    site.configure(kept_for_namespace(NEW))
+    assert site.put(a_service("rival", namespace=namespace, wants=wants, wants_pool="lan", **IPV6)) == {"rival": expected}
+    site.now = 61
+    assert site.put() == {"rival": "fc02::5"}
+
+
+def test_a_host_part_that_is_retained_in_one_pool_stays_with_its_holder_in_another():
+    holder = a_service("www", namespace="shop", wants="::5", wants_pool="dmz", **IPV6)
+    site = site_with(a_service(holds="fc01::5", keep_for_s=60, **IPV6), holder, dmz="fc0a::/125")
+    site.delete("web")
+    assert site.configure(kept_for_namespace(NEW), kept_for_namespace("fc0b::/125", "dmz")) == {"www": "fc0b::5"}
