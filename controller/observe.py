@@ -7,11 +7,10 @@ message, and the planner reports it to the user.
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address
+from itertools import islice
 from types import MappingProxyType
 from typing import Any, Final
 
@@ -31,6 +30,7 @@ from controller.gateways.ownership import gateway_of
 from controller.gateways.requested_ips import GatewayRequests
 from controller.node_networks import NodeStores
 from kube import objects
+from kube.interning import interned
 from kube.objects import ObjectKey
 from kube.resources import SERVICES
 from kube.store import Store, generation_fingerprint
@@ -71,6 +71,8 @@ KEEP_ADDRESS_FOR: Final = "lb.metallb-py.io/keep-address-for"
 """Service annotation: how long to retain its IPs after deletion."""
 ADDRESSES_MAX: Final = 256
 """The maximum length of a request for two IPs, including whitespace."""
+UNKNOWN_ANNOTATIONS_MAX: Final = 10
+"""How many of a Service's unknown annotations are reported. An Event has no room for more, and each suggestion is costly."""
 
 NO_LABELS: Final[Mapping[str, str]] = MappingProxyType({})
 VALIDATED_KINDS: Final = ("BGPAdvertisement", "BGPPeer", "BFDProfile", "Community")
@@ -160,12 +162,12 @@ def service(document: objects.Service) -> Service:
         problem = f"the requested host part {wanted[0]} needs a pool; add the annotation {PREFIX}{ADDRESS_POOL}"
         wanted = ()
     keep_for_s, retention_problem = _keep_for(annotations.get(KEEP_ADDRESS_FOR))
-    ports = _intern_ports(frozenset((port.protocol, port.port) for port in spec.ports or ()))
+    ports = interned(frozenset((port.protocol, port.port) for port in spec.ports or ()))
     return Service(
         key=ServiceKey(f"{meta.namespace}/{meta.name}"),
         uid=meta.uid,
         version=meta.resource_version,
-        created=sys.intern(meta.creation_timestamp),
+        created=interned(meta.creation_timestamp),
         labels=MappingProxyType(meta.labels) if meta.labels else NO_LABELS,
         load_balancer=spec.type == "LoadBalancer",
         load_balancer_class=spec.load_balancer_class,
@@ -198,7 +200,8 @@ def _unknown(annotations: Mapping[str, str]) -> tuple[str, ...]:
     """Return messages about unknown annotations with one of our prefixes."""
     if not any(key.startswith(PREFIXES) for key in annotations):
         return ()
-    return tuple(f"{one.message}: {one.remedy}" for one in known_annotations.unknown("Service", annotations))
+    findings = islice(known_annotations.unknown("Service", annotations), UNKNOWN_ANNOTATIONS_MAX)
+    return tuple(f"{finding.message}: {finding.remedy}" for finding in findings)
 
 
 def _annotation(annotations: Mapping[str, str], name: str) -> str:
@@ -237,19 +240,7 @@ def _sharing(document: objects.Service, ports: frozenset[Port]) -> Sharing:
     local = spec.external_traffic_policy == "Local"
     backend = ",".join(f"{name}={value}" for name, value in sorted((spec.selector or {}).items())) if local else ""
     different_pods = local and (document.metadata.annotations or {}).get(DIFFERENT_PODS) == "true"
-    return _intern_sharing(Sharing(key, backend, ports, different_pods))
-
-
-@lru_cache(maxsize=1024)
-def _intern_ports(ports: frozenset[Port]) -> frozenset[Port]:
-    """Intern a set of ports: most Services have one of a few."""
-    return ports
-
-
-@lru_cache(maxsize=1024)
-def _intern_sharing(sharing: Sharing) -> Sharing:
-    """Intern a Sharing value."""
-    return sharing
+    return Sharing(interned(key), interned(backend), ports, different_pods)
 
 
 def _policy(text: str) -> FamilyPolicy:

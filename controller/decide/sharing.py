@@ -18,7 +18,7 @@ Port = tuple[str, int]
 """Protocol and number: TCP 53 and UDP 53 are different ports."""
 
 
-class Sharing(msgspec.Struct, frozen=True):
+class Sharing(msgspec.Struct, frozen=True, weakref=True):
     """The properties of a Service that determine who can share its IP.
 
     `key` is the sharing key; without one, the other fields are empty. `backend` is empty if traffic may enter on any node.

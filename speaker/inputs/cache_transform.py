@@ -14,13 +14,13 @@ from msgspec.structs import replace
 
 from config.rules import MAINTENANCE, PREFIXES
 from kube import resources
+from kube.interning import interned
 from kube.objects import (
     NETWORK_UNAVAILABLE,
     SERVICE_NAME_LABEL,
     Condition,
     Endpoint,
     EndpointConditions,
-    EndpointPort,
     EndpointSlice,
     LoadBalancerStatus,
     Namespace,
@@ -45,13 +45,13 @@ def service(view: Service) -> Service:
     """Return a Service with its addresses, ports and policy."""
     spec, annotations = view.spec, view.metadata.annotations or {}
     # Other annotations may be long: `kubectl apply` keeps a copy of the whole object in one.
-    ours = {intern(name): intern(text) for name, text in annotations.items() if name.startswith(PREFIXES)}
+    ours = {interned(name): interned(text) for name, text in annotations.items() if name.startswith(PREFIXES)}
     return Service(
-        metadata=_metadata(view.metadata, view.metadata.labels, ours, created=intern(view.metadata.creation_timestamp)),
+        metadata=_metadata(view.metadata, view.metadata.labels, ours, created=interned(view.metadata.creation_timestamp)),
         spec=ServiceSpec(
             type=intern(spec.type),
             ports=tuple(_port(one.name, one.protocol, one.port) for one in spec.ports or ()),
-            load_balancer_class=intern(spec.load_balancer_class),
+            load_balancer_class=interned(spec.load_balancer_class),
             external_traffic_policy=intern(spec.external_traffic_policy),
             internal_traffic_policy=intern(spec.internal_traffic_policy),
             session_affinity=intern(spec.session_affinity),
@@ -76,7 +76,7 @@ def endpoint_slice(view: EndpointSlice) -> EndpointSlice:
     return EndpointSlice(
         metadata=_metadata(view.metadata, {SERVICE_NAME_LABEL: name} if name else None),
         address_type=intern(view.address_type),
-        ports=_shared(view.ports),
+        ports=view.ports and interned(view.ports),
         endpoints=tuple(_endpoint(one.node_name, one.conditions) for one in view.endpoints or ()),
     )
 
@@ -87,11 +87,6 @@ def endpoint_slice_with_addresses(view: EndpointSlice) -> EndpointSlice:
         replace(_endpoint(one.node_name, one.conditions), addresses=one.addresses[:1]) for one in view.endpoints or ()
     )
     return replace(endpoint_slice(view), endpoints=endpoints)
-
-
-@lru_cache(maxsize=1 << 10)
-def _shared(ports: tuple[EndpointPort, ...] | None) -> tuple[EndpointPort, ...] | None:
-    return ports
 
 
 @lru_cache(maxsize=1 << 14)

@@ -37,6 +37,7 @@ from config.transfer import read_state
 from config.values import split_list
 from kube import objects
 from kube.error_isolation import Failures
+from kube.interning import ITEMS_MAX
 from kube.objects import ObjectKey
 from kube.store import Store
 from speaker.decide import affected, interfaces, penalties, sharing
@@ -328,7 +329,7 @@ def service_of(
         policy=TrafficPolicy.LOCAL if local else TrafficPolicy.CLUSTER,
         labels=MappingProxyType(view.metadata.labels) if view.metadata.labels else NO_LABELS,
         ready=bool(usable),
-        ready_nodes=MappingProxyType(ready_nodes) if count_endpoints and local else _one_each(frozenset(ready_nodes)),
+        ready_nodes=MappingProxyType(ready_nodes) if count_endpoints and local else _shared_one_each(frozenset(ready_nodes)),
         terminating_nodes=frozenset(NodeName(one.node_name) for one in usable if one.node_name and one.node_name not in lasting)
         or NO_NODES,
         may_share=may_share,
@@ -363,10 +364,17 @@ def _incomplete_nodes(slices: Iterable[objects.EndpointSlice], addresses: Iterab
     return frozenset(node for node, ports in served.items() if len(ports) < most) or NO_NODES
 
 
-@lru_cache(maxsize=1 << 12)
 def _one_each(nodes: frozenset[NodeName]) -> Mapping[NodeName, int]:
-    """Return a count of 1 for each node. It is cached because most Services run on the same few sets of nodes."""
+    """Return a count of 1 for each node."""
     return MappingProxyType(dict.fromkeys(sorted(nodes), 1))
+
+
+_cached_one_each = lru_cache(maxsize=1 << 10)(_one_each)
+
+
+def _shared_one_each(nodes: frozenset[NodeName]) -> Mapping[NodeName, int]:
+    """Most Services run on the same few nodes. A large set is not cached, because it would outlast its Service."""
+    return _cached_one_each(nodes) if len(nodes) <= ITEMS_MAX else _one_each(nodes)
 
 
 def _addresses(ingress: Iterable[objects.LoadBalancerIngress]) -> tuple[tuple[IPAddress, ...], str]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable
 from typing import NamedTuple
+from weakref import WeakKeyDictionary
 
 import msgspec
 
@@ -64,10 +65,11 @@ class ShareableAddresses(msgspec.Struct):
 
     positions: list[Position] = msgspec.field(default_factory=list)
     """The IPs, in allocation order."""
-    search_from: dict[Sharing, int] = msgspec.field(default_factory=dict)
+    search_from: WeakKeyDictionary[Sharing, int] = msgspec.field(default_factory=WeakKeyDictionary)
     """The index in `positions` at which to resume the search for a Service with these ports and
     backends. An earlier search found that such a Service cannot share any IP before it.
-    For example, if port 80 is in use on the first 500 IPs, a search for port 80 starts at 500."""
+    For example, if port 80 is in use on the first 500 IPs, a search for port 80 starts at 500.
+    An entry ends with the version of the Service that searched, or edits would pile up port lists."""
 
     def add(self, position: Position) -> None:
         """Add an IP that got its first holder, so that other Services may share it."""
