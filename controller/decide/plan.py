@@ -781,9 +781,8 @@ class Planner:
         Except in a transfer, an IP is written to its new holder only after it has left the status of the former one.
         """
         unblocked: set[ServiceKey] = set()
-        for address, former_holder in self._writes.take_cleared():
-            holders = self.ledger.holders_of(address)
-            unblocked.update(holder for holder in holders if holder != former_holder)
+        for address in self._writes.take_cleared():
+            unblocked.update(self.ledger.holders_of(address))
         return frozenset(unblocked)
 
     @property

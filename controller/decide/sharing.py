@@ -8,6 +8,7 @@ Namespaces do not matter. Pure.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 import msgspec
 
@@ -16,6 +17,9 @@ from config.rules import DIFFERENT_PODS
 
 Port = tuple[str, int]
 """Protocol and number: TCP 53 and UDP 53 are different ports."""
+
+NAMED_MAX: Final = 20
+"""The most holders that a message names."""
 
 
 class Sharing(msgspec.Struct, frozen=True, weakref=True):
@@ -50,7 +54,9 @@ class Conflict(msgspec.Struct, frozen=True):
     port: Port | None = None
 
     def __str__(self) -> str:
-        holders = ", ".join(self.holders)
+        holders = ", ".join(self.holders[:NAMED_MAX])
+        if len(self.holders) > NAMED_MAX:
+            holders += f" and {len(self.holders) - NAMED_MAX} more"
         if self.port is not None:
             return f'port {self.port[0]}/{self.port[1]} is already in use on "{self.address}" by {holders}'
         return (

@@ -82,7 +82,7 @@ class Writes:
 
     `_sent` has the writes with an unknown result: they may have been applied, or may still be. `_visible` has the IPs that
     the API server has, or may have, for a Service; `_owned` has those that the plan gave it, free of conflicts. Invariant:
-    `_visible_by` is the inverse of `_visible`.
+    `_leaving` has, by IP, the Services for which it is visible but not owned.
     """
 
     def __init__(self, services: Mapping[ServiceKey, Service]) -> None:
@@ -91,9 +91,9 @@ class Writes:
         self._confirmed: dict[ServiceKey, _Confirmed] = {}
         self._sent: dict[ServiceKey, list[Write]] = {}
         self._visible: dict[ServiceKey, tuple[IPAddress, ...]] = {}
-        self._visible_by: dict[IPAddress, tuple[ServiceKey, ...]] = {}
+        self._leaving: dict[IPAddress, set[ServiceKey]] = {}
         self._owned: dict[ServiceKey, tuple[IPAddress, ...]] = {}
-        self._cleared: set[tuple[IPAddress, ServiceKey]] = set()
+        self._cleared: set[IPAddress] = set()
 
     def known(self, service: Service) -> tuple[str, Recorded]:
         """Return the latest known version of the Service, and its recorded addresses."""
@@ -121,13 +121,7 @@ class Writes:
 
         `owns` are the IPs that belong to the Service: fewer than in the decision once it has transferred them.
         """
-        owned = self._owned.get(service.key, ())
-        self._owned[service.key] = owns
-        self._cleared.update(
-            (address, service.key)
-            for address in owns
-            if address not in owned and service.key in self._visible_by.get(address, ())
-        )
+        self._set_ips(service.key, visible=self._visible.get(service.key, ()), owned=owns)
         recorded = decision.desired
         if recorded != self.assumed(service):
             _, now = self.known(service)
@@ -151,8 +145,7 @@ class Writes:
         self._desired.pop(key, None)
         self._confirmed.pop(key, None)
         self._sent.pop(key, None)
-        self._owned.pop(key, None)
-        self._update_visible(key, None)
+        self._set_ips(key, visible=(), owned=())
 
     def pending(self, key: ServiceKey) -> Write | None:
         """Return the next write for a Service; None if there is none, or if another Service must be written first."""
@@ -183,9 +176,9 @@ class Writes:
         """Return whether another Service still has, or may have, an address that it must give up for this one."""
         desired = self._desired.get(key)
         return desired is not None and any(
-            other != key and address not in self._owned.get(other, ()) and not self._transfers_to(other, key)
+            other != key and not self._transfers_to(other, key)
             for address in desired.after.addresses
-            for other in self._visible_by.get(address, ())
+            for other in self._leaving.get(address, ())
         )
 
     def _transfers_to(self, source: ServiceKey, target: ServiceKey) -> bool:
@@ -244,8 +237,8 @@ class Writes:
         """The Services with a write that is pending, in flight, or not yet seen by the watch."""
         return tuple(dict.fromkeys((*self._desired, *self._confirmed, *self._sent)))
 
-    def take_cleared(self) -> frozenset[tuple[IPAddress, ServiceKey]]:
-        """Return the (IP, Service) pairs that no longer block other writes; each is returned once.
+    def take_cleared(self) -> frozenset[IPAddress]:
+        """Return the IPs on which a Service has ceased to block other writes; each is returned once.
 
         Either the IP is gone from the Service's status, or the Service no longer has to release it.
         """
@@ -257,8 +250,8 @@ class Writes:
         """Assert that the visible IPs equal a recount over `services`, which must be all managed Services."""
         visible = {service.key: addresses for service in services if (addresses := self._visible_addresses(service))}
         assert visible == self._visible, (visible, self._visible)
-        pairs = {(address, key) for key, some in visible.items() for address in some}
-        assert pairs == {(address, key) for address, keys in self._visible_by.items() for key in keys}
+        leaving = {(address, key) for key in visible for address in self._leaving_ips(key)}
+        assert leaving == {(address, key) for address, keys in self._leaving.items() for key in keys}
 
     def _keep_sent(self, key: ServiceKey, writes: Iterable[Write]) -> None:
         kept = list(writes)
@@ -272,16 +265,25 @@ class Writes:
         sent = (address for write in self._sent.get(service.key, ()) for address in write.after.addresses)
         return tuple(dict.fromkeys((*now.addresses, *sent)))
 
-    def _update_visible(self, key: ServiceKey, service: Service | None) -> None:
-        before, now = self._visible.pop(key, ()), () if service is None else self._visible_addresses(service)
-        if now:
-            self._visible[key] = now
-        for address in set(before) - set(now):
-            self._cleared.add((address, key))
-            others = tuple(other for other in self._visible_by.pop(address) if other != key)
-            if others:
-                self._visible_by[address] = others
-        for address in now:
-            showing = self._visible_by.get(address, ())
-            if key not in showing:
-                self._visible_by[address] = (*showing, key)
+    def _update_visible(self, key: ServiceKey, service: Service) -> None:
+        self._set_ips(key, visible=self._visible_addresses(service), owned=self._owned.get(key, ()))
+
+    def _leaving_ips(self, key: ServiceKey) -> set[IPAddress]:
+        owned = self._owned.get(key, ())
+        return {address for address in self._visible.get(key, ()) if address not in owned}
+
+    def _set_ips(self, key: ServiceKey, *, visible: tuple[IPAddress, ...], owned: tuple[IPAddress, ...]) -> None:
+        before = self._leaving_ips(key)
+        for table, addresses in ((self._visible, visible), (self._owned, owned)):
+            if addresses:
+                table[key] = addresses
+            else:
+                table.pop(key, None)
+        after = self._leaving_ips(key)
+        for address in before - after:
+            self._cleared.add(address)
+            self._leaving[address].remove(key)
+            if not self._leaving[address]:
+                del self._leaving[address]
+        for address in after - before:
+            self._leaving.setdefault(address, set()).add(key)

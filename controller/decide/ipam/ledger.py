@@ -24,7 +24,7 @@ Other terms:
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
 from copy import deepcopy
 from ipaddress import IPv4Address, IPv6Address
 from typing import Final
@@ -36,6 +36,7 @@ from controller.decide.host_parts import host_part_of
 from controller.decide.ipam.pool_index import Position, RangeIndex, ShareableAddresses
 from controller.decide.ipam.quota_usage import NamespaceUsage
 from controller.decide.ipam.ranges import PoolSpace, SkippedIPs, is_buggy
+from controller.decide.ipam.sharer_index import SharerIndex
 from controller.decide.ipam.unusable import NO_PROBLEM_IPS, NONE_IN_ANY_POOL, ProblemIPs, ProblemIPsByPool
 from controller.decide.pool_changes import NO_DOUBT, Doubt
 from controller.decide.reason import Reason
@@ -130,8 +131,10 @@ class Ledger:
         # Held IPs.
         self._addresses: dict[ServiceKey, tuple[IPAddress, ...]] = {}
         self._sharing: dict[ServiceKey, Sharing] = {}
-        self._holders: dict[int, dict[int, tuple[ServiceKey, ...]]] = {4: {}, 6: {}}
-        """The holders of each IP, by version and number."""
+        self._holders: dict[int, dict[int, Collection[ServiceKey]]] = {4: {}, 6: {}}
+        """The holders of each IP, by version and number. Several holders are a view of their SharerIndex."""
+        self._sharers: dict[tuple[int, int], SharerIndex] = {}
+        """An index of the holders of each IP that has several, by version and number."""
         self._shareable: dict[SharingGroup, ShareableAddresses] = {}
         """The held IPs that auto-assignment may give to further Services with the same sharing key."""
 
@@ -230,8 +233,8 @@ class Ledger:
         """Yield every Service with its addresses."""
         yield from self._addresses.items()
 
-    def holders_of(self, address: IPAddress) -> tuple[ServiceKey, ...]:
-        """Return the Services that hold the address."""
+    def holders_of(self, address: IPAddress) -> Collection[ServiceKey]:
+        """Return the Services that hold the address, valid until the next claim or release."""
         return self._holders[address.version].get(int(address), ())
 
     def conflict(
@@ -246,14 +249,25 @@ class Ledger:
         `ignoring` is a holder that does not count, such as the Service that hands the IPs over.
         """
         for address in addresses:
-            holders = self.holders_of(address)
-            if not holders:
+            rivals = self._rivals(address.version, int(address), sharing)
+            if not rivals:
                 continue
-            others = [(holder, self._sharing[holder]) for holder in holders if holder != ignoring]
+            others = [(holder, self._sharing[holder]) for holder in rivals if holder != ignoring]
             clash = conflict(service, sharing, address, others)
-            if clash is not None:
+            if clash is None:
+                continue
+            if clash.port is not None:
                 return clash
+            all_others = set(self.holders_of(address)) - {service, ignoring}
+            return msgspec.structs.replace(clash, holders=tuple(sorted(all_others)))
         return None
+
+    def _rivals(self, version: int, number: int, sharing: Sharing) -> Collection[ServiceKey]:
+        """Return the holders of an IP that decide whether a Service can share it."""
+        index = self._sharers.get((version, number))
+        if index is None:
+            return self._holders[version].get(number, ())
+        return index.rivals(sharing)
 
     # The search for an available IP.
 
@@ -317,8 +331,8 @@ class Ledger:
     def _can_share(self, version: int, number: int, sharing: Sharing) -> bool:
         if number in self._retained[version]:
             return False
-        holders = self._holders[version][number]
-        return all(sharing.allows(self._sharing[holder]) for holder in holders)
+        rivals = self._rivals(version, number, sharing)
+        return all(sharing.allows(self._sharing[holder]) for holder in rivals)
 
     def _position(self, version: int, number: int) -> Position:
         pool_range = self._find_range(version, number)
@@ -394,7 +408,7 @@ class Ledger:
             self.changes.freed.add((version, number))
             self._return_to_space(version, number)
             return
-        sharing = self._sharing[holders[0]]  # All holders have the same sharing key.
+        sharing = self._sharing[next(iter(holders))]  # All holders have the same sharing key.
         if sharing.key:
             # Other Services may share the IP again, as if one of its holders had left.
             self.changes.freed.add((version, number))
@@ -467,7 +481,10 @@ class Ledger:
             self.changes.new_claimant = True
         holders = self._holders[version]
         if number in holders:
-            holders[number] += (service,)
+            if (version, number) not in self._sharers:
+                self._sharers[version, number] = self._index_of(holders[number])
+            self._sharers[version, number].add(service, sharing)
+            holders[number] = self._sharers[version, number].holders.keys()
             self.changes.new_claimant = True
         else:
             holders[number] = (service,)
@@ -481,9 +498,12 @@ class Ledger:
         version = address.version
         number = int(address)
         holders = self._holders[version]
-        remaining = tuple(holder for holder in holders[number] if holder != service)
-        if remaining:
-            holders[number] = remaining
+        index = self._sharers.get((version, number))
+        if index is not None:
+            index.remove(service, sharing)
+            if len(index.holders) == 1:
+                holders[number] = tuple(index.holders)
+                del self._sharers[version, number]
         else:
             del holders[number]
             self._count_in_use(address, -1)
@@ -492,9 +512,15 @@ class Ledger:
         self.changes.freed.add((version, number))
         self.namespaces.remove(_namespace(service), address)
         self._count_orphaned(address, -1)
-        self._shareable_lost_holder(address, sharing, was_last=not remaining)
+        self._shareable_lost_holder(address, sharing, was_last=index is None)
 
     # Upkeep of the indexes and counters.
+
+    def _index_of(self, holders: Iterable[ServiceKey]) -> SharerIndex:
+        index = SharerIndex()
+        for holder in holders:
+            index.add(holder, self._sharing[holder])
+        return index
 
     def _return_to_space(self, version: int, number: int) -> None:
         """Make the search for free IPs look at this one again. It passes over it if it is still taken."""
@@ -605,11 +631,13 @@ class Ledger:
 
     def _check_holders(self, holders: Mapping[IPAddress, list[ServiceKey]]) -> None:
         assert len(holders) == len(self._holders[4]) + len(self._holders[6])
+        shared = {(ip.version, int(ip)): self._index_of(services) for ip, services in holders.items() if len(services) > 1}
+        assert shared == self._sharers
         for address, services in holders.items():
             assert sorted(services) == sorted(self.holders_of(address))
-            for service in services:
-                sharing = self._sharing[service]
-                assert self.conflict(service, (address,), sharing) is None
+            all_holders = [(service, self._sharing[service]) for service in services]
+            for service, sharing in all_holders:
+                assert conflict(service, sharing, address, all_holders) is None
                 if (address.version, int(address)) in self.changes.freed:
                     assert sharing.key, "a held IP counts as freed only if it can be shared"
 

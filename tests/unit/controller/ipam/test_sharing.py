@@ -1,6 +1,10 @@
 from __future__ import annotations
 
+import weakref
+
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from config.model import PoolName, ServiceKey
 from controller.decide.ipam.ledger import Ledger, Usage
@@ -101,3 +105,44 @@ def test_shared_ip_outside_pools_is_not_auto_assigned() -> None:
     assert ledger.lowest(DEFAULT, 4, a_use("k", ports="TCP/82")) == addresses("10.0.0.8")[0]
     ledger.release(A)
     ledger.check_invariants()
+
+
+SHARINGS = st.builds(
+    Sharing,
+    key=st.sampled_from(["k", "k", "k", "l"]),
+    backend=st.sampled_from("aaaabcdef"),
+    ports=st.frozensets(st.tuples(st.just("TCP"), st.integers(1, 40)), max_size=2),
+    different_pods=st.sampled_from([True, True, True, False]),
+)
+
+
+@given(st.lists(st.tuples(st.integers(0, 12), st.none() | SHARINGS, st.integers(0, 12)), min_size=20, max_size=60))
+def test_the_index_of_a_shared_ip_finds_the_same_conflicts_as_asking_every_holder(steps) -> None:
+    ledger = a_ledger()
+    holders: dict[ServiceKey, Sharing] = {}
+    for number, sharing, ignored_number in steps:
+        key, ignored = ServiceKey(f"ns/{number}"), ServiceKey(f"ns/{ignored_number}")
+        if sharing is None:
+            ledger.release(key)
+            holders.pop(key, None)
+            continue
+        others = [holder for holder in holders.items() if holder[0] != ignored]
+        assert ledger.conflict(key, (ADDRESS,), sharing, ignoring=ignored) == conflict(key, sharing, ADDRESS, others)
+        if conflict(key, sharing, ADDRESS, holders.items()) is None:
+            claim(ledger, key, str(ADDRESS), sharing)
+            holders[key] = sharing
+
+
+def test_a_conflict_names_twenty_holders() -> None:
+    holders = [(ServiceKey(f"ns/{number:02}"), a_use("k", ports=f"TCP/{number}")) for number in range(1, 26)]
+    assert "ns/19, ns/20 and 5 more (" in str(conflict(A, a_use("l"), ADDRESS, holders))
+
+
+def test_the_search_for_a_shareable_ip_keeps_no_ports_of_a_service_that_is_gone() -> None:
+    ledger = a_ledger()
+    claim(ledger, "ns/a", "10.0.0.8", a_use("k", ports="TCP/80"))
+    sharing = a_use("k", ports="TCP/80 TCP/81")
+    ledger.lowest(DEFAULT, 4, sharing)
+    reference = weakref.ref(sharing)
+    del sharing
+    assert reference() is None
