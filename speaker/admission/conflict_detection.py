@@ -9,6 +9,7 @@ import asyncio
 import math
 import time
 from collections.abc import Callable, Iterable, Mapping
+from functools import cache
 from typing import Final
 
 from config import ip_conflicts
@@ -45,7 +46,8 @@ class ConflictDetector:
         conditions: Callable[[ServiceKey], Conditions] = lambda _: None,
     ) -> None:
         self.state = ConflictState(me)
-        self._conditions = conditions
+        self._never_announced = cache(lambda key: never_announced(conditions(key), time.time()))
+        """It lasts until the next sync(), because the election of each Service on an IP asks about all of them."""
         self._on_change = on_change
         self._log = log
         self._annotate = annotate
@@ -61,6 +63,7 @@ class ConflictDetector:
 
     def sync(self, world: World) -> None:
         """Apply a new snapshot."""
+        self._never_announced.cache_clear()
         self._first_sync_at = min(self._first_sync_at, self._loop.time())
         self.state.sync(world.cluster.config, world.services)
         self._sync_probes()
@@ -69,7 +72,8 @@ class ConflictDetector:
         """Record an election for an IP of these Services."""
         if not self.state.covers(address):
             return
-        now, unused = self._loop.time(), all(never_announced(self._conditions(key), time.time()) for key in services)
+        now = self._loop.time()
+        unused = all(map(self._never_announced, services))
         self.state.follow(address, winner, now, answering=answering, unused=unused)
         may_probe = self._can_annotate() or (unused and now < self._first_sync_at + FIRST_WRITE_S)
         if not may_probe and winner is not None and self.state.result(address) is not ProbeState.FREE:
@@ -85,7 +89,7 @@ class ConflictDetector:
 
     def release(self, address: IPAddress, service: ServiceKey) -> None:
         """Record that an IP has lost this Service, its last one."""
-        self.state.release(address, self._loop.time(), revoked=never_announced(self._conditions(service), time.time()))
+        self.state.release(address, self._loop.time(), revoked=self._never_announced(service))
         self._sync_probes()
 
     def _warn_disabled(self) -> None:

@@ -8,12 +8,15 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from itertools import islice
 from typing import Final
+from weakref import WeakKeyDictionary
 
 from config.model import IPAddress, NodeName, ServiceKey
 from speaker.decide import sharing
 from speaker.decide.admission import HANDOVER_WAIT_S
+from speaker.decide.sharing import Group
 from speaker.decide.world import Service, World
 from speaker.health import proxy_client
 from speaker.health.kube_proxy import Result
@@ -24,6 +27,15 @@ AT_ONCE: Final = 64
 POLLS_PER_SECOND: Final = 20
 _SERVES: Final = re.compile(rb'"localEndpoints": *[1-9]')
 """The count is enough, because kube-proxy also answers 503 while it lags in the other IP family."""
+
+
+@dataclass
+class _GroupWait:
+    """The `latest` deadline of a group. One that `has_unasked` Services has not started to wait."""
+
+    latest: float = 0.0
+    has_unasked: bool = False
+    asked: bool = False
 
 
 class ProxyGate:
@@ -47,6 +59,8 @@ class ProxyGate:
         self._ports_to_ask: dict[tuple[ServiceKey, IPAddress], int] = {}
         self._wake = asyncio.Event()
         self._boot_deadline = 0.0
+        self._waits: WeakKeyDictionary[Group, _GroupWait] = WeakKeyDictionary()
+        """Each Service of a group needs this. It is cleared whenever a deadline is set."""
 
     def deadline(self, service: Service, ip: IPAddress) -> float:
         """Return until when to wait for kube-proxy; 0 if it serves the Service."""
@@ -58,24 +72,47 @@ class ProxyGate:
         """Return whether kube-proxy is known to serve all IPs of a Service here; if not, find out."""
         waiting = {ip: deadline for ip in service.addresses if (deadline := self.deadline(service, ip))}
         for ip, deadline in waiting.items():
-            self._deadlines.setdefault(service.key, {})[ip] = deadline
+            if ip not in self._deadlines.get(service.key, ()):
+                self._set_deadline(service.key, ip, deadline)
             self._ports_to_ask[service.key, ip] = service.health_port
             self._wake.set()
         return not waiting
 
     def group_deadline(self, service: Service, world: World) -> float:
         """Return the latest deadline() of all Services that move with this one."""
-        deadlines = (self.deadline(sharer, ip) for sharer in self._served_here(service, world) for ip in sharer.addresses)
-        return max(deadlines, default=0.0)
+        wait = self._wait_of(sharing.linked_group(service, world))
+        return self._now() + WAIT_S if wait.has_unasked else wait.latest
 
     def ask_about_group(self, service: Service, world: World) -> None:
         """Call ask() for all Services that move with this one."""
-        for sharer in self._served_here(service, world):
-            self.ask(sharer)
-
-    def _served_here(self, service: Service, world: World) -> list[Service]:
         group = sharing.linked_group(service, world)
+        if self._wait_of(group).asked:
+            return
+        for sharer in self._served_here(group):
+            self.ask(sharer)
+        self._wait_of(group).asked = True
+
+    def _wait_of(self, group: Group) -> _GroupWait:
+        if group in self._waits:
+            return self._waits[group]
+        wait = _GroupWait()
+        for sharer in self._served_here(group):
+            known = self._deadlines.get(sharer.key, {})
+            for ip in sharer.addresses:
+                deadline = self.deadline(sharer, ip)
+                wait.latest = max(wait.latest, deadline)
+                if deadline and ip not in known:
+                    wait.has_unasked = True
+        if len(group.services) > 1:
+            self._waits[group] = wait
+        return wait
+
+    def _served_here(self, group: Group) -> list[Service]:
         return [sharer for sharer in group.services if sharer.health_port and self._me in sharer.ready_nodes]
+
+    def _set_deadline(self, key: ServiceKey, ip: IPAddress, deadline: float) -> None:
+        self._deadlines.setdefault(key, {})[ip] = deadline
+        self._waits.clear()
 
     def boot_deadline(self) -> float:
         """Return until when a speaker that has not joined memberlist waits; 0 if kube-proxy has answered.
@@ -110,7 +147,7 @@ class ProxyGate:
         if not serves and self._now() < self._deadlines[key][ip]:
             self._ports_to_ask[key, ip] = port  # At the end, so that the others get their turn.
             return False
-        self._deadlines[key][ip] = 0.0
+        self._set_deadline(key, ip, 0.0)
         self._on_ready(ip)
         return True
 

@@ -8,12 +8,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from config.model import ServiceKey
+from config.model import IPAddress, ServiceKey
 from speaker.admission.advertisers import AdvertiserLookup
 from speaker.admission.proxy_gate import WAIT_S, ProxyGate
 from speaker.admission.runner import Admission
 from speaker.bgp.advertising import successors
 from speaker.bgp.advertising.routes import BgpDecision
+from speaker.decide import memo
 from speaker.decide.admission import HANDOVER_WAIT_S, Facts, admit_route
 from speaker.decide.reason import Reason
 from speaker.decide.world import Service, World
@@ -37,16 +38,42 @@ class RouteAdmission:
     ) -> BgpDecision:
         """Return the decision to put into effect, given the `current` ones of all Services."""
         before = current.get(service.key)
+        after = self._admit(service, wanted, current, world)
+        advertised = self._advertised(world)
+        for ip in advertised.keys() & service.addresses:
+            if after.advertises((ip,)):
+                advertised[ip] = True
+            elif before is not None and before.advertises((ip,)):
+                del advertised[ip]
+        return after
+
+    def _advertised(self, world: World) -> dict[IPAddress, bool]:
+        """Return whether any Service on a shared IP advertises it, as far as that is known. Each of them needs to know."""
+        return memo.table(self, world)
+
+    def _admit(
+        self, service: Service, wanted: BgpDecision, current: Mapping[ServiceKey, BgpDecision], world: World
+    ) -> BgpDecision:
+        before = current.get(service.key)
         if before is not None and before.advertises(service.addresses):
             return self._continue(service, before, wanted, world)
         if not wanted.offers:
             self.forget(service.key)
             return wanted
         self._end_handover(service.key)
-        sharers = (current[key] for key in world.sharers.get(service.addresses[0], ()) if key in current)
-        if any(sharer.advertises(service.addresses) for sharer in sharers):  # The traffic comes here anyway.
+        if self._is_advertised(service.addresses[0], current, world):  # The traffic comes here anyway.
             return wanted
         return self._start(service, wanted, world)
+
+    def _is_advertised(self, ip: IPAddress, current: Mapping[ServiceKey, BgpDecision], world: World) -> bool:
+        keys = world.sharers.get(ip, ())
+        if len(keys) <= 1:
+            return False
+        advertised = self._advertised(world)
+        if ip not in advertised:
+            decisions = (current[key] for key in keys if key in current)
+            advertised[ip] = any(decision.advertises((ip,)) for decision in decisions)
+        return advertised[ip]
 
     def forget(self, key: ServiceKey) -> None:
         """End all that a Service waits for."""

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from config.model import IPAddress, NodeName, ServiceKey
 from metallb_kernel.timer import Timer
 from speaker.admission.conflict_detection import ConflictDetector
+from speaker.admission.elections import Elections
 from speaker.admission.proxy_gate import ProxyGate
 from speaker.admission.split_brain import SplitBrainGuard
 from speaker.decide import sharing
@@ -43,7 +44,7 @@ class Admission:
         self._timer = Timer(dirty.set)
         self._world = World(NodeName(""))
         self.outage_grace_until = 0.0
-        self._elections: dict[IPAddress, dict[ServiceKey, Decision]] = {}
+        self._elections: dict[IPAddress, Elections] = {}
         self._previous_owners: dict[IPAddress, NodeName | None] = {}
         self._recheck_at: dict[IPAddress, float] = {}
 
@@ -90,30 +91,32 @@ class Admission:
         return decision if delay is None else replace(decision, reason=delay.reason, detail=delay.detail)
 
     def _record(self, ip: IPAddress, election: Decision, before: Decision | None) -> None:
-        elections = self._elections.setdefault(ip, {})
-        if elections.get(election.service) != election:
-            elections[election.service] = election
-            if len(elections) > 1:  # The verdict applies to the other Services too.
-                self.recheck(ip)
-        winner = next((one.winner for one in (election, *elections.values()) if one.winner is not None), None)
+        if ip not in self._elections:
+            self._elections[ip] = Elections(ip)
+        elections = self._elections[ip]
+        has_changed = elections.put(election)
+        if has_changed and len(elections.services) > 1:  # The verdict applies to the other Services too.
+            self.recheck(ip)
+        winner = election.winner or elections.winner()
         if winner != self._world.me:
             self._previous_owners[ip] = winner
         elif before is not None and before.reason is Reason.WAITING_FOR_MEMBERS:  # The runner-up had it in this node's absence.
             self._previous_owners[ip] = next(iter(election.ranking[1:]), None)
-        self._conflicts.follow(ip, elections, winner, answering=bool(self._plan.services_at(ip)))
+        self._conflicts.follow(ip, elections.services, winner, answering=self._plan.announces(ip))
 
     def _remove(self, ip: IPAddress, key: ServiceKey) -> None:
-        self._elections.get(ip, {}).pop(key, None)
-        if self._elections.get(ip):
-            self.recheck(ip)
-            return
+        if elections := self._elections.get(ip):
+            elections.remove(key)
+            if elections.services:
+                self.recheck(ip)
+                return
         self._elections.pop(ip, None)
         self._previous_owners.pop(ip, None)
         self._split_brain.keep_probing(ip, frozenset())
         self._conflicts.release(ip, key)
 
     def _verdict(self, ip: IPAddress) -> Verdict:
-        answering = bool(self._plan.services_at(ip))
+        answering = self._plan.announces(ip)
         starting = None if answering else self._won(ip)
         facts = Facts(
             answering=answering,
@@ -125,15 +128,12 @@ class Admission:
             wait_for_proxy_until=self._proxy_gate.group_deadline(starting, self._world) if starting else 0.0,
             wait_for_rules_until=self.wait_for_rules_until(ip),
         )
-        return admit(ip, list(self._elections[ip].values()), self._world, facts, self._now())
+        return admit(ip, self._elections[ip].examples(), self._world, facts, self._now())
 
     def _check(self, ip: IPAddress) -> Verdict:
         """Return the verdict on an IP, and run just the checks that it depends on."""
         verdict = self._verdict(ip)
-        announcements = (
-            one.announce for one in self._elections[ip].values() if one.announce and verdict.answer is not Answer.NO
-        )
-        interfaces = frozenset(name for one in announcements for name in one.interfaces)
+        interfaces = frozenset() if verdict.answer is Answer.NO else self._elections[ip].interfaces()
         self._split_brain.keep_probing(ip, interfaces)
         if verdict.reason is Reason.ASKING_FIRST:
             self._conflicts.probe(ip, interfaces)
@@ -145,7 +145,7 @@ class Admission:
 
     def _won(self, ip: IPAddress) -> Service | None:
         """Return a Service on the IP whose election this node has won."""
-        for key, election in self._elections[ip].items():
-            if election.announces(ip) and key in self._world.services:
+        for key in self._elections[ip].won():
+            if key in self._world.services:
                 return self._world.services[key]
         return None

@@ -233,31 +233,31 @@ class Announcer:
 
         if _withdraws_gracefully(before, after):
             self._withdraw_gracefully = True
+        offers = (*(before.offers if before else ()), *(after.offers if after else ()))
+        prefixes = {offer.prefix for offer in offers}
+        peers_before = {prefix: self.table.peers_with(prefix) for prefix in prefixes}
         changed_peers = self.table.forget(key) if after is None else self.table.adopt(after)
-        same_prefix = self._update_prefix_index(key, before, after)
-        affected = {key}
         if changed_peers:
             self._needs_submit = True
-            affected |= same_prefix  # Services with a common prefix report the same peers.
+        self._update_prefix_index(key, before, after)
+        affected = {key}
+        for prefix, peers in peers_before.items():
+            if self.table.peers_with(prefix) != peers:  # Services with a common prefix report the same peers.
+                affected.update(self._services_by_prefix.get(prefix, ()))
         for affected_key in affected:
             self._report_peers(affected_key)
 
-    def _update_prefix_index(self, key: ServiceKey, before: BgpDecision | None, after: BgpDecision | None) -> set[ServiceKey]:
-        """File a Service under its new prefixes. Return the Services on its old and new prefixes."""
-        same_prefix: set[ServiceKey] = set()
+    def _update_prefix_index(self, key: ServiceKey, before: BgpDecision | None, after: BgpDecision | None) -> None:
+        """File a Service under its new prefixes."""
         if before is not None:
             for offer in before.offers:
                 services = self._services_by_prefix.get(offer.prefix, set())
                 services.discard(key)
-                same_prefix |= services
                 if not services:
                     self._services_by_prefix.pop(offer.prefix, None)
         if after is not None:
             for offer in after.offers:
-                services = self._services_by_prefix.setdefault(offer.prefix, set())
-                services.add(key)
-                same_prefix |= services
-        return same_prefix
+                self._services_by_prefix.setdefault(offer.prefix, set()).add(key)
 
     def _admitted_decision(self, key: ServiceKey, service: Service | None, world: World) -> BgpDecision | None:
         """Return the decision to put into effect now; None for a deleted Service."""

@@ -21,7 +21,7 @@ For BGP, both waits are in admit_route(). For layer 2, A's wait is in layer2/han
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from enum import Enum, IntEnum, auto
 from typing import Final
 
@@ -29,7 +29,7 @@ import msgspec
 from msgspec.structs import replace
 
 from config.model import IPAddress, NodeName
-from speaker.decide import sharing
+from speaker.decide import memo, sharing
 from speaker.decide.health import NodeHealth, Penalty
 from speaker.decide.plan import Decision
 from speaker.decide.reason import Reason
@@ -124,7 +124,7 @@ def admit_route(service: Service, world: World, facts: Facts, now: float) -> Ver
     ip = service.addresses[0]
 
     # The reasons to keep a route.
-    no_endpoints = not any(sharer.ready for sharer in sharing.services_at(ip, world))
+    no_endpoints = not memo.for_ip(_has_ready_endpoint, ip, world)
     if no_endpoints and _is_in_outage_grace(facts, now):
         return _kept_after_outage(facts)
     awaits_successor = facts.successor is not None and now < facts.wait_for_successor_until
@@ -231,10 +231,22 @@ def still_serves(node: NodeName, ip: IPAddress, world: World) -> bool:
         return False
     if cluster.health.get(node, NodeHealth()).penalty(ip) is Penalty.BROKEN:
         return False
-    for service in sharing.services_at(ip, world):
-        if service.policy is TrafficPolicy.CLUSTER or node in service.ready_nodes:
-            return True
-    return False
+    serving = memo.for_ip(_nodes_with_endpoints, ip, world)
+    return serving is None or node in serving
+
+
+def _has_ready_endpoint(ip: IPAddress, world: World) -> bool:
+    return any(sharer.ready for sharer in sharing.services_at(ip, world))
+
+
+def _nodes_with_endpoints(ip: IPAddress, world: World) -> Container[NodeName] | None:
+    """Return the nodes with an endpoint of a Service on an IP; None if one of the Services works through any node."""
+    services = sharing.services_at(ip, world)
+    if any(service.policy is TrafficPolicy.CLUSTER for service in services):
+        return None
+    if len(services) == 1:
+        return services[0].ready_nodes
+    return {node for service in services for node in service.ready_nodes}
 
 
 def apply_verdicts(election: Decision, verdicts: Mapping[IPAddress, Verdict], before: Decision | None) -> Decision:

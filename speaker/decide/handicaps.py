@@ -33,6 +33,10 @@ _MISSING_POD_HANDICAP = 0.25
 
 def handicaps_of(group: Group, world: World) -> Handicaps:
     """Return the handicap of each node that has one, from its health and its local endpoints."""
+    return sharing.for_group(_handicaps, group, world)
+
+
+def _handicaps(group: Group, world: World) -> Handicaps:
     handicaps: defaultdict[NodeName, float] = defaultdict(float, penalties.penalties(group.services, world))
     local_services = [service for service in group.services if service.policy is TrafficPolicy.LOCAL]
     if not local_services:

@@ -23,7 +23,7 @@ from functools import lru_cache
 import msgspec
 
 from config.model import InterfaceName, IPAddress, L2Advertisement, NodeName, ServiceKey
-from speaker.decide import election, interfaces, maintenance, modes, penalties, sharing
+from speaker.decide import election, interfaces, maintenance, memo, modes, penalties, sharing
 from speaker.decide.candidates import candidates_for
 from speaker.decide.election import Ineligible, Match
 from speaker.decide.handicaps import handicaps_of
@@ -178,15 +178,23 @@ def _second_owner_warning(service: Service, world: World) -> str:
     """
     if sharing.all_speakers_group_by_any_ip(world) or not sharing.is_shared(service, world):
         return ""
+    if len(sharing.linked_group(service, world).first_ips) == 1:
+        return ""
     for address in service.addresses:
-        for sharer in sharing.services_at(address, world):
-            same_election = sharer.addresses[0] == service.addresses[0]
-            if same_election:
-                continue
-            rival = _run_election(sharer, world).winner
-            if rival not in {None, world.me}:
-                return f"{world.me} and {rival} both answer for {address}, which {sharer.key} shares"
+        for first_ip, (sharer, rival) in memo.for_ip(_won_elsewhere, address, world).items():
+            if first_ip != service.addresses[0]:
+                return f"{world.me} and {rival} both answer for {address}, which {sharer} shares"
     return ""
+
+
+def _won_elsewhere(address: IPAddress, world: World) -> Mapping[IPAddress, tuple[ServiceKey, NodeName]]:
+    """Return the elections about an IP that other nodes win, by their first IP: each with a Service and the winner."""
+    elections: dict[IPAddress, tuple[ServiceKey, NodeName]] = {}
+    for sharer in sharing.services_at(address, world):
+        winner = _run_election(sharer, world).winner
+        if winner is not None and winner != world.me:
+            elections.setdefault(sharer.addresses[0], (sharer.key, winner))
+    return elections
 
 
 def _why_no_candidate(service: Service, group: Group, match: Match, world: World) -> Ineligible:
@@ -195,7 +203,7 @@ def _why_no_candidate(service: Service, group: Group, match: Match, world: World
     without_keepers = msgspec.structs.replace(service, kept_by=NO_NODES)
     eligible = election.eligible_nodes(match, without_keepers, world.cluster)
     if eligible:
-        sharers = [sharer.key for sharer in group.services if sharer.key != service.key]
+        sharers = [sharer.key for sharer in group.services[: NAMED_MAX + 1] if sharer.key != service.key]
         node_names = ", ".join(eligible[:NAMED_MAX])
         sharer_names = ", ".join(sharers[:NAMED_MAX])
         detail = f"{node_names} can announce {service.key}, but not together with {sharer_names}"
@@ -220,10 +228,14 @@ def _loser_outcome(service: Service, group: Group, ranking_text: str, world: Wor
     if isinstance(verdict, Ineligible):
         return _Outcome(verdict.reason, f"{verdict.detail}; {ranking_text}")
     if demoted:
-        faults = penalties.explain(group.services, world, world.me)
+        faults = sharing.for_group(_own_faults, group, world)
         if faults:
             return _Outcome(Reason.NODE_UNHEALTHY, f"{faults}; {ranking_text}")
     return _Outcome(Reason.LOST_ELECTION, ranking_text)
+
+
+def _own_faults(group: Group, world: World) -> str:
+    return penalties.explain(group.services, world, world.me)
 
 
 def _winner_outcome(service: Service, match: Match, ranking_text: str, world: World) -> _Outcome:
@@ -318,6 +330,14 @@ class Plan:
     def layer2(self) -> Mapping[IPAddress, frozenset[InterfaceName]]:
         """Every address that this node announces, with its interfaces."""
         return {address: self.interfaces_of(address) for address in self._announced_for}
+
+    def announces(self, address: IPAddress) -> bool:
+        """Return whether an IP is announced here for any Service."""
+        return address in self._announced_for
+
+    def count_at(self, address: IPAddress) -> int:
+        """Return for how many Services an IP is announced here."""
+        return len(self._announced_for.get(address, ()))
 
     def services_at(self, address: IPAddress) -> tuple[ServiceKey, ...]:
         """Return the Services for which an address is announced here, by name."""

@@ -5,13 +5,13 @@ Like the election, it uses only what all speakers know, so all get the same resu
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Final
 
 import msgspec
 
-from config.model import IPAddress, NodeName
+from config.model import IPAddress, NodeName, ServiceKey
 from config.networks import Network
 from config.rules import OWN_PREFIX
 from config.text import sanitize
@@ -20,6 +20,7 @@ from speaker.decide.buckets import Assignment
 from speaker.decide.candidates import as_good_as
 from speaker.decide.evidence import Evidence, covers
 from speaker.decide.health import NodeHealth, Rules, Steers, evidence_counts
+from speaker.decide.sharing import Group
 from speaker.decide.world import Cluster, Service, TrafficPolicy, World
 
 DIRECT_RETURN: Final = f"{OWN_PREFIX}direct-server-return"
@@ -76,9 +77,8 @@ def obstacle(service: Service, announcer: NodeName, world: World) -> str:
         return invalid_value(service)
     if service.policy is not TrafficPolicy.LOCAL:
         return "spec.externalTrafficPolicy is Cluster; set it to Local"
-    for other in _sharers(service, world):
-        if other.direct_return != "true" or other.policy is not TrafficPolicy.LOCAL:
-            return f"{other.key} shares the IP; give it the annotation and externalTrafficPolicy: Local too"
+    if other := sharing.for_group(_first_unsuitable, sharing.group_of(service, world), world):
+        return f"{other.key} shares the IP; give it the annotation and externalTrafficPolicy: Local too"
     if announcer not in world.cluster.health:
         return NEEDS_HEALTH
     if world.cluster.health[announcer].steers is Steers.NO:
@@ -94,16 +94,14 @@ def shares(service: Service, address: IPAddress, announcer: NodeName, world: Wor
     health, fit = world.cluster.health, as_good_as(announcer, service, world)
     evidence = _evidence(world.cluster)
     segment = _segment(address, announcer, world)
-    sharers = (service, *_sharers(service, world))
-    served = [sharer for sharer in sharers if announcer in sharer.ready_nodes] or [service]
-    endpoints: dict[NodeName, int] = {}  # One division serves all Services on the IP, so the one with the fewest Pods counts.
-    for sharer in served:
-        endpoints |= {node: min(count, endpoints.get(node, count)) for node, count in sharer.weights.items()}
+    group = sharing.group_of(service, world)
+    served = sharing.for_group(_served_by, group, world, announcer) or _summarize([service])
+    endpoints = served.endpoints
 
     def objection(node: NodeName) -> str:
         own = health.get(node, NodeHealth())
-        if lacking := [sharer.key for sharer in served if node not in sharer.ready_nodes]:
-            return f"it has no ready endpoint of {min(lacking)}, which shares the IP"
+        if node in served.lacking:
+            return f"it has no ready endpoint of {served.lacking[node]}, which shares the IP"
         if node not in fit:
             return "it is down, unhealthy, excluded or not selected"
         if own.steers is not Steers.READY:
@@ -121,14 +119,49 @@ def shares(service: Service, address: IPAddress, announcer: NodeName, world: Wor
     if announcer not in unrouted or len(able - unrouted) >= len(able & unrouted):  # Or else the clients need no such route.
         left_out |= dict.fromkeys(sorted(able & unrouted), NO_RETURN_ROUTE)
     weights = {node: count for node, count in sorted(endpoints.items()) if node not in left_out} or {announcer: 1}
-    by_client = any(sharer.affinity for sharer in sharers)
+    by_client = sharing.for_group(_has_affinity, group, world)
     absent = {node: endpoints[node] for node in left_out if node not in weights}
     even = sharing.rules_in_effect(world.cluster) >= Rules.ALL_PORTS  # Both came with release 0.6.
     return Shares(weights, {node: left_out[node] for node in absent}, by_client, absent=absent, even=even)
 
 
-def _sharers(service: Service, world: World) -> list[Service]:
-    return [other for other in sharing.group_of(service, world).services if other.key != service.key]
+def _first_unsuitable(group: Group, _world: World) -> Service | None:
+    for service in group.services:
+        if service.direct_return != "true" or service.policy is not TrafficPolicy.LOCAL:
+            return service
+    return None
+
+
+def _has_affinity(group: Group, _world: World) -> bool:
+    return any(service.affinity for service in group.services)
+
+
+class _Served(msgspec.Struct, frozen=True):
+    """The endpoints of some Services on one IP."""
+
+    endpoints: Mapping[NodeName, int]
+    """One division serves all Services on the IP, so on each node the one with the fewest Pods counts."""
+    lacking: Mapping[NodeName, ServiceKey]
+    """Those of these nodes that have no endpoint of some Service, each with the first such Service by name."""
+
+
+def _served_by(group: Group, _world: World, announcer: NodeName) -> _Served | None:
+    services = [service for service in group.services if announcer in service.ready_nodes]
+    return _summarize(services) if services else None
+
+
+def _summarize(services: Sequence[Service]) -> _Served:
+    endpoints: dict[NodeName, int] = {}
+    for service in services:
+        for node, count in service.weights.items():
+            endpoints[node] = min(count, endpoints.get(node, count))
+    lacking: dict[NodeName, ServiceKey] = {}
+    complete = set(endpoints)
+    for service in sorted(services, key=lambda service: service.key):
+        for node in complete.difference(service.ready_nodes):
+            lacking[node] = service.key
+            complete.remove(node)
+    return _Served(endpoints, lacking)
 
 
 @lru_cache(maxsize=2)  # A Cluster is compared by identity.

@@ -3,7 +3,7 @@
 An IP has one owner, and both IPs of a dual-stack Service have the same one. So all Services that are linked by any IP, also
 through other Services, form a group with one election. MetalLB and releases before 0.7 group Services only by their first IP.
 
-A group and its serving nodes are computed once per World, and forgotten with it.
+A group, and whatever depends on all of its Services, is computed once per World (memo.py).
 """
 
 from __future__ import annotations
@@ -11,19 +11,21 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import lru_cache
-from typing import Final, TypeAlias
-from weakref import WeakKeyDictionary
+from typing import TypeAlias, TypeVar, TypeVarTuple
 
 import msgspec
 
 from config.model import IPAddress, NodeName, ServiceKey
-from speaker.decide import election, penalties
+from speaker.decide import election, memo, penalties
 from speaker.decide.health import Penalty, Rules, agreed_rules
 from speaker.decide.transfer import with_transfer_endpoints
 from speaker.decide.world import Cluster, Service, World
 
+Result = TypeVar("Result")
+Details = TypeVarTuple("Details")
 
-class Group(msgspec.Struct, frozen=True, eq=False):
+
+class Group(msgspec.Struct, frozen=True, eq=False, weakref=True):
     """Services with one election, oldest first. `first_ips` has the first IP of each."""
 
     services: tuple[Service, ...]
@@ -37,24 +39,6 @@ class Group(msgspec.Struct, frozen=True, eq=False):
 
 NodeRule: TypeAlias = Callable[[Group, World], frozenset[NodeName]]
 """How a protocol chooses the nodes that may attract a group's traffic."""
-
-
-class _Cache(msgspec.Struct):
-    """What has been computed for one World. Most Services share no IP, and are left out to save memory."""
-
-    linked: dict[ServiceKey, Group] = {}
-    by_first_ip: dict[IPAddress, Group] = {}
-    serving: dict[tuple[NodeRule, Group], frozenset[NodeName]] = {}
-
-
-_CACHES: Final = WeakKeyDictionary[World, _Cache]()
-
-
-def _cache(world: World) -> _Cache:
-    cache = _CACHES.get(world)
-    if cache is None:
-        cache = _CACHES[world] = _Cache()
-    return cache
 
 
 def services_at(address: IPAddress, world: World) -> list[Service]:
@@ -100,11 +84,11 @@ def rules_in_effect(cluster: Cluster) -> int:
 
 def linked_group(service: Service, world: World) -> Group:
     """Return a Service with all that are linked to it by any IP."""
-    groups = _cache(world).linked
-    if service.key in groups:
-        return groups[service.key]
     if not is_shared(service, world):
         return Group((service,), service.addresses[:1])
+    groups: dict[ServiceKey, Group] = memo.table(linked_group, world)
+    if service.key in groups:
+        return groups[service.key]
     services = oldest_first(linked(service.addresses, world).values())
     group = Group(services, _first_ips(services))
     for sharer in services:
@@ -117,22 +101,35 @@ def group_of(service: Service, world: World) -> Group:
     group = linked_group(service, world)
     if len(group.first_ips) <= 1 or all_speakers_group_by_any_ip(world):
         return group
-    first_ip = service.addresses[0]
-    groups = _cache(world).by_first_ip
-    if first_ip not in groups:
-        same_first_ip = tuple(sharer for sharer in group.services if sharer.addresses[0] == first_ip)
-        groups[first_ip] = Group(same_first_ip, (first_ip,))
-    return groups[first_ip]
+    return for_group(_split_by_first_ip, group, world)[service.addresses[0]]
+
+
+def _split_by_first_ip(group: Group, _world: World) -> Mapping[IPAddress, Group]:
+    parts: defaultdict[IPAddress, list[Service]] = defaultdict(list)
+    for sharer in group.services:
+        parts[sharer.addresses[0]].append(sharer)
+    return {first_ip: Group(tuple(services), (first_ip,)) for first_ip, services in parts.items()}
+
+
+def for_group(compute: Callable[[Group, World, *Details], Result], group: Group, world: World, *details: *Details) -> Result:
+    """Return `compute(group, world, *details)`, and remember it if the group has several Services."""
+    if len(group.services) == 1:
+        return compute(group, world, *details)
+    results: dict[object, Result] = memo.table(compute, world)
+    if (group, details) not in results:
+        results[group, details] = compute(group, world, *details)
+    return results[group, details]
 
 
 def nodes_by_rule(group: Group, world: World, rule: NodeRule) -> frozenset[NodeName]:
     """Return the nodes that a rule such as layer2_nodes() chooses for a group. The result is cached."""
     if len(group.services) == 1:
         return rule(group, world)
-    serving = _cache(world).serving
-    if (rule, group) not in serving:
-        serving[rule, group] = _interned(rule(group, world))
-    return serving[rule, group]
+    return for_group(_apply_rule, group, world, rule)
+
+
+def _apply_rule(group: Group, world: World, rule: NodeRule) -> frozenset[NodeName]:
+    return _interned(rule(group, world))
 
 
 @lru_cache(maxsize=64)

@@ -9,12 +9,14 @@ plan.decide() and the BGP announcer apply this first, and then decide as usual.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from types import MappingProxyType
 
 from msgspec.structs import replace
 
-from config.model import NodeName
+from config.model import IPAddress, NodeName, ServiceKey
 from config.transfer import TransferRole
+from speaker.decide import memo
 from speaker.decide.world import Service, TrafficPolicy, World
 
 
@@ -36,12 +38,29 @@ def _pair(service: Service, world: World) -> tuple[Service, Service] | None:
         assert service.transfer is not None
         target = world.services.get(service.transfer.other)
         return None if target is None else (service, target)
-    took_from = () if service.transfer is None else (service.transfer.other,)  # It may have released the IP already.
-    for key in (*took_from, *world.sharers.get(service.addresses[0], ())) if service.addresses else ():
+    if not service.addresses:
+        return None
+    took_from = None if service.transfer is None else world.services.get(service.transfer.other)
+    if took_from is not None and _target_of(took_from) == service.key:  # It may have released the IP already.
+        return took_from, service
+    source = memo.for_ip(_sources_by_target, service.addresses[0], world).get(service.key)
+    return None if source is None else (source, service)
+
+
+def _sources_by_target(address: IPAddress, world: World) -> Mapping[ServiceKey, Service]:
+    sources: dict[ServiceKey, Service] = {}
+    for key in world.sharers.get(address, ()):
         source = world.services.get(key)
-        if source is not None and _is_source(source) and source.transfer is not None and source.transfer.other == service.key:
-            return source, service
-    return None
+        if source is not None and (target := _target_of(source)):
+            sources.setdefault(target, source)
+    return sources
+
+
+def _target_of(service: Service) -> ServiceKey | None:
+    """Return the Service to which this one transfers its IPs, if any."""
+    if service.transfer is None or not _is_source(service):
+        return None
+    return service.transfer.other
 
 
 def _is_source(service: Service) -> bool:

@@ -7,7 +7,7 @@ of the affected namespaces are read when needed. selection.py chooses the Pods.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from collections.abc import Set as AbstractSet
 from contextlib import asynccontextmanager, suppress
 from typing import Final
@@ -28,6 +28,7 @@ from speaker.failover.selection import Candidate, Selection, pod_objection
 CONDITION_REASON: Final = "NodeUnreachable"
 """The reason of the Ready condition. The admission policy requires it."""
 CONCURRENCY: Final = 8
+PODS_PER_TURN: Final = 200
 TIMEOUT_S: Final = 1.0
 """For a request of the first attempt; it grows with each. It is short because an API server may have died with the node."""
 _READY: Final = ("Ready", "True")
@@ -53,6 +54,16 @@ async def check_permission(client: KubeClient, namespace: str) -> None:
     """Raise Forbidden unless Pod statuses may be patched. No Pod can have the name that is tried."""
     with suppress(NotFound):
         await client.patch(resources.PODS, "-", {}, namespace=namespace, subresource="status")
+
+
+async def choose(selection: Selection, slices: Iterable[EndpointSlice], scope: Scope) -> set[Candidate]:
+    """Return the selection's candidates. Slices may list thousands of Pods, so other tasks run in between."""
+    candidates = set()
+    for candidate in selection.candidates(slices, scope):
+        candidates.add(candidate)
+        if len(candidates) % PODS_PER_TURN == 0:
+            await asyncio.sleep(0)
+    return candidates
 
 
 class Marker:
@@ -85,9 +96,10 @@ class Marker:
         async def mark_in(namespace: str) -> None:
             if namespace not in self._unmarked:
                 self._unmarked[namespace] = set()
+                slices: list[EndpointSlice] = []
                 async with self._requests(f"EndpointSlices in {namespace}", count=1):
                     slices, _ = await self._client.list(resources.ENDPOINT_SLICES, namespace=namespace)
-                    self._unmarked[namespace] = set(self._selection.candidates(slices, scope))
+                self._unmarked[namespace] = await choose(self._selection, slices, scope)
             due = {one for one in self._unmarked[namespace] if one.services & services and one.uid not in self._mark.written}
             self._unmarked[namespace] -= due
             await asyncio.gather(*map(self._mark_pod, sorted(due, key=lambda one: one.name)))

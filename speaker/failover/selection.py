@@ -6,9 +6,10 @@ Readiness belongs to the Pod, so a mark affects every Service that selects it, o
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
-from typing import Final
+from functools import cache
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -22,6 +23,7 @@ from speaker.bgp.advertising.replacements import replacements
 from speaker.decide import election, sharing
 from speaker.decide.failover_scope import Scope
 from speaker.decide.health import Penalty
+from speaker.decide.sharing import Group
 from speaker.decide.world import TrafficPolicy, World
 
 ANNOTATION: Final = f"{OWN_PREFIX}fast-failover"
@@ -44,6 +46,30 @@ class Candidate(msgspec.Struct, frozen=True):
     """Whether it may have UDP flows that should survive a pause."""
     routed: bool = False
     """Whether a mark would make its node withdraw a BGP route that survives a pause."""
+
+
+class _Judgement(NamedTuple):
+    """What one Service adds to the Candidates that it selects."""
+
+    objection: str
+    udp: bool
+    routed: bool
+
+
+class _Served(NamedTuple):
+    """The Local Services of a group that have an endpoint on one node."""
+
+    services: frozenset[ServiceKey]
+    also_on: frozenset[NodeName]
+    """The nodes on which all of them have an endpoint that is not terminating."""
+
+
+def _served_by(group: Group, _world: World, node: NodeName) -> _Served | None:
+    served = [service for service in group.services if service.policy is TrafficPolicy.LOCAL and node in service.ready_nodes]
+    if not served:
+        return None
+    lasting = [frozenset(service.ready_nodes) - service.terminating_nodes for service in served]
+    return _Served(frozenset(service.key for service in served), frozenset.intersection(*lasting))
 
 
 class Selection:
@@ -69,8 +95,8 @@ class Selection:
         """Return whether a Service asks for fast failover with its annotation."""
         return _setting(self._services[service]) == "true"
 
-    def candidates(self, slices: Iterable[EndpointSlice], scope: Scope) -> list[Candidate]:
-        """Return the node's Pods behind Services in scope."""
+    def candidates(self, slices: Iterable[EndpointSlice], scope: Scope) -> Iterator[Candidate]:
+        """Yield the node's Pods behind Services in scope."""
         selected_by: dict[tuple[str, str, str], set[ObjectKey]] = defaultdict(set)
         surviving: set[ObjectKey] = set()
         for one in slices:
@@ -81,17 +107,26 @@ class Selection:
                 elif endpoint.node_name == self._node and pod is not None and pod.kind == "Pod":
                     # The slice's namespace, not the reference's: a hand-written slice must not reach into another one.
                     selected_by[one.metadata.namespace, pod.name, pod.uid].add(_service_key(one))
-        found = []
+        # Many Pods may have the same Services, so each Service is judged once.
+        judge = cache(lambda key: self._judge(self._services[key], surviving))
         for identity, keys in sorted(selected_by.items()):
-            selecting = [self._services[key] for key in sorted(keys) if key in self._services]
-            if in_scope := [service for service in selecting if self._in_scope(service, scope)]:
-                objections = (self._objection(service, surviving) for service in selecting)
-                opted_in = any(_setting(service) == "true" for service in in_scope)
-                udp = any(map(_has_udp_flows, selecting))
-                routed = any(map(self._has_lasting_route, selecting))
-                objection = next(filter(None, objections), "")
-                found.append(Candidate(*identity, frozenset(keys), opted_in, objection, udp, routed))
-        return found
+            selecting = [key for key in sorted(keys) if key in self._services]
+            in_scope = [key for key in selecting if self._in_scope(self._services[key], scope)]
+            if not in_scope:
+                continue
+            judgements = [judge(key) for key in selecting]
+            objections = (judgement.objection for judgement in judgements)
+            yield Candidate(
+                *identity,
+                services=frozenset(keys),
+                opted_in=any(map(self.opts_in, in_scope)),
+                objection=next(filter(None, objections), ""),
+                udp=any(judgement.udp for judgement in judgements),
+                routed=any(judgement.routed for judgement in judgements),
+            )
+
+    def _judge(self, service: Service, surviving: AbstractSet[ObjectKey]) -> _Judgement:
+        return _Judgement(self._objection(service, surviving), _has_udp_flows(service), self._has_lasting_route(service))
 
     def _has_lasting_route(self, view: Service) -> bool:
         """A router without BFD waits for a paused node. A withdrawal would make it rehash, which breaks connections."""
@@ -129,14 +164,15 @@ class Selection:
             return ""
         # The IP moves as a whole, so its next node must serve all that this one does.
         group = sharing.linked_group(service, self._world)
-        sharers = [other for other in group.services if other.key != key and other.policy is TrafficPolicy.LOCAL]
-        served = [other for other in sharers if self._node in other.ready_nodes]
-        together = " together with the Services that share its IP" if served else ""
+        served = sharing.for_group(_served_by, group, self._world, self._node)
+        has_sharers = served is not None and served.services != {key}
+        together = " together with the Services that share its IP" if has_sharers else ""
 
         def takes_over(node: NodeName) -> bool:
             health = cluster.health.get(node)
             broken = health is not None and any(health.penalty(address) is Penalty.BROKEN for address in service.addresses)
-            serves_all = all(node in each.ready_nodes and node not in each.terminating_nodes for each in (service, *served))
+            serves_it = node in service.ready_nodes and node not in service.terminating_nodes
+            serves_all = serves_it and (served is None or node in served.also_on)
             return node not in self._lost and serves_all and not broken
 
         for peer, other in replacements(service, cluster, self._node, takes_over).items():

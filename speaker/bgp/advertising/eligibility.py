@@ -59,14 +59,24 @@ def _matching_advertisements(service: Service, cluster: Cluster, node: NodeName)
         return Ineligible(Reason.NO_MATCHING_BGP_ADVERTISEMENT, detail)
     for_service = selecting(for_node, pool, service.labels)
     if not for_service:
-        names = ", ".join(advertisement.name for advertisement in for_node)
-        detail = f"the serviceSelectors of {names} do not match {service.key}"
+        listed = ", ".join(advertisement.name for advertisement in for_node)
+        detail = f"the serviceSelectors of {listed} do not match {service.key}"
         return Ineligible(Reason.NO_MATCHING_BGP_ADVERTISEMENT, detail)
-    ip_versions = _ip_versions(pool, service, cluster)
-    for first, second in combinations(for_service, 2):
-        if conflict := _conflict(first, second, ip_versions):
+    policies = {(advertisement.local_pref, advertisement.as_path_prepend) for advertisement in for_service}
+    if len(policies) > 1:
+        names = frozenset(advertisement.name for advertisement in for_service)
+        if conflict := _first_conflict(cluster, names, _ip_versions(pool, service, cluster)):
             return Ineligible(Reason.CONFLICTING_LOCAL_PREF, conflict)
     return for_service
+
+
+@lru_cache(maxsize=16)  # Most Services have the same advertisements, and there are many pairs of them.
+def _first_conflict(cluster: Cluster, names: frozenset[str], ip_versions: frozenset[int]) -> str:
+    named = [advertisement for advertisement in cluster.config.bgp_advertisements if advertisement.name in names]
+    for first, second in combinations(sorted(named, key=attrgetter("name")), 2):
+        if conflict := _conflict(first, second, ip_versions):
+            return conflict
+    return ""
 
 
 # A Cluster is an immutable snapshot that hashes by identity, so it is a cheap cache key.

@@ -162,11 +162,14 @@ class RouteTable:
         decision = self._decisions.get(service)
         if decision is None:
             return ()
-        peers = []
-        for peer, routes in self._routes.items():
-            if any(offer.prefix in routes for offer in decision.offers):
-                peers.append(peer)
+        peers: set[PeerName] = set()
+        for prefix in {offer.prefix for offer in decision.offers}:
+            peers.update(self.peers_with(prefix))
         return tuple(sorted(peers))
+
+    def peers_with(self, prefix: Prefix) -> list[PeerName]:
+        """Return the peers that get a prefix."""
+        return [peer for peer, routes in self._routes.items() if prefix in routes]
 
     def verdicts(self, service: ServiceKey) -> tuple[Verdict, ...]:
         """Return a Service's verdict for each peer; empty if the Service has not been decided."""

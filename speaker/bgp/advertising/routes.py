@@ -108,12 +108,11 @@ def decide(service: Service, cluster: Cluster, me: NodeName) -> BgpDecision:
 
     service_communities, problems = requested_communities(service, advertisements, cluster.config)
     endpoints = service.ready_nodes.get(me, 0) if service.policy is TrafficPolicy.LOCAL else 0
-    offers: list[Offer] = []
+    offers: dict[Offer, None] = {}
     for advertisement in advertisements:
         for address in service.addresses:
             offer = _offer(advertisement, address, service_communities[advertisement.name], endpoints)
-            if offer not in offers:
-                offers.append(offer)
+            offers[offer] = None
 
     names = ", ".join(advertisement.name for advertisement in advertisements)
     prefixes = format_prefixes(offer.prefix for offer in offers)

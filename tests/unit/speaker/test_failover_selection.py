@@ -45,7 +45,7 @@ def candidates(
 ) -> list[Candidate]:
     services, slices = {one.key: one for one, _ in pairs}, [one for _, one in pairs]
     chooser = Selection("n1", {"n1", "n9"}, services, world, "")
-    found = chooser.candidates(slices, scope)
+    found = list(chooser.candidates(slices, scope))
     assert bool(chooser.affected(slices, scope)) == bool(found)
     return found
 

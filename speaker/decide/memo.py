@@ -1,0 +1,37 @@
+"""Remembers results for as long as their World exists.
+
+What is true of a shared IP is needed for each of its Services. Computing it for each would take time quadratic in their number.
+Most Services share no IP, and nothing is remembered about those, to save memory.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Hashable
+from typing import Any, Final, TypeVar
+from weakref import WeakKeyDictionary
+
+from config.model import IPAddress
+from speaker.decide.world import World
+
+Result = TypeVar("Result")
+
+_TABLES: Final = WeakKeyDictionary[World, defaultdict[Hashable, dict[Any, Any]]]()
+
+
+def table(owner: Hashable, world: World) -> dict[Any, Any]:
+    """Return the owner's dictionary for this World, at first empty. Its content must not refer to the World."""
+    tables = _TABLES.get(world)
+    if tables is None:
+        tables = _TABLES[world] = defaultdict(dict)
+    return tables[owner]
+
+
+def for_ip(compute: Callable[[IPAddress, World], Result], address: IPAddress, world: World) -> Result:
+    """Return `compute(address, world)`, and remember it if the IP is shared."""
+    if len(world.sharers.get(address, ())) <= 1:
+        return compute(address, world)
+    results: dict[IPAddress, Result] = table(compute, world)
+    if address not in results:
+        results[address] = compute(address, world)
+    return results[address]
