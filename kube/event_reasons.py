@@ -86,6 +86,7 @@ EVENT_REASONS: Final = (
     EventReason("FastFailoverSkipped", "Node", "Fast failover left Pods of the dead node ready. Includes the cause."),
     EventReason("FastFailoverFailed", "Node", "Fast failover could not mark a Pod of the dead node, and retries."),
     EventReason("EndpointsAvoided", "Node", "Traffic steering sends new connections to other nodes' endpoints."),
+    EventReason("EndpointsNotAvoided", "Service", "It has too many ports and endpoints to be steered around a failed node."),
     EventReason("ConnectionsForwarded", "Node", "An IP has moved, and its open connections still pass through this node."),
     EventReason("SharedIPSplit", "Service", "Two nodes answer for an IP that is not the first of all Services that share it."),
     EventReason("DirectServerReturnUnavailable", "Service", "One node serves it despite the annotation. Includes the cause."),

@@ -66,6 +66,7 @@ class Change(NamedTuple):
 class _Batch:
     """What the decisions of one batch ask of layer 2."""
 
+    services: Sequence[ServiceKey]
     changes: list[Change] = field(default_factory=list)
     touched_ips: set[IPAddress] = field(default_factory=set)
     """The IPs for which this node may have to start or stop answering."""
@@ -138,8 +139,10 @@ class Reconciler:
             self._observer.resync()
             self._dirty.set()
         while True:
-            if not self._backlog:
+            if not self._has_work():
                 await self._dirty.wait()
+            while not self._observer.prepare():  # noqa: ASYNC110 - Each call does a part of the work.
+                await asyncio.sleep(0)
             self._dirty.clear()
             if self._leaving:
                 return  # hand_over_all() has taken over.
@@ -149,6 +152,10 @@ class Reconciler:
                 self._reconcile_batch(speakers)
                 self._report_conflicts()
             await asyncio.sleep(0)
+
+    def _has_work(self) -> bool:
+        shares_pending = self._direct_return is not None and bool(self._direct_return.pending)
+        return bool(self._backlog) or shares_pending
 
     def _check_synced(self) -> bool:
         if self.caches_synced.is_set():
@@ -218,10 +225,12 @@ class Reconciler:
         """Decide one batch of Services, apply the result, and report it."""
         world = self.world
         failures = self._observer.failures
-        # An election costs more with more nodes, so a larger cluster gets smaller batches.
+        # An election costs more with more nodes, and routes with more advertisements and peers. Batches are then smaller.
         node_count = len(election.cluster_index(world.cluster).candidates)
-        batch = _Batch()
-        for key in self._backlog.take(node_count):
+        session_count = 0 if self._bgp is None else len(self._bgp.peering_set.peerings)
+        route_count = len(world.cluster.config.bgp_advertisements) * session_count
+        batch = _Batch(self._backlog.take(max(node_count, route_count)))
+        for key in batch.services:
             if self._bgp is not None:
                 with failures.isolate(f"Service {key}", "computing its routes"):
                     self._bgp.decide(key, world.services.get(key), world)
@@ -239,7 +248,7 @@ class Reconciler:
 
     def _is_plan_complete(self) -> bool:
         """Return whether every Service is decided, and this speaker no longer waits to join memberlist."""
-        return not self._backlog and not self.world.join_wait
+        return not self._has_work() and not self.world.join_wait
 
     def _decide_layer2(self, key: ServiceKey, batch: _Batch) -> None:
         """Run a Service's election, and record a change in the plan and the batch."""
@@ -297,7 +306,7 @@ class Reconciler:
             self._record_takeovers(batch.changes, speakers.died)
         # Steering comes first, because it delays an announcement until its forwarding rules are loaded.
         with failures.isolate("traffic steering", "preparing for a move"):
-            self._steer(batch.changes)
+            self._steer(batch)
         touched_ips = sorted(batch.touched_ips, key=status_view.by_family)
         self._ownership.apply(touched_ips, batch.successors, batch.sticky_decisions, batch.slow_handovers)
         if self._health is not None and batch.changes:
@@ -307,13 +316,13 @@ class Reconciler:
             with failures.isolate("BGP", "applying the routes"):
                 self._bgp.flush(configured=self._observer.stores.bgp_known, all_decided=not self._backlog)
 
-    def _steer(self, changes: Sequence[Change]) -> None:
+    def _steer(self, batch: _Batch) -> None:
         """Pass the changes to traffic steering, with each node's share of the IPs that have direct server return."""
         if self._direct_return is not None:
-            self._direct_return.sync(self.world)
+            self._direct_return.sync(self.world, batch.services)
         if self._steering is not None:
             shares = {} if self._direct_return is None else self._direct_return.shares
-            self._steering.decided(changes, shares, complete=self._is_plan_complete())
+            self._steering.decided(batch.services, batch.changes, shares, complete=self._is_plan_complete())
 
     def _record_takeovers(self, changes: Sequence[Change], died_at: Mapping[NodeName, float]) -> None:
         """Record the decision latency for IPs that this node takes over from a dead node."""

@@ -22,6 +22,11 @@ CANDIDATE_CHECKS_PER_BATCH = 1500
 """Limits Services times candidates: checking and hashing one pair takes a few microseconds."""
 
 
+def batch_size(candidates: int) -> int:
+    """Return how many Services to evaluate in one turn of the event loop, if each has this many candidates or routes."""
+    return min(SERVICES_PER_BATCH, max(1, CANDIDATE_CHECKS_PER_BATCH // max(1, candidates)))
+
+
 class Changes(msgspec.Struct, frozen=True):
     """What changed since the previous World.
 
@@ -89,7 +94,7 @@ class Backlog:
 
     def take(self, candidates: int) -> tuple[ServiceKey, ...]:
         """Return the next batch, sized for a cluster with this many candidates."""
-        size = min(SERVICES_PER_BATCH, max(1, CANDIDATE_CHECKS_PER_BATCH // max(1, candidates)))
+        size = batch_size(candidates)
         taken: list[ServiceKey] = []
         for queue in self._queues:
             while queue and len(taken) < size:

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import lru_cache
 from ipaddress import IPv6Address, ip_address
 from types import MappingProxyType
-from typing import Any
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -58,6 +58,10 @@ from speaker.inputs.stores import (
 
 READING = "reading it"
 """The step that is reported when an object cannot be converted; its previous version stays in effect."""
+ENDPOINTS_PER_TURN: Final = 20_000
+"""How many endpoints prepare() reads at a time."""
+_SERVICE_AS_ENDPOINTS: Final = 40
+"""A Service itself takes as long to convert as this many endpoints."""
 
 
 class Observer:
@@ -79,8 +83,13 @@ class Observer:
         self._resync = False
         self._lb_class = lb_class
         self._excluded = excluded
-        self._slices_of: dict[ServiceKey, tuple[ObjectKey, ...]] = {}
+        self._slices_of: dict[ServiceKey, set[ObjectKey]] = {}
         self._service_of: dict[ObjectKey, ServiceKey] = {}
+        self._stale_slices: set[ObjectKey] = set()
+        self._stale: set[ServiceKey] = set()
+        """The Services that have changed since they were converted."""
+        self._converted: dict[ServiceKey, Service | None] = {}
+        """The Services that were converted since the last World."""
         self._seen_links: tuple[Sequence[Link], Mapping[InterfaceName, str]] | None = None
         self.links: tuple[Link, ...] = ()
         """The interfaces that are not excluded, including those on which no socket can be opened."""
@@ -90,11 +99,42 @@ class Observer:
         self._count_endpoints = False
         self.endpoint_changes = 0
         """Increases whenever the endpoints of a LoadBalancer Service change."""
+        self.listeners: list[Callable[[Collection[ServiceKey]], None]] = []
+        """observe() calls them with the Services, of any type, that have changed or whose slices have."""
         self.world = World(me, Cluster(honour_exclude_label=honour_exclude_label), excluded=excluded)
 
     def resync(self) -> None:
         """Convert everything again in the next observe(), because the last one may have failed halfway."""
         self._resync = True
+        self._stale_slices.update(self._service_of, self.stores.slices.snapshot())
+        self._stale.update(self.world.services, map(ServiceKey, self.stores.services.snapshot()))
+
+    def cached_service(self, key: ServiceKey) -> objects.Service | None:
+        """Return a Service of any type."""
+        return self.stores.services.get(ObjectKey(key))
+
+    def slices_of(self, key: ServiceKey) -> list[objects.EndpointSlice]:
+        """Return the EndpointSlices of a Service of any type, by name."""
+        views = map(self.stores.slices.get, sorted(self._slices_of.get(key, ())))
+        return [view for view in views if view is not None]
+
+    def services_with_slices(self) -> Iterable[ServiceKey]:
+        """Return the Services that EndpointSlices name."""
+        return self._slices_of.keys()
+
+    def prepare(self) -> bool:
+        """Convert some of the changed Services for observe(); return whether none is left.
+
+        observe() would convert thousands at once, because an election needs all Services on its IP.
+        """
+        self._collect_stale()
+        work = 0
+        while self._stale and work < ENDPOINTS_PER_TURN:
+            key = self._stale.pop()
+            slices = self.slices_of(key)
+            self._convert(key, slices)
+            work += _SERVICE_AS_ENDPOINTS + sum(len(part.endpoints or ()) for part in slices)
+        return not self._stale
 
     def observe(
         self,
@@ -210,51 +250,59 @@ class Observer:
     def _observe_services(
         self, before: World, *, count_endpoints: bool
     ) -> tuple[Mapping[ServiceKey, Service], Mapping[IPAddress, tuple[ServiceKey, ...]], frozenset[ServiceKey]]:
-        touched = {ServiceKey(key) for key in self.stores.services.take_changed()} | self._index_slices()
-        if self._resync:
-            touched |= before.services.keys() | {ServiceKey(key) for key in self.stores.services.snapshot()}
+        self._collect_stale()
         if self._count_endpoints != count_endpoints:  # Otherwise every new or removed endpoint would change its Service.
             self._count_endpoints = count_endpoints
-            touched |= before.services.keys()
-        if not touched:
-            return before.services, before.sharers, frozenset()
+            self._stale.update(before.services, self._converted)
+        for key in self._stale:
+            self._convert(key, self.slices_of(key))
         updates: dict[ServiceKey, tuple[Service | None, Service | None]] = {}
-        for key in sorted(touched):  # The World's order of Services decides which is announced first.
-            old = new = before.services.get(key)
-            with self.failures.isolate(f"Service {key}", READING):
-                new = self._service(key)
+        for key in sorted(self._converted):  # The World's order of Services decides which is announced first.
+            old = before.services.get(key)
+            new = self._converted[key]
             if new != old:
                 updates[key] = old, new
+        for listener in self.listeners:
+            listener(self._converted.keys())
+        self._stale = set()
+        self._converted = {}
         if not updates:  # As with most changes of endpoints. Copying thousands of Services takes milliseconds.
             return before.services, before.sharers, frozenset()
-        services, sharers, changed = dict(before.services), dict(before.sharers), set(updates)
-        for key, (old, new) in updates.items():
+        services = dict(before.services)
+        for key, (_, new) in updates.items():
             if new is not None:
                 services[key] = new
             else:
                 services.pop(key, None)
-            for address in old.addresses if old else ():
-                changed.update(sharers[address])
-            _reindex(sharers, key, old, new)
+        sharers = _reindexed(before.sharers, updates)
+        changed = set(updates)
+        old_addresses = {address for old, _ in updates.values() if old for address in old.addresses}
+        for address in old_addresses:
+            changed.update(before.sharers[address])
         partners = (services.get(one.transfer.other) for pair in updates.values() for one in pair if one and one.transfer)
         changed.update(partner.key for partner in partners if partner and partner.addresses)
         return services, sharers, frozenset(changed)
 
+    def _collect_stale(self) -> None:
+        self._stale.update(map(ServiceKey, self.stores.services.take_changed()))
+        self._stale |= self._index_slices()
+
     def _index_slices(self) -> set[ServiceKey]:
         """Return the Services, old and new, of the EndpointSlices that changed."""
         touched: set[ServiceKey] = set()
-        changed = self.stores.slices.take_changed()
-        for key in changed | self.stores.slices.snapshot().keys() if self._resync else changed:
+        changed = self.stores.slices.take_changed() | self._stale_slices
+        self._stale_slices = set()
+        for key in changed:
             view = self.stores.slices.get(key)
             old = new = self._service_of.pop(key, None)
             with self.failures.isolate(f"EndpointSlice {key}", READING):
                 new = None if view is None else service_of_slice(view)
             if old is not None:
-                self._slices_of[old] = tuple(one for one in self._slices_of[old] if one != key)
+                self._slices_of[old].remove(key)
                 touched.add(old)
             if new is not None:
                 self._service_of[key] = new
-                self._slices_of[new] = (*self._slices_of.get(new, ()), key)
+                self._slices_of.setdefault(new, set()).add(key)
                 touched.add(new)
         for service in touched:
             if not self._slices_of.get(service, True):
@@ -262,26 +310,41 @@ class Observer:
         self.endpoint_changes += any(key in self.world.services for key in touched)
         return touched
 
-    def _service(self, key: ServiceKey) -> Service | None:
-        view = self.stores.services.get(ObjectKey(key))
-        if view is None:
-            return None
-        slices = (self.stores.slices.get(one) for one in sorted(self._slices_of.get(key, ())))
-        return service_of(
-            view, [one for one in slices if one is not None], self._lb_class, count_endpoints=self._count_endpoints
-        )
+    def _convert(self, key: ServiceKey, slices: Collection[objects.EndpointSlice]) -> None:
+        view = self.cached_service(key)
+        with self.failures.isolate(f"Service {key}", READING):
+            if view is None:
+                self._converted[key] = None
+            else:
+                self._converted[key] = service_of(view, slices, self._lb_class, count_endpoints=self._count_endpoints)
 
 
-def _reindex(
-    sharers: dict[IPAddress, tuple[ServiceKey, ...]], key: ServiceKey, old: Service | None, new: Service | None
-) -> None:
-    for address in set(old.addresses) if old else ():
-        if rest := tuple(other for other in sharers[address] if other != key):
-            sharers[address] = rest
+def _reindexed(
+    sharers: Mapping[IPAddress, tuple[ServiceKey, ...]], updates: Mapping[ServiceKey, tuple[Service | None, Service | None]]
+) -> Mapping[IPAddress, tuple[ServiceKey, ...]]:
+    """Return the Services of each IP after these updates, each with a Service's old and new version."""
+    edited: dict[IPAddress, set[ServiceKey]] = {}
+    for key, (old, new) in updates.items():
+        old_ips = old.addresses if old else ()
+        new_ips = new.addresses if new else ()
+        if old_ips == new_ips:
+            continue
+        for address in (*old_ips, *new_ips):
+            if address not in edited:
+                edited[address] = set(sharers.get(address, ()))
+            if address in new_ips:
+                edited[address].add(key)
+            else:
+                edited[address].discard(key)
+    if not edited:
+        return sharers
+    reindexed = dict(sharers)
+    for address, keys in edited.items():
+        if keys:
+            reindexed[address] = tuple(sorted(keys))
         else:
-            del sharers[address]
-    for address in new.addresses if new else ():
-        sharers[address] = tuple(sorted({*sharers.get(address, ()), key}))
+            del reindexed[address]
+    return reindexed
 
 
 def _selected_labels(config: Config) -> frozenset[str]:
@@ -357,9 +420,9 @@ def _incomplete_nodes(slices: Iterable[objects.EndpointSlice], addresses: Iterab
     served: dict[NodeName, set[tuple[str, str | None]]] = {}
     for part in slices:
         ports = {(part.address_type, port.name) for port in part.ports or () if part.address_type in families}
-        for one in part.endpoints or ():
-            if one.node_name and _usable(one):
-                served.setdefault(NodeName(one.node_name), set()).update(ports)
+        nodes = {NodeName(endpoint.node_name) for endpoint in part.endpoints or () if endpoint.node_name and _usable(endpoint)}
+        for node in nodes:
+            served.setdefault(node, set()).update(ports)
     most = max(map(len, served.values()), default=0)
     return frozenset(node for node, ports in served.items() if len(ports) < most) or NO_NODES
 

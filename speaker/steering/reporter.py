@@ -65,6 +65,10 @@ class Reporter:
             self._report_newly_avoided(node, avoided[node], redirects, with_event=with_event)
         for node in sorted(self._avoided.keys() - avoided.keys()):
             self._log.info("endpoints_no_longer_avoided", member=node)
+        if with_event and redirects is not self._redirects:
+            for key in sorted(redirects.over_limit.keys() - self._redirects.over_limit.keys()):
+                note = f"New connections may reach a failed node until Kubernetes notices: {redirects.skipped[key]}"
+                self._recorder.emit(redirects.over_limit[key], "Warning", "EndpointsNotAvoided", note)
         self._avoided = avoided
         self._redirects = redirects
         self._metrics.services.labels("steered").set(len(redirects.steered))

@@ -40,6 +40,8 @@ from speaker.steering.reporter import Reporter
 REPORTERS: Final = 3
 """How many speakers write an Event about an avoided node."""
 DATAGRAM_MAX: Final = 1000
+IPS_PER_BATCH: Final = 100
+"""A step visits every IP that has rules. While a backlog lasts, it waits one batch of decisions for each so many of them."""
 
 
 class Steering:
@@ -68,9 +70,11 @@ class Steering:
         self._publish = publish
         self._now = asyncio.get_running_loop().time
         self._timer = Timer(self._step)
+        self._avoider_timer = Timer(self._step_avoider)
+        self._batches_since_step = 0
         self._forwarder = Forwarder(observer.world, plan)
-        self._avoider = Avoider(self._own_node)
-        self.kernel = Kernel(self._forwarder, self._step, host, proxy)
+        self._avoider = Avoider(observer, self._own_node)
+        self.kernel = Kernel(self._forwarder, self._step_unless_deferred, host, proxy)
         self.probes = Probes(observer.world, self._probed, host, open_port, enabled=probing)
         self._complete = self._ready = False
         self._started = False
@@ -78,6 +82,7 @@ class Steering:
         self._loaded_subnets: tuple[int, ...] = ()
         self._gap = ""
         self._gap_inputs: tuple[object, ...] = ()
+        observer.listeners.append(self._avoider.changed)
         hosts.listeners.append(self._step_soon)
         membership.listeners.append(self._on_event)
         # The first announcements may already need rules.
@@ -85,18 +90,27 @@ class Steering:
 
     def decided(
         self,
+        services: Collection[ServiceKey],
         changed: Collection[tuple[ServiceKey, Decision | None, Decision | None]],
         shares: Mapping[IPAddress, Shares],
         *,
         complete: bool,
     ) -> None:
-        """Follow a batch of decisions. `complete` says that no Service waits for its decision."""
+        """Follow the decisions about a batch of `services`. `complete` says that no Service waits for its decision."""
+        world = self._observer.world
+        needs_step = bool(changed) or complete != self._complete or self._forwarder.depends_on(world, services, shares)
         self._complete = complete
-        self.probes.follow(self._observer.world)
+        self.probes.follow(world)
         if any(decision is not None and decision.announce is not None for _, *both in changed for decision in both):
             self._gap_inputs = ()
-        self._forwarder.decided(self._observer.world, changed, shares, self._presence(), self._now(), complete=complete)
-        self._step_soon()
+        self._forwarder.decided(world, changed, shares, self._presence(), self._now(), complete=complete)
+        self._avoider_timer.no_later_than(self._now())
+        if needs_step:
+            self._batches_since_step += 1
+            has_waited = self._batches_since_step * IPS_PER_BATCH >= len(self._forwarder.placement.holders)
+            only_deletions = bool(services) and world.services.keys().isdisjoint(services)
+            is_due = complete or (has_waited and not only_deletions)
+            self._timer.no_later_than(self._now() + (0 if is_due else TICK_S))
 
     def announcing(self, addresses: Collection[IPAddress]) -> None:
         """Prepare for another announcement of these IPs."""
@@ -147,10 +161,17 @@ class Steering:
     async def stop(self, *, replaced: bool) -> None:
         """Stop acting, after the tasks have ended."""
         self._timer.cancel()
+        self._avoider_timer.cancel()
         await self.kernel.stop(replaced=replaced)
 
     def _step_soon(self) -> None:
         self._timer.no_later_than(self._now())
+
+    def _step_unless_deferred(self) -> None:
+        """During a backlog each step finds new rules to load, and each load would cause the next step."""
+        is_deferred = self._batches_since_step > 0 and not self._complete
+        if not is_deferred:
+            self._step()
 
     def _own_node(self) -> Node | None:
         return self._observer.stores.nodes.get(ObjectKey(self._observer.world.me))
@@ -164,24 +185,38 @@ class Steering:
 
     def _step(self) -> None:
         self._timer.set(self._now() + TICK_S)  # In case it fails.
+        self._batches_since_step = 0
         with self._observer.failures.isolate("traffic steering", "updating its rules"):
             self._decide()
             times = (self._forwarder.wake_at(), self._avoider.wake_at, self._now() + TICK_S if self._avoider.in_use else None)
             self._timer.set(min((at for at in times if at is not None), default=None))
         self._on_release()
 
-    def _decide(self) -> None:
-        forwarder, avoider, kernel = self._forwarder, self._avoider, self.kernel
-        world, stores, hosts, now = self._observer.world, self._observer.stores, self._presence(), self._now()
-        forwarder.step(hosts, now, enabled=not (kernel.proxy_problem or kernel.forwarding_problem))
-        self._send()
+    def _step_avoider(self) -> None:
+        """Follow a change of endpoints, or go on with a large one. The rest takes a step only if the result has changed."""
+        avoider = self._avoider
+        before = (avoider.redirects, avoider.avoided, avoider.in_use)
+        with self._observer.failures.isolate("traffic steering", "avoiding endpoints"):
+            self._avoid(self._presence())
+        if (avoider.redirects, avoider.avoided, avoider.in_use) != before:
+            self._step_unless_deferred()
+
+    def _avoid(self, hosts: Presence) -> None:
+        kernel = self.kernel
         if kernel.proxy_problem or kernel.avoidance_problem:
-            self._avoider = avoider = Avoider(self._own_node)
+            self._avoider.reset()
             doomed = set()
         else:
-            changes = self._observer.endpoint_changes
-            doomed = avoider.step(world, stores.services.snapshot, stores.slices.snapshot, changes, hosts, now)
-        kernel.want(avoider.redirects, doomed)
+            doomed = self._avoider.step(self._observer.world, hosts, self._now())
+        kernel.want(self._avoider.redirects, doomed)
+        self._avoider_timer.set(self._now() if self._avoider.is_busy else None)
+
+    def _decide(self) -> None:
+        forwarder, avoider, kernel = self._forwarder, self._avoider, self.kernel
+        hosts = self._presence()
+        forwarder.step(hosts, self._now(), enabled=not (kernel.proxy_problem or kernel.forwarding_problem))
+        self._send()
+        self._avoid(hosts)
         steered = chain(forwarder.placement.holders, (frontend.address for frontend in avoider.redirects.backends))
         watched = steered if hosts.alone and forwarder.enabled else ()
         kernel.loader.want({(device, ip) for ip in watched for device in forwarder.neighbors.devices(ip)})

@@ -7,6 +7,7 @@ from collections.abc import Collection, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final
 
+from config.model import IPAddress
 from config.networks import Network
 from metallb_kernel.netfilter.flows import Frontend
 from metallb_kernel.netfilter.ruleset import EXPIRED, Kind, Ruleset, literal
@@ -21,6 +22,11 @@ _HOOKS: Final = {
     "own": "type nat hook output priority -105",
     "source-nat": "type nat hook postrouting priority 110",  # After kube-proxy, in case it uses another mark.
 }
+
+
+def _text(address: IPAddress) -> str:
+    """str() would take ten times as long to shorten an IPv6 address, and there may be tens of thousands."""
+    return str(address) if address.version == 4 else address.packed.hex(":", 2)
 
 
 def render(
@@ -43,7 +49,7 @@ def render(
         match, choose = f"{ip} daddr . meta l4proto . th dport", f"choose-{ip}"
         for frontend, key in keys.items():
             for n, (address, port) in enumerate(backends[frontend], 1):
-                elements[f"{ip}-{n}"].append(f"{key} : {address} . {port}")
+                elements[f"{ip}-{n}"].append(f"{key} : {_text(address)} . {port}")
         slots = range(max(len(backends[front]) for front in keys), 0, -1)
         maps |= {f"{ip}-{n}": f"typeof {match} : {ip} daddr . th dport" for n in slots}
         chains[choose] = [

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-from config.model import IPAddress, NodeName
-from kube.objects import EndpointSlice, Node, ObjectKey, Service
+from config.model import IPAddress, NodeName, ServiceKey
+from kube.objects import Node
 from metallb_kernel.netfilter.flows import Frontend
-from speaker.decide.election import pool_for
 from speaker.decide.health import Check
 from speaker.decide.world import World
 from speaker.steering.avoidance import endpoints
 from speaker.steering.avoidance.endpoints import Redirects
+from speaker.steering.avoidance.redirect_table import Caches, RedirectTable
 from speaker.steering.forwarding.forwarder import GRACE_S
 from speaker.steering.presence import Presence
 
@@ -24,9 +23,9 @@ UDP_AFTER_S: Final = {SILENT: 3.0, NOT_FORWARDING: 13.0}
 
 
 class Avoider:
-    """Call step() after every change, at `wake_at`, and regularly while `in_use` is not empty."""
+    """Call step() after every change, at `wake_at`, at once while it `is_busy`, and regularly while `in_use` is not empty."""
 
-    def __init__(self, own_node: Callable[[], Node | None] = lambda: None) -> None:
+    def __init__(self, caches: Caches, own_node: Callable[[], Node | None] = lambda: None) -> None:
         self.avoided: Mapping[NodeName, str] = {}
         """The reason for each node."""
         self.redirects = Redirects()
@@ -34,40 +33,69 @@ class Avoider:
         """The missing or broken nodes that have an endpoint in use."""
         self.wake_at: float | None = None
         self._own_node = own_node
-        self._inputs: tuple[object, ...] = ()
+        self._caches = caches
+        self._table: RedirectTable | None = None
+        """It exists only while a node is in trouble."""
+        self._changed: set[ServiceKey] = set()
         self._since: dict[NodeName, float] = {}
+        self._due: set[tuple[NodeName, str]] = set()
+        self._doomed: set[tuple[Frontend, IPAddress]] | None = None
 
-    def step(
-        self,
-        world: World,
-        services: Callable[[], Mapping[ObjectKey, Service]],
-        slices: Callable[[], Mapping[ObjectKey, EndpointSlice]],
-        changes: int,
-        hosts: Presence,
-        now: float,
-    ) -> set[tuple[Frontend, IPAddress]]:
-        """Update the redirects; return the endpoints whose flows must go. `changes` counts those of our endpoints."""
+    def changed(self, services: Iterable[ServiceKey]) -> None:
+        """Take note that these Services, of any type, or their slices have changed."""
+        if self._table is not None:
+            self._changed.update(services)
+
+    def step(self, world: World, hosts: Presence, now: float) -> set[tuple[Frontend, IPAddress]]:
+        """Update the redirects; return the endpoints whose flows must go."""
         found = dict.fromkeys(not_forwarding(world), NOT_FORWARDING) | dict.fromkeys(hosts.silent, SILENT)
-        trouble = found or hosts.missing
-        inputs = (found, set(hosts.missing), len(hosts.members), world.services, services(), changes) if trouble else ()
-        if inputs != self._inputs:
-            self._inputs = inputs
-            self.in_use = endpoints.nodes_in_use(slices().values()) & {*found, *hosts.missing} if inputs else set()
-            working = 1 + len(hosts.members - found.keys())
-            majority = len(found.keys() & self.in_use) > working  # Then the fault is probably here.
-            self.avoided = {} if majority or world.me in found else found
-            known = world.services.items() if self.avoided else ()
-            ips = {key: service.addresses for key, service in known if isinstance(pool_for(service, world.cluster), str)}
-            before, self.redirects = self.redirects, Redirects()
-            if ips:
-                self.redirects = endpoints.redirects(self.avoided.keys(), ips, services(), slices().values(), before)
-            self.redirects.pod_networks = endpoints.pod_networks(self._own_node()) if self.redirects.own_only else ()
+        if found or hosts.missing:
+            self._follow(world, hosts, found)
+        elif self._table is not None:
+            self.reset()
         self._since = {node: now if hosts.cut_off else self._since.get(node, now) for node in self.avoided}
         ends = {(node, "udp"): at + UDP_AFTER_S[self.avoided[node]] for node, at in self._since.items()}
         dead = (node for node, why in self.avoided.items() if why == SILENT and node not in hosts.members)
         ends |= {(node, "tcp"): self._since[node] + GRACE_S for node in dead}  # The client's next packet then gets a reset.
         self.wake_at = min((at for at in ends.values() if at > now), default=None)
-        return {flow for flow, node in self.redirects.flows.items() if ends.get((node, flow[0].protocol), math.inf) <= now}
+        return self._doomed_flows({end for end, at in ends.items() if at <= now})
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether `redirects` is out of date, because the last step could not do all the work."""
+        return self._table is not None and bool(self._table.pending)
+
+    def _follow(self, world: World, hosts: Presence, found: Mapping[NodeName, str]) -> None:
+        if self._table is None:
+            self._table = RedirectTable(self._caches)
+        self.in_use = self._table.observe(world, self._changed, {*found, *hosts.missing})
+        self._changed = set()
+        working = 1 + len(hosts.members - found.keys())
+        majority = len(found.keys() & self.in_use) > working  # Then the fault is probably here.
+        self.avoided = {} if majority or world.me in found else found
+        self._table.avoid(self.avoided.keys())
+        if (redirects := self._table.work()) is not None:
+            redirects.pod_networks = endpoints.pod_networks(self._own_node()) if redirects.own_only else ()
+            self.redirects = redirects
+            self._doomed = None
+
+    def reset(self) -> None:
+        """Avoid nothing, until the next step."""
+        self.avoided = {}
+        self.redirects = Redirects()
+        self.in_use = set()
+        self.wake_at = None
+        self._table = None
+        self._changed = set()
+        self._since = {}
+        self._doomed = None
+
+    def _doomed_flows(self, due: set[tuple[NodeName, str]]) -> set[tuple[Frontend, IPAddress]]:
+        """Return the flows to these nodes, each with a protocol."""
+        if self._doomed is None or due != self._due:
+            self._due = due
+            self._doomed = {flow for flow, node in self.redirects.flows.items() if (node, flow[0].protocol) in due}
+        return self._doomed
 
 
 def not_forwarding(world: World) -> list[NodeName]:

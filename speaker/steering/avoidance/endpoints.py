@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
-from functools import lru_cache
 from ipaddress import ip_address, ip_network
 from typing import Final, TypeAlias
 
@@ -14,12 +13,17 @@ import msgspec
 
 from config.model import IPAddress, NodeName, ServiceKey
 from config.networks import Network
-from kube.objects import Endpoint, EndpointSlice, Node, ObjectKey, Service, ServicePort
+from kube.objects import Endpoint, EndpointSlice, Node, ObjectReference, Service, ServicePort
 from metallb_kernel.netfilter.flows import Frontend
 
 OTHER_PROXY_LABEL: Final = "service.kubernetes.io/service-proxy-name"
-
-_parse: Final = lru_cache(maxsize=1 << 14)(ip_address)
+ENDPOINTS_MAX: Final = 2_000
+"""The limit of a Service's endpoints in one IP family. The rules have a map for each, and nft takes quadratic time for those."""
+SERVICE_TARGETS_MAX: Final = 10_000
+"""The limit of a Service's ports times its endpoints. The rules have an element for each pair."""
+TARGETS_MAX: Final = 50_000
+"""The same for all affected Services together."""
+NO_ROOM: Final = f"the ports times the endpoints of all affected Services exceed {TARGETS_MAX:,}, and the others are no larger"
 
 
 Backend: TypeAlias = tuple[IPAddress, int]
@@ -38,6 +42,8 @@ class Redirects(msgspec.Struct):
     steered: set[ServiceKey] = set()
     skipped: dict[ServiceKey, str] = {}
     """The Services that are left to kube-proxy, and why."""
+    over_limit: dict[ServiceKey, ObjectReference] = {}
+    """Those of them that exceed a limit."""
 
     def still_valid(self, wanted: Redirects) -> bool:
         """Return whether there are redirects, and all lead only to endpoints that are still wanted."""
@@ -68,43 +74,97 @@ def nodes_in_use(slices: Iterable[EndpointSlice]) -> set[str | None]:
     }
 
 
-def redirects(
+class ServiceRedirects(msgspec.Struct, frozen=True):
+    """The redirects of one Service. `size` is what they count toward TARGETS_MAX."""
+
+    redirects: Redirects
+    size: int
+    service: ObjectReference
+
+
+def _endpoint_counts(slices: Iterable[EndpointSlice]) -> Counter[str]:
+    """Return the number of endpoints in each IP family. An empty slice counts as one, because it is searched for each port too."""
+    counts: Counter[str] = Counter()
+    for part in slices:
+        counts[part.address_type] += len(part.endpoints or ()) or 1
+    return counts
+
+
+def _exceeded_limit(endpoint_counts: Counter[str], size: int) -> str:
+    if any(count > ENDPOINTS_MAX for count in endpoint_counts.values()):
+        return f"it has more than {ENDPOINTS_MAX:,} endpoints"
+    if size > SERVICE_TARGETS_MAX:
+        return f"its ports times its endpoints exceed {SERVICE_TARGETS_MAX:,}"
+    return ""
+
+
+def redirects_of(
+    service: Service,
+    addresses: Collection[IPAddress],
+    slices: Collection[EndpointSlice],
     avoided: AbstractSet[str],
-    ips: Mapping[ServiceKey, Collection[IPAddress]],
-    services: Mapping[ObjectKey, Service],
-    slices: Iterable[EndpointSlice],
-    before: Redirects | None = None,
-) -> Redirects:
-    """Return the redirects for the Services in `ips`.
+    before: ServiceRedirects | None = None,
+) -> ServiceRedirects | None:
+    """Return the redirects for a Service with these IPs; None if it is not affected.
 
     An endpoint that is no longer ready counts too, and so does one that was avoided `before` and is gone: kube-proxy may not know yet.
     """
-    by_service: dict[str, list[EndpointSlice]] = defaultdict(list)
-    for part in slices:
-        by_service[f"{part.metadata.namespace}/{part.service_name}"].append(part)
+    earlier = {flow: node for flow, node in before.redirects.flows.items() if node in avoided} if before else {}
+    if not earlier and not any(endpoint.node_name in avoided for part in slices for endpoint in part.endpoints or ()):
+        return None
+    key = ServiceKey(service.key)
+    meta = service.metadata
+    reference = ObjectReference(api_version="v1", kind="Service", namespace=meta.namespace, name=meta.name, uid=meta.uid)
+    if objection := _objection(service):
+        return ServiceRedirects(Redirects(skipped={key: objection}), 0, reference)
+    endpoint_counts = _endpoint_counts(slices)
+    size = len(service.spec.ports or ()) * endpoint_counts.total()
+    if limit := _exceeded_limit(endpoint_counts, size):
+        return ServiceRedirects(Redirects(skipped={key: limit}, over_limit={key: reference}), 0, reference)
+
     found = Redirects()
-    earlier = {flow: node for flow, node in before.flows.items() if node in avoided} if before else {}
-    affected = {(frontend.address, frontend.port) for frontend, _ in earlier}
-    for key, addresses in ips.items():
-        service, parts = services.get(ObjectKey(key)), by_service[key]
-        if service is None:
+    for address in addresses:
+        parts = [_read(part, avoided) for part in slices if part.address_type == f"IPv{address.version}"]
+        for port in service.spec.ports or ():
+            _add(found, address, port, parts)
+    if service.spec.external_traffic_policy == "Local":
+        found.own_only.update(found.backends)
+    elif found.backends:
+        found.steered.add(key)
+    else:
+        found.skipped[key] = "no ready TCP or UDP endpoint would remain"
+    _keep_flows(found, earlier)
+    return ServiceRedirects(found, size, reference)
+
+
+def _keep_flows(found: Redirects, earlier: Mapping[tuple[Frontend, IPAddress], NodeName]) -> None:
+    """Add the avoided endpoints that are gone, unless a new Pod has got their IP."""
+    live: dict[Frontend, set[IPAddress]] = {}
+    for (frontend, address), node in earlier.items():
+        if frontend not in found.backends or (frontend, address) in found.flows:
             continue
-        was_affected = affected and any((ip, port.port) in affected for ip in addresses for port in service.spec.ports or ())
-        if not was_affected and not any(endpoint.node_name in avoided for part in parts for endpoint in part.endpoints or ()):
-            continue
-        objection = _objection(service)
-        ports = () if objection else service.spec.ports or ()
-        added = {new for address in addresses for port in ports if (new := _add(found, avoided, address, port, parts))}
-        if service.spec.external_traffic_policy == "Local":
-            found.own_only |= added
-        elif added:
-            found.steered.add(key)
-        else:
-            found.skipped[key] = objection or "no ready TCP or UDP endpoint would remain"
-    for (frontend, address), node in earlier.items():  # A new Pod may have got the IP of one that is gone.
-        if frontend in found.backends and all(address != ip for ip, _ in found.backends[frontend]):
-            found.flows.setdefault((frontend, address), node)
-    return found
+        if frontend not in live:
+            live[frontend] = {ip for ip, _ in found.backends[frontend]}
+        if address not in live[frontend]:
+            found.flows[frontend, address] = node
+
+
+def combine(by_service: Mapping[ServiceKey, ServiceRedirects]) -> Redirects:
+    """Return the redirects of all Services. If there is no room for all, the largest are left to kube-proxy."""
+    combined = Redirects()
+    room = TARGETS_MAX
+    for key in sorted(by_service, key=lambda key: (by_service[key].size, key)):
+        redirects = by_service[key].redirects
+        room -= by_service[key].size
+        if room < 0:
+            redirects = Redirects(skipped={key: NO_ROOM}, over_limit={key: by_service[key].service})
+        combined.backends |= redirects.backends
+        combined.own_only |= redirects.own_only
+        combined.flows |= redirects.flows
+        combined.steered |= redirects.steered
+        combined.skipped |= redirects.skipped
+        combined.over_limit |= redirects.over_limit
+    return combined
 
 
 def _objection(service: Service) -> str:
@@ -115,32 +175,46 @@ def _objection(service: Service) -> str:
     return "another proxy handles it" if OTHER_PROXY_LABEL in (service.metadata.labels or {}) else ""
 
 
-def _add(
-    found: Redirects, avoided: AbstractSet[str], ip: IPAddress, port: ServicePort, parts: Sequence[EndpointSlice]
-) -> Frontend | None:
-    """Add the redirect for one port of one IP; return its frontend if there is one."""
-    ready: dict[Backend, None] = {}
-    terminating: dict[Backend, None] = {}
+class _Slice(msgspec.Struct, frozen=True):
+    """An EndpointSlice: the target of each port's name and protocol, and the IPs of its endpoints."""
+
+    targets: dict[tuple[str, str | None], int | None] = {}
+    ready: list[IPAddress] = []
+    terminating: list[IPAddress] = []
+    avoided: dict[IPAddress, NodeName] = {}
+
+
+def _read(part: EndpointSlice, avoided: AbstractSet[str]) -> _Slice:
+    read = _Slice()
+    for port in part.ports or ():
+        read.targets.setdefault((port.name or "", port.protocol), port.port)
+    for endpoint in part.endpoints or ():
+        try:
+            address = ip_address(endpoint.addresses[0])
+        except (IndexError, ValueError):  # The API server accepts leading zeros.
+            continue
+        if endpoint.node_name and endpoint.node_name in avoided:
+            read.avoided[address] = NodeName(endpoint.node_name)
+        elif endpoint.is_ready:
+            read.ready.append(address)
+        elif _is_last_resort(endpoint):
+            read.terminating.append(address)
+    return read
+
+
+def _add(found: Redirects, ip: IPAddress, port: ServicePort, parts: Sequence[_Slice]) -> None:
+    """Add the redirect for one port of one IP, if an endpoint remains."""
+    ready: list[Backend] = []
+    terminating: list[Backend] = []
     dead: dict[IPAddress, NodeName] = {}
     for part in parts:
-        target = next((to.port for to in part.ports or () if (to.name or "", to.protocol) == (port.name, port.protocol)), 0)
-        if not target or part.address_type != f"IPv{ip.version}":
-            continue
-        for endpoint in part.endpoints or ():
-            try:
-                address = _parse(endpoint.addresses[0])
-            except (IndexError, ValueError):  # The API server accepts leading zeros.
-                continue
-            if endpoint.node_name and endpoint.node_name in avoided:
-                dead[address] = NodeName(endpoint.node_name)
-            elif endpoint.is_ready:
-                ready[address, target] = None
-            elif _is_last_resort(endpoint):
-                terminating[address, target] = None
+        if target := part.targets.get((port.name, port.protocol)):
+            ready += [(address, target) for address in part.ready]
+            terminating += [(address, target) for address in part.terminating]
+            dead |= part.avoided
     live = ready or terminating
     if not live or port.protocol not in {"TCP", "UDP"}:
-        return None
+        return
     frontend = Frontend(ip, port.protocol.lower(), port.port)
-    found.backends[frontend] = tuple(live)
+    found.backends[frontend] = tuple(dict.fromkeys(live))  # An endpoint may be in two slices for a while.
     found.flows |= {(frontend, address): node for address, node in dead.items()}
-    return frontend

@@ -7,6 +7,7 @@ decide/shares.py does the same for layer 2.
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from typing import Final
 
@@ -22,6 +23,7 @@ from speaker.decide import election, sharing
 from speaker.decide.evidence import Evidence, subnet_id
 from speaker.decide.health import Rules, Steers, peer_id
 from speaker.decide.shares import NEEDS_HEALTH, NO_RETURN_ROUTE, NOT_PROVEN, Shares, invalid_value
+from speaker.decide.sharing import Group
 from speaker.decide.world import Cluster, Link, Service, TrafficPolicy, World
 from speaker.steering.bgp import segment
 
@@ -34,13 +36,15 @@ _ELSEWHERE: Final = "it is on another segment"
 
 
 class Inputs(msgspec.Struct, frozen=True):
-    """All that the shares of a Service depend on, so that they can be reused while it stays equal."""
+    """All that the shares of a Service depend on."""
 
     me: NodeName
     cluster: Cluster
     pool: PoolName
     services: tuple[Service, ...]
     """The Service and those that share its IPs. One division serves them all."""
+    examples: tuple[tuple[Service, int], ...]
+    """One of the `services` for all that every node advertises alike, with their number. There are usually few."""
     links: tuple[Link, ...]
     """This node's interfaces to the routers."""
 
@@ -53,15 +57,36 @@ def routed_pool(service: Service, cluster: Cluster) -> PoolName | None:
     return pool
 
 
-def inputs_of(service: Service, pool: PoolName, world: World) -> Inputs:
-    """Collect the inputs for a Service of a routed_pool()."""
-    group = sharing.linked_group(service, world)
+def divide(service: Service, address: IPAddress, pool: PoolName, world: World) -> Shares | str:
+    """Return the shares of an IP of a routed_pool(), or else the obstacle. They are the same for all Services on it."""
+    return sharing.for_group(_divide, sharing.linked_group(service, world), world, address, pool)
+
+
+def _divide(group: Group, world: World, address: IPAddress, pool: PoolName) -> Shares | str:
+    inputs = sharing.for_group(_inputs_of, group, world, pool)
+    return _obstacle(address, inputs) or _shares(address, inputs)
+
+
+def _inputs_of(group: Group, world: World, pool: PoolName) -> Inputs:
     services = tuple(with_shared_endpoints(sharer, world) for sharer in group.services)
+    examples = _examples(services, pool, world.cluster)
     links = tuple(segment.router_links(pool, world))
-    return Inputs(world.me, world.cluster, pool, services, links)
+    return Inputs(world.me, world.cluster, pool, services, examples, links)
 
 
-def obstacle(address: IPAddress, inputs: Inputs) -> str:
+def _examples(services: tuple[Service, ...], pool: PoolName, cluster: Cluster) -> tuple[tuple[Service, int], ...]:
+    """Group Services by all that eligibility.listed_peers() reads, which is too slow to ask for each of them on each node."""
+    alike: defaultdict[object, list[Service]] = defaultdict(list)
+    for service in services:
+        selected = selecting(cluster.config.bgp_advertisements, pool, service.labels)
+        names = tuple(advertisement.name for advertisement in selected)
+        serving = frozenset(service.ready_nodes) if service.policy is TrafficPolicy.LOCAL else None
+        nodes = (service.ready, serving, service.kept_by, service.nodes_without_sharers)
+        alike[service.addresses, service.allocated_from, names, nodes].append(service)
+    return tuple((same[0], len(same)) for same in alike.values())
+
+
+def _obstacle(address: IPAddress, inputs: Inputs) -> str:
     """Return why this node keeps whatever the router sends it; empty if it shares the IP."""
     for service in inputs.services:
         if not service.direct_return:
@@ -84,8 +109,8 @@ def obstacle(address: IPAddress, inputs: Inputs) -> str:
     return ""
 
 
-def shares(address: IPAddress, inputs: Inputs) -> Shares:
-    """Return the shares of an IP that has no obstacle()."""
+def _shares(address: IPAddress, inputs: Inputs) -> Shares:
+    """Return the shares of an IP that has no obstacle."""
     weights = _weights(inputs)
     if not any(service.ready for service in inputs.services):
         weights = {}
@@ -152,21 +177,17 @@ def _choose_holders(nodes: list[NodeName], address: IPAddress, inputs: Inputs) -
     services = inputs.services
     local_services = [service for service in services if service.policy is TrafficPolicy.LOCAL]
     without_sharers = {node for service in services for node in service.nodes_without_sharers}
+    terminating = Counter(node for service in local_services for node in service.terminating_nodes)
+    incomplete = Counter(node for service in local_services for node in service.incomplete_nodes)
 
     def evidence(node: NodeName) -> Evidence:
         return health[node].evidence or Evidence()
 
     def unadvertised(node: NodeName) -> int:
-        return sum(not eligibility.listed_peers(service, inputs.cluster, node) for service in services)
+        return sum(count for service, count in inputs.examples if not eligibility.listed_peers(service, inputs.cluster, node))
 
     def unplugged(node: NodeName) -> int:
         return sum(evidence(node).is_unplugged(link.subnets) for link in inputs.links)
-
-    def terminating(node: NodeName) -> int:
-        return sum(node in service.terminating_nodes for service in local_services)
-
-    def incomplete(node: NodeName) -> int:
-        return sum(node in service.incomplete_nodes for service in local_services)
 
     candidates = _Candidates(nodes)
     candidates.require(lambda node: node in health, "its speaker is down, or not in the memberlist cluster")
@@ -177,8 +198,8 @@ def _choose_holders(nodes: list[NodeName], address: IPAddress, inputs: Inputs) -
     candidates.prefer(lambda node: not _reaches_router(node, inputs), "it has no BGP session with the router")
     candidates.prefer(lambda node: health[node].penalty(address), "it is unhealthy")
     candidates.prefer(unadvertised, _LACKS_SHARERS)
-    candidates.prefer(terminating, "its endpoints are terminating")
-    candidates.prefer(incomplete, "its endpoints do not serve all ports")
+    candidates.prefer(lambda node: terminating[node], "its endpoints are terminating")
+    candidates.prefer(lambda node: incomplete[node], "its endpoints do not serve all ports")
 
     # If most nodes have no default route, the clients need none.
     unrouted = {node for node in candidates.nodes if address.version in evidence(node).unrouted}
@@ -199,7 +220,7 @@ def _reaches_router(node: NodeName, inputs: Inputs) -> bool:
         return True
     if not health.bgp:
         return False
-    for service in inputs.services:
+    for service, _ in inputs.examples:
         for peer in eligibility.listed_peers(service, inputs.cluster, node):
             if peer_id(peer.name) not in health.peers_down:
                 return True
@@ -246,7 +267,7 @@ def _routing_policy(node: NodeName, address: IPAddress, inputs: Inputs) -> froze
     of_pool = eligibility.advertisements_by_pool(inputs.cluster, node).get(inputs.pool, ())
     peers = eligibility.peers_of_node(inputs.cluster, node)
     policy: set[object] = set()
-    for service in inputs.services:
+    for service, _ in inputs.examples:
         for advertisement in selecting(of_pool, inputs.pool, service.labels):
             length = advertisement.aggregation_length if address.version == 4 else advertisement.aggregation_length_v6
             attributes = (length, advertisement.local_pref, advertisement.as_path_prepend, advertisement.communities)

@@ -6,7 +6,7 @@ A move that this speaker has seen needs no confirmation. When it starts or was c
 
 from __future__ import annotations
 
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
@@ -96,11 +96,20 @@ class Forwarder:
                 if before is not None and before.winner is not None and seen:
                     self.holds.owner_failed(ip for ip in after.addresses if self._fault(before.winner, ip))
         self._share(shares, now)
-        self._guess(unseen, now)
+        # An IP that other Services have had here since an earlier batch needs no second guess.
+        self._guess([ip for ip, count in Counter(unseen).items() if count >= self._plan.count_at(ip)], now)
         self.holds.hold(filter(self.placement.needs_rules, [*taken, *unseen]), now)
         if complete and not self._planned:
             self._planned = True
             self._adopt(now)
+
+    def depends_on(self, world: World, services: Iterable[ServiceKey], shares: Mapping[IPAddress, Shares]) -> bool:
+        """Return whether the rules may change with these Services, although their decisions stand. Call it before decided()."""
+        before = self._world
+        if world.cluster is not before.cluster or world.links is not before.links or shares is not self.placement.shares:
+            return True
+        addresses = (ip for key in services if key in world.services for ip in world.services[key].addresses)
+        return any(address in self.placement.holders for address in addresses)
 
     def announcing(self, addresses: Collection[IPAddress], hosts: Presence, now: float) -> None:
         """Prepare for another announcement of these IPs. Another node may have had them without this one noticing."""
@@ -344,6 +353,8 @@ class Forwarder:
     def _udp_bypass(self, address: IPAddress, holders: Holders, without_rules: frozenset[NodeName]) -> UdpBypass:
         """UDP has no SYN, so new flows go round the ring too, and a node `without_rules` would keep them."""
         others = frozenset(holders.draining) - {self._me}
+        if not others:
+            return UdpBypass()
         if self.placement.is_unshared(address):  # The last holders would keep every new flow.
             return UdpBypass(others)
         confirmed = {node for node in others if holders.draining[node].confirmed}

@@ -141,6 +141,9 @@ class Placement:
         self._me, self._moved = me, moved
         self._weights: dict[NodeName, int] = {}
         self._delayed: frozenset[NodeName] = frozenset()
+        self._followed: Mapping[IPAddress, Shares] = {}
+        """The shares that the rings reflect, except for the IPs in `_forgotten`."""
+        self._forgotten: set[IPAddress] = set()
         self._newly_shared: set[IPAddress] = set()
         """The IPs that were draining when they got shares, until the new holders have rules."""
 
@@ -165,10 +168,13 @@ class Placement:
         The shares of the `delayed` nodes stay where they are; see comebacks.py.
         """
         before = self.shares
-        unchanged = shares is before and delayed == self._delayed and shares.keys() <= self.holders.keys()
+        followed = self._followed if delayed == self._delayed else {}
         self.shares = shares
         self._delayed = delayed
-        if unchanged or not follow:
+        self._followed = shares if follow else {}
+        forgotten = self._forgotten
+        self._forgotten = set()
+        if (shares is followed and not forgotten) or not follow:
             return
         for address in before.keys() - shares.keys():
             if address in self.winners:
@@ -176,6 +182,8 @@ class Placement:
             elif before[address].routed and address in self.holders:  # See is_unshared().
                 self._move(address, {self._me: ALL}, now)
         for address, wanted in shares.items():
+            if followed.get(address) is wanted and address not in forgotten:
+                continue
             if not starting:
                 self.track(address)
             if wanted.routed:
@@ -232,6 +240,8 @@ class Placement:
         """Drop an IP that no Service has any more."""
         self.winners.pop(address, None)
         self.holders.pop(address, None)
+        if address in self._followed:
+            self._forgotten.add(address)
 
     def expire_fresh(self) -> None:
         """Record that any bucket may have connections here that the rules do not know."""
@@ -239,6 +249,8 @@ class Placement:
 
     def prune(self, *, everything: bool) -> None:
         """Drop the rings that need no rules."""
+        if everything:
+            self._followed = {}
         for address in [ip for ip in self.holders if everything or not self.needs_rules(ip)]:
             del self.holders[address]
         self.fresh = {ip: mask & self.holders[ip].contested() for ip, mask in self.fresh.items() if ip in self.holders}

@@ -53,6 +53,8 @@ class Kernel:
 
     def want(self, redirects: Redirects, doomed: AbstractSet[tuple[Frontend, IPAddress]]) -> None:
         """Load these redirects, and then delete the flows to the `doomed` endpoints, once for as long as they stay so."""
+        if redirects is self._redirects and doomed is self._doomed:
+            return
         self._redirects, self._doomed, self._deleted = redirects, doomed, self._deleted & doomed
         self._avoid_wake.set()
 
@@ -152,6 +154,7 @@ class Kernel:
                 self.avoidance_error = str(error)
             if (self.redirects_loaded, self.avoidance_error) != before:
                 self._changed()
+            del before  # It would keep the previous redirects in memory until the next failure of a node.
             if self.avoidance_error:
                 await asyncio.sleep(TICK_S)
             await wait_until(self._avoid_wake, self._now() + TICK_S if table.loaded else None)

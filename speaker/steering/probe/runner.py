@@ -16,7 +16,7 @@ from metallb_kernel.netlink.routing import ReturnRoute
 from metallb_kernel.packets.ip import FOREIGN
 from metallb_kernel.timer import wait_until
 from speaker.decide import interfaces
-from speaker.decide.world import Link, World
+from speaker.decide.world import Link, Service, World
 from speaker.layer2.host import reverse_path
 from speaker.steering.probe import frames, targets
 from speaker.steering.probe.path import Path, Verdict
@@ -55,6 +55,7 @@ class Probes:
         self._names: Mapping[int, NodeName] = {}
         self._targets: Mapping[Key, Target] = {}
         self._routed_pools = targets.routed_pools(world)
+        self._annotated: list[Service] | None = None
         self._paths: dict[Key, Path] = {}
         self._ports: dict[Key, ProbePort] = {}
         self._tapped: dict[Key, list[Link]] = {}
@@ -68,7 +69,10 @@ class Probes:
         self._started.set()
         pools_before = self._routed_pools
         if world.services is not before.services or world.cluster.config is not before.cluster.config:
-            self._routed_pools = targets.routed_pools(world)
+            annotated = [service for service in world.services.values() if service.direct_return]
+            if annotated != self._annotated or world.cluster.config is not before.cluster.config:
+                self._annotated = annotated
+                self._routed_pools = targets.routed_pools(world)
         if world.cluster is not before.cluster or world.links is not before.links or self._routed_pools != pools_before:
             self._wake.set()
 

@@ -45,7 +45,8 @@ def cached(nodes: str, labels: dict[str, str] | None = None, **spec: Any) -> tup
 def redirects(nodes: str, **settings: Any) -> Redirects:
     """Node 1 is avoided."""
     services, slices = cached(nodes, **settings)
-    return endpoints.redirects({"1"}, {KEY: (VIP, ip_address("2001:db8::1"))}, services, slices.values())
+    of_service = endpoints.redirects_of(services[KEY], (VIP, ip_address("2001:db8::1")), slices.values(), {"1"})
+    return endpoints.combine({KEY: of_service} if of_service else {})
 
 
 @pytest.mark.parametrize("nodes", ["1 2 3!", "1! 2", "1 2 3!~", "1 2!~ 3!"])
@@ -81,14 +82,27 @@ def test_a_service_is_left_alone_rather_than_weakened(nodes: str, settings: dict
     assert reason in found.skipped[KEY]
 
 
+class Caches:
+    """Holds the Service KEY."""
+
+    def __init__(self, nodes: str) -> None:
+        self.services, self.slices = cached(nodes)
+
+    def cached_service(self, key):
+        return self.services.get(key)
+
+    def slices_of(self, key):
+        return [self.slices[key]]
+
+    def services_with_slices(self):
+        return self.slices.keys()
+
+
 def steps(times: list[float], hosts: Presence, health: dict[str, NodeHealth] | None = None) -> tuple[Avoider, list[set[str]]]:
     """Node 5 decides. Return the protocols whose flows are deleted at each time."""
-    world, avoider = a_world("1 2 3 4 5", replace(a_service(), key=KEY), me="5"), Avoider()
+    world, avoider = a_world("1 2 3 4 5", replace(a_service(), key=KEY), me="5"), Avoider(Caches("1 2 3 4"))
     world = replace(world, cluster=replace(world.cluster, health=health or {}))
-    services, slices = cached("1 2 3 4")
-    return avoider, [
-        {one.protocol for one, _ in avoider.step(world, lambda: services, lambda: slices, 0, hosts, now)} for now in times
-    ]
+    return avoider, [{frontend.protocol for frontend, _ in avoider.step(world, hosts, now)} for now in times]
 
 
 def test_flows_to_a_dead_node_are_deleted_but_not_in_a_pause_or_while_this_node_is_cut_off() -> None:
@@ -111,12 +125,14 @@ def test_a_node_that_does_not_forward_is_avoided_but_not_most_nodes() -> None:
 
 
 def test_an_endpoint_that_is_gone_is_avoided_and_its_flows_are_deleted_as_long_as_its_node_is_dead() -> None:
-    world, avoider = a_world("1 2 3", replace(a_service(), key=KEY), me="3"), Avoider()
+    caches = Caches("")
+    world, avoider = a_world("1 2 3", replace(a_service(), key=KEY), me="3"), Avoider(caches)
     dead = Presence(members={"2"}, missing={"1"}, silent={"1"})
 
     def step(nodes: str, hosts: Presence, now: int) -> set[str]:
-        services, slices = cached(nodes)
-        return {str(ip) for _, ip in avoider.step(world, lambda: services, lambda: slices, now, hosts, now)}
+        caches.services, caches.slices = cached(nodes)
+        avoider.changed([KEY])
+        return {str(ip) for _, ip in avoider.step(world, hosts, now)}
 
     assert [step("1 2", dead, 0), step("2", dead, 1), step("3", dead, 2)] == [set(), set(), {"198.18.0.1"}]
     assert avoider.redirects.backends[Frontend(VIP, "tcp", 80)] == ((ip_address("198.18.0.3"), 8080),)
@@ -132,3 +148,49 @@ def test_the_pods_of_a_node_are_known_by_its_cidrs() -> None:
     cidrs = ["198.18.5.0/24", "2001:db8:5::/64"]
     node = cache_transform.NODES.from_mapping({"metadata": {"name": "5"}, "spec": {"podCIDRs": cidrs}})
     assert list(map(str, endpoints.pod_networks(node))) == cidrs
+
+
+def sized(name: str, ports: int, endpoint_count: int) -> endpoints.ServiceRedirects:
+    """Return the redirects of a Service whose first endpoint is on the avoided node."""
+    listed = [{"name": f"p{port}", "protocol": "TCP", "port": port} for port in range(1, ports + 1)]
+    service = cache_transform.SERVICES.from_mapping(
+        {"metadata": {"name": name, "namespace": "shop"}, "spec": {"ports": listed}}
+    )
+    pods = [
+        {"nodeName": "2" if pod else "1", "addresses": [str(ip_address("198.18.0.1") + pod)]} for pod in range(endpoint_count)
+    ]
+    part = {"metadata": {"name": name}, "addressType": "IPv4", "ports": listed, "endpoints": pods}
+    return endpoints.redirects_of(service, [VIP], [cache_transform.ENDPOINT_SLICES_WITH_ADDRESSES.from_mapping(part)], {"1"})
+
+
+@pytest.mark.parametrize(
+    ("ports", "endpoint_count", "steered"), [(1, 2000, True), (1, 2001, False), (100, 100, True), (100, 101, False)]
+)
+def test_a_service_is_steered_up_to_its_limits(ports: int, endpoint_count: int, *, steered: bool) -> None:
+    found = sized("web", ports, endpoint_count).redirects
+    assert len(found.backends) == (ports if steered else 0)
+    assert found.over_limit.keys() == found.skipped.keys() == (set() if steered else {KEY})
+
+
+def test_without_room_for_all_the_largest_services_are_left_to_kube_proxy() -> None:
+    by_service = {f"shop/large-{number}": sized(f"large-{number}", 100, 100) for number in range(5)}
+    assert not endpoints.combine(by_service).skipped
+    combined = endpoints.combine(by_service | {KEY: sized("web", 1, 2)})
+    assert combined.over_limit.keys() == combined.skipped.keys() == {"shop/large-4"}
+    assert combined.steered == {KEY, *by_service} - {"shop/large-4"}
+
+
+def test_the_redirects_of_many_services_take_several_steps_and_appear_together() -> None:
+    caches = Caches("1 2")
+    keys = [f"shop/web-{number}" for number in range(800)]
+    for key in keys:
+        view = caches.services[KEY]
+        caches.services[key] = replace(view, metadata=replace(view.metadata, name=key.partition("/")[2]))
+        caches.slices[key] = caches.slices[KEY]
+    world = a_world("1 2 3", *(replace(a_service(), key=key) for key in keys), me="3")
+    avoider, dead = Avoider(caches), Presence(members={"2"}, missing={"1"}, silent={"1"})
+    avoider.step(world, dead, 0)
+    assert (avoider.is_busy, avoider.redirects) == (True, Redirects())
+    avoider.step(world, dead, 0)
+    avoider.step(world, dead, 0)
+    assert (avoider.is_busy, avoider.redirects.steered) == (False, set(keys))

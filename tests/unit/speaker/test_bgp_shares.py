@@ -206,3 +206,28 @@ def test_router_links(peer, expected):
     with_gateway = a_link("eth1", 3, subnets=(ip_network("10.9.0.0/24"),), gateways=(ip_address("10.9.0.1"),))
     snapshot = world(config=replace(CONFIG, peers=(replace_dataclass(PEER, **peer),)), links=(UPLINK, with_gateway))
     assert [link.name for link in segment.router_links("default", snapshot)] == expected
+
+
+def test_a_change_of_the_cluster_reaches_many_services_in_batches():
+    services = [replace(CLUSTER, key=f"default/web-{number}", addresses=(IP + number,)) for number in range(80)]
+    before = world(*services)
+    direct = synced(before)
+    direct.sync(before, decided=())
+    assert [len(shares.weights) for shares in direct.shares.values()] == [3] * 80
+
+    after = replace(before, cluster=world(c=NO_SESSION).cluster)
+    direct.sync(after, decided=["default/web-79"])
+    assert direct.shares[IP + 79].weights.keys() == {"a", "b"}
+    assert sum("c" in shares.weights for shares in direct.shares.values()) == len(direct.pending) == 29
+    direct.sync(after, decided=())
+    assert not any("c" in shares.weights for shares in direct.shares.values())
+
+
+def test_an_ip_keeps_its_shares_until_its_last_service_is_gone():
+    mail = replace(CLUSTER, key="default/mail")
+    both = world(CLUSTER, mail)
+    direct = synced(both)
+    direct.sync(replace(world(CLUSTER), cluster=both.cluster), decided=[mail.key, CLUSTER.key])
+    assert direct.shares.keys() == {IP}
+    direct.sync(replace(both, services={}, sharers={}), decided=[CLUSTER.key])
+    assert direct.shares == {}

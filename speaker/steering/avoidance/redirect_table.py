@@ -1,0 +1,103 @@
+"""Keeps the redirects up to date while nodes are in trouble, at a cost that follows the change. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from collections.abc import Set as AbstractSet
+from typing import Final, Protocol
+
+from config.model import NodeName, ServiceKey
+from kube.objects import EndpointSlice, Service
+from speaker.decide.election import pool_for
+from speaker.decide.world import World
+from speaker.steering.avoidance import endpoints
+from speaker.steering.avoidance.endpoints import Redirects, ServiceRedirects
+
+WORK_PER_STEP: Final = 5_000
+"""In pairs of a port and an endpoint, each of which takes a few microseconds."""
+_WORK_PER_SERVICE: Final = 10
+
+
+class Caches(Protocol):
+    """The Services of all types and their EndpointSlices; see inputs/observe.py."""
+
+    def cached_service(self, key: ServiceKey) -> Service | None:
+        """Return a Service."""
+
+    def slices_of(self, key: ServiceKey) -> Sequence[EndpointSlice]:
+        """Return its slices."""
+
+    def services_with_slices(self) -> Iterable[ServiceKey]:
+        """Return the Services that have any."""
+
+
+class RedirectTable:
+    """Call observe(), then avoid(), and then work() until nothing is `pending`."""
+
+    def __init__(self, caches: Caches) -> None:
+        self.pending: dict[ServiceKey, None] = {}
+        """The Services whose redirects may be out of date."""
+        self._caches = caches
+        self._world = World(NodeName(""))
+        self._troubled: AbstractSet[NodeName] = frozenset()
+        self._in_use: dict[ServiceKey, set[str | None]] = {}
+        """The troubled nodes that each Service has an endpoint on, if there are any."""
+        self._users: Counter[str | None] = Counter()
+        """The number of those Services on each node."""
+        self._avoided: AbstractSet[NodeName] = frozenset()
+        self._by_service: dict[ServiceKey, ServiceRedirects] = {}
+        self._has_news = False
+
+    def observe(self, world: World, changed: AbstractSet[ServiceKey], troubled: AbstractSet[NodeName]) -> set[str | None]:
+        """Follow the `changed` Services; return those of the `troubled` nodes that have an endpoint in use."""
+        self.pending |= dict.fromkeys(key for key in sorted(changed) if key in world.services or key in self._by_service)
+        if world.cluster.config is not self._world.cluster.config:
+            self.pending |= dict.fromkeys(world.services)
+        self._world = world
+        if troubled != self._troubled:
+            self._troubled = troubled
+            changed = {*changed, *self._caches.services_with_slices()}
+        for key in changed:
+            self._users.subtract(self._in_use.pop(key, ()))
+            if nodes := endpoints.nodes_in_use(self._caches.slices_of(key)) & troubled:
+                self._in_use[key] = nodes
+                self._users.update(nodes)
+        return {node for node, count in self._users.items() if count}
+
+    def avoid(self, nodes: AbstractSet[NodeName]) -> None:
+        """Set the nodes whose endpoints are avoided."""
+        if not nodes:
+            self.pending.clear()
+            self._has_news |= bool(self._by_service)
+            self._by_service.clear()
+        elif nodes != self._avoided:
+            self.pending |= dict.fromkeys(self._world.services)
+        self._avoided = nodes
+
+    def work(self) -> Redirects | None:
+        """Update some of the pending Services. After the last, return all redirects, unless none has changed."""
+        done = 0
+        while self.pending and done < WORK_PER_STEP:
+            key = next(iter(self.pending))
+            del self.pending[key]
+            before = self._by_service.get(key)
+            after = self._redirects_of(key, before)
+            if after is None:
+                self._by_service.pop(key, None)
+            else:
+                self._by_service[key] = after
+                done += after.size
+            done += _WORK_PER_SERVICE
+            self._has_news |= after != before
+        if self.pending or not self._has_news:
+            return None
+        self._has_news = False
+        return endpoints.combine(self._by_service)
+
+    def _redirects_of(self, key: ServiceKey, before: ServiceRedirects | None) -> ServiceRedirects | None:
+        service = self._world.services.get(key)
+        view = self._caches.cached_service(key)
+        if service is None or view is None or not isinstance(pool_for(service, self._world.cluster), str):
+            return None
+        return endpoints.redirects_of(view, service.addresses, self._caches.slices_of(key), self._avoided, before)
