@@ -1,0 +1,97 @@
+"""No input of one namespace slows the daemons down. Work is counted in function calls, so the host's load plays no part."""
+
+from functools import cache
+
+import pytest
+
+from bench.dimensions import inputs, measure
+from bench.dimensions.loop import counting_calls
+from bench.dimensions.measure import Phase
+
+DIMENSIONS = {dimension.name: dimension for dimension in inputs.DIMENSIONS}
+SETUPS = {setup.name: setup for setup in measure.SETUPS}
+STEERING = ["recommended, layer 2", "recommended, BGP"]
+FACTOR = 4
+SMALL = {
+    "Services": 60,
+    "Services with direct server return": 60,
+    "sharers": 60,
+    "sharers with direct server return": 60,
+    "ports": 200,
+    "endpoints": 200,
+    "slices": 200,
+    "source ranges": 200,
+    "annotations": 200,
+    "advertisements": 10,
+    "peers": 10,
+    "edits": 10,
+}
+"""Sizes from which a quadratic cost would show, and at which there is more than one batch."""
+OF_ONE_SERVICE_OR_IP = ["sharers", "sharers with direct server return", "ports", "endpoints", "slices", "annotations"]
+
+
+@cache
+def small_and_large(setup, dimension):
+    sizes = (SMALL[dimension], FACTOR * SMALL[dimension])
+    with counting_calls() as meter:
+        return [measure.costs(SETUPS[setup], DIMENSIONS[dimension], size, meter) for size in sizes]
+
+
+@pytest.mark.parametrize("dimension", SMALL)
+@pytest.mark.parametrize("setup", ["controller", *STEERING])
+def test_work_grows_no_faster_than_the_input(setup, dimension):
+    small, large = small_and_large(setup, dimension)
+    growth = {phase: large[phase].total / small[phase].total for phase in Phase}
+    assert max(growth.values()) < 1.4 * FACTOR, growth
+
+
+@pytest.mark.parametrize("dimension", OF_ONE_SERVICE_OR_IP)
+@pytest.mark.parametrize("setup", ["controller", *STEERING])
+def test_an_unrelated_change_costs_the_same_beside_a_large_service(setup, dimension):
+    small, large = small_and_large(setup, dimension)
+    for phase in (Phase.UNRELATED, Phase.UNRELATED_AFTER_DEATH):
+        assert large[phase].total < 1.05 * small[phase].total, phase
+
+
+@pytest.mark.parametrize("setup", STEERING)
+def test_the_measured_speaker_announces_shares_and_steers(setup):
+    (burst,) = DIMENSIONS["sharers with direct server return"].bursts(120, False)
+    with measure.running(SETUPS[setup], lambda: 0) as run:
+        speaker = run.daemon.speaker
+        run.put(burst)
+        assert speaker.layer2.direct_return.shares[inputs.FIRST_IP].weights.keys() == set(inputs.NODES)
+        run.lose_node(burst)
+        assert speaker.layer2.direct_return.shares[inputs.FIRST_IP].weights.keys() == set(inputs.SURVIVORS)
+        assert len(speaker.steering.steering.kernel.redirects_loaded.backends) == 120
+        routed = [key for key, decision in speaker.bgp.announcer.table.decisions.items() if decision.offers]
+        announced = speaker.context.plan.services_at(inputs.FIRST_IP)
+        assert len({*routed, *announced} - {"shop/web"}) == 120
+
+
+def test_a_service_over_a_limit_keeps_its_ip_and_gets_an_event():
+    (burst,) = DIMENSIONS["ports of 1,000 endpoints"].bursts(11, False)
+    with measure.running(SETUPS["recommended, layer 2"], lambda: 0) as run:
+        speaker = run.daemon.speaker
+        run.put(burst)
+        run.lose_node(burst)
+        assert speaker.context.plan.services_at(inputs.FIRST_IP) == ("games/large",)
+        assert "exceed 10,000" in speaker.steering.report()["skipped"]["games/large"]
+        correlator = speaker.api.recorder.correlator
+        reasons = []
+        while event := correlator.take(("Service", "games", "large", "large")):
+            reasons += [event.occurrence.reason] * event.repeats
+            correlator.given_up(event)
+        assert reasons.count("EndpointsNotAvoided") == 1
+
+
+@pytest.mark.parametrize("setup", ["controller", *STEERING])
+def test_edits_leave_no_memory_behind(setup):
+    few, many = (measure.memory(SETUPS[setup], DIMENSIONS["edits"], edits) for edits in (20, 100))
+    assert many.left - few.left < 100_000  # Each version has about 15 kB of ports.
+
+
+def test_a_speaker_reads_many_services_in_several_turns():
+    with counting_calls() as meter, measure.running(SETUPS["default, layer 2"], meter) as run:
+        (burst,) = DIMENSIONS["Services of 100 endpoints"].bursts(600, False)
+        turns = run.put(burst)[len(burst) :]
+    assert max(turns) < sum(turns) / 4
