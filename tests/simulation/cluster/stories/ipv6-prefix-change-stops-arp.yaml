@@ -1,0 +1,15 @@
+about: After a change of a pool's IPv6 prefix, nobody answers ARP for the unchanged IPv4 address for some seconds.
+fails_with: 'layer 2 request fails: nobody answers ARP or NDP'
+seed: 5
+layout:
+  nodes: 3
+  recommended: false
+  ips:
+  - host: 114
+    mode: layer2
+    policy: Local
+    workloads: [dns]
+  mail_on: n2
+  web_on: [n1]
+events:
+- {event: ChangePrefix, at: 0.0, mode: layer2}

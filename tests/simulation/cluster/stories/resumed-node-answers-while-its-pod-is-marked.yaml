@@ -1,0 +1,15 @@
+about: A node resumes from a pause of two seconds. It answers for the IP while its Pod is still marked as not ready.
+fails_with: 'layer 2 request fails: the node has no endpoint'
+seed: 12
+layout:
+  nodes: 3
+  recommended: true
+  ips:
+  - host: 82
+    mode: layer2
+    policy: Local
+    workloads: [dns]
+  mail_on: n2
+  web_on: [n2, n3]
+events:
+- {event: Pause, at: 0.0, node: n1, seconds: 1.9}
