@@ -140,6 +140,11 @@ class Kubectl:
             lines.append(f"{document['kind'].lower()}/{meta['name']} {done}")
         return lines
 
+    def patch(self, kind: str, name: str, changes: Mapping[str, Any], *, namespace: str = "") -> None:
+        """Merge-patch an existing object; a None value removes a field."""
+        path = _path({"apiVersion": _API_VERSION.get(kind, "v1"), "kind": kind}, namespace, name)
+        self._call("PATCH", path, msgspec.json.encode(changes), "application/merge-patch+json")
+
     def get(self, kind: str, name: str, *, namespace: str = "") -> dict[str, Any]:
         """Return an object.
 

@@ -45,6 +45,7 @@ def objects(paths: Paths, hosts: Mapping[str, Host], pids: Mapping[str, Mapping[
                 "ip": pod.status.pod_ip,
                 "phase": pod.status.phase,
                 "ready": is_ready(pod),
+                "terminating": pod.metadata.deletion_timestamp is not None,
                 "pids": pids.get(pod.key, {}),
                 "directory": str(paths.pods / pod.metadata.uid),
             }

@@ -8,6 +8,7 @@ to 1 s; init containers, most projected volumes and gRPC probes are rejected in 
 but of the lab's files only those of its own Pod.
 
 power_off() kills everything at once and stops status reports. freeze() pauses all processes and the kubelet until thaw().
+A container does not start while its node's disk has the file NAME.disabled; see Service.disabled() in lab.cluster.host.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from kube.objects import ObjectKey
 from lab.container import Mount
 from lab.network import netns
 from lab.network.topology import API_PORT, Node, Topology
-from lab.paths import REPO_ROOT
+from lab.paths import REPO_ROOT, Paths
 from lab.pods import podspec, probes
 from lab.pods.client import LabClient, timestamp
 from lab.pods.kinds import PODS, Capabilities, Container, Pod, Probe, SecurityContext, is_ready
@@ -305,8 +306,12 @@ class Kubelet:
         known = state.containers[container.name]
         pause_s = FIRST_RESTART_S
         loop = asyncio.get_running_loop()
+        disabled = Paths(self._config.state).hosts / self.node.name / f"{container.name}.disabled"
         while not _is_terminating(state) and not known.finished:
             await self._unfrozen.wait()
+            if known.running is None and disabled.exists():
+                await asyncio.sleep(FIRST_RESTART_S)
+                continue
             try:
                 if known.running is None or not known.running.alive:
                     known.running = await processes.start(program)
