@@ -13,13 +13,13 @@ import selectors
 import socket
 import struct
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import Final, Self
+from typing import Final, Protocol, Self
 
 from lab.network.setns import inside
-from tests.e2e.everyday.setups import Setup
+from tests.e2e.everyday.setups import Workload
 
 INTERVAL_S: Final = 0.1
 """Between two requests to a Service. They take turns with the protocols and IP families."""
@@ -33,6 +33,12 @@ _source_ports: Final = itertools.cycle(range(10_000, 59_999))
 """Their number is a prime, so that a Service sees no port again while a node still has its conntrack entry."""
 
 
+class Target(Protocol):
+    """A Service."""
+
+    workload: Workload
+
+
 @dataclass(slots=True)
 class Request:
     transport: str
@@ -43,12 +49,19 @@ class Request:
 
 
 class Client:
-    """Sends requests from a network namespace within its context. Afterwards, each of `requests` has its outcome."""
+    """Sends requests from a network namespace within its context. Afterwards, each of `requests` has its outcome.
 
-    def __init__(self, netns: str, ips: Mapping[Setup, Sequence[str]]) -> None:
-        self.requests: dict[Setup, list[Request]] = {setup: [] for setup in ips}
+    An IP in `ips` may be replaced meanwhile. `source_for` returns the source IP of the next request to an IP.
+    """
+
+    def __init__(
+        self, netns: str, ips: Mapping[Target, Sequence[str]], source_for: Callable[[str], str] = lambda _: ""
+    ) -> None:
+        self.requests: dict[Target, list[Request]] = {target: [] for target in ips}
         self._netns = netns
-        self._turns = {setup: itertools.cycle(itertools.product(ips[setup], _TRANSPORTS)) for setup in ips}
+        self._ips = ips
+        self._source_for = source_for
+        self._turns = {target: itertools.cycle(itertools.product(range(len(ips[target])), _TRANSPORTS)) for target in ips}
         self._open = selectors.DefaultSelector()
         self._thread = ThreadPoolExecutor(1)
         self._stopping = False
@@ -64,10 +77,10 @@ class Client:
         self._thread.shutdown()
         self._running.result()
 
-    def is_steady(self, setup: Setup, since: float) -> bool:
+    def is_steady(self, target: Target, since: float) -> bool:
         """Return whether a Service has answered its latest requests, which all started after `since`."""
         just_sent = 5
-        latest = self.requests[setup][-STEADY_REQUESTS - just_sent : -just_sent]
+        latest = self.requests[target][-STEADY_REQUESTS - just_sent : -just_sent]
         answered = [request for request in latest if request.started_at > since and request.outcome == ANSWERED]
         return len(answered) == STEADY_REQUESTS
 
@@ -75,24 +88,25 @@ class Client:
         with inside(self._netns), self._open:
             while not self._stopping:
                 next_round_at = time.monotonic() + INTERVAL_S
-                for setup in self.requests:
-                    self._send(setup)
+                for target in self.requests:
+                    self._send(target)
                 time.sleep(max(0, next_round_at - time.monotonic()))
                 self._collect()
             while self._open.get_map():
                 time.sleep(INTERVAL_S)
                 self._collect()
 
-    def _send(self, setup: Setup) -> None:
-        ip, transport = next(self._turns[setup])
+    def _send(self, target: Target) -> None:
+        position, transport = next(self._turns[target])
+        ip = self._ips[target][position]
         request = Request(transport, ip, time.monotonic())
-        self.requests[setup].append(request)
+        self.requests[target].append(request)
         family = socket.AF_INET6 if ":" in ip else socket.AF_INET
         connection = socket.socket(family, _TRANSPORTS[transport] | socket.SOCK_NONBLOCK)
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
-        connection.bind(("", next(_source_ports)))
+        connection.bind((self._source_for(ip), next(_source_ports)))
         key = self._open.register(connection, selectors.EVENT_READ, request)
-        error = connection.connect_ex((ip, setup.workload.port))
+        error = connection.connect_ex((ip, target.workload.port))
         if error not in {0, errno.EINPROGRESS}:
             self._finish(key, errno.errorcode[error])
         elif transport == "UDP":

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import uuid
 from collections.abc import Collection, Sequence
 from ipaddress import ip_address
@@ -93,16 +94,18 @@ def routers(topology: Topology, peers: Collection[Peer]) -> list[Router]:
     found = []
     for machine, kind in zip(topology.routers, fabric.KINDS, strict=True):
         own_peers = [peer for peer in peers if peer.router == machine.name]
-        neighbors = tuple(_neighbor(node, peer) for peer in own_peers for node in topology.nodes)
+        pairs = itertools.product(own_peers, topology.nodes)
+        neighbors = tuple(neighbor(node.name, address_of(node, peer.ip_version), peer) for peer, node in pairs)
         found.append(Router(kind=kind, asn=fabric.ROUTER_AS, router_id=str(machine.ip), neighbors=neighbors, paths=8))
     return found
 
 
-def _neighbor(node: Machine, peer: Peer) -> Neighbor:
+def neighbor(node: str, address: str, peer: Peer) -> Neighbor:
+    """Return a router's end of a node's session with a peer."""
     return Neighbor(
-        name=f"{node.name}-{peer.ip_version}",
+        name=f"{node}-{peer.ip_version}",
         asn=fabric.SPEAKER_AS,
-        address=address_of(node, peer.ip_version),
+        address=address,
         graceful_restart_s=120 if peer.graceful_restart else 0,
         bfd=Bfd(BFD_INTERVAL_MS, BFD_MULTIPLIER) if peer.bfd else None,
     )
