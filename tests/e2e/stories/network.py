@@ -1,0 +1,166 @@
+"""The lab's network for a story: the second network, the clients' source IPs and routes, the routers, and cuts in the switches."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import AsyncIterator, Collection
+from contextlib import asynccontextmanager
+from ipaddress import ip_address, ip_network
+from typing import Final
+
+from lab.cluster.base_handle import Handle
+from lab.network import nft
+from lab.network.topology import CLIENT, ROUTERS, SWITCH
+from lab.routers import fabric
+from lab.routers.model import Router
+from tests.e2e.everyday import objects
+from tests.simulation.cluster import plan
+from tests.simulation.cluster.plan import FIRST, SECOND, Network
+from tests.simulation.cluster.story import Layout
+
+SOURCES: Final = {4: ip_network("10.77.0.0/24"), 6: ip_network("2001:db8:77::/64")}
+GATEWAY: Final = "r1"
+"""The nodes' default router. All replies cross it, on the first network."""
+_PREFIX_LENGTHS: Final = {4: 24, 6: 64}
+_FIVE_TUPLE: Final = 0x37
+_source_numbers: Final = itertools.cycle(range(1, 252))
+
+
+def source_for(ip: str) -> str:
+    """Return the next source IP in the family of an IP."""
+    return str(SOURCES[ip_address(ip).version][next(_source_numbers)])
+
+
+def port_of(host: str, network: Network) -> str:
+    """Return the name of a host's switch port."""
+    return host if network is FIRST else f"second-{host}"
+
+
+def run(lab: Handle, machine: str, *commands: str) -> None:
+    lab.execute(machine, "sh", "-e", stdin="\n".join(commands), check=True)
+
+
+def build(lab: Handle, layout: Layout) -> None:
+    if layout.second_network:
+        _add_second_network(lab, [CLIENT, "r2", *layout.second_network])
+    _route_replies(lab)
+    for mode in plan.modes_of(layout):
+        _route_requests(lab, layout, mode)
+    lab.set_routers(_routers(layout))
+
+
+def _add_second_network(lab: Handle, hosts: Collection[str]) -> None:
+    link = SECOND.interface
+    run(lab, SWITCH, "ip link add second up type bridge mcast_snooping 0")
+    for host in hosts:
+        netns = lab.topology.netns(host)
+        run(lab, SWITCH, f"ip link add {port_of(host, SECOND)} up master second type veth peer name {link} netns {netns}")
+        additions = [f"ip address add {_with_prefix(SECOND, host, version)} dev {link}" for version in SOURCES]
+        run(lab, host, f"ip link set {link} up", *additions)
+
+
+def _with_prefix(network: Network, host: str, version: int) -> str:
+    return f"{network.address(host, version)}/{_PREFIX_LENGTHS[version]}"
+
+
+def _route_replies(lab: Handle) -> None:
+    run(lab, CLIENT, "echo 2 > /proc/sys/net/ipv4/conf/all/arp_announce")  # ARP requests come from the interface's own IP.
+    for version, sources in SOURCES.items():
+        run(lab, CLIENT, f"echo 1 > /proc/sys/net/ipv{version}/ip_nonlocal_bind", f"ip route add local {sources} dev lo")
+        for node in lab.nodes:
+            run(lab, node, f"ip route add default via {FIRST.address(GATEWAY, version)}")
+        for router in ROUTERS:
+            run(
+                lab,
+                router,
+                f"ip route add {sources} via {FIRST.address(CLIENT, version)}",
+                # Policy 1 would reuse the hash of the client's socket, which crosses a veth and changes with a retransmission.
+                f"echo {_FIVE_TUPLE} > /proc/sys/net/ipv{version}/fib_multipath_hash_fields",
+                f"echo 3 > /proc/sys/net/ipv{version}/fib_multipath_hash_policy",
+            )
+
+
+def _route_requests(lab: Handle, layout: Layout, mode: str) -> None:
+    network = plan.network_of(mode, layout)
+    peer = plan.MODES[mode].peer
+    routes = []
+    for prefix in {*plan.pool_ranges(mode), *plan.pool_ranges(mode, renumbered=True)}:
+        route = f"ip route add {prefix} dev {network.interface}"
+        if peer is not None:
+            route += f" via {network.address(peer.router, ip_network(prefix).version)}"
+        routes.append(route)
+    run(lab, CLIENT, *routes)
+
+
+def _routers(layout: Layout) -> list[Router]:
+    """Return both routers, or none if the story has no BGP."""
+    neighbors = {name: [] for name in ROUTERS}
+    for mode in plan.modes_of(layout):
+        peer = plan.MODES[mode].peer
+        if peer is None:
+            continue
+        network = plan.network_of(mode, layout)
+        for node in layout.node_names if network is FIRST else layout.second_network:
+            address = str(network.address(node, peer.ip_version))
+            neighbors[peer.router].append(objects.neighbor(node, address, peer))
+    if not any(neighbors.values()):
+        return []
+    routers = []
+    for name, kind in zip(ROUTERS, fabric.KINDS, strict=True):
+        router_id = str(FIRST.address(name, 4))
+        routers.append(Router(kind=kind, asn=fabric.ROUTER_AS, router_id=router_id, neighbors=tuple(neighbors[name]), paths=8))
+    return routers
+
+
+class Switches:
+    """Cuts links on both networks. Unlike the faults of lab.faults, these may overlap with themselves."""
+
+    def __init__(self, lab: Handle) -> None:
+        self._lab = lab
+        self._cuts: list[set[tuple[str, str]]] = []
+        self._unplugged: list[str] = []
+        self._lock = asyncio.Lock()
+
+    def others_than(self, hosts: Collection[str]) -> list[str]:
+        return [machine.name for machine in self._lab.topology.machines if machine.name not in hosts]
+
+    @asynccontextmanager
+    async def cut(
+        self, some: Collection[str], others: Collection[str], networks: Collection[Network] = (FIRST, SECOND)
+    ) -> AsyncIterator[None]:
+        """Within the context, nothing passes between two groups of hosts."""
+        pairs = set()
+        for host, other, network in itertools.product(some, others, networks):
+            pairs.add((port_of(host, network), port_of(other, network)))
+            pairs.add((port_of(other, network), port_of(host, network)))
+        self._cuts.append(pairs)
+        await self._write_rules()
+        yield
+        self._cuts.remove(pairs)
+        await self._write_rules()
+
+    @asynccontextmanager
+    async def second_link_unplugged(self, node: str) -> AsyncIterator[None]:
+        """Within the context, a node has no carrier on the second network."""
+        self._unplugged.append(node)
+        await self._set_second_link(node)
+        yield
+        self._unplugged.remove(node)
+        await self._set_second_link(node)
+
+    async def _set_second_link(self, node: str) -> None:
+        async with self._lock:
+            state = "down" if node in self._unplugged else "up"
+            await asyncio.to_thread(run, self._lab, SWITCH, f"ip link set {port_of(node, SECOND)} {state}")
+
+    async def _write_rules(self) -> None:
+        async with self._lock:
+            lines = [
+                "add table bridge story",
+                "add chain bridge story cuts { type filter hook forward priority 0; }",
+                "flush chain bridge story cuts",
+            ]
+            for sender, receiver in sorted(set().union(*self._cuts)):
+                lines.append(f'add rule bridge story cuts iifname "{sender}" oifname "{receiver}" drop')
+            await nft.apply(self._lab.topology.netns(SWITCH), "\n".join(lines))
