@@ -11,6 +11,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Final
 
 from lab.cluster import launch
@@ -80,7 +81,9 @@ class Site(Handle):
             self.label_for_web(node, on=True)
         self.user.apply_documents(workload(name, layout.mail_on) for name in plan.WORKLOADS)
         self.user.apply_documents(plan.configuration(layout))
-        self.user.apply_documents(plan.service(service.ip, service.workload.name) for service in self.services)
+        # The oldest Service decides where a shared IP goes. In the model all have the same age, and the name decides.
+        by_name = sorted(self.services, key=attrgetter("name"))
+        self.user.apply_documents(plan.service(service.ip, service.workload.name) for service in by_name)
 
     def _move_proxy_ports(self) -> None:
         for node in self.nodes:
