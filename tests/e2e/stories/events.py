@@ -368,7 +368,12 @@ class Player:
 
 
 def has_exited(pid: int) -> bool:
-    return not Path(f"/proc/{pid}").exists()
+    """After a power cut, a container's process stays a zombie for a while."""
+    try:
+        status = Path(f"/proc/{pid}/status").read_text(encoding="utf-8")
+    except (FileNotFoundError, ProcessLookupError):
+        return True
+    return "State:\tZ" in status
 
 
 def _send(pid: int, number: signal.Signals) -> None:
