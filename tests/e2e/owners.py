@@ -53,9 +53,8 @@ async def until_healthy(stage: Handle) -> None:
 
     async def healthy() -> bool:
         views = [one["health"] for one in await daemons.statuses(stage.paths) if one["component"] == "speaker"]
-        nodes = set(stage.nodes)
-        return len(views) == len(nodes) and all(
-            view.keys() == nodes and not any(one["faults"] for one in view.values()) for view in views
+        return len(views) == len(ALL) and all(
+            view.keys() == ALL and not any(one["faults"] for one in view.values()) for view in views
         )
 
     await until(healthy, "healthy nodes")

@@ -16,7 +16,6 @@ from lab.network.topology import CLIENT
 from lab.paths import LabError, Paths
 from lab.waiting import WaitTimeoutError, until
 from tests.e2e.everyday.client import ANSWERED, Client, Request
-from tests.e2e.owners import until_healthy
 from tests.e2e.stories import losses, network
 from tests.e2e.stories.connections import Connections
 from tests.e2e.stories.events import Player
@@ -54,7 +53,7 @@ def run_story(story: Story, paths: Paths) -> Record:
         try:
             return asyncio.run(_Run(site, story).record())
         except* LabError as errors:
-            raise LabError(repr(errors)) from errors
+            raise LabError("; ".join(map(str, errors.exceptions))) from errors
 
 
 class _Run:
@@ -94,7 +93,7 @@ class _Run:
     async def _until_started(self) -> None:
         await until(partial(asyncio.to_thread, self._site.is_rolled_out), "the Pods", retry=CommandError)
         await until(partial(asyncio.to_thread, self._site.has_all_sessions), "the routers' sessions")
-        await until_healthy(self._site)
+        await until(self._site.is_healthy, "healthy nodes")
 
     async def _warm_up(self) -> None:
         """Wait until the clients have open connections, and lose nothing."""

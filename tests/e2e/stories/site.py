@@ -18,10 +18,13 @@ from lab.cluster import launch
 from lab.cluster.base_handle import Handle
 from lab.cluster.host import Service as HostService
 from lab.cluster.testbed import apply_manifests
+from lab.observation import daemons
 from lab.paths import REPO_ROOT, Paths
 from lab.routers import fabric
 from lab.scenarios.stage import SYSTEM
 from lab.supervision import lifecycle
+from speaker.decide.health import Check
+from speaker.health import status as health_status
 from tests.e2e.everyday import objects
 from tests.e2e.everyday.server import PORT
 from tests.e2e.everyday.setups import Workload
@@ -118,6 +121,16 @@ class Site(Handle):
         if any(pod["terminating"] or not pod["ready"] for pod in self.pods()):
             return False
         return self.rolled_out(SYSTEM) and self.rolled_out("default")
+
+    async def is_healthy(self) -> bool:
+        """Return whether every speaker sees all nodes without a fault. One outside the second network always lacks its link."""
+        statuses = await daemons.statuses(self.paths)
+        views = [health_status.read(status) for status in statuses if status["component"] == "speaker"]
+        for view in views:
+            checks = {fault.check for health in view.values() for fault in health.faults}
+            if view.keys() != set(self.nodes) or checks - {Check.NO_INTERFACE}:
+                return False
+        return len(views) == len(self.nodes)
 
     def has_all_sessions(self) -> bool:
         for router in fabric.running(self.topology).values():
