@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
 from ipaddress import ip_address
 from typing import Final
 
@@ -19,6 +20,9 @@ from tests.simulation.cluster.world import World
 MIN_SYNC_PERIOD_S: Final = 1.0
 SYNC_S: Final = (0.03, 0.3)
 RESPONSE_S: Final = 0.001
+FIRST_BACKOFF_S: Final = 0.8
+MAX_BACKOFF_S: Final = 30.0
+"""Of client-go's watches. Each wait is twice the one before, and jitter makes it up to twice as long again."""
 HEALTHY: Final = b'{"lastUpdated":"2026-01-01T00:00:00Z","nodeEligible":true,"healthy":true,"status":{"IPv4":{},"IPv6":{}}}'
 
 
@@ -38,6 +42,7 @@ class KubeProxy:
         self._has_health_port = health_port
         self._local_endpoints: dict[int, int] = {}
         """By healthCheckNodePort."""
+        self._is_watching = True
         self.process.spawn(self._run(late_s))
 
     async def get(self, host: str, port: int, _path: str) -> Response | Result:
@@ -58,16 +63,37 @@ class KubeProxy:
 
     async def _run(self, late_s: float) -> None:
         await asyncio.sleep(late_s)
+        self.process.spawn(self._keep_watching())
         chance = self._world.chance("kube-proxy", self._node.name)
         services = None
         while True:
             await self._world.until(lambda seen=services: self._control_plane.services is not seen)
             await self._api.wait_for(self._node)
+            await self._world.until(lambda: self._is_watching)
             services = self._control_plane.services
             took_s = chance.uniform(*SYNC_S)
             await asyncio.sleep(took_s)
             self._program(services)
             await asyncio.sleep(MIN_SYNC_PERIOD_S - took_s)
+
+    async def _keep_watching(self) -> None:
+        """After an outage of the API server, the first watch that reaches it fails too, and only the next attempt lists."""
+        while True:
+            await self._world.until(lambda: not self._api.up)
+            self._is_watching = False
+            waits_s = self._backoff_s()
+            while not self._api.up:  # noqa: ASYNC110 - The polling is what is modeled.
+                await asyncio.sleep(next(waits_s))
+            await asyncio.sleep(next(waits_s))
+            self._is_watching = self._api.up
+            self._world.wake()
+
+    def _backoff_s(self) -> Iterator[float]:
+        chance = self._world.chance("kube-proxy backoff", self._node.name)
+        wait_s = FIRST_BACKOFF_S
+        while True:
+            yield wait_s * chance.uniform(1, 2)
+            wait_s = min(2 * wait_s, MAX_BACKOFF_S)
 
     def _program(self, services: tuple[ServiceView, ...]) -> None:
         self.rules = {}
