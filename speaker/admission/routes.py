@@ -32,6 +32,7 @@ class RouteAdmission:
         self._now = asyncio.get_running_loop().time
         self._handover_deadlines: dict[ServiceKey, float] = {}
         self._rules_deadlines: dict[ServiceKey, float] = {}
+        self._memo_owner = object()  # Not `self`, which refers to the latest World and would keep it alive.
 
     def admit(
         self, service: Service, wanted: BgpDecision, current: Mapping[ServiceKey, BgpDecision], world: World
@@ -49,7 +50,7 @@ class RouteAdmission:
 
     def _advertised(self, world: World) -> dict[IPAddress, bool]:
         """Return whether any Service on a shared IP advertises it, as far as that is known. Each of them needs to know."""
-        return memo.table(self, world)
+        return memo.table(self._memo_owner, world)
 
     def _admit(
         self, service: Service, wanted: BgpDecision, current: Mapping[ServiceKey, BgpDecision], world: World

@@ -1,10 +1,12 @@
 """The simulated cluster keeps its own promises: it is repeatable, and its processes die and stall as real ones do."""
 
 import asyncio
+import gc
 import os
 import socket
 import subprocess
 import sys
+import weakref
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -37,6 +39,18 @@ def test_a_seed_gives_the_same_trace_with_another_hash_seed():
     assert "first_garp_sent" in first
     assert "BGP session established" in first
     assert first == second
+
+
+def test_a_finished_story_leaves_no_cluster_in_memory():
+    worlds = []
+
+    async def script(stage):
+        worlds.append(weakref.ref(stage.world))
+
+    routed = Ip(host=70, mode="bgp", policy="Local", workloads=("mail", "dns"))
+    run_script(Layout(nodes=2, recommended=True, ips=(routed,)), script)
+    gc.collect()
+    assert worlds[0]() is None
 
 
 def test_a_story_with_an_unknown_field_is_rejected_with_its_path(tmp_path):
