@@ -286,4 +286,5 @@ def _has_shut_down(node: Node) -> bool:
 
 
 def _is_stalled(node: Node) -> bool:
-    return node.powered and bool(node.watch_stalls or node.kube_proxy.process.closed or _speaker_is_stalled(node))
+    proxy_is_stalled = node.kube_proxy.process.closed or not node.kube_proxy.is_watching
+    return node.powered and bool(node.watch_stalls or proxy_is_stalled or _speaker_is_stalled(node))

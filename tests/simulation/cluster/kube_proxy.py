@@ -34,6 +34,7 @@ class KubeProxy:
     ) -> None:
         self.rules: dict[tuple[IPAddress, int], list[Pod]] = {}
         self.synced = False
+        self.is_watching = True
         self.process = node.start_process("kube-proxy")
         self._world = world
         self._api = api
@@ -42,7 +43,6 @@ class KubeProxy:
         self._has_health_port = health_port
         self._local_endpoints: dict[int, int] = {}
         """By healthCheckNodePort."""
-        self._is_watching = True
         self.process.spawn(self._run(late_s))
 
     async def get(self, host: str, port: int, _path: str) -> Response | Result:
@@ -69,7 +69,7 @@ class KubeProxy:
         while True:
             await self._world.until(lambda seen=services: self._control_plane.services is not seen)
             await self._api.wait_for(self._node)
-            await self._world.until(lambda: self._is_watching)
+            await self._world.until(lambda: self.is_watching)
             services = self._control_plane.services
             took_s = chance.uniform(*SYNC_S)
             await asyncio.sleep(took_s)
@@ -80,12 +80,12 @@ class KubeProxy:
         """After an outage of the API server, the first watch that reaches it fails too, and only the next attempt lists."""
         while True:
             await self._world.until(lambda: not self._api.up)
-            self._is_watching = False
+            self.is_watching = False
             waits_s = self._backoff_s()
             while not self._api.up:  # noqa: ASYNC110 - The polling is what is modeled.
                 await asyncio.sleep(next(waits_s))
             await asyncio.sleep(next(waits_s))
-            self._is_watching = self._api.up
+            self.is_watching = self._api.up
             self._world.wake()
 
     def _backoff_s(self) -> Iterator[float]:

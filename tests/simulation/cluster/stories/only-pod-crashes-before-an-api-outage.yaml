@@ -1,5 +1,4 @@
-about: With direct server return, a speaker restarts, a Pod crashes and the API server stops. A connection to the restarted Pod breaks.
-fails_with: 'BGP connection breaks: reaches a node that does not have it'
+about: The only Pod crashes just before the API server stops. Requests fail until kube-proxy watches again, which no speaker can shorten.
 seed: 160
 layout:
   nodes: 2
