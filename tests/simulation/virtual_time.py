@@ -98,6 +98,12 @@ class VirtualLoop(asyncio.BaseEventLoop):
     def time(self) -> float:
         return self.now
 
+    def call_soon(self, callback: Callable[..., object], *arguments: Any, context: Context | None = None):
+        """Like asyncio's, without its checks, which take a few percent of a simulation's time."""
+        handle = asyncio.Handle(callback, arguments, self, context)
+        self._ready.append(handle)
+        return handle
+
     def call_at(self, when: float, callback: Callable[..., object], *arguments: Any, context: Context | None = None):
         timer = asyncio.TimerHandle(when, callback, arguments, self, context)
         heapq.heappush(self._timers, (when, next(self._timer_numbers), timer))

@@ -85,21 +85,26 @@ class Stage:
 
 
 def judge(story: Story, *, stop_at: str = "") -> Outcome:
-    """Run a story. If it has the recommended install, and only allowed losses, compare them with those of the default one."""
-    outcome = run_story(story, stop_at=stop_at)
+    """Run a story. If it has the recommended install, and only allowed losses, compare them with those of the default one.
+
+    The story ends early when it shows the symptom `stop_at`.
+    """
+    outcome = run_story(story, is_enough=lambda so_far: stop_at in so_far.findings)
     if story.layout.recommended and not outcome.findings and oracle.could_be_worse(outcome):
-        default = run_story(replace(story, layout=replace(story.layout, recommended=False)))
+        with_default = replace(story, layout=replace(story.layout, recommended=False))
+        # Losses only grow, so the verdict is final once the default install has lost as much.
+        default = run_story(with_default, is_enough=lambda so_far: not any(oracle.compare(outcome, so_far)))
         for symptom, detail, service in oracle.compare(outcome, default):
             outcome.find(symptom, detail, outcome.timeline[-1].at, service)
     return outcome
 
 
-def run_story(story: Story, *, stop_at: str = "") -> Outcome:
-    """Run a story to its end, or until it shows the symptom `stop_at`."""
+def run_story(story: Story, *, is_enough: Callable[[Outcome], bool] = lambda _: False) -> Outcome:
+    """Run a story to its end, or until its outcome so far is enough."""
 
     async def script(stage: Stage) -> None:
         playing = stage.world.spawn(stage.play_all(story.events))
-        while not playing.done() and stop_at not in stage.outcome.findings:
+        while not playing.done() and not is_enough(stage.outcome):
             await asyncio.wait([playing], timeout=1)
 
     return run_script(story.layout, script, seed=story.seed)

@@ -41,7 +41,8 @@ class Search:
         seeds: dict[str, list[int]] = defaultdict(list)
         judged = failed = 0
         began_at = reported_at = time.monotonic()
-        with ProcessPoolExecutor(self.jobs) as workers:
+        # The workers collect garbage once per story, which is faster than the automatic collections.
+        with ProcessPoolExecutor(self.jobs, initializer=gc.disable) as workers:
             running: set[Future[_Judged | str]] = set()
             while True:
                 has_time = time.monotonic() - began_at < self.seconds
