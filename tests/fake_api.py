@@ -53,11 +53,12 @@ class Change:
 
 
 class Selector:
-    """The objects of a collection that a query selects. It knows `=` and `in` for labels, and `=` for the name."""
+    """The objects of a collection that a query selects. It knows `=` and `in` for labels, and `=` for the name, and ignores the rest."""
 
     def __init__(self, collection: str, query: Query) -> None:
         self._collection = collection
-        self._name = query.get("fieldSelector", "").removeprefix("metadata.name=")
+        field_name, _, value = query.get("fieldSelector", "").partition("=")
+        self._name = value if field_name == "metadata.name" else ""
         labels = query.get("labelSelector", "")
         self._labels = [(key, values.split(",")) for key, values in re.findall(r"([^ ,]+) in \(([^)]*)\)", labels)]
         self._labels += [(key, [value]) for key, value in re.findall(r"([^ ,=]+)=([^,]*)", labels)]

@@ -1,6 +1,6 @@
 """Serves tests/fake_api.py over HTTP. In the guest kernel a real API server does not become ready within minutes.
 
-It authenticates nobody and ignores selectors, so it suits one node only.
+It authenticates nobody.
 """
 
 from __future__ import annotations
