@@ -22,7 +22,8 @@ from lab.routers.model import Kind
 from lab.scenarios.stage import SYSTEM
 from lab.waiting import wait_for
 from speaker.decide.shares import DIRECT_RETURN
-from tests.e2e.ecmp import network, server
+from tests.e2e import pod_server
+from tests.e2e.ecmp import network
 from tests.e2e.ecmp.flows import Flow, OpenFlows
 from tests.e2e.ecmp.losses import OFF, ON, Loss, Losses
 from tests.e2e.everyday import objects
@@ -186,6 +187,6 @@ def _wait_until_steady(client: Client) -> None:
 def _daemon_set(workload: Workload) -> objects.Document:
     document = objects.workload(workload, VICTIM)
     (container,) = document["spec"]["template"]["spec"]["containers"]
-    container["command"] = ["python3", "-IS", server.__file__, str(PORT)]
+    container["command"] = ["python3", "-IS", pod_server.__file__, str(PORT), "{NODE} {ip}"]
     container["env"] = [{"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}]
     return document

@@ -25,10 +25,11 @@ from lab.scenarios.stage import SYSTEM
 from lab.supervision import lifecycle
 from speaker.decide.health import Check
 from speaker.health import status as health_status
+from tests.e2e import pod_server
 from tests.e2e.everyday import objects
 from tests.e2e.everyday.server import PORT
 from tests.e2e.everyday.setups import Workload
-from tests.e2e.stories import network, server
+from tests.e2e.stories import network
 from tests.simulation.cluster import plan
 from tests.simulation.cluster.containers import CONTROLLER_FLAGS
 from tests.simulation.cluster.plan import Document
@@ -52,7 +53,8 @@ def workload(name: str, preferred_node: str) -> Document:
     """Return a new revision of a workload."""
     document = objects.workload(plan.WORKLOADS[name], preferred_node)
     pod = document["spec"]["template"]["spec"]
-    pod["containers"][0]["command"] = ["python3", "-IS", server.__file__, str(PORT), str(plan.PRE_STOP_S)]
+    answer = "{HOSTNAME} {started} {ip} {port}"  # It changes if a flow reaches another process, or comes through another node.
+    pod["containers"][0]["command"] = ["python3", "-IS", pod_server.__file__, str(PORT), answer, str(plan.PRE_STOP_S)]
     if name == "web":
         pod["nodeSelector"] = {WEB_LABEL: "true"}
     return document
