@@ -33,11 +33,11 @@ from config.problem import Problem, Severity
 from speaker.admission.runner import Admission
 from speaker.bgp.announcer import Announcer
 from speaker.decide import election
-from speaker.decide.admission import still_serves
 from speaker.decide.backlog import Backlog
 from speaker.decide.health import NodeHealth
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.reason import Reason
+from speaker.decide.serving import serves
 from speaker.decide.world import Speakers, World
 from speaker.health import status as health_status
 from speaker.health.monitor import HealthMonitor
@@ -291,13 +291,13 @@ class Reconciler:
         """Return whether the winner will wait for its kube-proxy before it takes over from this node."""
         world = self.world
         service = world.services.get(decision.service)
-        if service is None or not service.health_port:
-            return False  # kube-proxy can be asked only with `externalTrafficPolicy: Local`, which has a health port.
+        if service is None or not service.proxy_port:
+            return False  # kube-proxy cannot be asked about it.
         winner_health = world.cluster.health.get(winner, NodeHealth())
         if winner_health.stand_in is not None:
             return False  # Its speaker is restarting, and another one answers on its behalf.
         # The winner waits only as long as the IP still works through this node.
-        return still_serves(world.me, decision.addresses[0], world)
+        return serves(world.me, decision.addresses[0], world)
 
     def _apply(self, batch: _Batch, speakers: Speakers) -> None:
         failures = self._observer.failures

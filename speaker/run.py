@@ -2,11 +2,11 @@
 
 They reach the world outside the process through speaker/edges.py.
 
-On SIGTERM the speaker leaves the memberlist cluster. It keeps answering ARP and NDP until other
-nodes have announced its IPs, so that no IP is without an owner.
+On SIGTERM the speaker finds out why it stops (departure.py). If its Pod is only being replaced, as in
+a rollout, no IP moves. Another speaker "stands in": it answers ARP and NDP on this node's behalf until
+the new Pod runs (health/restart.py).
 
-If its Pod is only being replaced, as in a rollout, no IP moves. Another speaker "stands in": it
-answers ARP and NDP on this node's behalf until the new Pod runs (health/restart.py).
+Otherwise it keeps answering until other nodes have announced its IPs, so that no IP is without an owner.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ from bootstrap.signals import stop_event
 from kube.auth import Credentials
 from kube.client import KubeClient
 from kube.informer import Reflector
+from speaker.decide.health import Stopping
+from speaker.departure import Departure, find_departure
 from speaker.edges import Edges, linux_edges
 from speaker.layer2.host import reverse_path, strict_arp
 from speaker.reconcile import Reconciler
@@ -81,13 +83,13 @@ class Speaker:
         async with asyncio.TaskGroup() as group:
             tasks = self.start(group)
             await stop.wait()
-            replaced = await self.leave()
+            departure, keeps_ips = await self.leave()
             for task in tasks:
                 task.cancel()
-        # The node of a replaced speaker still gets traffic, so its rules stay in the kernel.
-        keep_steering = replaced or self.still_gets_direct_return_traffic()
-        await self.steering.stop(replaced=keep_steering)
-        await self.layer2.return_paths.stop(replaced=replaced)
+        # The rules stay in the kernel while the node may get traffic, and the next speaker takes them over.
+        keeps_rules = keeps_ips or departure is Departure.POD_STAYS
+        await self.steering.stop(replaced=keeps_rules or self._retains_shared_routes(departure))
+        await self.layer2.return_paths.stop(replaced=keeps_rules)
 
     def reflectors(self) -> Mapping[str, Reflector[Any]]:
         """Return the watches that fill the speaker's caches, by task name."""
@@ -115,29 +117,36 @@ class Speaker:
             **self.membership.tasks(caches_synced),
         }
 
-    async def leave(self) -> bool:
-        """End the BGP sessions and hand over the layer 2 IPs. Return True if they stay, because the Pod is replaced."""
-        self.context.log.info("speaker_stopping")
-        # First tell the other speakers that the end of our BGP sessions is no sign of a network fault.
-        self.membership.health.before_closing_sessions()
+    async def leave(self) -> tuple[Departure, bool]:
+        """End the BGP sessions and leave memberlist. Return why, and whether this node keeps layer 2 IPs meanwhile."""
+        context = self.context
+        health = self.membership.health
+        departure = await find_departure(
+            context.client,
+            context.namespace,
+            context.settings.pod_name,
+            node_is_draining=self.api.stores.is_node_draining(context.me),
+            deletion_seen=health.is_pod_deleted,
+        )
+        context.log.info("speaker_stopping", cause=departure.value)
+        # Finding a stand-in takes seconds. The routes stay until then, so that they are missing no longer than the speaker.
+        keeps_ips = departure is Departure.POD_DELETED and await health.keep_ips(Stopping.REPLACED)
+        health.before_closing_sessions()
         async with asyncio.TaskGroup() as group:
-            leave_routers = self.bgp.leave(self.membership.health.is_pod_deleted)
-            group.create_task(leave_routers, name="leave the routers")
-            leave_memberlist = self.membership.leave(self.reconciler.hand_over_all)
-            memberlist_task = group.create_task(leave_memberlist, name="leave the others")
+            group.create_task(self.bgp.leave(departure), name="leave the routers")
+            if departure is Departure.POD_STAYS:
+                keeps_ips = await health.keep_ips(Stopping.MAY_SHUT_DOWN)
+            await self.membership.leave(None if keeps_ips else self.reconciler.hand_over_all)
         # The handover needs the sockets, so they are closed last.
         self.layer2.close()
         await self.membership.stop()
-        return memberlist_task.result()
+        return departure, keeps_ips
 
-    def still_gets_direct_return_traffic(self) -> bool:
-        """Return whether, after leave(), a router still sends this node packets that other nodes serve.
-
-        That happens with direct server return over BGP, if the router keeps the routes for a graceful restart.
-        """
+    def _retains_shared_routes(self, departure: Departure) -> bool:
+        """Return whether a router goes on sending this node packets that other nodes serve, with direct server return."""
         all_shares = self.layer2.direct_return.shares.values()
         uses_bgp = any(shares.routed for shares in all_shares)
-        return uses_bgp and self.bgp.routes_retained
+        return uses_bgp and self.bgp.has_graceful_restart and departure.retains_routes
 
     def report(self) -> Mapping[str, Any]:
         """Return the body of /status."""

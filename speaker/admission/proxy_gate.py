@@ -1,6 +1,7 @@
 """Finds out whether kube-proxy on this node serves a `Local` Service, for each IP family.
 
 A speaker sees a new endpoint before kube-proxy has programmed it. kube-proxy then counts it on the Service's healthCheckNodePort.
+After a change to `Cluster`, a node without an endpoint drops the traffic until kube-proxy has followed, which closes that port.
 """
 
 from __future__ import annotations
@@ -15,14 +16,12 @@ from weakref import WeakKeyDictionary
 
 from config.model import IPAddress, NodeName, ServiceKey
 from speaker.decide import sharing
-from speaker.decide.admission import HANDOVER_WAIT_S
+from speaker.decide.promises import READY_WAIT_S
 from speaker.decide.sharing import Group
 from speaker.decide.world import Service, World
 from speaker.health import proxy_client
 from speaker.health.kube_proxy import Result
 
-WAIT_S: Final = HANDOVER_WAIT_S - 1.5 * proxy_client.HEALTHZ_TIMEOUT_S
-"""The wait ends before the previous node gives up."""
 AT_ONCE: Final = 64
 POLLS_PER_SECOND: Final = 20
 _SERVES: Final = re.compile(rb'"localEndpoints": *[1-9]')
@@ -56,7 +55,7 @@ class ProxyGate:
         self._proxy = proxy
         self._now = asyncio.get_running_loop().time
         self._deadlines: dict[ServiceKey, dict[IPAddress, float]] = {}
-        self._ports_to_ask: dict[tuple[ServiceKey, IPAddress], int] = {}
+        self._to_ask: dict[tuple[ServiceKey, IPAddress], Service] = {}
         self._wake = asyncio.Event()
         self._boot_deadline = 0.0
         self._waits: WeakKeyDictionary[Group, _GroupWait] = WeakKeyDictionary()
@@ -64,9 +63,9 @@ class ProxyGate:
 
     def deadline(self, service: Service, ip: IPAddress) -> float:
         """Return until when to wait for kube-proxy; 0 if it serves the Service."""
-        if not service.health_port or self._me in service.terminating_nodes:  # Such endpoints serve, but are never counted.
+        if not service.proxy_port or self._me in service.terminating_nodes:  # Such endpoints serve, but are never counted.
             return 0.0
-        return self._deadlines.get(service.key, {}).get(ip, self._now() + WAIT_S)
+        return self._deadlines.get(service.key, {}).get(ip, self._now() + READY_WAIT_S)
 
     def ask(self, service: Service) -> bool:
         """Return whether kube-proxy is known to serve all IPs of a Service here; if not, find out."""
@@ -74,14 +73,14 @@ class ProxyGate:
         for ip, deadline in waiting.items():
             if ip not in self._deadlines.get(service.key, ()):
                 self._set_deadline(service.key, ip, deadline)
-            self._ports_to_ask[service.key, ip] = service.health_port
+            self._to_ask[service.key, ip] = service
             self._wake.set()
         return not waiting
 
     def group_deadline(self, service: Service, world: World) -> float:
         """Return the latest deadline() of all Services that move with this one."""
         wait = self._wait_of(sharing.linked_group(service, world))
-        return self._now() + WAIT_S if wait.has_unasked else wait.latest
+        return self._now() + READY_WAIT_S if wait.has_unasked else wait.latest
 
     def ask_about_group(self, service: Service, world: World) -> None:
         """Call ask() for all Services that move with this one."""
@@ -108,7 +107,11 @@ class ProxyGate:
         return wait
 
     def _served_here(self, group: Group) -> list[Service]:
-        return [sharer for sharer in group.services if sharer.health_port and self._me in sharer.ready_nodes]
+        return [sharer for sharer in group.services if self._concerns(sharer)]
+
+    def _concerns(self, service: Service) -> bool:
+        has_local_endpoint = bool(service.health_port) and self._me in service.ready_nodes
+        return has_local_endpoint or bool(service.former_health_port)
 
     def _set_deadline(self, key: ServiceKey, ip: IPAddress, deadline: float) -> None:
         self._deadlines.setdefault(key, {})[ip] = deadline
@@ -122,42 +125,47 @@ class ProxyGate:
         if self._has_proxy():
             return 0.0
         if not self._boot_deadline:
-            self._boot_deadline = self._now() + WAIT_S
+            self._boot_deadline = self._now() + READY_WAIT_S
         return self._boot_deadline
 
-    def forget(self, key: ServiceKey) -> None:
-        """Forget the answers about a Service that has no lasting endpoint here."""
+    def follow(self, key: ServiceKey, service: Service | None) -> None:
+        """Forget the answers about a Service that no longer has a lasting endpoint here."""
+        if service is not None and self._concerns(service) and self._me not in service.terminating_nodes:
+            return
         for ip in self._deadlines.pop(key, ()):
-            self._ports_to_ask.pop((key, ip), None)
+            self._to_ask.pop((key, ip), None)
 
     async def run(self) -> None:
         """Ask kube-proxy until cancelled."""
         while await self._wake.wait():
-            asked = list(islice(self._ports_to_ask.items(), AT_ONCE))
-            done = await asyncio.gather(*(self._poll(key, ip, port) for (key, ip), port in asked))
-            if not self._ports_to_ask:
+            asked = list(islice(self._to_ask.items(), AT_ONCE))
+            done = await asyncio.gather(*(self._poll(service, ip) for (_, ip), service in asked))
+            if not self._to_ask:
                 self._wake.clear()
             await asyncio.sleep(0 if any(done) else 1 / POLLS_PER_SECOND)
 
-    async def _poll(self, key: ServiceKey, ip: IPAddress, port: int) -> bool:
+    async def _poll(self, service: Service, ip: IPAddress) -> bool:
         """Ask once; return whether the wait is over."""
-        serves = await self._serves(ip.version, port)
-        if self._ports_to_ask.pop((key, ip), None) is None:
+        key = service.key
+        serves = await self._serves(service, ip.version)
+        if self._to_ask.pop((key, ip), None) is None:
             return True
         if not serves and self._now() < self._deadlines[key][ip]:
-            self._ports_to_ask[key, ip] = port  # At the end, so that the others get their turn.
+            self._to_ask[key, ip] = service  # At the end, so that the others get their turn.
             return False
         self._set_deadline(key, ip, 0.0)
         self._on_ready(ip)
         return True
 
-    async def _serves(self, version: int, port: int) -> bool:
+    async def _serves(self, service: Service, version: int) -> bool:
         """The port is open only in the Service's family, and --nodeport-addresses may restrict it to any of the node's addresses."""
-        own_ips = dict.fromkeys(one for one in self._own_ips() if one.version == version)
+        own_ips = dict.fromkeys(own for own in self._own_ips() if own.version == version)
         for own in own_ips:
-            response = await self._proxy.get_service_health(own, port)
+            response = await self._proxy.get_service_health(own, service.proxy_port)
             if not isinstance(response, Result):
                 return response.status == 200 or bool(_SERVES.search(response.body))
             if response is Result.FILTERED:
                 return True
-        return not own_ips or not self._has_proxy()
+            if response is Result.TIMEOUT and service.former_health_port:
+                return False
+        return bool(service.former_health_port) or not own_ips or not self._has_proxy()

@@ -10,12 +10,13 @@ from msgspec.structs import replace
 
 from config.model import IPAddress, ServiceKey
 from speaker.admission.advertisers import AdvertiserLookup
-from speaker.admission.proxy_gate import WAIT_S, ProxyGate
+from speaker.admission.proxy_gate import ProxyGate
 from speaker.admission.runner import Admission
 from speaker.bgp.advertising import successors
 from speaker.bgp.advertising.routes import BgpDecision
 from speaker.decide import memo
-from speaker.decide.admission import HANDOVER_WAIT_S, Facts, admit_route
+from speaker.decide.admission import Facts, admit_route
+from speaker.decide.promises import HANDOVER_WAIT_S, READY_WAIT_S
 from speaker.decide.reason import Reason
 from speaker.decide.world import Service, World
 
@@ -93,7 +94,7 @@ class RouteAdmission:
         rules_deadline = 0.0
         lacks_rules = bool(service.direct_return) and self._admission.is_steering_starting()
         if lacks_rules and successors.others_may_advertise(service, world):
-            rules_deadline = self._rules_deadlines.setdefault(service.key, now + WAIT_S)
+            rules_deadline = self._rules_deadlines.setdefault(service.key, now + READY_WAIT_S)
         if not proxy_deadline and not rules_deadline:
             return wanted
         facts = Facts(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from typing import Final
 
@@ -14,7 +15,7 @@ from speaker.admission.conflict_detection import ConflictDetector
 from speaker.admission.elections import Elections
 from speaker.admission.proxy_gate import ProxyGate
 from speaker.admission.split_brain import SplitBrainGuard
-from speaker.decide import sharing
+from speaker.decide import postponement, sharing
 from speaker.decide.admission import Answer, Facts, Verdict, admit, apply_verdicts
 from speaker.decide.plan import Decision, Plan, decide
 from speaker.decide.reason import Reason
@@ -46,6 +47,8 @@ class Admission:
         self.outage_grace_until = 0.0
         self._elections: dict[IPAddress, Elections] = {}
         self._previous_owners: dict[IPAddress, NodeName | None] = {}
+        self._postponed_until: dict[IPAddress, float] = {}
+        """The end of each postponed move that has one."""
         self._recheck_at: dict[IPAddress, float] = {}
 
     def recheck(self, ip: IPAddress, at: float = 0.0) -> None:
@@ -68,15 +71,16 @@ class Admission:
 
     def decide(self, key: ServiceKey) -> Decision | None:
         """Run a Service's election, and return what the verdicts on its IPs leave of it; None if the Service is gone."""
-        before, service = self._plan.decisions.get(key), self._world.services.get(key)
+        before = self._plan.decisions.get(key)
+        service = self._world.services.get(key)
         election = None if service is None else decide(service, self._world)
-        if service is None or self._world.me not in service.ready_nodes or self._world.me in service.terminating_nodes:
-            self._proxy_gate.forget(key)
+        self._proxy_gate.follow(key, service)
         for ip in () if before is None else before.addresses:
             if election is None or ip not in election.addresses:
                 self._remove(ip, key)
         if election is None:
             return None
+        election = self._postpone_move(election)
         for ip in election.addresses:
             self._record(ip, election, before)
         return apply_verdicts(election, {ip: self._check(ip) for ip in election.addresses}, before)
@@ -89,6 +93,24 @@ class Admission:
         """Return a decision for /status, with the reason why its frames are queued, if they are."""
         delay = next((self._verdict(ip) for ip in decision.addresses if decision.announces(ip) and self.is_delayed(ip)), None)
         return decision if delay is None else replace(decision, reason=delay.reason, detail=delay.detail)
+
+    def _postpone_move(self, election: Decision) -> Decision:
+        """Return the election to follow, which is the previous one while the new winner has no speaker."""
+        if election.winner is None or election.addresses[0] not in self._elections:
+            return election
+        ip = election.addresses[0]
+        previous = self._elections[ip].with_winner(election.service)
+        limit_s = 0 if previous is None else postponement.limit_s(previous, election, self._world)
+        if limit_s in {0, math.inf}:
+            self._postponed_until.pop(ip, None)
+        else:
+            until = self._postponed_until.setdefault(ip, self._now() + limit_s)
+            if self._now() >= until:
+                return election
+            self.recheck(ip, until)
+        if previous is None or not limit_s:
+            return election
+        return postponement.postponed(previous, election)
 
     def _record(self, ip: IPAddress, election: Decision, before: Decision | None) -> None:
         if ip not in self._elections:
@@ -112,6 +134,7 @@ class Admission:
                 return
         self._elections.pop(ip, None)
         self._previous_owners.pop(ip, None)
+        self._postponed_until.pop(ip, None)
         self._split_brain.keep_probing(ip, frozenset())
         self._conflicts.release(ip, key)
 

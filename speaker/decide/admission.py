@@ -21,22 +21,19 @@ For BGP, both waits are in admit_route(). For layer 2, A's wait is in layer2/han
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from enum import Enum, IntEnum, auto
-from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
 from config.model import IPAddress, NodeName
 from speaker.decide import memo, sharing
-from speaker.decide.health import NodeHealth, Penalty
+from speaker.decide.election import ELIGIBLE, cluster_index, eligibility
 from speaker.decide.plan import Decision
 from speaker.decide.reason import Reason
-from speaker.decide.world import Service, TrafficPolicy, World
-
-HANDOVER_WAIT_S: Final = 10.0
-"""How long a node that still serves waits for its successor. That is longer than the successor waits for kube-proxy."""
+from speaker.decide.serving import serves
+from speaker.decide.world import Service, World
 
 
 class ProbeState(Enum):
@@ -99,7 +96,7 @@ class Verdict(msgspec.Struct, frozen=True):
 def admit(ip: IPAddress, elections: Sequence[Decision], world: World, facts: Facts, now: float) -> Verdict:
     """Return whether `world.me` answers for an IP, given the elections of all Services on it."""
     no_endpoints = all(election.reason is Reason.NO_READY_ENDPOINT for election in elections)
-    if no_endpoints and _is_in_outage_grace(facts, now):
+    if no_endpoints and _is_in_outage_grace(facts, now) and _lacks_only_endpoints(elections[0], world):
         return _kept_after_outage(facts)
     won = _won_election(ip, elections)
     if won is None:
@@ -128,7 +125,7 @@ def admit_route(service: Service, world: World, facts: Facts, now: float) -> Ver
     if no_endpoints and _is_in_outage_grace(facts, now):
         return _kept_after_outage(facts)
     awaits_successor = facts.successor is not None and now < facts.wait_for_successor_until
-    if awaits_successor and still_serves(world.me, ip, world):
+    if awaits_successor and serves(world.me, ip, world):
         detail = f"{world.me} keeps the route until {facts.successor} advertises {service.key}"
         return Verdict(Answer.YES, Reason.WAITING_FOR_SUCCESSOR, detail, facts.wait_for_successor_until)
 
@@ -151,6 +148,16 @@ def _is_in_outage_grace(facts: Facts, now: float) -> bool:
     No other node would take the IP then, so the node that has it keeps it.
     """
     return facts.answering and now < facts.outage_grace_until
+
+
+def _lacks_only_endpoints(election: Decision, world: World) -> bool:
+    """Return whether the configuration lets this node announce a Service. An election without endpoints does not tell."""
+    service = world.services.get(election.service)
+    if service is None:
+        return False
+    in_maintenance = cluster_index(world.cluster).in_maintenance & {world.me}
+    with_endpoint = replace(service, ready=True, ready_nodes={world.me: 1}, kept_by=in_maintenance)
+    return eligibility(with_endpoint, world.me, world) is ELIGIBLE
 
 
 def _kept_after_outage(facts: Facts) -> Verdict:
@@ -206,7 +213,7 @@ def _wait_for_proxy(ip: IPAddress, world: World, facts: Facts, now: float) -> Ve
     """
     if facts.answering or now >= facts.wait_for_proxy_until:
         return None
-    if facts.previous_owner is None or not still_serves(facts.previous_owner, ip, world):
+    if facts.previous_owner is None or not serves(facts.previous_owner, ip, world):
         return None
     detail = f"kube-proxy on {world.me} reports no endpoint for {ip} yet, and {facts.previous_owner} still serves it"
     return Verdict(Answer.AFTER_CHECK, Reason.WAITING_FOR_KUBE_PROXY, detail, facts.wait_for_proxy_until)
@@ -220,33 +227,8 @@ def _wait_for_rules(ip: IPAddress, world: World, facts: Facts, now: float) -> Ve
     return Verdict(Answer.AFTER_RULES, Reason.WAITING_FOR_STEERING, detail, facts.wait_for_rules_until)
 
 
-def still_serves(node: NodeName, ip: IPAddress, world: World) -> bool:
-    """Return whether some Service on an IP works through a node, whether or not that node should announce it."""
-    cluster = world.cluster
-    if node not in cluster.nodes or cluster.nodes[node].network_unavailable:
-        return False
-    speaker_is_missing = cluster.members is not None and node not in cluster.members
-    has_joined = not world.join_wait  # Until then, all other speakers seem to be missing.
-    if speaker_is_missing and has_joined:
-        return False
-    if cluster.health.get(node, NodeHealth()).penalty(ip) is Penalty.BROKEN:
-        return False
-    serving = memo.for_ip(_nodes_with_endpoints, ip, world)
-    return serving is None or node in serving
-
-
 def _has_ready_endpoint(ip: IPAddress, world: World) -> bool:
     return any(sharer.ready for sharer in sharing.services_at(ip, world))
-
-
-def _nodes_with_endpoints(ip: IPAddress, world: World) -> Container[NodeName] | None:
-    """Return the nodes with an endpoint of a Service on an IP; None if one of the Services works through any node."""
-    services = sharing.services_at(ip, world)
-    if any(service.policy is TrafficPolicy.CLUSTER for service in services):
-        return None
-    if len(services) == 1:
-        return services[0].ready_nodes
-    return {node for service in services for node in service.ready_nodes}
 
 
 def apply_verdicts(election: Decision, verdicts: Mapping[IPAddress, Verdict], before: Decision | None) -> Decision:

@@ -13,7 +13,7 @@ import msgspec
 from config.model import NodeName
 from config.networks import Network
 from speaker.decide import election, penalties
-from speaker.decide.health import agreed_rules
+from speaker.decide.health import Stopping, agreed_rules
 from speaker.decide.plan import NAMED_MAX, Decision
 from speaker.decide.world import Cluster, Service, TrafficPolicy
 
@@ -40,6 +40,7 @@ def compare(before: Cluster, after: Cluster, me: NodeName) -> NodeChanges:
         touched.update(name for name, node in after.nodes.items() if before.nodes.get(name) != node)
     demoted = penalties.demoted(before) | penalties.demoted(after)
     changed = {name for name in demoted if before.health.get(name) != after.health.get(name)}
+    changed.update(node for node, _ in _away(before) ^ _away(after))
     outside = [penalties.partial_subnets(one) for one in (before, after)]
     if outside[0] != outside[1]:
         changed.update(name for name in demoted if len({frozenset(n for n in one if name in one[n]) for one in outside}) > 1)
@@ -57,6 +58,10 @@ def compare(before: Cluster, after: Cluster, me: NodeName) -> NodeChanges:
         or any(not touched.isdisjoint(scores) for scores in preferred)
     )
     return NodeChanges(lost, frozenset(() if everything else touched), everything)
+
+
+def _away(cluster: Cluster) -> set[tuple[NodeName, Stopping]]:
+    return {(node, health.stopping) for node, health in cluster.health.items() if health.is_away}
 
 
 def _without(outside: Mapping[Network, frozenset[NodeName]], nodes: set[NodeName]) -> Mapping[Network, frozenset[NodeName]]:

@@ -198,8 +198,22 @@ def pool_for(service: Service, cluster: Cluster) -> PoolName | Ineligible:
     # A mistake in a pool must not take its Services offline, so a pool that is invalid still counts.
     if service.allocated_from is not None and service.allocated_from in cluster.config.broken_pools:
         return service.allocated_from
+    # When one of its ranges changes, the other IP of a dual-stack Service stays valid.
+    own_pool = cluster.config.pools.get(service.allocated_from) if service.allocated_from else None
+    if own_pool is not None and any(address in own_pool for address in service.addresses):
+        return own_pool.name
     addresses = ", ".join(str(address) for address in service.addresses)
     return Ineligible(Reason.ADDRESS_IN_NO_POOL, f"no IPAddressPool contains {addresses}")
+
+
+def valid_addresses(service: Service, cluster: Cluster) -> tuple[IPAddress, ...]:
+    """Return the IPs of a Service that has a pool_for(), without one that an edit has taken out of that pool."""
+    if len(service.addresses) == 1 or service.allocated_from not in cluster.config.pools:
+        return service.addresses
+    assert service.allocated_from is not None
+    pool = cluster.config.pools[service.allocated_from]
+    inside = tuple(address for address in service.addresses if address in pool)
+    return inside or service.addresses  # With neither, both are in another pool.
 
 
 def node_ips(service: Service, cluster: Cluster) -> Mapping[IPAddress, NodeName]:

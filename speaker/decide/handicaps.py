@@ -11,13 +11,14 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from functools import lru_cache
 from typing import TypeAlias
 
 from config.model import NodeName
 from speaker.decide import penalties, sharing
-from speaker.decide.health import Rules
+from speaker.decide.health import Rules, Stopping
 from speaker.decide.sharing import Group
-from speaker.decide.world import Service, TrafficPolicy, World
+from speaker.decide.world import Cluster, Service, TrafficPolicy, World
 
 Handicaps: TypeAlias = Mapping[NodeName, float]
 
@@ -29,6 +30,8 @@ _TERMINATING_HANDICAP = 0.5
 """The node serves, but will stop soon. This is below 1, so it only orders nodes that are otherwise as good."""
 _MISSING_POD_HANDICAP = 0.25
 """The node serves, but the IP would move again when a crashed Pod recovers. This only breaks ties."""
+_MAY_SHUT_DOWN_HANDICAP = 0.375
+"""The node's speaker was told to stop, so its host may be shutting down. A terminating Pod is certain to stop, which is worse."""
 
 
 def handicaps_of(group: Group, world: World) -> Handicaps:
@@ -38,6 +41,8 @@ def handicaps_of(group: Group, world: World) -> Handicaps:
 
 def _handicaps(group: Group, world: World) -> Handicaps:
     handicaps: defaultdict[NodeName, float] = defaultdict(float, penalties.penalties(group.services, world))
+    for node in _nodes_that_may_shut_down(world.cluster):
+        handicaps[node] += _MAY_SHUT_DOWN_HANDICAP
     local_services = [service for service in group.services if service.policy is TrafficPolicy.LOCAL]
     if not local_services:
         return handicaps
@@ -49,6 +54,11 @@ def _handicaps(group: Group, world: World) -> Handicaps:
     for node, fraction in _missing_pod_fractions(local_services, world).items():
         handicaps[node] += _MISSING_POD_HANDICAP * fraction
     return handicaps
+
+
+@lru_cache(maxsize=2)  # A Cluster is compared by identity.
+def _nodes_that_may_shut_down(cluster: Cluster) -> list[NodeName]:
+    return [node for node, health in cluster.health.items() if health.stopping is Stopping.MAY_SHUT_DOWN]
 
 
 def _terminating_nodes(services: Sequence[Service], world: World) -> set[NodeName]:

@@ -48,6 +48,7 @@ class Rules(IntEnum):
     ANNOUNCE_WHILE_TERMINATING = 5
     ROUTE_HANDOVER = 6
     ROUTED_SHARES = 7
+    STOPPING = 8
 
 
 class Steers(IntEnum):
@@ -56,6 +57,16 @@ class Steers(IntEnum):
     NO = 0
     LOADING = 1
     READY = 2
+
+
+class Stopping(IntEnum):
+    """Whether a speaker has got SIGTERM and wants its node to keep IPs, and why."""
+
+    NO = 0
+    REPLACED = 1
+    """Its Pod is being replaced, so the node keeps all IPs."""
+    MAY_SHUT_DOWN = 2
+    """Its Pod stays, so its host may be shutting down. The node keeps only the IPs that no other serves as well."""
 
 
 class GatewayState(IntEnum):
@@ -157,6 +168,21 @@ class NodeHealth(msgspec.Struct, frozen=True):
     """Whether its speaker has just started, and has yet to open a session with graceful restart."""
     bgp_restarting: bool = False
     """Whether its speaker is stopping or being replaced, and had all its BGP sessions until then."""
+    stopping: Stopping = Stopping.NO
+    """It stays in effect while a peer stands in."""
+
+    @property
+    def is_away(self) -> bool:
+        """Whether the node has no speaker, or soon will have none, but keeps IPs."""
+        return self.stand_in is not None or self.stopping is not Stopping.NO
+
+    @property
+    def is_restarting(self) -> bool:
+        """Whether its speaker is stopping, away or starting, while the node is expected to go on forwarding."""
+        is_draining = any(fault.check is Check.NODE_DRAINING for fault in self.faults)
+        if is_draining or self.stopping is Stopping.MAY_SHUT_DOWN:
+            return False
+        return self.bgp_restarting or self.is_away or self.bgp_starting
 
     def faults_for(self, address: IPAddress, advertisements: Collection[str] = ()) -> list[Fault]:
         """Return the faults that affect an IP. One working L2Advertisement of those given is enough."""

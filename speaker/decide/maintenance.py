@@ -12,8 +12,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from config.model import NodeName
-from speaker.decide import election, penalties, sharing
-from speaker.decide.health import Penalty, Rules
+from speaker.decide import election, serving, sharing
+from speaker.decide.health import Rules
 from speaker.decide.sharing import Group
 from speaker.decide.transfer import with_transfer_endpoints
 from speaker.decide.world import NO_NODES, Service, World
@@ -61,14 +61,13 @@ def keepers(
 
 def layer2_keepers(group: Group, world: World) -> frozenset[NodeName]:
     """Return keepers() for layer 2. It is a NodeRule."""
-    node_penalties = penalties.penalties(group.services, world)
     addresses = {address for service in group.services if service.ready for address in service.addresses}
 
     def may_announce(service: Service, node: NodeName) -> bool:
         return election.eligibility(service, node, world) is election.ELIGIBLE
 
     def is_broken(node: NodeName) -> bool:
-        return node_penalties.get(node, 0) >= Penalty.BROKEN * len(addresses)
+        return serving.is_broken(node, addresses, world, serving.Via.LAYER2)
 
     return keepers(group, world, may_announce, is_broken)
 

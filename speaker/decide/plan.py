@@ -241,7 +241,8 @@ def _own_faults(group: Group, world: World) -> str:
 def _winner_outcome(service: Service, match: Match, ranking_text: str, world: World) -> _Outcome:
     """Choose the interfaces. An IP is left out if no interface can announce its IP version."""
     requested = _requested_interfaces(match.advertisements, world)
-    versions = sorted({address.version for address in service.addresses})
+    addresses = election.valid_addresses(service, world.cluster)
+    versions = sorted({address.version for address in addresses})
     selections = {}
     for version in versions:
         selections[version] = interfaces.select(world.links, requested, version, world.excluded)
@@ -249,7 +250,7 @@ def _winner_outcome(service: Service, match: Match, ranking_text: str, world: Wo
     announced = []
     usable: frozenset[InterfaceName] = frozenset()
     detail = ranking_text
-    for address in service.addresses:
+    for address in addresses:
         selection = selections[address.version]
         if selection.usable:
             announced.append(address)

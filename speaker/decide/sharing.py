@@ -16,8 +16,8 @@ from typing import TypeAlias, TypeVar, TypeVarTuple
 import msgspec
 
 from config.model import IPAddress, NodeName, ServiceKey
-from speaker.decide import election, memo, penalties
-from speaker.decide.health import Penalty, Rules, agreed_rules
+from speaker.decide import election, memo, penalties, serving
+from speaker.decide.health import Rules, agreed_rules
 from speaker.decide.transfer import with_transfer_endpoints
 from speaker.decide.world import Cluster, Service, World
 
@@ -155,8 +155,8 @@ def layer2_nodes(group: Group, world: World) -> frozenset[NodeName]:
             candidates.append(nodes)
             addresses.update(sharer.addresses)
     if all_speakers_group_by_any_ip(world):
-        totals = penalties.penalties(group.services, world)
-        broken = {node for node, total in totals.items() if total >= Penalty.BROKEN * len(addresses)}
+        suspects = penalties.demoted(world.cluster)
+        broken = {node for node in suspects if serving.is_broken(node, addresses, world, serving.Via.LAYER2)}
         return best_nodes(candidates, broken)
     best = best_nodes(candidates, broken=())
     if all(service.different_pods for service in group.services):

@@ -90,6 +90,9 @@ class Service(msgspec.Struct, frozen=True, gc=False):
     health_port: int = 0
     """The healthCheckNodePort, where kube-proxy reports whether it serves a Local Service."""
 
+    former_health_port: int = 0
+    """The healthCheckNodePort from before a change to the policy Cluster. kube-proxy closes it when it has followed."""
+
     udp_ports: tuple[int, ...] = ()
 
     incomplete_nodes: frozenset[NodeName] = frozenset()
@@ -128,6 +131,11 @@ class Service(msgspec.Struct, frozen=True, gc=False):
 
     maintenance.py sets this separately for layer 2 and for BGP.
     """
+
+    @property
+    def proxy_port(self) -> int:
+        """The port on which kube-proxy shows whether it serves the Service; 0 if there is none."""
+        return self.health_port or self.former_health_port
 
     @property
     def leaving_nodes(self) -> frozenset[NodeName]:

@@ -166,6 +166,11 @@ class HostWatch:
                 return False
         return True
 
+    def lost_earlier(self, member: Member, now: float) -> None:
+        """Watch the host of a member that was lost before this speaker joined."""
+        self.watches.setdefault(NodeName(member.name), Watch(member, now, lost_at=now, ends_at=now + LINGER_S))
+        self._order = None
+
     def keep(self, needed: Container[str | None], now: float) -> None:
         """Go on watching these hosts, however long they have been lost."""
         for node, watch in self.watches.items():

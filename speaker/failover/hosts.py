@@ -12,6 +12,7 @@ from typing import Final
 
 from config.model import IPAddress, NodeName
 from memberlist.effects import Member, MemberEvent
+from memberlist.messages import State
 from metallb_kernel.timer import wait_until
 from speaker.failover import host_probe
 from speaker.failover.host_sockets import OpenPings
@@ -49,6 +50,7 @@ class Hosts:
         self._wake = asyncio.Event()
         self._prober = host_probe.HostProber(open_pings)
         self._measuring: set[str] = set()
+        self._enabled = enabled
         if enabled:
             membership.listeners.append(self._on_event)
 
@@ -70,6 +72,15 @@ class Hosts:
     def keep(self, needed: Container[str | None]) -> None:
         """Watch these hosts until a minute after a later call omits them. Others are watched for a minute after their loss."""
         self.watch.keep(needed, self._now())
+
+    def expect(self, speakers: Mapping[NodeName, IPAddress]) -> None:
+        """After the first join, watch the hosts of those speakers that Kubernetes takes for ready, but that are no members."""
+        missing = sorted(speakers.keys() - self.members.keys())
+        if not self._enabled or len(missing) > 1 + len(self.members):  # Then the fault is probably here.
+            return
+        for node in missing:
+            self.watch.lost_earlier(Member(node, speakers[node], self._membership.port, b"", State.DEAD, 0), self._now())
+        self._wake.set()
 
     def follow(self, member: Member, addresses: Collection[IPAddress]) -> list[Watch]:
         """Probe each of a host's addresses from here until the next call or unfollow(); return where the results appear."""

@@ -17,12 +17,11 @@ import msgspec
 
 from config.model import NodeName
 from memberlist.effects import Endpoint
+from speaker.decide import promises
 from speaker.failover.host_watch import CHECKERS, FRESH_S, LINGER_S, TURN_S, HostState, HostWatch, Send, Watch
 
 DEAD_NODES_MAX: Final = 3
 """More silent hosts at once point to a network fault, which is left to Kubernetes."""
-PAUSE_MAX_S: Final = 2.0
-"""A host that stays silent for longer after the first failed probe has not just paused."""
 
 
 class Vote(msgspec.Struct, frozen=True, omit_defaults=True, tag_field="kind", tag="lb.metallb-py.io/host-vote/v1"):
@@ -192,7 +191,7 @@ class Quorum:
         coordinators = self._coordinators()
         theirs = (one for name in coordinators if (one := self._votes.get(node, {}).get(name)) is not None)
         others_at_work = any((vote.marking or vote.handled) and now - at <= FRESH_S for vote, at in theirs)
-        may_be_paused = incident.watch.probed_at - self._hosts.silent_since.get(node, now) <= PAUSE_MAX_S
+        may_be_paused = incident.watch.probed_at - self._hosts.silent_since.get(node, now) <= promises.PAUSE_S
         waits = others_at_work or (may_be_paused and (incident.deferred or self._patient()))
         votes = 0 if incident.handled or waits or self._me not in coordinators else self.majority(node, now)
         if not votes:

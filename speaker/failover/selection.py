@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
-from functools import cache
+from functools import cache, partial
 from typing import Final, NamedTuple
 
 import msgspec
 
-from config.lb_class import serves
+from config.lb_class import serves as serves_class
 from config.model import NodeName, ServiceKey
 from config.rules import OWN_PREFIX
 from config.text import sanitize
@@ -22,7 +22,7 @@ from speaker.bgp.advertising.eligibility import listed_peers
 from speaker.bgp.advertising.replacements import replacements
 from speaker.decide import election, sharing
 from speaker.decide.failover_scope import Scope
-from speaker.decide.health import Penalty
+from speaker.decide.serving import Via, serves
 from speaker.decide.sharing import Group
 from speaker.decide.world import TrafficPolicy, World
 
@@ -143,7 +143,7 @@ class Selection:
         return self._is_ours(service) or (scope is Scope.ALL and service.spec.internal_traffic_policy != "Local")
 
     def _is_ours(self, service: Service) -> bool:
-        return service.spec.type == "LoadBalancer" and serves(self._lb_class, service.spec.load_balancer_class)
+        return service.spec.type == "LoadBalancer" and serves_class(self._lb_class, service.spec.load_balancer_class)
 
     def _objection(self, service: Service, surviving: AbstractSet[ObjectKey]) -> str:
         setting = _setting(service)
@@ -168,22 +168,23 @@ class Selection:
         has_sharers = served is not None and served.services != {key}
         together = " together with the Services that share its IP" if has_sharers else ""
 
-        def takes_over(node: NodeName) -> bool:
-            health = cluster.health.get(node)
-            broken = health is not None and any(health.penalty(address) is Penalty.BROKEN for address in service.addresses)
-            serves_it = node in service.ready_nodes and node not in service.terminating_nodes
-            serves_all = serves_it and (served is None or node in served.also_on)
-            return node not in self._lost and serves_all and not broken
+        def takes_over(via: Via, node: NodeName) -> bool:
+            is_terminating = node in service.terminating_nodes
+            has_all_pods = node in service.ready_nodes and (served is None or node in served.also_on)
+            if node in self._lost or is_terminating or not has_all_pods:
+                return False
+            return all(serves(node, address, self._world, via) for address in service.addresses)
 
-        for peer, other in replacements(service, cluster, self._node, takes_over).items():
-            if other is None:
+        # replacements() checks the session with each router itself.
+        for peer, replacement in replacements(service, cluster, self._node, partial(takes_over, Via.ANY)).items():
+            if replacement is None:
                 return f"to BGPPeer {peer}{together}"
         match = election.match_advertisements(service, cluster)
         if isinstance(match, election.Ineligible):
             return ""
         selected = election.cluster_index(cluster).selected_nodes
-        announces = any(self._node in selected[one.name] for one in match.advertisements)
-        has_successor = any(map(takes_over, election.eligible_nodes(match, service, cluster)))
+        announces = any(self._node in selected[advertisement.name] for advertisement in match.advertisements)
+        has_successor = any(takes_over(Via.LAYER2, node) for node in election.eligible_nodes(match, service, cluster))
         return f"in layer 2{together}" if announces and not has_successor else ""
 
 

@@ -27,6 +27,7 @@ from memberlist.errors import ConfigError
 from memberlist.keyring import metallb_keyring
 from memberlist.transport import MakeSockets, Transport
 from metallb_kernel.timer import wait_until
+from speaker.decide.promises import PATIENCE_S
 from speaker.decide.world import Speakers
 from speaker.gossip.event_log import log_line
 from speaker.gossip.joiner import Joiner
@@ -51,7 +52,6 @@ RECLAIM_S: Final = 0.001
 DEFAULT_PROFILE: Final = "patient"
 FAST_PROFILE: Final = "subsecond"
 """The profiles for `auto`, without and with fast failover. memberlist/profile_fallback.py says when a fast one slows down."""
-PATIENCE_S: Final = 2.5
 FAST_PATIENCE_S: Final = 0.3
 IN_FLIGHT_S: Final = 0.05
 """How long after the loss of carrier a packet may still be read."""
@@ -158,6 +158,8 @@ class Membership:
         """Called with every memberlist event, once `view` has seen it."""
         self.prerequisites: list[asyncio.Event] = []
         """Further events to wait for before joining."""
+        self.joined = asyncio.Event()
+        """Set once this speaker has joined the others, or has given up waiting for them."""
         self._speakers = Speakers(self.view.names)
 
     @property
@@ -312,6 +314,8 @@ class Membership:
             while not self._may_move():
                 self._publish_local_info(agent)
                 self._joiner.sync(agent, group)
+                if self._joiner.released:
+                    self.joined.set()
                 if self._joiner.join_state.settled and not self._settled:
                     self._settled = True
                     self._publish_patience()

@@ -15,7 +15,7 @@ from kube.store import Store
 from metallb_kernel.packets.sockets import OpenSocket
 from speaker.bgp.advertising.eligibility import peers_of_node
 from speaker.decide.evidence import Evidence
-from speaker.decide.health import Check, Fault, GatewayState, Steers, peer_id
+from speaker.decide.health import Check, Fault, GatewayState, Steers, Stopping, peer_id
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.world import World
 from speaker.failover.hosts import Hosts
@@ -26,7 +26,7 @@ from speaker.health.from_api import ApiMembership
 from speaker.health.probe_sockets import DataPathSockets
 from speaker.health.proxy_client import ProxyClient
 from speaker.health.report import PEERS_DOWN_MAX
-from speaker.health.restart import StandIns, becomes_true
+from speaker.health.restart import StandIns
 from speaker.inputs.observe import Observer
 from speaker.layer2.host.links import LinkWatch
 from speaker.layer2.ownership import SpeakerSource
@@ -34,8 +34,6 @@ from speaker.reporting import node_events
 from speaker.reporting.metrics import Metrics
 from telemetry.log import get_logger
 
-DELETION_S: Final = 0.5
-"""How much later than SIGTERM the watch may deliver the deletion of this speaker's Pod."""
 BGP_START_S: Final = 30.0
 """How long the other nodes rely on the routes that routers have retained from this speaker's predecessor."""
 
@@ -47,6 +45,7 @@ class HealthMonitor:
         self, observer: Observer, pods: Store[objects.Pod], own_pod: str, recorder: EventRecorder, metrics: Metrics
     ) -> None:
         self.source: SpeakerSource | None = None
+        self.stand_ins: StandIns | None = None
         self.tasks: dict[str, Callable[[], Any]] = {}
         self.follow_address: Callable[[World], None] = lambda _: None
         self._observer = observer
@@ -57,7 +56,6 @@ class HealthMonitor:
         self._log = get_logger("health")
         self._exchange: HealthExchange | None = None
         self._checks: HealthChecker | None = None
-        self._restarts: StandIns | None = None
         self._reported: tuple[Fault, ...] = ()
         self._bgp_starting = True
         self._set_metric()
@@ -78,14 +76,14 @@ class HealthMonitor:
         """Check, probe and stand in, and exchange the results through memberlist."""
         self.source = self._exchange = HealthExchange(self._observer.world.me, membership, dirty)
         self._checks = HealthChecker(self._exchange, self._observer, links, dirty, proxy, open_probe_sockets)
-        self._restarts = StandIns(self._exchange, hosts, plan, self._observer, self._metrics, open_socket)
-        self._restarts.enabled = stand_in
+        self.stand_ins = StandIns(self._exchange, hosts, plan, self._observer, self._metrics, open_socket)
+        self.stand_ins.enabled = stand_in
         # Joining with a fault that is about to end, or without one that is about to begin, would move this node's IPs.
         membership.prerequisites += [self._checks.proxy_known, self._checks.carrier_known]
         self.tasks = {
             "kube-proxy-check": self._checks.poll_kube_proxy,
             "data-path-probes": self._checks.probe,
-            "restart-holds": self._restarts.run,
+            "restart-holds": self.stand_ins.run,
         }
         asyncio.get_running_loop().call_later(BGP_START_S, self._end_bgp_start, dirty)
 
@@ -140,8 +138,8 @@ class HealthMonitor:
 
     def follow(self, changed: Iterable[tuple[ServiceKey, Decision | None]]) -> None:
         """Pass changed decisions to the stand-in for a restarting peer."""
-        if self._restarts is not None:
-            self._restarts.follow(changed)
+        if self.stand_ins is not None:
+            self.stand_ins.follow(changed)
 
     def before_closing_sessions(self) -> None:
         """On SIGTERM, tell the other speakers that the end of the BGP sessions is no sign of a network fault."""
@@ -150,11 +148,9 @@ class HealthMonitor:
         if self._exchange is not None and own is not None:
             self._exchange.update(bgp_restarting=own.bgp and not own.peers_down)
 
-    async def keep_ips_in_place(self) -> bool:
-        """On SIGTERM, return whether a peer stands in. Without a Pod deletion the signal may come from a host that shuts down."""
-        if self._restarts is None or not self._restarts.enabled or not self._observer.world.cluster.health:
-            return False
-        return await becomes_true(self.is_pod_deleted, DELETION_S) and await self._restarts.find_stand_in()
+    async def keep_ips(self, stopping: Stopping) -> bool:
+        """Return whether a peer now answers for the IPs that this node keeps, until its next speaker does."""
+        return self.stand_ins is not None and await self.stand_ins.find_stand_in(stopping)
 
     def is_pod_deleted(self) -> bool:
         """Return whether the watch has shown that this speaker's Pod is being deleted."""

@@ -1,7 +1,11 @@
-"""Answers ARP and NDP for another node's IPs with that node's MAC addresses, while its speaker restarts."""
+"""Answers ARP and NDP for another node's IPs with that node's MAC addresses, while its speaker restarts.
+
+It follows that node's elections as its speaker would: admit() says what it may answer for, and a lost IP is handed over.
+"""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from ipaddress import ip_address
 
@@ -13,14 +17,17 @@ from speaker.decide import interfaces
 from speaker.decide.admission import Facts, ProbeState, admit, apply_verdicts
 from speaker.decide.health import parse_network
 from speaker.decide.plan import Decision, Plan, decide
+from speaker.decide.serving import serves
 from speaker.decide.world import Link, World
 from speaker.health.messages import Interface, StandInRequest
+from speaker.layer2.handover import AnnouncementReceived, Begin, Cancel, Handover, Release
 from speaker.layer2.responder.engine import Counters, Engine
+from speaker.layer2.responder.state_machine import Claimed
 from telemetry.log_protocol import Logger
 
 
 class CannotAnswerError(Exception):
-    """This node is not on the network of one of the IPs."""
+    """This node is not on the network of an IP that another node could take over."""
 
 
 class _OwnSource:
@@ -49,10 +56,37 @@ class _OwnSource:
 def _same_segment(theirs: Interface, links: Sequence[Link]) -> Link | None:
     """Return the local interface in the same subnet; for one without an address, the one of the same name."""
     for link in links:
-        same = any(str(one) in theirs.subnets for one in link.subnets) if theirs.subnets else link.name == theirs.name
-        if same and link.carrier and interfaces.unusable_reason(link) is None:
+        if not link.carrier or interfaces.unusable_reason(link) is not None:
+            continue
+        shares_subnet = any(str(subnet) in theirs.subnets for subnet in link.subnets)
+        has_same_name = not theirs.subnets and link.name == theirs.name
+        if shares_subnet or has_same_name:
             return link
     return None
+
+
+def _their_links(request: StandInRequest, local: Mapping[InterfaceName, Link], links: Sequence[Link]) -> tuple[Link, ...]:
+    """Return those of the other node's interfaces that have a `local` one in their segment."""
+    gateways = list(map(ip_address, request.gateways))
+    for link in links:
+        gateways += link.gateways
+    return tuple(
+        Link(
+            index,
+            interface.name,
+            interface.mac,
+            link_locals=local[interface.name].link_locals,
+            subnets=tuple(map(parse_network, interface.subnets)),
+            routed_elsewhere=tuple(map(parse_network, interface.routed_elsewhere)),
+            gateways=tuple(gateways),
+        )
+        for index, interface in enumerate(request.interfaces, 1)
+        if interface.name in local
+    )
+
+
+def _addresses(decisions: Iterable[Decision]) -> frozenset[IPAddress]:
+    return frozenset(address for decision in decisions for address in decision.addresses)
 
 
 class ProxyArp:
@@ -68,60 +102,109 @@ class ProxyArp:
         open_socket: OpenSocket,
     ) -> None:
         self.node = node
-        self._announced = request.services
-        self._owned = self._withheld = self._in_use = frozenset[IPAddress]()
+        self._request = request
+        self._now = asyncio.get_running_loop().time
+        self._owned = frozenset[IPAddress]()
+        """The IPs that the node announced when it asked."""
+        self._withheld = frozenset[IPAddress]()
+        """Those that it had won but did not announce."""
+        self._in_use = frozenset[IPAddress]()
         self._plan = Plan()
-        gateways = (*map(ip_address, request.gateways), *(one for link in links for one in link.gateways))
-        local = {one.name: link for one in request.interfaces if (link := _same_segment(one, links))}
-        self._subnets = [(parse_network(net), one.name in local) for one in request.interfaces for net in one.subnets]
-        self._links = tuple(
-            Link(
-                index,
-                one.name,
-                one.mac,
-                link_locals=local[one.name].link_locals,
-                subnets=tuple(map(parse_network, one.subnets)),
-                routed_elsewhere=tuple(map(parse_network, one.routed_elsewhere)),
-                gateways=gateways,
-            )
-            for index, one in enumerate(request.interfaces, 1)
-            if one.name in local
-        )
+        self._handover = Handover()
+        self._local: dict[InterfaceName, Link] = {}
+        """This node's interface in the segment of each of the other node's."""
+        for interface in request.interfaces:
+            if link := _same_segment(interface, links):
+                self._local[interface.name] = link
+        self._links = _their_links(request, self._local, links)
 
         def open_on_local_link(name: InterfaceName, protocol: Protocol) -> FrameSocket:
-            link = local[name]
+            link = self._local[name]
             return _OwnSource(open_socket(link.name, protocol), link.mac)
 
-        self._engine = Engine(counters, log, open_on_local_link, on_claim=lambda _: None)
+        self.engine = Engine(counters, log, open_on_local_link, on_claim=self._on_claim)
 
     def start(self, decisions: Mapping[ServiceKey, Decision], world: World, in_use: Iterable[IPAddress]) -> None:
-        """Begin to answer, without gratuitous ARP: nothing has moved. IPs `in_use` need no conflict detection. Raises CannotAnswerError."""
-        self._owned = frozenset(ip for key, one in decisions.items() if key in self._announced for ip in one.addresses)
-        won = frozenset(ip for one in decisions.values() if one.winner == self.node for ip in one.addresses)
-        self._withheld, self._in_use = won - self._owned, self._owned.union(in_use)
+        """Begin to answer, without gratuitous ARP: nothing has moved. IPs `in_use` need no conflict detection.
+
+        Raises:
+            CannotAnswerError: see there.
+        """
+        self._owned = _addresses(decision for key, decision in decisions.items() if key in self._request.services)
+        won = _addresses(decision for decision in decisions.values() if decision.winner == self.node)
+        self._withheld = won - self._owned
+        self._in_use = self._owned.union(in_use)
         self.follow(decisions.items(), world)
-        self._engine.stop_announcing(self._engine.owned())
-        self._engine.set_links(self._links)
+        self.engine.stop_announcing(self.engine.owned())
+        self.engine.set_links(self._links)
 
     def follow(self, changed: Iterable[tuple[ServiceKey, Decision | None]], world: World) -> None:
-        """Answer for what the other node has won, and stop for what it has lost. Raises CannotAnswerError."""
+        """Answer for what the other node has won, and hand over what it has lost. `changed` are this node's own decisions.
+
+        Raises:
+            CannotAnswerError: see there.
+        """
         theirs = replace(world, me=self.node, links=self._links, owned_at_isolation=self._owned)
         touched: set[IPAddress] = set()
+        successors: dict[IPAddress, NodeName] = {}
         for key, decision in changed:
-            service = world.services.get(key)
-            if service is None or decision is None or decision.winner != self.node:
+            if key not in world.services or decision is None:
                 touched |= self._plan.forget(key)
-                continue
-            there = decide(service, theirs)
-            expected = there.winner == self.node and self._withheld.isdisjoint(there.addresses)
-            if expected and (there.announce is None or not all(map(self._reaches, there.addresses))):
-                raise CannotAnswerError(f"no interface on the network of {key}")
-            verdicts = {ip: admit(ip, [there], theirs, self._facts(ip, world), now=0) for ip in there.addresses}
-            touched |= self._plan.adopt(apply_verdicts(there, verdicts, self._plan.decisions.get(key)))
-        wanted: dict[IPAddress, frozenset[InterfaceName]] = {
-            ip: self._plan.interfaces_of(ip) for ip in sorted(touched, key=int)
-        }
-        self._engine.own(wanted)
+            elif decision.winner == self.node:
+                touched |= self._plan.adopt(self._decide(key, theirs))
+            else:
+                touched |= self._plan.forget(key)
+                touched.update(address for address in decision.addresses if address in self._handover)
+                successors |= self._successors(decision, world)
+        self._apply(touched, successors)
+
+    def _decide(self, key: ServiceKey, theirs: World) -> Decision:
+        election = decide(theirs.services[key], theirs)
+        is_expected = election.winner == self.node and self._withheld.isdisjoint(election.addresses)
+        is_reachable = election.announce is not None and all(map(self._reaches, election.addresses))
+        could_move = len(election.ranking) > 1  # Otherwise giving up would only harm the other IPs.
+        if is_expected and could_move and not is_reachable:
+            raise CannotAnswerError(f"no interface on the network of {key}")
+        verdicts = {ip: admit(ip, [election], theirs, self._facts(ip, theirs), now=0) for ip in election.addresses}
+        return apply_verdicts(election, verdicts, self._plan.decisions.get(key))
+
+    def _successors(self, decision: Decision, world: World) -> dict[IPAddress, NodeName]:
+        """Return the new owner of each lost IP that still works through the other node."""
+        if decision.winner is None:
+            return {}
+        answered = [address for address in decision.addresses if address in self.engine.owned()]
+        return {address: decision.winner for address in answered if serves(self.node, address, world)}
+
+    def _apply(self, touched: Iterable[IPAddress], successors: Mapping[IPAddress, NodeName]) -> None:
+        changes: dict[IPAddress, frozenset[InterfaceName]] = {}
+        handovers: dict[IPAddress, NodeName] = {}
+        for address in sorted(touched, key=int):
+            names = self._plan.interfaces_of(address)
+            if not names and address in successors:
+                handovers[address] = successors[address]
+            else:
+                changes[address] = names
+        self._handover.handle(Cancel(frozenset(changes)), self._now())
+        self.engine.own(changes)
+        self.engine.stop_announcing(handovers)
+        self._release(self._handover.handle(Begin(handovers, patient=handovers.keys()), self._now()))
+
+    def _on_claim(self, claimed: Claimed) -> None:
+        if claimed.to_all:
+            self.announced_elsewhere(claimed.address)
+
+    def announced_elsewhere(self, address: IPAddress) -> None:
+        """Take note that another node has announced an IP, which ends its handover."""
+        if address in self.engine.owned():
+            self._release(self._handover.handle(AnnouncementReceived(address), self._now()))
+
+    def end_overdue_handovers(self) -> None:
+        """Stop answering for the lost IPs that their new owner has not announced in time. Call it regularly."""
+        self._release(self._handover.tick(self._now()))
+
+    def _release(self, released: Sequence[Release]) -> None:
+        if released:
+            self.engine.own({release.address: frozenset() for release in released})
 
     def answers_for(self, service: ServiceKey) -> bool:
         """Return whether this node answers for a Service in the other's place."""
@@ -130,14 +213,20 @@ class ProxyArp:
 
     def _reaches(self, address: IPAddress) -> bool:
         """Return whether this node shares the other's longest prefix for an IP. Docker's or a VPN's subnet may contain it too."""
-        return max(((net.prefixlen, shared) for net, shared in self._subnets if address in net), default=(0, True))[1]
+        matches = []
+        for interface in self._request.interfaces:
+            subnets = map(parse_network, interface.subnets)
+            matches += [(subnet.prefixlen, interface.name in self._local) for subnet in subnets if address in subnet]
+        _, is_shared = max(matches, default=(0, True))
+        return is_shared
 
     def _facts(self, address: IPAddress, world: World) -> Facts:
         """Only the node's own speaker can clear an IP that needs conflict detection, or one that it had won but did not announce."""
         pool = world.cluster.config.pool_of((address,))
-        unchecked = address in self._withheld or (address not in self._in_use and (pool is None or pool.conflict_detection))
-        return Facts(conflict_probe=ProbeState.PENDING if unchecked else ProbeState.FREE)
+        needs_probe = pool is None or pool.conflict_detection
+        is_unchecked = address in self._withheld or (needs_probe and address not in self._in_use)
+        return Facts(conflict_probe=ProbeState.PENDING if is_unchecked else ProbeState.FREE)
 
     def close(self) -> None:
         """Stop answering."""
-        self._engine.close()
+        self.engine.close()

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from config.model import InterfaceAddress, NodeName
 from speaker.decide.evidence import Evidence
-from speaker.decide.health import IGNORED, Check, Fault, Health, NodeHealth, Rules, Steers
+from speaker.decide.health import IGNORED, Check, Fault, Health, NodeHealth, Rules, Steers, Stopping
 
 SIZE_MAX: Final = 480
 """memberlist allows 512 bytes, including its own marker."""
@@ -51,6 +51,7 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag="health1"):
     """See NodeHealth."""
     bgp_starting: bool = False
     bgp_restarting: bool = False
+    stopping: Stopping = Stopping.NO
 
     def __post_init__(self) -> None:
         for one in self.addresses:
@@ -109,6 +110,7 @@ def cluster_health(members: Collection[NodeName], reports: Mapping[NodeName, Rep
             macs=report.macs,
             bgp_starting=report.bgp_starting,
             bgp_restarting=report.bgp_restarting,
+            stopping=report.stopping,
         )
 
     health = {node: health_of(report) for node, report in live.items()}
@@ -122,5 +124,6 @@ def cluster_health(members: Collection[NodeName], reports: Mapping[NodeName, Rep
         else:
             health[node] = replace(health_of(last), bgp=False, stand_in=stand_in)
         had_all_sessions = last.bgp and not last.peers_down  # Its last report may be from before SIGTERM.
-        health[node] = replace(health[node], bgp_restarting=last.bgp_restarting or had_all_sessions)
+        keeps_share = (last.bgp_restarting or had_all_sessions) and last.stopping is not Stopping.MAY_SHUT_DOWN
+        health[node] = replace(health[node], bgp_restarting=keeps_share)
     return health

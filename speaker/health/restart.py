@@ -6,19 +6,19 @@ import asyncio
 import math
 import time
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
-from config.model import NodeName, ServiceKey
+from config.model import IPAddress, NodeName, ServiceKey
 from memberlist import effects
 from memberlist.effects import Member, MemberEvent
 from metallb_kernel.packets.sockets import OpenSocket
 from speaker.decide import interfaces
-from speaker.decide.health import Check
+from speaker.decide.health import Check, Rules, Stopping, agreed_rules
 from speaker.decide.penalties import has_pool
 from speaker.decide.plan import Decision, Plan
+from speaker.decide.promises import ANSWER_S, REPLACEMENT_S
 from speaker.decide.world import Link, World
 from speaker.failover.hosts import Hosts
 from speaker.health.exchange import HealthExchange
@@ -29,25 +29,12 @@ from speaker.inputs.observe import Observer
 from speaker.layer2.responder.engine import Counters
 from telemetry.log import get_logger
 
-STAND_IN_MAX_S: Final = 60.0
-"""How long the new Pod may take, including the image pull."""
 OVERLAP_S: Final = 5.0
 """How long the stand-in continues after the new speaker has joined, while that one applies its plan."""
 PEERS_ASKED: Final = 2
-ANSWER_S: Final = 3.0
-"""Longer than a harmless silence of either node."""
 REPEAT_S: Final = 0.2
 """The interval at which a request and its acceptance are repeated: gossip does not reach a member that is silent for a moment."""
 POLL_S: Final = 0.05
-
-
-async def becomes_true(condition: Callable[[], bool], limit_s: float) -> bool:
-    """Wait for a condition for a limited time."""
-    with suppress(TimeoutError):
-        async with asyncio.timeout(limit_s):
-            while not condition():  # noqa: ASYNC110 - only during shutdown
-                await asyncio.sleep(POLL_S)
-    return condition()
 
 
 def _steady_links(world: World) -> tuple[Link, ...]:
@@ -57,6 +44,10 @@ def _steady_links(world: World) -> tuple[Link, ...]:
         return world.links
     live = {network for link in world.links if link.carrier for network in link.subnets}
     return tuple(replace(link, carrier=True) if set(link.subnets) - live else link for link in world.links)
+
+
+def _describe(link: Link) -> Interface:
+    return Interface(link.name, link.mac, tuple(map(str, link.subnets)), tuple(map(str, link.routed_elsewhere)))
 
 
 class StandIns:
@@ -80,6 +71,8 @@ class StandIns:
         self._log = get_logger("health")
         self.enabled = True
         """If not, this speaker neither asks for a stand-in nor is one."""
+        self.on_announced: Callable[[IPAddress], None] = lambda _: None
+        """Called when this host has announced an IP for the other node. No socket hears the frames of its own host."""
         self._stopping = False
         self._rejected_by: set[NodeName] = set()
         self._proxy: ProxyArp | None = None
@@ -90,33 +83,44 @@ class StandIns:
         exchange.on_message.append(self._received)
         exchange.membership.listeners.append(self._on_event)
 
-    async def find_stand_in(self) -> bool:
+    async def find_stand_in(self, stopping: Stopping) -> bool:
         """Return whether a peer now answers for this node, so that this speaker may stop without handing its IPs over."""
         self._stopping = True
         world = self._observer.world
-        health = world.cluster.health
-        if not health or world.join_wait or any(one.check is Check.NODE_DRAINING for one in health[world.me].faults):
+        if not self.enabled or not world.cluster.health or world.join_wait:
             return False
-        request = StandInRequest(
-            tuple(
-                Interface(link.name, link.mac, tuple(map(str, link.subnets)), tuple(map(str, link.routed_elsewhere)))
-                for link in _steady_links(world)
-                if link.carrier and interfaces.unusable_reason(link) is None
-            ),
-            frozenset(key for key, one in self._plan.decisions.items() if one.announce is not None),
-            tuple(str(one) for link in world.links for one in link.gateways),
-        )
-        subnets = {one.network for one in health[world.me].addresses}
-
-        def preference(node: NodeName) -> tuple[object, ...]:
-            missing = subnets - {one.network for one in health[node].addresses}
-            return len(missing), len(health[node].faults), node < world.me, node
-
-        for peer in sorted(self._hosts.members.keys() & health.keys(), key=preference)[:PEERS_ASKED]:
+        if stopping is Stopping.MAY_SHUT_DOWN and agreed_rules(world.cluster.health) < Rules.STOPPING:
+            return False  # Older speakers would leave all IPs here.
+        self._exchange.update(stopping=stopping)
+        if stopping is Stopping.MAY_SHUT_DOWN:
+            await asyncio.sleep(POLL_S)  # The reconcile loop gives up the IPs that others can serve.
+            if not self._plan.layer2():
+                return False
+        request = self._request(world)
+        for peer in self._best_peers(world):
             if await self._ask(peer, request):
                 self._log.info("restart_hold_accepted", by=peer)
                 return True
         return False
+
+    def _request(self, world: World) -> StandInRequest:
+        usable = [link for link in _steady_links(world) if link.carrier and interfaces.unusable_reason(link) is None]
+        return StandInRequest(
+            interfaces=tuple(map(_describe, usable)),
+            services=frozenset(key for key, decision in self._plan.decisions.items() if decision.announce is not None),
+            gateways=tuple(str(gateway) for link in world.links for gateway in link.gateways),
+        )
+
+    def _best_peers(self, world: World) -> list[NodeName]:
+        """Return the peers to ask: those on most of this node's networks, the healthiest, and then the next by name."""
+        health = world.cluster.health
+        own_subnets = {address.network for address in health[world.me].addresses}
+
+        def preference(node: NodeName) -> tuple[object, ...]:
+            missing = own_subnets - {address.network for address in health[node].addresses}
+            return len(missing), len(health[node].faults), node < world.me, node
+
+        return sorted(self._hosts.members.keys() & health.keys(), key=preference)[:PEERS_ASKED]
 
     async def _ask(self, peer: NodeName, request: StandInRequest) -> bool:
         """Return whether a peer has published its acceptance for so long that even a member that was silent meanwhile knows it."""
@@ -156,8 +160,10 @@ class StandIns:
             return
         self._end("the speaker is back")
         self._proxy = ProxyArp(node, request, _steady_links(world), self._counters, self._log, self._open_socket)
-        self._host, self._returned = self._hosts.members[node], False
-        self._ends_at = asyncio.get_running_loop().time() + STAND_IN_MAX_S
+        self._proxy.engine.on_announced = self.on_announced
+        self._host = self._hosts.members[node]
+        self._returned = False
+        self._ends_at = asyncio.get_running_loop().time() + REPLACEMENT_S
         self._began.set()
         self._log.info("restart_hold_started", node=node)
         conditions = self._observer.stores.conditions
@@ -173,6 +179,11 @@ class StandIns:
         if isinstance(event, effects.Joined) and self._proxy is not None and event.member.name == self._proxy.node:
             self._returned = True
             self._ends_at = min(self._ends_at, asyncio.get_running_loop().time() + OVERLAP_S)
+
+    def announced_here(self, address: IPAddress) -> None:
+        """Take note that this node has announced an IP for itself."""
+        if self._proxy is not None:
+            self._proxy.announced_elsewhere(address)
 
     def follow(self, changed: Iterable[tuple[ServiceKey, Decision | None]]) -> None:
         """Apply changed decisions to the IPs that this node answers for as a stand-in."""
@@ -223,6 +234,7 @@ class StandIns:
                 silent_s = one.failed_at - max(excused_at, one.replied_at)
                 if silent_s >= membership.patience_s:
                     return "the host does not respond"
+            proxy.end_overdue_handovers()
             await asyncio.sleep(POLL_S)
         return "the speaker is back" if self._returned else "the speaker did not return"
 

@@ -313,10 +313,11 @@ class Observer:
     def _convert(self, key: ServiceKey, slices: Collection[objects.EndpointSlice]) -> None:
         view = self.cached_service(key)
         with self.failures.isolate(f"Service {key}", READING):
-            if view is None:
-                self._converted[key] = None
-            else:
-                self._converted[key] = service_of(view, slices, self._lb_class, count_endpoints=self._count_endpoints)
+            service = None if view is None else service_of(view, slices, self._lb_class, count_endpoints=self._count_endpoints)
+            before = self._converted.get(key) or self.world.services.get(key)
+            if service is not None and before is not None and before.proxy_port and not service.health_port:
+                service = replace(service, former_health_port=before.proxy_port)
+            self._converted[key] = service
 
 
 def _reindexed(

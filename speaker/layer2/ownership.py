@@ -200,6 +200,15 @@ class Ownership:
             self._healed_partitions = healed_partitions
             self._engine.announce(self._engine.owned(), once=True)
 
+    def notify_of_announcements(self, listener: Callable[[IPAddress], None]) -> None:
+        """Have a function called after the first announcement of each IP."""
+        self._engine.on_announced = listener
+
+    def announced_as_stand_in(self, address: IPAddress) -> None:
+        """Take note that this host has announced an IP for another node, which ends its handover."""
+        if address in self.handover:
+            self._release(self.handover.handle(AnnouncementReceived(address), self._loop.time()))
+
     def on_claim(self, claimed: Claimed) -> None:
         """Handle a claim of an owned IP by another host; called by the engine."""
         now, speakers = self._loop.time(), self._gossip.speakers

@@ -224,13 +224,15 @@ class DirectReturn:
             by_ip,
             obstacle=shown_obstacle,
             warning=_bgp_warning(shown_obstacle, world),
-            reported_here=world.me == _bgp_reporting_node(by_ip),
+            # Without a Pod, each node is its own holder, and none has a share worth reporting.
+            reported_here=service.ready and world.me == _bgp_reporting_node(by_ip),
         )
 
     def _waits_for_proxy(self, service: Service) -> bool:
-        """Return whether a Service has a Pod on this node that kube-proxy does not serve yet."""
-        nodes_with_pods = service.weights.keys()
-        return self._world.me in nodes_with_pods and not self._is_ready(service)
+        """Return whether kube-proxy has yet to serve a new Pod on this node, or to follow a change to the policy Cluster."""
+        has_pod = self._world.me in service.weights
+        may_lag = has_pod or bool(service.former_health_port)
+        return may_lag and not self._is_ready(service)
 
     def _report(self, key: ServiceKey, before: _ServiceShares, after: _ServiceShares) -> None:
         """Write an Event for each new problem, and update the metric."""

@@ -137,7 +137,7 @@ class Steering:
         kernel = self.kernel
         if not kernel.checked.is_set():
             return True
-        if self._started or self._forwarder.inherited:
+        if self._started or self._forwarder.inherited.rules:
             return False
         if kernel.proxy_problem and not kernel.proxy_starting:
             return False
@@ -271,6 +271,8 @@ class Steering:
         doubt = cannot_keep or pending
         if probed.only_bgp_failed:  # Such IPs have no shares, so a false alarm moves nothing there.
             doubt = broken or self._gap
+        if not doubt and any(health.stand_in == world.me for health in world.cluster.health.values()):
+            doubt = "a node without a speaker could get an IP"
         self._membership.request_patience(doubt and f"traffic steering cannot keep connections: {doubt}")
         if kernel.checked.is_set():
             self._reporter.problems(

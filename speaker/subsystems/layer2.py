@@ -87,6 +87,10 @@ class Layer2Subsystem:
             is_delayed=self.admission.is_delayed,
             memberlist=membership.memberlist,
         )
+        if stand_ins := membership.health.stand_ins:
+            # A stand-in has a second responder, and the two do not hear each other's frames.
+            stand_ins.on_announced = self.ownership.announced_as_stand_in
+            self.ownership.notify_of_announcements(stand_ins.announced_here)
         self.direct_return = DirectReturn(
             context.plan, self.proxy_gate.ask, api.l2_status.warn, context.metrics.steering.shares
         )

@@ -155,6 +155,7 @@ class MembershipSubsystem:
         tasks: Tasks = dict(self.health.tasks)
         if self.memberlist is not None and self.hosts is not None:
             tasks["hosts"] = self.hosts.run
+            tasks["lost-hosts"] = partial(self._watch_lost_hosts, self.memberlist, self.hosts)
             tasks["gossip"] = partial(self.memberlist.run, caches_synced)
             tasks["blocked-port"] = partial(
                 blocked_port.watch,
@@ -168,6 +169,11 @@ class MembershipSubsystem:
         if self._context.settings.fast_failover:
             tasks |= self._fast_failover_tasks()
         return tasks
+
+    async def _watch_lost_hosts(self, memberlist: Membership, hosts: Hosts) -> None:
+        """A speaker learns nothing from memberlist about a node that died before it started."""
+        await memberlist.joined.wait()
+        hosts.expect(ready_speakers(self._pods, self._context.me))
 
     def _key_rotation_tasks(self, memberlist: Membership) -> Tasks:
         """Return the task that follows changes of the encryption key, if the key comes from a file."""
@@ -202,22 +208,15 @@ class MembershipSubsystem:
         )
         return {"fast-failover": self._failover.run}
 
-    async def leave(self, hand_over: Callable[[], Coroutine[Any, Any, None]]) -> bool:
-        """Leave the memberlist cluster, and return whether this node keeps its IPs.
-
-        It keeps them if its Pod is being replaced and another speaker answers ARP and NDP meanwhile.
-        Otherwise `hand_over` passes them to other nodes.
-        """
+    async def leave(self, hand_over: Callable[[], Coroutine[Any, Any, None]] | None) -> None:
+        """Leave the memberlist cluster. Meanwhile `hand_over` passes the IPs to other nodes, unless they stay."""
         if self.memberlist is None:
-            return False
-        if await self.health.keep_ips_in_place():
-            await self.memberlist.leave(timeout_s=LEAVE_TIMEOUT_S)
-            return True
+            return
         with suppress(TimeoutError):
             async with asyncio.timeout(LEAVE_TIMEOUT_S), asyncio.TaskGroup() as group:
-                group.create_task(hand_over(), name="hand over")
+                if hand_over is not None:
+                    group.create_task(hand_over(), name="hand over")
                 group.create_task(self.memberlist.leave(timeout_s=LEAVE_TIMEOUT_S), name="leave the gossip")
-        return False
 
     async def stop(self) -> None:
         """Close the memberlist sockets."""

@@ -17,7 +17,7 @@ from lab.clients.kubectl import CommandError, custom_resource
 from lab.cluster.handle import NAMESPACE, Cluster
 from lab.faults import model as faults
 from lab.waiting import wait_for
-from speaker.steering.forwarding.forwarder import GRACE_S
+from speaker.decide.promises import FORWARD_TO_LOST_S
 from tests.cluster.services import unbroken_connections, wait_healthy
 from tests.cluster.speakers import logs, replace_speakers
 from tests.cluster.steering import (
@@ -274,7 +274,7 @@ def test_forwarding_outlasts_a_fault_in_which_the_previous_owner_only_seems_dead
         cluster.kubectl("label", "node", first, f"{EXCLUDE_LABEL}=")
         owner(cluster, ip, other_than=first)
         cluster.inject(faults.Loss(100) if kind == "switch reboot" else faults.Delay(300, first))
-        time.sleep(8 * GRACE_S)  # The length of the fault.
+        time.sleep(8 * FORWARD_TO_LOST_S)  # The length of the fault.
         cluster.heal()
         wait_until_all_succeed(cluster, ip)
     cluster.kubectl("label", "node", first, f"{EXCLUDE_LABEL}-")

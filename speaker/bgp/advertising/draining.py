@@ -15,8 +15,9 @@ from collections.abc import Mapping
 from config.model import NodeName, PeerName
 from speaker.bgp.advertising.replacements import replacements
 from speaker.decide.election import Ineligible
-from speaker.decide.health import NodeHealth
+from speaker.decide.health import NodeHealth, Rules
 from speaker.decide.reason import Reason
+from speaker.decide.serving import routers_have_routes
 from speaker.decide.world import Cluster, Service
 
 Withdrawals = Mapping[PeerName, Ineligible]
@@ -71,11 +72,9 @@ def _while_terminating(service: Service, cluster: Cluster, me: NodeName) -> With
 
     def is_dependable(node: NodeName) -> bool:
         health = cluster.health.get(node)
-        if health is None:
-            return True
-        # A speaker names a stand-in node before it is replaced in a rollout.
-        speaker_restarting = health.stand_in is not None
-        return not health.faults and not speaker_restarting
+        if health is None or health.rules == Rules.FIRST:  # Without memberlist, no sessions are reported.
+            return health is None or not health.faults
+        return not health.faults and routers_have_routes(node, cluster)
 
     cause = f"all endpoints of {service.key} on {me} are terminating"
     withdrawn = {}

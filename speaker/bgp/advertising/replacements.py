@@ -11,6 +11,7 @@ from speaker.bgp.advertising.eligibility import applicable_advertisements, inclu
 from speaker.decide import election
 from speaker.decide.election import Ineligible
 from speaker.decide.health import peer_id
+from speaker.decide.serving import routes_are_retained
 from speaker.decide.world import Cluster, Service, TrafficPolicy
 
 _HOSTNAME_LABEL: Final = "kubernetes.io/hostname"
@@ -37,7 +38,7 @@ def router_of(peer: Peer) -> object:
 def _sessions_by_router(cluster: Cluster) -> Mapping[object, list[tuple[NodeName, PeerName]]]:
     """Return the sessions of each router as (node, BGPPeer), keyed by router_of().
 
-    Sessions that are reported down are left out, and so are nodes that may advertise nothing.
+    Sessions that are reported down are left out, unless their routes are retained, and so are nodes that may advertise nothing.
     """
     sessions: dict[object, list[tuple[NodeName, PeerName]]] = {}
     index = election.cluster_index(cluster)
@@ -46,7 +47,7 @@ def _sessions_by_router(cluster: Cluster) -> Mapping[object, list[tuple[NodeName
         health = cluster.health.get(node)
         for peer in peers_of_node(cluster, node):
             reported_down = health is not None and peer_id(peer.name) in health.peers_down
-            if not reported_down:
+            if not reported_down or routes_are_retained(node, peer, cluster):
                 sessions.setdefault(router_of(peer), []).append((node, peer.name))
     return sessions
 

@@ -24,7 +24,7 @@ from speaker.bgp.advertising.eligibility import applicable_advertisements, peers
 from speaker.bgp.advertising.service_options import requested_communities
 from speaker.bgp.model import Family, Prefix
 from speaker.bgp.peers.neighbors import RESERVED_AS, Peering
-from speaker.decide.election import Ineligible
+from speaker.decide.election import Ineligible, valid_addresses
 from speaker.decide.reason import Reason
 from speaker.decide.world import Cluster, Service, TrafficPolicy
 
@@ -110,7 +110,7 @@ def decide(service: Service, cluster: Cluster, me: NodeName) -> BgpDecision:
     endpoints = service.ready_nodes.get(me, 0) if service.policy is TrafficPolicy.LOCAL else 0
     offers: dict[Offer, None] = {}
     for advertisement in advertisements:
-        for address in service.addresses:
+        for address in valid_addresses(service, cluster):
             offer = _offer(advertisement, address, service_communities[advertisement.name], endpoints)
             offers[offer] = None
 

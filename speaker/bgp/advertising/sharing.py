@@ -17,9 +17,8 @@ from functools import partial
 from msgspec.structs import replace
 
 from config.model import NodeName
-from speaker.bgp.advertising.eligibility import listed_peers, peers_of_node
-from speaker.decide import maintenance, sharing
-from speaker.decide.health import NodeHealth, Penalty
+from speaker.bgp.advertising.eligibility import listed_peers
+from speaker.decide import maintenance, serving, sharing
 from speaker.decide.sharing import Group
 from speaker.decide.transfer import with_transfer_endpoints
 from speaker.decide.world import NO_NODES, Cluster, Service, World
@@ -76,7 +75,7 @@ def _best_nodes(group: Group, world: World) -> frozenset[NodeName]:
         nodes = [node for node in sharer.ready_nodes if _may_advertise(cluster, sharer, node)]
         nodes_per_service.append(nodes)
         all_nodes.update(nodes)
-    broken = {node for node in all_nodes if _is_broken(cluster, group, node)}
+    broken = {node for node in all_nodes if _is_broken(world, group, node)}
     return sharing.best_nodes(nodes_per_service, broken)
 
 
@@ -94,7 +93,7 @@ def _leaving_nodes(group: Group, _world: World) -> frozenset[NodeName]:
 def _keepers(group: Group, world: World) -> frozenset[NodeName]:
     """Return the nodes that go on advertising the group although they are in maintenance."""
     may_advertise = partial(_may_advertise, world.cluster)
-    is_broken = partial(_is_broken, world.cluster, group)
+    is_broken = partial(_is_broken, world, group)
     return maintenance.keepers(group, world, may_advertise, is_broken)
 
 
@@ -102,26 +101,6 @@ def _may_advertise(cluster: Cluster, service: Service, node: NodeName) -> bool:
     return bool(listed_peers(service, cluster, node))
 
 
-def _is_broken(cluster: Cluster, group: Group, node: NodeName) -> bool:
-    """Return whether a node cannot deliver the group's traffic."""
-    if cluster.members is not None and node not in cluster.members:
-        # A node that is missing from memberlist counts as dead, unless all others are missing too:
-        # then a firewall may block memberlist, while their BGP sessions work.
-        return len(cluster.members) > 1
-    health = cluster.health.get(node)
-    if health is None:
-        return False
-    if not _routers_have_routes(cluster, node, health):
-        return True
-    group_ips = [ip for service in group.services for ip in service.addresses]
-    return all(health.penalty(ip) is Penalty.BROKEN for ip in group_ips)
-
-
-def _routers_have_routes(cluster: Cluster, node: NodeName, health: NodeHealth) -> bool:
-    """Return whether a node has an established session, or its routes outlast the restart of its speaker."""
-    if health.bgp:
-        return True
-    # In a rollout, the old speaker names a stand-in node, and then the new one reports `bgp_starting`.
-    speaker_restarting = health.stand_in is not None or health.bgp_starting
-    graceful_restart = any(peer.graceful_restart for peer in peers_of_node(cluster, node))
-    return speaker_restarting and graceful_restart
+def _is_broken(world: World, group: Group, node: NodeName) -> bool:
+    group_ips = {ip for service in group.services for ip in service.addresses}
+    return serving.is_broken(node, group_ips, world, serving.Via.BGP)

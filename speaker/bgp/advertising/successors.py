@@ -6,7 +6,7 @@ When a Service's only Pod moves from node A to node B, admission/routes.py may m
 * A delays its withdrawal until B, its successor, advertises the route.
 
 B calls predecessor() to find A, and A calls awaited() to find B. A node counts as either only if
-still_serves() holds: its speaker is alive, it is not broken, and it can deliver the traffic.
+serves() holds: its speaker is alive, it is not broken, and it can deliver the traffic.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from config.model import NodeName, Peer, PeerName
 from speaker.bgp.advertising.eligibility import listed_peers, peers_of_node
 from speaker.bgp.advertising.replacements import router_of
 from speaker.bgp.advertising.routes import BgpDecision
-from speaker.decide.admission import still_serves
 from speaker.decide.health import NodeHealth, Rules, peer_id
+from speaker.decide.serving import serves
 from speaker.decide.world import Cluster, Service, TrafficPolicy, World
 
 Advertisers = Collection[tuple[NodeName, PeerName]]
@@ -43,7 +43,7 @@ def predecessor(service: Service, world: World) -> NodeName | None:
         # `rules` is the version of the decision rules that the node's speaker follows. An older speaker withdraws
         # as soon as this node has an endpoint, so relying on it would leave the router without a route.
         withdraws_early = health is not None and health.rules < Rules.ROUTE_HANDOVER
-        if node != world.me and not withdraws_early and still_serves(node, service.addresses[0], world):
+        if node != world.me and not withdraws_early and serves(node, service.addresses[0], world):
             return node
     return None
 
@@ -87,7 +87,7 @@ def _other_sessions(service: Service, world: World) -> Iterator[_Session]:
     """Yield the sessions over which other nodes may advertise the Service, unless their endpoints terminate."""
     other_nodes = service.ready_nodes.keys() - service.leaving_nodes - {world.me}
     for node in sorted(other_nodes):
-        if still_serves(node, service.addresses[0], world):
+        if serves(node, service.addresses[0], world):
             for peer in listed_peers(service, world.cluster, node):
                 yield _Session(node, peer)
 

@@ -30,6 +30,7 @@ from speaker.bgp.peers.addresses import (
     reachable_address,
 )
 from speaker.bgp.peers.model import Bfd, NodeFacts, Peering
+from speaker.decide.promises import GRACEFUL_RESTART_S
 
 HOLD_TIME_S: Final = 90
 """The default hold time (RFC 4271 section 10, and MetalLB)."""
@@ -38,8 +39,6 @@ RECOMMENDED_HOLD_TIME_S: Final = 9
 
 Keepalives are then 3 s apart, which leaves 6 s for packet loss, TCP's backoff or a busy node.
 """
-GRACEFUL_RESTART_S: Final = 120
-"""How long a router should keep the routes of a speaker that restarts (RFC 4724 section 3): FRR's default."""
 TTL_MAX: Final = 255
 """The TTL of a packet that no router has forwarded (RFC 5082 section 3)."""
 RESERVED_AS: Final = 2**32 - 1

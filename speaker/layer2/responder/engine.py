@@ -88,6 +88,8 @@ class Engine:
     ) -> None:
         self.before_announcing: Callable[[Collection[IPAddress]], None] = lambda _: None
         """Called before IPs that are already owned are announced again."""
+        self.on_announced: Callable[[IPAddress], None] = lambda _: None
+        """Called after the first announcement of an IP."""
         self.is_held: Callable[[IPAddress], bool] = lambda _: False
         """Frames about an IP for which this is true wait for send_held()."""
         self._held: dict[tuple[InterfaceName, bytes], tuple[SendFrame, bool]] = {}
@@ -359,6 +361,7 @@ class Engine:
                     assert_never(effect)
         for effect in first:  # After all frames are sent: writing log lines takes longer than sending.
             self._log.info("first_garp_sent", address=str(effect.address), interface=effect.interface)
+            self.on_announced(effect.address)
 
     def _send(self, effect: SendFrame) -> bool:
         """Send and count a frame; return whether it was the first announcement of its address."""

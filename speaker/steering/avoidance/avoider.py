@@ -9,16 +9,16 @@ from config.model import IPAddress, NodeName, ServiceKey
 from kube.objects import Node
 from metallb_kernel.netfilter.flows import Frontend
 from speaker.decide.health import Check
+from speaker.decide.promises import FORWARD_TO_LOST_S, KEEP_UDP_FLOWS_S
 from speaker.decide.world import World
 from speaker.steering.avoidance import endpoints
 from speaker.steering.avoidance.endpoints import Redirects
 from speaker.steering.avoidance.redirect_table import Caches, RedirectTable
-from speaker.steering.forwarding.forwarder import GRACE_S
 from speaker.steering.presence import Presence
 
 SILENT: Final = "does not respond"
 NOT_FORWARDING: Final = "does not forward"
-UDP_AFTER_S: Final = {SILENT: 3.0, NOT_FORWARDING: 13.0}
+UDP_AFTER_S: Final = {SILENT: KEEP_UDP_FLOWS_S, NOT_FORWARDING: KEEP_UDP_FLOWS_S + 10}
 """How long a node must be avoided before its UDP flows are deleted. A failed health check outlasts its cause by seconds."""
 
 
@@ -56,7 +56,8 @@ class Avoider:
         self._since = {node: now if hosts.cut_off else self._since.get(node, now) for node in self.avoided}
         ends = {(node, "udp"): at + UDP_AFTER_S[self.avoided[node]] for node, at in self._since.items()}
         dead = (node for node, why in self.avoided.items() if why == SILENT and node not in hosts.members)
-        ends |= {(node, "tcp"): self._since[node] + GRACE_S for node in dead}  # The client's next packet then gets a reset.
+        # The client's next packet then gets a reset.
+        ends |= {(node, "tcp"): self._since[node] + FORWARD_TO_LOST_S for node in dead}
         self.wake_at = min((at for at in ends.values() if at > now), default=None)
         return self._doomed_flows({end for end, at in ends.items() if at <= now})
 

@@ -31,6 +31,8 @@ class Query(msgspec.Struct, frozen=True, dict=True, tag_field="kind", tag="lb.me
     joining: bool = False
     buckets: dict[str, str] = {}
     """In hexadecimal, the buckets that its rules cover, unless they cover all. It may not have seen the latest move yet."""
+    survey: bool = False
+    """Whether the sender has just started and asks every speaker. Otherwise it has a reason to expect connections here."""
 
     @cached_property
     def masks(self) -> dict[IPAddress, int]:
@@ -48,11 +50,22 @@ class Answer(msgspec.Struct, frozen=True, dict=True, tag_field="kind", tag="lb.m
     connections: dict[str, int]
     buckets: dict[str, str] | None = None
     others: tuple[NodeName, ...] = ()
+    absent: dict[NodeName, dict[str, str]] = {}
+    """The buckets of those `others` whose speaker cannot answer."""
 
     @cached_property
     def masks(self) -> dict[IPAddress, int]:
         """`buckets`, parsed."""
-        return {ip_address(ip): int(mask, 16) & ALL for ip, mask in (self.buckets or {}).items()}
+        return _parse(self.buckets or {})
+
+    @cached_property
+    def absent_masks(self) -> dict[NodeName, dict[IPAddress, int]]:
+        """`absent`, parsed."""
+        return {node: _parse(buckets) for node, buckets in self.absent.items()}
+
+
+def _parse(buckets: Mapping[str, str]) -> dict[IPAddress, int]:
+    return {ip_address(ip): int(mask, 16) & ALL for ip, mask in buckets.items()}
 
 
 _DECODER: Final = msgspec.json.Decoder(Query | Answer)
@@ -63,8 +76,8 @@ def decode(payload: bytes) -> Query | Answer | None:
     try:
         message: Query | Answer = _DECODER.decode(payload)
         _ = message.masks
-        for ip in message.connections if isinstance(message, Answer) else ():
-            ip_address(ip)
+        if isinstance(message, Answer):
+            _ = message.absent_masks, list(map(ip_address, message.connections))
     except (msgspec.DecodeError, ValueError):
         return None
     return message
@@ -87,8 +100,11 @@ class Census:
         self._asked: dict[NodeName, set[IPAddress]] = defaultdict(set)
         """What was asked since the rules last had nothing to wait for."""
         self._unsent: dict[NodeName, set[IPAddress]] = defaultdict(set)
+        self._surveyed: set[NodeName] = set()
+        """The nodes whose unsent question is a survey."""
         self._handing_over: Container[IPAddress] = ()
         self._counts: dict[IPAddress, Counter[int]] = {}
+        self._running: Container[NodeName] = ()
 
     def follow_handovers(self, addresses: Container[IPAddress]) -> None:
         """Watch the IPs for which this node still answers until their new owner announces them. It may get connections yet."""
@@ -103,11 +119,19 @@ class Census:
         messages, self.outbox = self.outbox, []
         return messages
 
-    def ask(self, node: NodeName, addresses: Iterable[IPAddress], until: float) -> None:
+    def ask(self, node: NodeName, addresses: Iterable[IPAddress], until: float, *, survey: bool = False) -> None:
         """Ask a node, and wait for its answer."""
-        if new := set(addresses):
-            for known in (self._asked[node], self._unsent[node], self.asking.setdefault(node, (until, set()))[1]):
-                known.update(new)
+        new = set(addresses)
+        if not new:
+            return
+        if not survey:
+            self._surveyed.discard(node)
+        elif node not in self._unsent:
+            self._surveyed.add(node)
+        _, awaited = self.asking.setdefault(node, (until, set()))
+        awaited.update(new)
+        self._asked[node].update(new)
+        self._unsent[node].update(new)
 
     def answered(self, answer: Answer) -> Mapping[NodeName, set[IPAddress]]:
         """Record an answer; if it was waited for, return whom to ask next about what."""
@@ -122,6 +146,7 @@ class Census:
         """Send the new questions, and stop waiting for those that are answered or overdue, or whose node has left."""
         self._query(self._unsent, joining=True)
         self._unsent.clear()
+        self._surveyed.clear()
         self.asking = {
             node: (until, waiting)
             for node, (until, waiting) in self.asking.items()
@@ -136,6 +161,7 @@ class Census:
 
         That node's rules stay as they are, so they may still reach a third node through this one.
         """
+        self._running = running
         for holders in self._holders.values():
             own = holders.draining.get(self._me)
             if own is None:
@@ -179,7 +205,19 @@ class Census:
                 if address in self._counts:
                     counts[str(address)] = self._connections(address, to if len(holders.rings) > 1 else None)
         buckets = {str(ip): f"{mask:x}" for ip, mask in masks.items()}
-        self.outbox.append((to, Answer(self._me, counts, buckets, tuple(sorted(others - {self._me, to})))))
+        others -= {self._me, to}
+        absent = self._absent(others, asked) if joining else {}
+        self.outbox.append((to, Answer(self._me, counts, buckets, tuple(sorted(others)), absent)))
+
+    def _absent(self, nodes: Iterable[NodeName], addresses: Iterable[IPAddress]) -> dict[NodeName, dict[str, str]]:
+        """Return the buckets in which those of these nodes that have no speaker are known to drain."""
+        absent: dict[NodeName, dict[str, str]] = defaultdict(dict)
+        for node in sorted(node for node in nodes if node not in self._running):
+            for address in addresses:
+                holders = self._holders.get(address)
+                if holders is not None and node in holders.draining and holders.draining[node].confirmed:
+                    absent[node][str(address)] = f"{holders.drained_by(node):x}"
+        return dict(absent)
 
     def counted(self, counts: Mapping[IPAddress, Counter[int]], began: float, now: float) -> None:
         """Record how many flows this node had in each bucket at `began`.
@@ -202,7 +240,8 @@ class Census:
         for node in sorted(about):
             loaded = {} if joining else {ip: self._holders[ip].buckets_of(self._me) for ip in about[node]}
             buckets = {str(ip): f"{mask:x}" for ip, mask in loaded.items() if mask != ALL}
-            self.outbox.append((node, Query(self._me, tuple(sorted(map(str, about[node]))), joining, buckets)))
+            addresses = tuple(sorted(map(str, about[node])))
+            self.outbox.append((node, Query(self._me, addresses, joining, buckets, survey=node in self._surveyed)))
 
     def _has_news(self, address: IPAddress) -> bool:
         """Return whether this node has connections that drain, or has just lost the last."""

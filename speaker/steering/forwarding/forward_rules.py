@@ -28,11 +28,11 @@ from config.model import IPAddress
 from metallb_kernel.netfilter.flows import MODULUS, PROTOCOLS, Flow, jhash
 from metallb_kernel.netfilter.ruleset import EXPIRED, Kind, Ruleset, literal
 from speaker.decide.buckets import ALL, BUCKETS
+from speaker.decide.promises import RULES_LEASE_S
 from speaker.steering.forwarding.moves import RING_MAX
 from speaker.steering.forwarding.routes import Device, Hop, Policy, Route
 
-KIND: Final = Kind("netdev", port=17473, lease_s=90, hook='type filter hook ingress device "lo" priority -20')
-"""The lease outlasts the replacement of a speaker."""
+KIND: Final = Kind("netdev", port=17473, lease_s=RULES_LEASE_S, hook='type filter hook ingress device "lo" priority -20')
 
 TO_HOLDER: Final = 20
 """The TTL with which a packet leaves for the holder. If speakers disagree about that, it is passed on once more."""

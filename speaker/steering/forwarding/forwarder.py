@@ -1,12 +1,17 @@
 """Decides which packets this node passes on, and when it may announce an IP. A pure state machine.
 
-A move that this speaker has seen needs no confirmation. When it starts or was cut off, it guesses who has stood in, and asks them
-(census.py) before it makes rules. A node that drains counts its connections, and leaves the rings when it has none.
+A move that this speaker has seen needs no confirmation. It learns of the others like this:
+
+* When it starts, it changes no rule until it has asked all speakers what they have (census.py). The kernel tells it what its
+  own node has (inheritance.py).
+* When it was cut off, it asks the node that the election gives its IPs to in its absence.
+
+A node that drains counts its connections, and leaves the rings when it has none.
 """
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict, deque
+from collections import defaultdict, deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
@@ -14,28 +19,29 @@ from msgspec.structs import replace
 
 from config.model import IPAddress, NodeName, ServiceKey
 from speaker.decide.buckets import ALL, Assignment
-from speaker.decide.health import Check, NodeHealth
+from speaker.decide.health import Check, NodeHealth, Steers
 from speaker.decide.plan import Decision, Plan
+from speaker.decide.promises import FORWARD_TO_LOST_S, PATIENCE_S
+from speaker.decide.reason import Reason
 from speaker.decide.shares import Shares
 from speaker.decide.sharing import services_at
 from speaker.decide.world import NO_NODES, TrafficPolicy, World
 from speaker.failover.selection import DNS_PORT
 from speaker.steering.forwarding import routes
-from speaker.steering.forwarding.census import CENSUS_S, Answer, Census, Query
+from speaker.steering.forwarding.census import CENSUS_S, RELOAD_S, Answer, Census, Query
 from speaker.steering.forwarding.comebacks import Comebacks
 from speaker.steering.forwarding.forward_rules import IDLE_S, SHARED_IDLE_S
 from speaker.steering.forwarding.holds import Holds
+from speaker.steering.forwarding.inheritance import Inheritance
 from speaker.steering.forwarding.moves import Draining, Holders, Placement
 from speaker.steering.forwarding.neighbors import Neighbors
-from speaker.steering.forwarding.routes import Hop, Policy, UdpBypass
+from speaker.steering.forwarding.routes import Policy, UdpBypass
 from speaker.steering.presence import Presence
 from speaker.steering.probe.results import Results
 
-GRACE_S: Final = 1.8
-"""How long packets still go to a node that is lost. With detection that outlasts a pause of 2 s, and ends before TCP
-retransmits at 3 s, for the next attempt is at 6.2 s."""
 ROUTER_GRACE_S: Final = 9.0
-"""The same for TCP behind a router without BFD, where a longer pause breaks nothing either. It is the recommended hold time."""
+"""How long TCP still goes to a lost node behind a router without BFD. It is the recommended hold time."""
+EARLY_QUERIES_MAX: Final = 256
 
 _BLOCKING: Final = frozenset({Check.NOT_FORWARDING, Check.UNREACHABLE, Check.NO_CARRIER})
 
@@ -48,20 +54,25 @@ class Forwarder:
 
     def __init__(self, world: World, plan: Plan) -> None:
         self.enabled = False
-        self.placement, self.holds = Placement(world.me, self._moved), Holds()
+        self.placement = Placement(world.me, self._moved)
+        self.holds = Holds()
         self.policies: Mapping[IPAddress, Policy] | None = None
         self.loaded: Mapping[IPAddress, Policy] = {}
-        self.inherited: Collection[Hop] = ()
-        """The addresses in the rules of this node's previous speaker. Those stay in effect until the first plan is complete."""
-        self.early: deque[Query] = deque(maxlen=16)
+        self.inherited = Inheritance()
+        self.early: deque[Query] = deque(maxlen=EARLY_QUERIES_MAX)
         """Queries that step() answers later: their sender's join is not known yet, or this speaker is still starting."""
         self.census = Census(world.me, self.placement.holders, self._passed_on)
-        self._me, self._world, self._plan = world.me, world, plan
+        self._me = world.me
+        self._world = world
+        self._plan = plan
         self._hosts = Presence()
         self._comebacks = Comebacks()
         self._orphaned: set[IPAddress] = set()
         self.neighbors = Neighbors(world)
-        self._planned = self._alone = False
+        self._planned = False
+        self._alone = False
+        self._unsurveyed: set[IPAddress] = set()
+        """The IPs that this node has won since it started, but has not asked the others about."""
 
     # Inputs
 
@@ -78,30 +89,51 @@ class Forwarder:
         """Follow a batch of decisions. `complete` says that no Service waits for its decision."""
         if self._planned and shares:
             self._comebacks.follow(self._world.cluster.health, world.cluster.health, now)
-        self._world, self._hosts = world, hosts
+        self._world = world
+        self._hosts = hosts
         self.neighbors.update(world)
         taken: list[IPAddress] = []
-        unseen: list[IPAddress] = []
+        taken_after_isolation: list[IPAddress] = []
         for _, before, after in changed:
-            for address in before.addresses if before else ():
-                if address not in world.sharers:
-                    self.placement.forget(address)
-            if after is None or after.winner is None or (after.winner == self._me and after.announce is None):
+            self._follow_winner(before, after, shares, now)
+            announced_before = before is not None and before.announce is not None
+            if after is None or after.announce is None or announced_before:
                 continue
-            for address in after.addresses:
-                self.placement.won(address, after.winner, now, follow=self.enabled and address not in shares)
-            if after.announce is not None and (before is None or before.announce is None):
-                seen = self._planned if before is None else before.winner != self._me
-                (taken if seen else unseen).extend(after.announce.addresses)
-                if before is not None and before.winner is not None and seen:
-                    self.holds.owner_failed(ip for ip in after.addresses if self._fault(before.winner, ip))
+            taken += after.announce.addresses
+            if before is not None and before.reason is Reason.ISOLATED:
+                taken_after_isolation += after.announce.addresses
+            elif before is not None and before.winner is not None and before.winner != self._me:
+                self.holds.owner_failed(ip for ip in after.addresses if self._fault(before.winner, ip))
         self._share(shares, now)
-        # An IP that other Services have had here since an earlier batch needs no second guess.
-        self._guess([ip for ip, count in Counter(unseen).items() if count >= self._plan.count_at(ip)], now)
-        self.holds.hold(filter(self.placement.needs_rules, [*taken, *unseen]), now)
-        if complete and not self._planned:
+        self._expect_takeover(taken_after_isolation, now)
+        unknown = self._unsurveyed.intersection(taken)
+        if self.enabled:
+            self.holds.hold([ip for ip in taken if ip in unknown or self.placement.needs_rules(ip)], now)
+        if self._planned:
+            self._survey(unknown, now)
+        elif complete:
             self._planned = True
-            self._adopt(now)
+            self._start(now)
+
+    def _follow_winner(
+        self, before: Decision | None, after: Decision | None, shares: Mapping[IPAddress, Shares], now: float
+    ) -> None:
+        for address in before.addresses if before else ():
+            if address not in self._world.sharers:
+                self.placement.forget(address)
+                self._unsurveyed.discard(address)
+        if after is None or after.winner is None:
+            return
+        has_won = after.winner == self._me
+        for address in after.addresses:
+            if not has_won:
+                self._unsurveyed.discard(address)
+            elif not self._planned:
+                self._unsurveyed.add(address)
+                self.placement.winners.pop(address, None)  # It is from the time when not all members were known.
+            if not has_won or after.announce is not None:  # While this node waits, the IP is still where it was.
+                follow = self.enabled and self._planned and address not in shares
+                self.placement.won(address, after.winner, now, follow=follow)
 
     def depends_on(self, world: World, services: Iterable[ServiceKey], shares: Mapping[IPAddress, Shares]) -> bool:
         """Return whether the rules may change with these Services, although their decisions stand. Call it before decided()."""
@@ -114,7 +146,7 @@ class Forwarder:
     def announcing(self, addresses: Collection[IPAddress], hosts: Presence, now: float) -> None:
         """Prepare for another announcement of these IPs. Another node may have had them without this one noticing."""
         self._hosts = hosts
-        self._guess(addresses, now)
+        self._expect_takeover(addresses, now)
         self.holds.hold(filter(self.placement.needs_rules, addresses), now)
 
     def claimed(self, address: IPAddress, node: NodeName, now: float) -> None:
@@ -131,20 +163,33 @@ class Forwarder:
         """Handle a message of another speaker."""
         self._hosts = hosts
         if isinstance(message, Query):
-            self._on_query(message)
-        elif self.enabled and message.node in hosts.members:
+            self._on_query(message, now)
+        elif self.enabled and self._planned and message.node in hosts.members:
             self._on_answer(message, now)
 
-    def _on_query(self, message: Query) -> None:
-        """Before its first plan a speaker would deny its node's connections. With inherited rules it would break the rings."""
-        if message.node not in self._hosts.members or not self._planned or self.inherited:
+    def _on_query(self, message: Query, now: float) -> None:
+        if self._planned and not self.enabled:
+            return
+        if not self._can_answer(message):
             self.early.append(message)
-        elif self.enabled:
-            asked = message.masks
-            for address in () if message.joining else asked.keys() & self.placement.holders.keys():
+            return
+        asked = message.masks
+        if not message.survey:
+            self._drain_own_connections(asked.keys() & (self.inherited.connections or ()), now)
+        if not message.joining:
+            for address in asked.keys() & self.placement.holders.keys():
                 self.placement.holders[address].has_rules(message.node, asked[address])
-            announced = {ip: self.placement.winners.get(ip) == self._me for ip in asked}
-            self.census.answer(message.node, announced, joining=message.joining)
+        announced = {ip: self.placement.winners.get(ip) == self._me for ip in asked}
+        self.census.answer(message.node, announced, joining=message.joining)
+
+    def _can_answer(self, message: Query) -> bool:
+        """A starting speaker must neither deny its node's connections, nor join rings that its inherited rules do not follow."""
+        if message.node not in self._hosts.members or not self._planned:
+            return False
+        if self.inherited.connections is None and not message.survey:
+            return False
+        waits_for_sender = message.node in self.census.asking  # Two that start together would wait for each other.
+        return not self.inherited.rules or waits_for_sender
 
     def _on_answer(self, message: Answer, now: float) -> None:
         node, masks = message.node, dict(message.masks)
@@ -162,17 +207,35 @@ class Forwarder:
             found.remove(node, now, ALL & ~mask)
             found.add(node, mask, now)
             if drain := found.draining.get(node):
-                drain.heard_at, drain.confirmed, drain.connections = now, True, message.connections.get(str(address))
+                drain.heard_at = now
+                drain.confirmed = True
+                drain.connections = message.connections.get(str(address))
+                self._drop_unconfirmed(address, found, now)
+        for absent_node, absent_masks in message.absent_masks.items():
+            self._add_absent(absent_node, absent_masks, now)
+
+    def _add_absent(self, node: NodeName, masks: Mapping[IPAddress, int], now: float) -> None:
+        """Take another speaker's word for a node that drains, but has no speaker to say so."""
+        for address in masks.keys() & self.placement.holders.keys():
+            holders = self.placement.holders[address]
+            holders.add(node, masks[address], now)
+            if node in holders.draining:
+                holders.draining[node].confirmed = True
+
+    def _drop_unconfirmed(self, address: IPAddress, holders: Holders, now: float) -> None:
+        """A node that never had the IP has no rules, and would reset the packets for the one that is known to drain."""
+        if address in self.placement.shares:  # All nodes have rules for it.
+            return
+        for node, drain in list(holders.draining.items()):
+            if node != self._me and not drain.confirmed:
+                holders.remove(node, now)
 
     def has_loaded(self, policies: Mapping[IPAddress, Policy], now: float, *, planned: Mapping[IPAddress, Policy]) -> None:
         """Record that these policies are in effect. They differ from the `planned` ones in the buckets that wait for conntrack."""
-        self.loaded, self.inherited = policies, ()
+        self.loaded = policies
+        self.inherited.rules = ()
         self.holds.has_begun(planned)
         self.census.hurry(now)
-
-    def inherit(self, addresses: Collection[Hop]) -> None:
-        """Record that the rules of a previous speaker are in effect."""
-        self.inherited = addresses
 
     def rules_lost(self) -> None:
         """Record that another program has deleted the table."""
@@ -183,12 +246,14 @@ class Forwarder:
 
     def step(self, hosts: Presence, now: float, *, enabled: bool = True) -> None:
         """Do what is due, and update `policies` and `holds`."""
-        self._hosts, was_alone, self._alone = hosts, self._alone, hosts.alone
+        was_alone = self._alone
+        self._hosts = hosts
+        self._alone = hosts.alone
         self.enabled = enabled
         for _ in range(len(self.early)):
-            self._on_query(self.early.popleft())
+            self._on_query(self.early.popleft(), now)
         if hosts.alone and not was_alone:  # On its return this node may answer ARP before it knows who stood in.
-            self._guess([*self._plan.layer2(), *self.placement.shares], now)
+            self._expect_takeover([*self._plan.layer2(), *self.placement.shares], now)
         self._tell_returned_nodes(now)
         for address, holders in self.placement.holders.items() if enabled else ():
             for node, drain in list(holders.draining.items()):
@@ -197,7 +262,9 @@ class Forwarder:
         self.placement.prune(everything=not enabled)
         self.census.flush(hosts.members, now)
         self.census.stay_for_absent_speakers(hosts.members - hosts.missing, now)
-        waiting = self.census.asking or (self.inherited and not self._planned)
+        if self.inherited.connections:
+            self.inherited.connections -= self.placement.holders.keys()
+        waiting = self.census.asking or not self._planned
         policies = ((ip, self._policy(ip, holders)) for ip, holders in self.placement.holders.items())
         self.policies = None if waiting else {ip: policy for ip, policy in policies if policy}
         self.census.take(self._is_loaded, now)
@@ -209,7 +276,7 @@ class Forwarder:
         times = [
             *self.holds.until.values(),
             *(until for until, _ in self.census.asking.values()),
-            *(drain.fault_at + (ROUTER_GRACE_S if drain.overdue else GRACE_S) for drain in draining if drain.fault),
+            *(drain.fault_at + (ROUTER_GRACE_S if drain.overdue else FORWARD_TO_LOST_S) for drain in draining if drain.fault),
         ]
         if (comeback_at := self._comebacks.wake_at()) is not None:
             times.append(comeback_at)
@@ -222,6 +289,12 @@ class Forwarder:
             for ip, holders in self.placement.holders.items()
             if self._me in holders.draining and self._is_loaded(ip)
         }
+
+    def to_look_up(self) -> Collection[IPAddress] | None:
+        """Return the IPs to look for in conntrack, once after the start; None if that is done or must wait for the Services."""
+        if self.inherited.connections is not None or not self._world.cluster.nodes:
+            return None
+        return self._world.sharers.keys()
 
     def take_orphaned(self) -> set[IPAddress]:
         """Return, once, the IPs for which this node will get the packets of a failed node's connections."""
@@ -248,42 +321,65 @@ class Forwarder:
         self._ask({node: [address] for node in last_holders}, now)
         self.census.hurry(now)
 
-    def _guess(self, addresses: Iterable[IPAddress], now: float) -> None:
-        """Add the nodes that would have had this node's buckets in its absence, and ask them."""
+    def _start(self, now: float) -> None:
+        """Go on draining where this node may have connections, and ask the others about the IPs that need rules here."""
+        inherited = [hop for hop in self.inherited.rules if not isinstance(hop, bytes) and hop in self._world.sharers]
+        for address in self._unsurveyed.intersection(inherited):  # The inherited rules act even while this node waits.
+            self.placement.won(address, self._me, now, follow=False)
+        with_rules = [*inherited, *self.placement.shares]
+        self._drain_own_connections(filter(self.inherited.may_have_connections, with_rules), now)
+        for node in sorted(self._hosts.members):
+            gets_packets = any(hop in self.inherited.rules for hop in self.neighbors.hops(node))
+            if gets_packets and self.enabled and self._answers_queries(node):
+                self.census.ask(node, inherited, now + RELOAD_S)  # The inherited rules serve it meanwhile.
+            elif gets_packets:
+                self._ask({node: inherited}, now)
+        self._survey({*with_rules, *(self._unsurveyed & self.placement.winners.keys())}, now)
+
+    def _drain_own_connections(self, addresses: Iterable[IPAddress], now: float) -> None:
+        for address in addresses:
+            if self.enabled and (holders := self.placement.track(address)):
+                holders.add(self._me, ALL, now)
+
+    def _survey(self, addresses: Collection[IPAddress], now: float) -> None:
+        """Ask every speaker whether its node has connections to these IPs."""
+        self._unsurveyed.difference_update(addresses)
+        if not addresses or not self.enabled:
+            return
+        answering = {node for node in self._hosts.members if self._answers_queries(node)}
+        for node in sorted(answering):
+            self.census.ask(node, addresses, now + PATIENCE_S, survey=True)
+        if len(answering) < len(self._hosts.members):  # As in the rollout that turns steering on.
+            self._expect_takeover(addresses, now, except_by=answering)
+
+    def _answers_queries(self, node: NodeName) -> bool:
+        health = self._world.cluster.health.get(node, NodeHealth())
+        return health.steers is not Steers.NO and self._can_ask(node)
+
+    def _expect_takeover(self, addresses: Iterable[IPAddress], now: float, except_by: Collection[NodeName] = ()) -> None:
+        """Ask the nodes that the election gives this node's buckets to in its absence.
+
+        They may be unable to answer, so they join the ring at once, unless that could harm a node that is known to drain.
+        """
         ours = {ip: holders for ip in addresses if self.enabled and (holders := self.placement.track(ip))}
-        stand_ins = routes.stand_ins(self._world, ours.keys() - self.placement.shares.keys(), self._hosts.missing)
+        runners_up = routes.runners_up(self._world, ours.keys() - self.placement.shares.keys(), self._hosts.missing)
         asked: dict[NodeName, list[IPAddress]] = defaultdict(list)
         for address, holders in ours.items():
-            if address in stand_ins:
-                guesses: Assignment = {node: ALL for node in stand_ins[address] if self._is_safe_guess(node, holders)}
+            if address in runners_up:
+                expected: Assignment = dict.fromkeys(runners_up[address], ALL)
+                is_harmless = not any(drain.confirmed for drain in holders.draining.values())
             else:
-                guesses = self.placement.shares_without_me(address)
-            for node, mask in guesses.items():
-                if new := mask & holders.buckets_of(self._me) & ~holders.buckets_of(node):
+                expected = self.placement.shares_without_me(address)
+                is_harmless = True
+            for node, mask in expected.items():
+                if node in except_by:
+                    continue
+                new = mask & holders.buckets_of(self._me) & ~holders.buckets_of(node)
+                if new and is_harmless:
                     holders.add(node, new, now)
                 if new or (node in holders.draining and not holders.draining[node].confirmed):
                     asked[node].append(address)
         self._ask(asked, now)
-
-    def _is_safe_guess(self, node: NodeName, holders: Holders) -> bool:
-        """Return whether adding a node to the ring does no harm if it never had the IP, as after a switch reboot.
-
-        It then has no rules, and resets the packets that it should pass on to a node that does drain.
-        """
-        if self._can_ask(node):  # The rules wait for its answer.
-            return True
-        return not any(drain.confirmed for drain in holders.draining.values())
-
-    def _adopt(self, now: float) -> None:
-        """Go on draining where the previous speaker was, and ask the nodes that it passed packets to."""
-        ips = (hop for hop in self.inherited if not isinstance(hop, bytes))
-        known = {ip: holders for ip in ips if self.enabled and (holders := self.placement.track(ip))}
-        for holders in known.values():
-            holders.add(self._me, ALL, now)
-        nodes = [
-            node for node in self._hosts.members if known and any(hop in self.inherited for hop in self.neighbors.hops(node))
-        ]
-        self._ask(dict.fromkeys(nodes, known), now)
 
     def _passed_on(self, address: IPAddress) -> int:
         return self.loaded[address].passes_on if address in self.loaded else 0
@@ -297,7 +393,7 @@ class Forwarder:
             drain.fault, drain.fault_at = fault, now
             if fault:
                 self._orphaned.add(address)
-        drain.overdue = bool(fault) and now >= drain.fault_at + GRACE_S
+        drain.overdue = bool(fault) and now >= drain.fault_at + FORWARD_TO_LOST_S
         if fault and now >= drain.fault_at + self._grace_s(node, address, fault):
             return False
         # BGP does not depend on memberlist, so its connections should outlast a closed port.
@@ -309,7 +405,7 @@ class Forwarder:
         may_be_paused = fault == "lost" and not self._has_stopped(node)
         if may_be_paused and shares is not None and shares.router_waits:
             return ROUTER_GRACE_S
-        return GRACE_S
+        return FORWARD_TO_LOST_S
 
     def _fault(self, node: NodeName, address: IPAddress) -> str:
         """Return why a node cannot serve its connections to an IP; empty if it may."""

@@ -151,7 +151,7 @@ def routes(
     return tuple(replace(route, buckets=buckets) for route, buckets in found.items())
 
 
-def stand_ins(world: World, addresses: Iterable[IPAddress], lost: AbstractSet[NodeName]) -> Mapping[IPAddress, list[NodeName]]:
+def runners_up(world: World, addresses: Iterable[IPAddress], lost: AbstractSet[NodeName]) -> Mapping[IPAddress, list[NodeName]]:
     """Return the node that announces each IP while this one is away: first if the lost nodes were there, then without them."""
     present = (world.cluster.members or frozenset()) - {world.me}
     memberships = dict.fromkeys((present.union(lost), present))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Collection, Mapping
 from typing import Final, TypeAlias
 
 from config.model import IPAddress
@@ -30,6 +30,14 @@ async def seed(table: NftTable, conntrack: Conntrack, buckets: Buckets, policies
             await table.add(name, elements.pop(name))
     for name, some in elements.items():
         await table.add(name, some)
+
+
+async def addresses_in_use(conntrack: Conntrack, addresses: Collection[IPAddress]) -> set[IPAddress]:
+    """Return those of the IPs to which this node has an open connection."""
+    in_use: set[IPAddress] = set()
+    async for flows in conntrack.flows_to(addresses):
+        in_use.update(flow.address for flow in flows if not flow.ended)
+    return in_use
 
 
 async def count(

@@ -43,6 +43,7 @@ class Loader:
         self._unpurged: set[IPAddress] = set()
         self._loading = Job("update the rules", self._update, changed)
         self._seeding = Job("read the open connections", self._seed, changed)
+        self._looking_up = Job("read the connections from before the start", self._look_up, changed)
         self._counting = Job("count the connections that drain", self._count, changed)
         self._purging = Job("delete closed connections", self._purge, changed)
 
@@ -57,20 +58,20 @@ class Loader:
         self.hears_clients = self.hears_clients if watched else None
         if self.problem:  # Waiting for rules would only prolong an outage.
             self._forwarder.holds.release()
-        for job in (self._loading, self._counting, self._purging):
+        for job in (self._loading, self._looking_up, self._counting, self._purging):
             job.wake.set()
 
     async def inherit(self) -> None:
         """Leave a previous speaker's table in effect if its lease lasts, and tell the forwarder what it is about."""
         if self._table.contains("lease", [0]):
-            self._forwarder.inherit(forward_rules.addresses_in(await self._table.listing()))
+            self._forwarder.inherited.rules = forward_rules.addresses_in(await self._table.listing())
         else:
             await self._table.load(Ruleset())
 
     async def run(self) -> None:
         """Run until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            for job in (self._loading, self._seeding, self._counting, self._purging):
+            for job in (self._loading, self._seeding, self._looking_up, self._counting, self._purging):
                 tasks.create_task(job.run())
 
     async def _update(self) -> float | None:
@@ -96,13 +97,17 @@ class Loader:
 
     async def _load(self, wanted: Mapping[IPAddress, Policy]) -> None:
         forwarder, tracking, watched = self._forwarder, self._tracking, self._watched
-        if wanted == tracking.wanted == forwarder.loaded and watched == self._watching and not forwarder.inherited:
+        if wanted == tracking.wanted == forwarder.loaded and watched == self._watching and not forwarder.inherited.rules:
             return
         recorded, policies = tracking.to_record(wanted), tracking.loadable(wanted, forwarder.loaded, forwarder.placement.fresh)
-        if forwarder.inherited and policies != wanted:  # The previous speaker's routes are unknown, so all of them stay.
+        if forwarder.inherited.rules and policies != wanted:  # The previous speaker's routes are unknown, so all of them stay.
             if recorded != tracking.recorded:
                 await self._table.load(forward_rules.render_beside_inherited(recorded), partial=True)
-        elif forwarder.inherited or (policies, recorded, watched) != (forwarder.loaded, tracking.recorded, self._watching):
+        elif forwarder.inherited.rules or (policies, recorded, watched) != (
+            forwarder.loaded,
+            tracking.recorded,
+            self._watching,
+        ):
             await self._table.load(forward_rules.render(policies, recorded, watched))
             self._watching = watched
             forwarder.has_loaded(policies, self._now(), planned=wanted)
@@ -117,6 +122,13 @@ class Loader:
             await connections.seed(self._table, self._conntrack, unread, tracking.recorded)
             tracking.end_reading()
             self._loading.wake.set()
+
+    async def _look_up(self) -> None:
+        """Find out, once, to which IPs this node had connections before this speaker started."""
+        addresses = self._forwarder.to_look_up()
+        if addresses is not None:
+            self._forwarder.inherited.connections = await connections.addresses_in_use(self._conntrack, addresses)
+            self._changed()
 
     async def _count(self) -> None:
         """Count the connections that drain here. While that fails, the node drains until its time is up."""

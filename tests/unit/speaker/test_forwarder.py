@@ -14,14 +14,15 @@ from metallb_kernel.netfilter.flows import Flow, Frontend
 from speaker.decide.buckets import ALL
 from speaker.decide.health import Check, Fault, NodeHealth, Steers
 from speaker.decide.plan import Plan, decide
+from speaker.decide.promises import FORWARD_TO_LOST_S, PATIENCE_S
 from speaker.decide.shares import Shares
 from speaker.decide.world import Link, TrafficPolicy
 from speaker.layer2 import arrival
 from speaker.steering.avoidance import avoid_rules
 from speaker.steering.forwarding import census, forward_rules, routes
-from speaker.steering.forwarding.census import CENSUS_S, Answer, Query
+from speaker.steering.forwarding.census import CENSUS_S, RELOAD_S, Answer, Query
 from speaker.steering.forwarding.forward_rules import IDLE_S
-from speaker.steering.forwarding.forwarder import GRACE_S, Forwarder
+from speaker.steering.forwarding.forwarder import Forwarder
 from speaker.steering.forwarding.holds import HOLD_S
 from speaker.steering.forwarding.moves import Holders
 from speaker.steering.forwarding.routes import Route
@@ -38,12 +39,14 @@ FLOW = Flow("tcp", "ESTABLISHED", ip_address("203.0.113.1"), 40_001, VIP, 80)
 class Node:
     """One speaker's forwarder, whose rules load at once."""
 
-    def __init__(self, me: str, *, inherited=(), service=SERVICE) -> None:
+    def __init__(self, me: str, *, inherited=(), connections=(), service=SERVICE) -> None:
         self.me, self.service, self.now, self.plan = me, service, 0.0, Plan()
         self.health = {node: NodeHealth(addresses=(ip_interface(f"{ip}/24"),), steers=Steers.READY) for node, ip in IPS.items()}
         self.hosts = Presence(members=IPS.keys() - {me})
         self.forwarder = Forwarder(a_world(me=me), self.plan)
-        self.forwarder.enabled, self.forwarder.inherited = True, inherited
+        self.forwarder.enabled = True
+        self.forwarder.inherited.rules = inherited
+        self.forwarder.inherited.connections = None if connections is None else set(connections)
 
     def elect(self, *candidates: str, shares=None, sharers=(), nodes=None) -> None:
         world = a_world("a b c", self.service, *sharers, me=self.me, members=" ".join(candidates), links=(LINK,), node=nodes)
@@ -120,21 +123,76 @@ def test_a_node_that_never_had_the_ip_makes_no_rules_and_sleeps() -> None:
     assert (node.step(), node.forwarder.wake_at(), node.forwarder.census.outbox) == ([], None, [])
 
 
-@pytest.mark.parametrize(("answer", "passes"), [("0", False), (f"{ALL:x}", True), (None, True)])
-def test_a_starting_speaker_makes_rules_unless_the_runner_up_denies_having_had_the_ip(
-    answer: str | None, *, passes: bool
-) -> None:
+ALL_BUCKETS = {str(VIP): f"{ALL:x}"}
+NO_BUCKETS = {str(VIP): "0"}
+
+
+@pytest.mark.parametrize("draining", [None, SECOND, THIRD])
+def test_a_starting_speaker_asks_all_speakers_and_passes_packets_to_those_with_connections(draining) -> None:
     node = Node(FIRST)
     node.elect(*IPS)
-    assert (node.step(), node.forwarder.census.outbox, set(node.forwarder.holds.until)) == (
-        [],
-        [(SECOND, Query(FIRST, (str(VIP),), joining=True))],
-        {VIP},
-    )
-    if answer is not None:
-        node.hears(Answer(SECOND, {}, {str(VIP): answer}))
-    assert bool(node.step(HOLD_S / 2)) == passes
+    survey = Query(FIRST, (str(VIP),), joining=True, survey=True)
+    assert node.step() == []
+    assert dict(node.forwarder.census.outbox) == {SECOND: survey, THIRD: survey}
+    for other in (SECOND, THIRD):
+        assert VIP in node.forwarder.holds.until
+        node.hears(Answer(other, {}, ALL_BUCKETS if other == draining else NO_BUCKETS))
+        passing = node.step()
+    assert [route.next for route in passing] == ([IPS[draining]] if draining else [])
     assert not node.forwarder.holds.until
+
+
+def test_a_speaker_that_does_not_answer_the_survey_gets_no_packets() -> None:
+    node = Node(FIRST, inherited={VIP, IPS[THIRD]})
+    node.elect(*IPS)
+    node.hears(Answer(THIRD, {}, ALL_BUCKETS))
+    assert [(route.next, route.size) for route in node.step(PATIENCE_S)] == [(IPS[THIRD], 2)]
+
+
+def test_inherited_rules_stay_while_a_node_that_they_lead_to_is_stalled() -> None:
+    node = Node(FIRST, inherited={VIP, IPS[THIRD]})
+    node.elect(*IPS)
+    node.hears(Answer(SECOND, {}, NO_BUCKETS))
+    node.step(RELOAD_S - 1)
+    assert node.forwarder.policies is None
+    node.step(1)
+    assert node.forwarder.policies == {}
+
+
+def test_a_runner_up_without_steering_gets_packets_until_another_node_is_known_to_drain() -> None:
+    node = Node(FIRST)
+    node.health[SECOND] = replace(node.health[SECOND], steers=Steers.NO)
+    node.elect(*IPS)
+    assert [route.next for route in node.step(PATIENCE_S)] == [IPS[SECOND]]
+    node.hears(Answer(THIRD, {}, ALL_BUCKETS))
+    assert [(route.next, route.size) for route in node.step()] == [(IPS[THIRD], 2)]
+
+
+@pytest.mark.parametrize(("connections", "survey", "buckets"), [({VIP}, False, ALL), ((), False, 0), ({VIP}, True, 0)])
+def test_a_starting_speaker_reads_conntrack_before_it_denies_connections(connections, survey, buckets) -> None:
+    """In a survey they do not count, because those of the node's own Pods would put every node into the ring."""
+    node = Node(FIRST, connections=None)
+    node.elect(SECOND, THIRD)
+    assert list(node.forwarder.to_look_up()) == [VIP]
+    outbox = node.hears(Query(SECOND, (str(VIP),), joining=True, survey=survey))
+    assert bool(outbox) == survey
+    node.forwarder.inherited.connections = set(connections)
+    node.step()
+    assert node.forwarder.to_look_up() is None
+    assert [answer.masks for _, answer in outbox if isinstance(answer, Answer)] == [{VIP: buckets}]
+
+
+def test_the_next_owner_learns_of_a_draining_node_that_has_no_speaker() -> None:
+    last_owner = after_a_move()
+    last_owner.hosts = Presence(members={THIRD}, missing={FIRST}, answering={FIRST})
+    last_owner.step()
+    ((_, answer),) = last_owner.hears(Query(THIRD, (str(VIP),), joining=True))
+    next_owner = after_a_move(THIRD)
+    next_owner.hosts = Presence(members={SECOND}, missing={FIRST}, answering={FIRST})
+    next_owner.elect(THIRD)
+    next_owner.hears(answer)
+    next_owner.step()
+    assert next_owner.forwarder.placement.holders[VIP].draining.keys() == {FIRST, SECOND}
 
 
 def test_a_query_that_overtakes_the_join_of_its_sender_is_answered_once_after_it() -> None:
@@ -161,6 +219,7 @@ def test_a_starting_speaker_answers_only_when_it_has_a_plan_and_its_own_rules(in
 
     assert answers() == []
     node.elect(*IPS)
+    node.forwarder.census.flush((), node.now)  # The survey ends.
     if inherited:
         assert answers() == []
         node.forwarder.has_loaded(node.forwarder.policies, node.now, planned=node.forwarder.policies)
@@ -172,7 +231,7 @@ def test_a_speaker_takes_over_the_rules_of_its_predecessor() -> None:
     node.elect(SECOND, THIRD)
     node.step()
     assert (FIRST, Query(SECOND, (str(VIP),), joining=True)) in node.forwarder.census.outbox
-    node.hears(Answer(THIRD, {}, {str(VIP): "0"}))
+    node.hears(Answer(THIRD, {}, NO_BUCKETS))
     node.forwarder.step(node.hosts, 0.1)
     assert node.forwarder.policies is None
     node.hears(Answer(FIRST, {str(VIP): 3}, {str(VIP): f"{ALL:x}"}))
@@ -185,11 +244,11 @@ def test_a_speaker_takes_over_the_rules_of_its_predecessor() -> None:
 @pytest.mark.parametrize(
     ("hosts", "fault", "lasts_s"),
     [
-        (Presence(members={THIRD}), None, GRACE_S),
+        (Presence(members={THIRD}), None, FORWARD_TO_LOST_S),
         (Presence(members={THIRD}, answering={FIRST}), None, IDLE_S),
         (Presence(alone=True, cut_off=True), None, IDLE_S),
-        (None, Fault(Check.NOT_FORWARDING), GRACE_S),
-        (None, Fault(Check.NO_CARRIER, "192.0.2.0/24"), GRACE_S),
+        (None, Fault(Check.NOT_FORWARDING), FORWARD_TO_LOST_S),
+        (None, Fault(Check.NO_CARRIER, "192.0.2.0/24"), FORWARD_TO_LOST_S),
         (None, Fault(Check.NO_CARRIER, "198.51.100.0/24"), IDLE_S),
         (None, Fault(Check.NO_CARRIER, recovering=True), IDLE_S),
     ],
@@ -217,7 +276,6 @@ def test_a_speaker_of_release_0_4_that_never_had_the_ip_gets_no_packets_after_a_
     node = after_a_move()
     passing = node.step()
     node.forwarder.announcing([VIP], node.hosts, node.now)
-    assert THIRD in node.forwarder.placement.holders[VIP].draining, "it is a guess"
     node.hears(Answer(THIRD, {}))
     assert node.step() == passing
 
@@ -289,12 +347,12 @@ def test_udp_skips_a_node_whose_speaker_stops_in_planned_work(state: str) -> Non
     assert udp_next(node, 51820) is None
 
 
-def test_a_guess_that_is_not_answered_does_not_keep_udp_from_the_previous_owner() -> None:
+def test_a_runner_up_that_does_not_answer_gets_no_packets_while_another_node_drains() -> None:
     node = after_a_move()
     assert node.forwarder.placement.fresh == {VIP: ALL}
     node.forwarder.announcing([VIP], node.hosts, node.now)
     node.step(CENSUS_S)
-    assert (node.forwarder.placement.holders[VIP].draining.keys(), node.forwarder.loaded[VIP].udp) == ({FIRST, THIRD}, True)
+    assert (node.forwarder.placement.holders[VIP].draining.keys(), node.forwarder.loaded[VIP].udp) == ({FIRST}, True)
 
 
 @pytest.mark.parametrize(
@@ -304,7 +362,7 @@ def test_a_guess_that_is_not_answered_does_not_keep_udp_from_the_previous_owner(
         pytest.param(Presence(members={FIRST}, missing={THIRD}, answering={THIRD}), id="not rejoined yet"),
     ],
 )
-def test_a_guess_that_cannot_be_asked_gets_no_packets_while_another_node_drains(hosts) -> None:
+def test_a_runner_up_that_cannot_be_asked_gets_no_packets_while_another_node_drains(hosts) -> None:
     node = after_a_move()
     to_previous_owner = node.step()
     node.hosts = hosts
@@ -312,7 +370,7 @@ def test_a_guess_that_cannot_be_asked_gets_no_packets_while_another_node_drains(
     assert node.step() == to_previous_owner
 
 
-def test_a_node_that_is_cut_off_guesses_its_stand_in_if_no_node_drains() -> None:
+def test_a_node_that_is_cut_off_passes_packets_to_the_runner_up_if_no_node_drains() -> None:
     node = after_a_move()
     node.hears(Answer(FIRST, {}, {str(VIP): "0"}))
     node.hosts = Presence(missing={THIRD}, alone=True, cut_off=True)
@@ -342,7 +400,7 @@ def test_deleting_one_of_two_services_on_an_ip_changes_nothing_for_the_other() -
     node.step()
     assert node.forwarder.loaded[VIP].udp
     node.forwarder.announcing([VIP], node.hosts, node.now)
-    assert THIRD in node.forwarder.placement.holders[VIP].draining, "it would have been the interim owner"
+    assert THIRD in node.forwarder.census.asking, "it would have been the interim owner"
 
 
 def test_a_share_goes_back_to_its_last_holder_until_kube_proxy_is_ready() -> None:
@@ -357,7 +415,7 @@ def test_a_share_goes_back_to_its_last_holder_until_kube_proxy_is_ready() -> Non
 def test_a_restarted_speaker_keeps_its_share_while_it_asks_kube_proxy() -> None:
     node, shares = Node(THIRD, inherited={VIP}), Shares(dict.fromkeys(IPS, 1), waiting=True)
     node.elect(*IPS, shares={VIP: shares})
-    passed_on = {one.holder: one.buckets for one in node.step() if one.holder}
+    passed_on = {route.holder: route.buckets for route in node.step(PATIENCE_S) if route.holder}
     assert passed_on == {IPS[other]: shares.assignment[other] for other in (FIRST, SECOND)}
 
 
@@ -372,7 +430,7 @@ def test_a_holder_that_is_new_to_some_rings_still_gets_the_packets_of_the_others
 def test_while_former_shares_drain_a_new_owner_gets_no_packets_before_it_has_rules() -> None:
     node = Node(SECOND)
     node.elect(SECOND, THIRD, shares={VIP: Shares({SECOND: 1, THIRD: 1})})
-    node.step(CENSUS_S)
+    node.step(PATIENCE_S)
     node.hears(Answer(THIRD, {}, {str(VIP): "0"}))
     node.elect(SECOND, THIRD)
     node.elect(*IPS)

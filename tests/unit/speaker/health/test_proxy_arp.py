@@ -14,11 +14,16 @@ from tests.unit.speaker.health.builders import LINK, SUBNET
 from tests.wires import Lines, Wires
 
 
-@pytest.mark.parametrize(("other", "answers"), [("192.0.0.0/16", True), ("192.0.2.0/25", False)])
-async def test_a_stand_in_needs_only_the_longest_prefix_that_contains_an_ip(other: str, *, answers: bool) -> None:
-    world = a_world("a b", service := a_service(), members="b")
+@pytest.mark.parametrize(
+    ("other", "could_move", "answers"),
+    [("192.0.0.0/16", True, True), ("192.0.2.0/25", True, False), ("192.0.2.0/25", False, True)],
+)
+async def test_a_stand_in_needs_the_longest_prefix_of_each_ip_that_could_move(other, could_move, answers) -> None:
+    service = a_service()
+    world = a_world("a b c", service, members="b c" if could_move else "b")
+    owner = decide(service, world).winner
     interfaces = (Interface("eth0", OTHER_MAC, (SUBNET,), ()), Interface("tap0", OTHER_MAC, (other,), ()))
     request = StandInRequest(interfaces, frozenset({service.key}))
-    proxy = ProxyArp("b", request, [LINK], Metrics(CollectorRegistry(), "a"), Lines(), Wires())
+    proxy = ProxyArp(owner, request, [LINK], Metrics(CollectorRegistry(), "a"), Lines(), Wires())
     with closing(proxy), nullcontext() if answers else pytest.raises(CannotAnswerError):
         proxy.follow([(service.key, decide(service, world))], world)

@@ -1,0 +1,58 @@
+"""Postpones the move of a layer 2 IP to a node that is "away": its speaker Pod is being replaced.
+
+Such a node can neither ask its kube-proxy nor load forwarding rules, so the IP stays where it still works. Every speaker
+keeps its previous election, the stand-in too, and the IP moves as usual once the new speaker has joined.
+"""
+
+from __future__ import annotations
+
+import math
+
+from msgspec.structs import replace
+
+from config.model import NodeName
+from speaker.decide import sharing
+from speaker.decide.health import Rules
+from speaker.decide.plan import Decision
+from speaker.decide.promises import READY_WAIT_S
+from speaker.decide.reason import Reason
+from speaker.decide.sharing import Group
+from speaker.decide.world import TrafficPolicy, World
+
+
+def limit_s(previous: Decision, election: Decision, world: World) -> float:
+    """Return for how long an IP's `previous` election may stay in effect instead of a new one; usually 0."""
+    health = world.cluster.health
+    owner = previous.winner
+    winner = election.winner
+    if owner is None or winner is None or winner not in health or not health[winner].is_away:
+        return 0
+    if owner not in health or health[owner].is_away or health[owner].faults or previous.addresses != election.addresses:
+        return 0
+    if world.join_wait or previous.reason in {Reason.WAITING_FOR_MEMBERS, Reason.ISOLATED}:
+        return 0  # The previous election did not see all members.
+    if sharing.rules_in_effect(world.cluster) < Rules.STOPPING:
+        return 0
+    group = sharing.linked_group(world.services[election.service], world)
+    return sharing.for_group(_limit_by_endpoints_s, group, world, owner, winner)
+
+
+def _limit_by_endpoints_s(group: Group, world: World, owner: NodeName, winner: NodeName) -> float:
+    node = world.cluster.nodes.get(owner)
+    if node is None or node.network_unavailable:
+        return 0
+    limit = math.inf
+    for service in group.services:
+        if service.policy is TrafficPolicy.CLUSTER or winner not in service.ready_nodes:
+            continue
+        if owner not in service.ready_nodes:
+            return 0
+        if owner in service.terminating_nodes:  # The IP must move before the Pod stops, and kube-proxy is then ready.
+            limit = READY_WAIT_S
+    return limit
+
+
+def postponed(previous: Decision, election: Decision) -> Decision:
+    """Return the previous election, which may be that of another Service on the IP, in place of the new one."""
+    detail = f"{previous.winner} keeps it until {election.winner} has a speaker again"
+    return replace(previous, service=election.service, detail=detail)

@@ -1,0 +1,124 @@
+"""Says whether a node can serve an IP: whether traffic that arrives there reaches a Pod.
+
+That is a fact about the node. Whether it *may* announce the IP is a matter of configuration (election.py), and an excluded node
+goes on serving during a handover.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable
+from enum import Enum, auto
+
+from config.model import IPAddress, NodeName, Peer
+from config.selectors import selects
+from speaker.decide import election, memo
+from speaker.decide.health import Penalty
+from speaker.decide.world import Cluster, Service, TrafficPolicy, World
+
+
+class Via(Enum):
+    """How the traffic is to reach the node."""
+
+    LAYER2 = auto()
+    """Then the node also needs the interfaces and the gateway of an L2Advertisement."""
+    BGP = auto()
+    """Then a router must have the node's routes."""
+    ANY = auto()
+
+
+class Obstacle(Enum):
+    """Why a node cannot serve an IP, in the order of the checks."""
+
+    NO_NETWORK = auto()
+    """The Node does not exist, or has the condition NetworkUnavailable."""
+    NO_SPEAKER = auto()
+    NO_ROUTES = auto()
+    UNHEALTHY = auto()
+    NO_ENDPOINT = auto()
+    """All Services on the IP are Local, and none has an endpoint there."""
+
+
+def obstacle(node: NodeName, ip: IPAddress, world: World, via: Via) -> Obstacle | None:
+    """Return why no Service on an IP works through a node; None if one does."""
+    cluster = world.cluster
+    if node not in cluster.nodes or cluster.nodes[node].network_unavailable:
+        return Obstacle.NO_NETWORK
+    if _has_lost_speaker(node, world, via):
+        return Obstacle.NO_SPEAKER
+    health = cluster.health.get(node)
+    if health is not None and via is Via.BGP and not routers_have_routes(node, cluster):
+        return Obstacle.NO_ROUTES
+    if health is not None and health.faults and _fails_health_check(node, ip, world, via):
+        return Obstacle.UNHEALTHY
+    nodes_with_endpoints = memo.for_ip(_nodes_with_endpoints, ip, world)
+    if nodes_with_endpoints is not None and node not in nodes_with_endpoints:
+        return Obstacle.NO_ENDPOINT
+    return None
+
+
+def serves(node: NodeName, ip: IPAddress, world: World, via: Via = Via.ANY) -> bool:
+    """Return whether some Service on an IP works through a node."""
+    return obstacle(node, ip, world, via) is None
+
+
+def is_broken(node: NodeName, ips: Iterable[IPAddress], world: World, via: Via) -> bool:
+    """Return whether a node could serve none of these IPs, whatever endpoints it had."""
+    return all(obstacle(node, ip, world, via) not in {None, Obstacle.NO_ENDPOINT} for ip in ips)
+
+
+def _has_lost_speaker(node: NodeName, world: World, via: Via) -> bool:
+    members = world.cluster.members
+    if members is None or node in members:
+        return False
+    if world.join_wait:  # Until this speaker has joined, all others seem to be missing.
+        return False
+    may_be_firewalled = via is Via.BGP and len(members) == 1  # A firewall may block memberlist, while BGP works.
+    return not may_be_firewalled
+
+
+def routers_have_routes(node: NodeName, cluster: Cluster) -> bool:
+    """Return whether a node that reports its health has an established session, or routes that outlast its speaker."""
+    return cluster.health[node].bgp or any(routes_are_retained(node, peer, cluster) for peer in cluster.config.peers)
+
+
+def routes_are_retained(node: NodeName, peer: Peer, cluster: Cluster) -> bool:
+    """Return whether a router keeps a node's routes while its speaker restarts."""
+    if not peer.graceful_restart or not cluster.health[node].is_restarting:
+        return False
+    return selects(peer.node_selectors, cluster.nodes[node].labels)
+
+
+def _fails_health_check(node: NodeName, ip: IPAddress, world: World, via: Via) -> bool:
+    health = world.cluster.health[node]
+    if via is not Via.LAYER2:
+        return health.penalty(ip) is Penalty.BROKEN
+    selected_nodes = election.cluster_index(world.cluster).selected_nodes
+    for names in memo.for_ip(_advertisement_names, ip, world):
+        own_names = [name for name in names if node in selected_nodes[name]]
+        if health.penalty(ip, own_names) is Penalty.BROKEN:
+            return True
+    return False
+
+
+def _services_at(ip: IPAddress, world: World) -> list[Service]:
+    return [world.services[key] for key in world.sharers.get(ip, ()) if key in world.services]
+
+
+def _advertisement_names(ip: IPAddress, world: World) -> set[tuple[str, ...]]:
+    """Return the L2Advertisements of each Service on an IP."""
+    names = set()
+    for service in _services_at(ip, world):
+        match = election.match_advertisements(service, world.cluster)
+        if isinstance(match, election.Match):
+            names.add(tuple(advertisement.name for advertisement in match.advertisements))
+    return names
+
+
+def _nodes_with_endpoints(ip: IPAddress, world: World) -> Container[NodeName] | None:
+    """Return the nodes with an endpoint of a Service on an IP; None if one of the Services works through any node."""
+    services = _services_at(ip, world)
+    if any(service.policy is TrafficPolicy.CLUSTER for service in services):
+        return None
+    if len(services) == 1:
+        return services[0].ready_nodes
+    return {node for service in services for node in service.ready_nodes}

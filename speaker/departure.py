@@ -1,0 +1,70 @@
+"""Finds out why this speaker got SIGTERM. Layer 2, BGP and traffic steering all act on this one answer."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from enum import StrEnum
+from typing import Final
+
+from kube.client import KubeClient
+from kube.errors import KubeError, NotFound
+from kube.resources import PODS
+
+POD_READ_TIMEOUT_S: Final = 0.7
+"""The API server may be shutting down too, and the routes should be gone within 2 s."""
+POLL_S: Final = 0.05
+
+
+class Departure(StrEnum):
+    """Why a speaker stops, which decides what it leaves behind.
+
+    cause         layer 2 IPs                        routes      forwarding rules
+    POD_DELETED   stay, if a peer stands in          retained    stay with the IPs or routes
+    POD_STAYS     move, if another node is as good   withdrawn   stay
+    NODE_LEAVES   move                               withdrawn   removed
+    NO_POD        move                               retained    stay with the routes
+    """
+
+    POD_DELETED = "podDeleted"
+    """A rollout or an uninstall."""
+    POD_STAYS = "podStays"
+    """A failed liveness probe, or a host that shuts down without telling Kubernetes. The speaker cannot tell which."""
+    NODE_LEAVES = "nodeLeaves"
+    """The Node is shutting down, being deleted or tainted for removal."""
+    NO_POD = "noPod"
+    """The speaker does not run in a Pod, so nothing shows why it stops."""
+
+    @property
+    def retains_routes(self) -> bool:
+        """Whether a router with graceful restart is to keep the routes. Those of a dead host would swallow traffic."""
+        return self in {Departure.POD_DELETED, Departure.NO_POD}
+
+
+async def find_departure(
+    client: KubeClient, namespace: str, pod_name: str, *, node_is_draining: bool, deletion_seen: Callable[[], bool]
+) -> Departure:
+    """Return why this speaker stops. `deletion_seen` says whether a watch has shown that its Pod is being deleted."""
+    if node_is_draining:
+        return Departure.NODE_LEAVES
+    if not pod_name:
+        return Departure.NO_POD
+    with suppress(TimeoutError):
+        async with asyncio.timeout(POD_READ_TIMEOUT_S):
+            if deletion_seen() or await _is_deleted(client, namespace, pod_name, deletion_seen):
+                return Departure.POD_DELETED
+    return Departure.POD_DELETED if deletion_seen() else Departure.POD_STAYS
+
+
+async def _is_deleted(client: KubeClient, namespace: str, pod_name: str, deletion_seen: Callable[[], bool]) -> bool:
+    """SIGTERM can arrive before the watch event, so ask the API server. If it refuses, the watch may yet show the deletion."""
+    try:
+        pod = await client.get(PODS, pod_name, namespace)
+    except NotFound:
+        return True
+    except KubeError:
+        while not deletion_seen():  # noqa: ASYNC110 - The caller limits the time.
+            await asyncio.sleep(POLL_S)
+        return True
+    return bool(pod.metadata.deletion_timestamp)
