@@ -29,12 +29,12 @@ class Cause(Enum):
     DEAD_POD = auto()
     """A Pod on a dead node is still an endpoint."""
     NO_COMMON_NODE = auto()
-    """No node has Pods of all Local Services on the IP."""
+    """No node has Pods of all Local Services on the IP, or the only one has lost the IP with its speaker."""
     ONLY_NODE_SHUTS_DOWN = auto()
     ONLY_SPEAKER_RESTARTS = auto()
     """The only node that can serve the IP has no speaker, because its Pod is replaced or it has crashed."""
     ONLY_SPEAKER_GONE = auto()
-    """The same, but the speaker was told to stop, or does not come back within a minute."""
+    """The same, but nothing stands in for it: no routes are retained, no other speaker can answer ARP, or a minute is over."""
     CRASHED_SPEAKER = auto()
     PAUSE = auto()
     DEAD_NODE = auto()
@@ -42,10 +42,14 @@ class Cause(Enum):
     """A node's second network passes nothing, but has carrier."""
     DEAD_WITHOUT_SESSION = auto()
     """A node dies while a router keeps its routes for a graceful restart."""
+    FROZEN_ROUTES = auto()
+    """A router retains the routes of a node without a speaker, and they do not match its Pods of a Local Service."""
     PARTITION = auto()
     SILENT_NODE = auto()
     """A connection's node is silent for longer than a pause."""
     TWO_SPEAKERS_DOWN = auto()
+    MOVE_WITHOUT_SPEAKER = auto()
+    """An IP must leave a terminating Pod for a node whose speaker is being replaced."""
 
 
 class Traffic(Enum):
@@ -112,9 +116,11 @@ EXCEPTIONS: Final = (
     AllowedLoss("Dead endpoints", Cause.DEAD_POD, lambda cell: cell.cluster and not cell.recommended, limit_s=55),
     AllowedLoss("Dead link", Cause.DEAD_LINK, lambda cell: not cell.bgp, limit_s=10),
     AllowedLoss("Retained route", Cause.DEAD_WITHOUT_SESSION, lambda cell: cell.graceful_restart, limit_s=120),
+    AllowedLoss("Frozen routes", Cause.FROZEN_ROUTES, lambda cell: cell.graceful_restart and not cell.cluster),
     AllowedLoss("Partition", Cause.PARTITION, lambda cell: cell.cluster),
     AllowedLoss("Silent node", Cause.SILENT_NODE, open_connections=True),
     AllowedLoss("Two speakers", Cause.TWO_SPEAKERS_DOWN, open_connections=True),
+    AllowedLoss("Forced move", Cause.MOVE_WITHOUT_SPEAKER, open_connections=True),
 )
 
 

@@ -27,6 +27,8 @@ SLACK_S: Final = 1.0
 """The manual's limits are approximate."""
 PAUSE_MAX_S: Final = 2.05
 RESTART_MAX_S: Final = 60.0
+CRASH_MAX_S: Final = 10.0
+"""How long a node keeps its layer 2 IPs after its speaker has crashed."""
 
 _KNOWN_BY_KUBERNETES: Final = frozenset(
     {Cause.CRASHED_POD, Cause.STOPPED_POD, Cause.DEAD_POD, Cause.ONLY_NODE_SHUTS_DOWN, Cause.ONLY_SPEAKER_RESTARTS, Cause.ONLY_SPEAKER_GONE}
@@ -78,6 +80,7 @@ class Causes:
         self._speaker_seen_at: dict[Node, float] = {}
         self._last_speaker: dict[Node, SpeakerContainer] = {}
         """The last speaker that was ready on each node."""
+        self._pods_at_last_session: dict[tuple[Service, Node], set[Pod]] = {}
         self._only_node: dict[Service, Node | None] = {}
         self._reached_at = dict.fromkeys(self._nodes, self._world.now)
         self._silent_at: dict[Node, float] = {}
@@ -113,7 +116,13 @@ class Causes:
         for node in (connection.node, connection.tracked.pod.node):
             if self._silent_at.get(node, 0) > connection.opened_at:
                 return exceptions(Cause.SILENT_NODE, cell)[0]
+        if connection.tracked.pod.deleted and self._has_moved_to_node_without_speaker(connection):
+            return exceptions(Cause.MOVE_WITHOUT_SPEAKER, cell)[0]
         return self.exception(connection.service, cell)
+
+    def _has_moved_to_node_without_speaker(self, connection: Connection) -> bool:
+        owner = self._clients.neighbors.get(connection.packet.flow.address)
+        return owner is not None and owner is not connection.node and not _has_speaker(owner)
 
     def _advance_clocks(self) -> None:
         now = self._world.now
@@ -234,13 +243,21 @@ class Causes:
             nodes = (advertising & common) or advertising
         if not nodes or any(map(_has_speaker, nodes)):
             return
-        restarts = any(map(self._restarts_in_place, nodes))
+        restarts = any(self._restarts_in_place(node, service) for node in nodes)
         yield Cause.ONLY_SPEAKER_RESTARTS if restarts else Cause.ONLY_SPEAKER_GONE, None
+        if not restarts and service.pool.router is None and len(self._cluster.services_on(service.ip.host)) > 1:
+            yield Cause.NO_COMMON_NODE, None
 
-    def _restarts_in_place(self, node: Node) -> bool:
+    def _restarts_in_place(self, node: Node, service: Service) -> bool:
         speaker = self._last_speaker[node]
-        was_stopped = speaker.terminated and not speaker.pod.deleted
-        return not was_stopped and self._world.now - self._speaker_seen_at[node] < RESTART_MAX_S
+        away_s = self._world.now - self._speaker_seen_at[node]
+        if service.pool.router is not None:
+            was_stopped = speaker.terminated and not speaker.pod.deleted
+            return not was_stopped and away_s < RESTART_MAX_S
+        if not speaker.terminated:
+            return away_s < CRASH_MAX_S
+        can_stand_in = any(_has_speaker(other) and service.pool.network in other.networks for other in self._nodes)
+        return can_stand_in and away_s < RESTART_MAX_S
 
     # Faults of nodes and of the network.
 
@@ -256,13 +273,29 @@ class Causes:
                 yield Cause.DEAD_NODE if is_noticed else Cause.DEAD_LINK, (node, SECOND)
             if router is not None and router.retains_routes(node) and not (router.connects(node) and node.kube_proxy.synced):
                 yield Cause.DEAD_WITHOUT_SESSION, node
-            if node.powered and not _has_speaker(node) and not self._last_speaker[node].terminated and self._carried[node]:
+            if router is not None and self._has_frozen_routes(service, node):
+                yield Cause.FROZEN_ROUTES, node
+            has_crashed = node.powered and not _has_speaker(node) and not self._last_speaker[node].terminated
+            may_stand_in = any(other.speaker.terminated or other.speaker.pod.deleted for other in self._nodes)
+            if has_crashed and (self._carried[node] or may_stand_in):
                 yield Cause.CRASHED_SPEAKER, node
         if self._is_partitioned():
             yield Cause.PARTITION, None
             yield Cause.DEAD_NODE, None
         if sum(not _has_speaker(node) or not self._is_alive(node) for node in self._nodes) > 1:
             yield Cause.TWO_SPEAKERS_DOWN, None
+
+    def _has_frozen_routes(self, service: Service, node: Node) -> bool:
+        """Only a node's own speaker can add or withdraw its routes."""
+        sharers = self._cluster.services_on(service.ip.host)
+        by_sharer = [self._cluster.control_plane.pods_of(sharer.workload, node) for sharer in sharers]
+        serving = [{pod for pod in pods if pod.runs and pod.ready} for pods in by_sharer]
+        pods = set().union(*serving)
+        if not service.pool.router.retains_routes(node):
+            self._pods_at_last_session[service, node] = pods
+            return False
+        has_wrong_route = node in self._first_hops(service) and not all(serving)
+        return has_wrong_route or pods != self._pods_at_last_session[service, node]
 
 
 def _best_nodes(ways: list[tuple[Node, Pod]]) -> set[Node]:

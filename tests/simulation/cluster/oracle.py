@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from metallb_kernel.netfilter.flows import Flow
-from tests.allowed_losses import Cell, Traffic
+from tests.allowed_losses import Cause, Cell, Traffic
 from tests.e2e.everyday.client import INTERVAL_S
 from tests.simulation.cluster.causes import PAUSE_MAX_S, Causes
 from tests.simulation.cluster.clients import Clients, Connection
@@ -27,6 +27,7 @@ from tests.simulation.cluster.world import Line
 PROTECTED_AFTER_S: Final = 5.0
 """How long after it is turned on direct server return protects the connections of a BGP Service."""
 NOTED_PER_SECOND: Final = 1
+_ONLY_SPEAKER: Final = frozenset({Cause.ONLY_SPEAKER_RESTARTS, Cause.ONLY_SPEAKER_GONE})
 
 
 @dataclass
@@ -51,6 +52,8 @@ class Outcome:
     findings: dict[str, Finding] = field(default_factory=dict)
     failed: Counter[str] = field(default_factory=Counter)
     """Requests, each of which stands for INTERVAL_S."""
+    failed_without_speaker: Counter[str] = field(default_factory=Counter)
+    """Those of `failed` for which the only speaker was missing. They depend on when it stops and starts, not on the install."""
     failed_new_clients: Counter[str] = field(default_factory=Counter)
     broken: Counter[str] = field(default_factory=Counter)
     """Connections whose node and Pod still ran."""
@@ -86,6 +89,8 @@ class Oracle:
         counter = self._outcome.failed_new_clients if is_new_client else self._outcome.failed
         counter[service.name] += 1
         row = self._causes.exception(service, self._cell(service, traffic))
+        if row is not None and row.cause in _ONLY_SPEAKER and not is_new_client:
+            self._outcome.failed_without_speaker[service.name] += 1
         what = f"{flow.protocol} to {flow.address}{' from a new client' * is_new_client}"
         self._judge(service, "request fails", what, trip, row and row.name)
 
@@ -136,7 +141,7 @@ def compare(recommended: Outcome, default: Outcome) -> Iterator[tuple[str, str, 
     one pause is allowed.
     """
     for service, failed in recommended.failed.items():
-        lost_s = failed * INTERVAL_S
+        lost_s = (failed - recommended.failed_without_speaker[service]) * INTERVAL_S
         default_s = default.failed[service] * INTERVAL_S
         if lost_s > default_s + PAUSE_MAX_S:
             yield "the recommended install loses more requests", f"{service}: {lost_s:.1f} s against {default_s:.1f} s", service
