@@ -14,11 +14,22 @@ import msgspec
 from api_ip.heartbeat import UNKNOWN_CLUSTER, Flaw
 from config.model import IPAddress
 
-_TIME: Final = rb"(?:\x17\x0d|\x18\x0f)(\d{12}|\d{14})Z"
-"""A UTCTime, which lacks the century, or a GeneralizedTime."""
-_AUTHORITY_KEY: Final = rb"(?s)\x06\x03\x55\x1d\x23\x04\x81?.\x30\x81?.\x80.(...)"
-"""The OID 2.5.29.35, an octet string, a sequence, and the beginning of the keyIdentifier."""
+_TIME: Final = (
+    rb"(?:\x17\x0d|\x18\x0f)"  # The tag and length of a UTCTime, which lacks the century, or of a GeneralizedTime.
+    rb"(\d{12}|\d{14})Z"
+)
+_VALIDITY: Final = _TIME + _TIME
+"""notBefore and notAfter, the only two times that follow each other."""
+_AUTHORITY_KEY: Final = (
+    rb"(?s)"  # A dot matches any octet.
+    rb"\x06\x03\x55\x1d\x23"  # The OID 2.5.29.35, authorityKeyIdentifier.
+    rb"\x04\x81?."  # An octet string and its length, which begins with 0x81 if it is above 127.
+    rb"\x30\x81?."  # A sequence and its length.
+    rb"\x80."  # The keyIdentifier and its length.
+    rb"(...)"  # Its first three octets, which is what a heartbeat has room for.
+)
 _IP_ADDRESS_TAG: Final = 0x87
+"""Marks a subject alternative name as an iPAddress."""
 
 
 class Certificate(msgspec.Struct, frozen=True):
@@ -37,18 +48,28 @@ class Certificate(msgspec.Struct, frozen=True):
 
     def validity(self) -> str:
         """Return its dates for a message."""
-        return re.sub(r"(\d{4})(..)(..)(..)(..)..", r"\1-\2-\3 \4:\5", f"valid from {self.not_before} to {self.not_after} UTC")
+        return f"valid from {_readable(self.not_before)} to {_readable(self.not_after)} UTC"
 
 
 def read(der: bytes, ip: IPAddress) -> Certificate:
     """Return the fields that are there. Never raises."""
-    authority, validity = re.search(_AUTHORITY_KEY, der), re.search(2 * _TIME, der)
-    return Certificate(
-        bytes([_IP_ADDRESS_TAG, len(ip.packed)]) + ip.packed in der,
-        authority[1] if authority else UNKNOWN_CLUSTER,
-        *map(_with_century, validity.groups() if validity else ()),
-    )
+    alternative_name = bytes([_IP_ADDRESS_TAG, len(ip.packed)]) + ip.packed
+    names_ip = alternative_name in der
+    authority_key = re.search(_AUTHORITY_KEY, der)
+    cluster = authority_key[1] if authority_key else UNKNOWN_CLUSTER
+    validity = re.search(_VALIDITY, der)
+    times = validity.groups() if validity else ()  # Without them, the defaults apply.
+    return Certificate(names_ip, cluster, *map(_with_century, times))
 
 
 def _with_century(digits: bytes) -> str:
-    return (("19" if digits >= b"50" else "20") + digits.decode())[-14:]
+    """Return a time as YYYYMMDDhhmmss. A year of two digits lies between 1950 and 2049 (RFC 5280 section 4.1.2.5.1)."""
+    if len(digits) == 14:
+        return digits.decode()
+    century = "19" if digits >= b"50" else "20"
+    return century + digits.decode()
+
+
+def _readable(time: str) -> str:
+    """Turn YYYYMMDDhhmmss into YYYY-MM-DD hh:mm."""
+    return f"{time[:4]}-{time[4:6]}-{time[6:8]} {time[8:10]}:{time[10:12]}"

@@ -34,7 +34,8 @@ class OwnClients:
         new_clients = self._listed_at.keys() - known.keys()
         self.has_new_client = bool(new_clients) and not self._first_page  # A restarted process finds old connections.
         self._first_page = False
-        page = tuple(sorted(self._listed_at, key=self._listed_at.__getitem__)[:size])
+        longest_ago_first = sorted(self._listed_at, key=self._listed_at.__getitem__)
+        page = tuple(longest_ago_first[:size])
         self._listed_at.update(dict.fromkeys(page, now))
         return page
 
@@ -48,9 +49,9 @@ class StrandedClients:
 
     def remember(self, now: float, clients: Iterable[Client]) -> None:
         """Take the clients from a heartbeat."""
-        for one in clients:
-            self._queue[one] = now + REMEMBER_S, ATTEMPTS
-            self._queue.move_to_end(one)
+        for client in clients:
+            self._queue[client] = now + REMEMBER_S, ATTEMPTS
+            self._queue.move_to_end(client)
         while len(self._queue) > MAX_CLIENTS:
             self._queue.popitem(last=False)
 
@@ -62,7 +63,8 @@ class StrandedClients:
         due = []
         for _ in range(min(len(self._queue), RESETS_PER_INTERVAL)):
             client, (expiry, attempts) = self._queue.popitem()
-            if now < expiry and is_remote_unicast(ip_address(client[:-2])):
+            client_ip = ip_address(client[:-2])
+            if now < expiry and is_remote_unicast(client_ip):
                 due.append(client)
                 if attempts > 1:
                     self._queue[client] = expiry, attempts - 1

@@ -26,8 +26,9 @@ Socket = tuple[int, bytes]
 
 def clients(ip: IPAddress, port: int) -> list[Client]:
     """Return the clients that are connected to the IP and port, except this node's own."""
-    own = ip.packed
-    return [peer for _, peer in _sockets(ip, port, tcp.ESTABLISHED) if peer[:-2] != own]
+    own_ip = ip.packed
+    peers = (peer for _, peer in _sockets(ip, port, tcp.ESTABLISHED))
+    return [peer for peer in peers if not peer.startswith(own_ip)]
 
 
 async def try_connect(ip: IPAddress, port: int, timeout_s: float, interface: str = "") -> OSError | None:
@@ -40,8 +41,8 @@ async def try_connect(ip: IPAddress, port: int, timeout_s: float, interface: str
             client.settimeout(0)
             if interface:
                 client.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, interface.encode())
-            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
-            client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("=ii", 1, 0))
+            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)  # Holds the last ACK back.
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("=ii", 1, 0))  # Closing sends an RST.
             async with asyncio.timeout(timeout_s):
                 await asyncio.get_running_loop().sock_connect(client, (str(ip), port))
     except OSError as error:
@@ -73,7 +74,9 @@ def reset(ip: IPAddress, port: int, stranded: Iterable[Client]) -> None:
     with socket.socket(FAMILIES[ip.version], socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_TCP) as raw:
         raw.bind((str(ip), 0))
         for client in stranded:
-            flow = Flow(b"", b"", ip, ip_address(client[:-2]), port, int.from_bytes(client[-2:]))
+            client_ip = ip_address(client[:-2])
+            client_port = int.from_bytes(client[-2:])
+            flow = Flow(b"", b"", ip, client_ip, port, client_port)
             with suppress(OSError):  # There is no route to this client.
                 raw.sendto(syn_ack_segment(flow), (str(flow.target), 0))
 

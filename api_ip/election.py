@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 from math import ceil, inf
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -60,6 +60,11 @@ class Actions(msgspec.Struct):
     connect: bool = False
 
 
+class _Sighting(NamedTuple):
+    mac: bytes
+    heard_at: float
+
+
 class Election:
     """One node's view. `jitter`, from 0 to 1, keeps standbys from claiming together. `bound` adopts a previous process's IP."""
 
@@ -84,14 +89,15 @@ class Election:
         # Other hosts.
         self._last_holder: Heartbeat | None = None
         self._heard_elsewhere_at = -inf
-        self._ready_holder = b"", -inf
-        self._foreign: tuple[bytes, float] | None = None
+        self._ready_holder = _Sighting(b"", -inf)
+        self._foreign: _Sighting | None = None
         self._offered_at: float | None = None
         self._better_since: float | None = None
         self._check_wanted = False
         self._reply_wanted = False
-        self._unanswered = 0
-        self._suspect_at = self._probe_at = inf  # When the first probe is due, and the next.
+        self._unanswered = 0  # Probes since the timeout last restarted.
+        self._suspect_at = inf  # When the first probe is due.
+        self._probe_at = inf  # When the next one is due.
         self._restart_timeout(now)
         # This node as the holder's client.
         self._connect_at = now + timeout_s  # By then the holder's other NICs are known, which answer ARP too.
@@ -100,7 +106,8 @@ class Election:
         # This node as the holder.
         self._usable_at = now
         self._sent: Heartbeat | None = None
-        self._sent_at = self._send_at = now
+        self._sent_at = now
+        self._send_at = now
         self._defended_at = -inf
         self._resuming_until = now + RESUME_S
 
@@ -109,10 +116,14 @@ class Election:
         self._notice_stall(now)
         if ready:
             if self._failing_since is not None:  # The longer an outage was, the further apart the servers recover.
-                self._stable_at = now + min(max(now - self._failing_since, 2 * INTERVAL_S), 2 * self._timeout_s)
-            self._passed_at, self._failing_since = began, None
+                outage_s = now - self._failing_since
+                settle_s = max(outage_s, 2 * INTERVAL_S)
+                self._stable_at = now + min(settle_s, 2 * self._timeout_s)
+            self._passed_at = began
+            self._failing_since = None
         elif began >= self._listening_since and self._failing_since is None:  # Our own stall can make a check time out.
-            self._passed_at, self._failing_since = -inf, now
+            self._passed_at = -inf
+            self._failing_since = now
 
     def on_connection(self, error: OSError | None, *, connected_on_link: bool = False) -> None:
         """Take the result of an attempt to connect to the IP."""
@@ -134,12 +145,14 @@ class Election:
         """Take a heartbeat, or its copy in ARP or NDP. Report the copies last."""
         self._notice_stall(now)
         new_holder = not self.peers.just_heard(now, heartbeat.mac)
-        # A switch port in hairpin mode reflects our own frames.
-        if heartbeat.mac == self.mac or not self.peers.record(now, heartbeat, copy=copy):
+        reflected = heartbeat.mac == self.mac  # A switch port in hairpin mode does that to our own frames.
+        is_news = not reflected and self.peers.record(now, heartbeat, copy=copy)
+        if not is_news:
             return
         self._hear(now)
         self._rank.on_heartbeat(now, heartbeat, holding=self.holding)
-        if self.foreign_host(now) == heartbeat.mac and (heartbeat.state.holding or heartbeat.state is State.OTHER_NIC):
+        explains_answers = heartbeat.state.holding or heartbeat.state is State.OTHER_NIC
+        if explains_answers and self.foreign_host(now) == heartbeat.mac:
             self._foreign = None
         if not heartbeat.state.holding:
             return
@@ -153,15 +166,20 @@ class Election:
 
         A NIC that is not known to be on the same segment may lead to Pods or to another LAN, so it never costs a holder the IP.
         """
-        if not heartbeat.state.holding or heartbeat.mac == self.mac or self.peers.just_heard(now, heartbeat.mac):
+        from_other_holder = heartbeat.state.holding and heartbeat.mac != self.mac
+        heard_on_interface = self.peers.just_heard(now, heartbeat.mac)
+        if not from_other_holder or heard_on_interface:
             return
         if heartbeat.state is not State.READY and self._failing_since is None:
             return  # The other node is more likely the one that is cut off.
         deaf_from_start = not self.holding and self._last_holder is None
-        if not same_segment and not (deaf_from_start and self._rank.cluster in {heartbeat.cluster, UNKNOWN_CLUSTER}):
+        may_be_same_cluster = self._rank.cluster in {heartbeat.cluster, UNKNOWN_CLUSTER}
+        credible = same_segment or (deaf_from_start and may_be_same_cluster)
+        if not credible:
             return
-        if self.holding and self._heard_elsewhere_at < now and self.cut_off(now):  # A single frame may have been lost.
-            self.holding, self.reason = False, Reason.CUT_OFF
+        repeated = self._heard_elsewhere_at < now and self.cut_off(now)  # A single frame may have been lost.
+        if self.holding and repeated:
+            self._release(Reason.CUT_OFF)
         self._heard_elsewhere_at = now
         self._stand_back(now)
 
@@ -181,27 +199,37 @@ class Election:
                 self.attempts = Attempts()
 
     def _on_holder(self, now: float, heartbeat: Heartbeat, *, new_holder: bool) -> None:
-        mac, state = heartbeat.mac, heartbeat.state
-        if state is not State.READY or new_holder:
+        ready = heartbeat.state is State.READY
+        if not ready or new_holder:
             self.attempts = Attempts()
         elif self.attempts.failing:
             self._rank.reachability.on_failing(now, heartbeat)
-        self._last_holder, self._refused = heartbeat, False
+        self._last_holder = heartbeat
+        self._refused = False
         self._restart_timeout(now)
         if self.holding and self._loses_to(now, heartbeat):
-            self.holding, self.reason = False, Reason.OTHER_HOLDER
-        if state is State.READY:
-            self._ready_holder = mac, now
+            self._release(Reason.OTHER_HOLDER)
+        if ready:
+            self._ready_holder = _Sighting(heartbeat.mac, now)
             if self.holding:
                 self._defend(now)
+        self._track_offer(now, heartbeat)
+        self._track_worse_holder(now, heartbeat)
+
+    def _track_offer(self, now: float, holder: Heartbeat) -> None:
+        """Note since when the holder has been offering the IP to this standby."""
         # A node that returns from a partition offers the IP too, although another one serves it.
-        served = self._served_by_another(now, mac, within_s=self._timeout_s)
-        if state is not State.OFFERING or served or self.holding:
+        served = self._served_by_another(now, holder.mac, within_s=self._timeout_s)
+        if holder.state is not State.OFFERING or served or self.holding:
             self._offered_at = None
         elif self._offered_at is None:
-            self._offered_at, self._check_wanted = now, True
-        holder_is_worse = heartbeat.flaw is not None and heartbeat.flaw > self._rank.flaw
-        if state is not State.READY or not holder_is_worse or self.holding:
+            self._offered_at = now
+            self._check_wanted = True  # Only a check that began after the offer allows a claim.
+
+    def _track_worse_holder(self, now: float, holder: Heartbeat) -> None:
+        """Note since when this standby has ranked above a ready holder."""
+        holder_is_worse = holder.flaw is not None and holder.flaw > self._rank.flaw
+        if holder.state is not State.READY or not holder_is_worse or self.holding:
             self._better_since = None
         elif self._better_since is None:
             self._better_since = now
@@ -230,9 +258,9 @@ class Election:
         if mac == self.mac or self.peers.is_other_nic(now, mac):
             return
         self.on_traffic(now)
-        silent_s = now - self.peers.held_at(mac)
+        silent_s = now - self.peers.held_at(mac)  # Infinite for a host that has never sent a holder's heartbeat.
         if silent_s > self._leftover_s + self._timeout_s:  # What a former holder had bound has expired by then.
-            self._foreign = mac, now
+            self._foreign = _Sighting(mac, now)
             self._stand_back(now)
         elif self._unanswered:
             serving = silent_s < 2 * self._timeout_s and not self._refused  # Only its process is missing, and may come back.
@@ -242,8 +270,8 @@ class Election:
     def on_bound_by_other_program(self, now: float) -> None:
         """Take note that another program has the IP on this node."""
         if self.holding:
-            self.holding, self.reason = False, Reason.OTHER_PROGRAM
-        self._foreign = self.mac, now
+            self._release(Reason.OTHER_PROGRAM)
+        self._foreign = _Sighting(self.mac, now)
         self._stand_back(now)
 
     def last_lifetime_s(self) -> int:
@@ -256,7 +284,9 @@ class Election:
 
     def foreign_host(self, now: float) -> bytes | None:
         """Return the MAC address of a host that has lately used the IP without sending heartbeats."""
-        return self._foreign[0] if self._foreign and now - self._foreign[1] < self.lifetime_s else None
+        if self._foreign is not None and now - self._foreign.heard_at < self.lifetime_s:
+            return self._foreign.mac
+        return None
 
     def step(self, now: float, *, usable: bool = True) -> Actions:
         """Advance to `now`. All frames that have arrived must have been reported. `usable` is about the interface."""
@@ -270,17 +300,30 @@ class Election:
         else:
             self._listen_again(now)
             self._resuming_until = now + INTERVAL_S + RESUME_S
-        if not self.holding and now < self.stopping_since and (reason := self._reason_to_claim(now, actions)):
-            self.holding, self.reason, actions.announce = True, reason, True
-            self._sent = self._offered_at = self._better_since = None
-            self._resuming_until = now
-            self.attempts = Attempts()
-            self._hearing.on_claim(now)
+        if not self.holding and now < self.stopping_since:
+            reason = self._reason_to_claim(now, actions)
+            if reason is not None:
+                self._claim(now, reason)
+                actions.announce = True
         if self.holding:
             self._hold(now, actions)
         elif usable:
             self._watch_holder(now, actions)
         return actions
+
+    def _claim(self, now: float, reason: Reason) -> None:
+        self.holding = True
+        self.reason = reason
+        self._sent = None
+        self._offered_at = None
+        self._better_since = None
+        self._resuming_until = now
+        self.attempts = Attempts()
+        self._hearing.on_claim(now)
+
+    def _release(self, reason: Reason) -> None:
+        self.holding = False
+        self.reason = reason
 
     def _hold(self, now: float, actions: Actions) -> None:
         """Send a heartbeat if it is due or has changed."""
@@ -289,9 +332,11 @@ class Election:
         deaf = self._hearing.deaf(now)
         if deaf and ready:
             state = State.RESUMING  # No version's ready holder yields to that.
-        heartbeat = self._heartbeat(state, Flaw.DEAF if deaf else self._rank.flaw)
+        flaw = Flaw.DEAF if deaf else self._rank.flaw
+        heartbeat = self._heartbeat(state, flaw)
         if heartbeat != self._sent or now >= self._send_at:
-            actions.heartbeat = self._sent = heartbeat
+            actions.heartbeat = heartbeat
+            self._sent = heartbeat
             self._sent_at = now
             self._send_at = now + INTERVAL_S
             if ready and (not deaf or self._hearing.may_announce(now)):
@@ -302,7 +347,8 @@ class Election:
         """Connect to the holder as a client would, and send a heartbeat if the others need to know of this standby."""
         holder = self._last_holder
         state = State.STANDBY if self._reply_wanted else None
-        if holder is not None and now - self.peers.held_at(holder.mac) <= 2 * self._timeout_s:
+        holder_heard_lately = holder is not None and now - self.peers.held_at(holder.mac) <= 2 * self._timeout_s
+        if holder_heard_lately:
             if actions.probe or now >= self._connect_at:
                 actions.connect = True
                 self._connect_at = now + self._timeout_s
@@ -325,6 +371,10 @@ class Election:
         return Heartbeat(self.mac, state, flaw=flaw, cluster=self._rank.cluster)
 
     def _reason_to_claim(self, now: float, actions: Actions) -> Reason | None:
+        """Return why this standby claims the IP now. While the holder is silent, add the probes to `actions`.
+
+        Except as a last resort, it claims only if its API server has passed a check that began after the cause arose.
+        """
         if self._offered_at is not None and self._passed_at >= self._offered_at:
             earliest = max(self._offered_at + OFFER_DELAY_S, self._stable_at)
             if self._reached(now, earliest + self._delay_s()):
@@ -337,7 +387,8 @@ class Election:
             return None
         if self._unanswered >= PROBES and self._passed_at >= self._suspect_at:
             return Reason.SILENCE
-        if self._unanswered >= PROBES + self._timeout_s / PROBE_INTERVAL_S:
+        probes_per_timeout = self._timeout_s / PROBE_INTERVAL_S
+        if self._unanswered >= PROBES + probes_per_timeout:  # The ready nodes have had a whole timeout to claim it.
             return Reason.LAST_RESORT
         actions.probe = True
         self._unanswered += 1
@@ -348,7 +399,9 @@ class Election:
     def _delay_s(self) -> float:
         """Return this standby's turn. A flaw that it shares with the holder costs no time, because all nodes may have it."""
         holders_flaw = self._last_holder.flaw if self._last_holder else None
-        return self._jitter_s + (0 if self._rank.flaw in {Flaw.NONE, holders_flaw} else HEAD_START_S)
+        if self._rank.flaw in {Flaw.NONE, holders_flaw}:
+            return self._jitter_s
+        return self._jitter_s + HEAD_START_S
 
     def _reached(self, now: float, deadline: float) -> bool:
         """Return whether a deadline has come; otherwise wake up for it."""
@@ -357,7 +410,9 @@ class Election:
         return now >= deadline
 
     def _state(self, now: float) -> State:
-        if now >= self.stopping_since + STOP_DELAY_S or now >= self._usable_at + self._timeout_s:
+        stopping = now >= self.stopping_since + STOP_DELAY_S
+        interface_unusable = now >= self._usable_at + self._timeout_s
+        if stopping or interface_unusable:
             return State.OFFERING
         if now < self._resuming_until:
             return State.RESUMING
@@ -365,13 +420,17 @@ class Election:
 
     def _restart_timeout(self, now: float) -> None:
         self._unanswered = 0
-        self._suspect_at = self._probe_at = now + self._timeout_s - PROBES * PROBE_INTERVAL_S + self._delay_s()
+        probing_s = PROBES * PROBE_INTERVAL_S
+        self._suspect_at = now + self._timeout_s - probing_s + self._delay_s()
+        self._probe_at = self._suspect_at
 
     def _notice_stall(self, now: float) -> None:
         if now > self.wake_at + STALL_S:
-            self.wake_at = self._usable_at = now
+            self.wake_at = now
+            self._usable_at = now
             self._listen_again(now)
-            if now - self._sent_at >= self._timeout_s:
+            may_have_successor = now - self._sent_at >= self._timeout_s
+            if may_have_successor:
                 self._resuming_until = now + RESUME_S
 
     def _listen_again(self, now: float) -> None:
@@ -382,5 +441,6 @@ class Election:
 
     def _stand_back(self, now: float) -> None:
         """Drop every reason to claim the IP."""
-        self._offered_at = self._better_since = None
+        self._offered_at = None
+        self._better_since = None
         self._restart_timeout(now)

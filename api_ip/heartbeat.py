@@ -30,6 +30,8 @@ SUMMARY_MAGIC: Final = b"ml"
 SUMMARY_OFFSETS: Final = {4: 32, 6: 88}
 """Where the summary is in a copy, by IP version."""
 UNKNOWN_CLUSTER: Final = bytes(3)
+_SOURCE_MAC: Final = slice(6, 12)
+_ETHERTYPE_OFFSET: Final = 12
 _SUMMARY_OCTETS: Final = 6
 _CLIENT_OCTETS: Final = 1200
 _EXPERIMENTAL_OPTION: Final = 253  # RFC 4727.
@@ -98,40 +100,57 @@ def prefix(ip: IPAddress) -> bytes:
 
 def capacity(ip: IPAddress) -> int:
     """Return how many clients fit into one heartbeat."""
-    return _CLIENT_OCTETS // (len(ip.packed) + 2)
+    return _CLIENT_OCTETS // _client_size(ip)
+
+
+def _client_size(ip: IPAddress) -> int:
+    return len(ip.packed) + 2  # With the port.
 
 
 def encode(ip: IPAddress, heartbeat: Heartbeat) -> bytes:
     """Return the frame."""
-    payload = prefix(ip) + bytes([heartbeat.state, len(heartbeat.clients)]) + b"".join(heartbeat.clients)
-    return (BROADCAST + heartbeat.mac + ETHERTYPE.to_bytes(2) + payload + _summary(heartbeat)).ljust(MIN_FRAME, b"\0")
+    header = BROADCAST + heartbeat.mac + ETHERTYPE.to_bytes(2)
+    state_and_count = bytes([heartbeat.state, len(heartbeat.clients)])
+    clients = b"".join(heartbeat.clients)
+    frame = header + prefix(ip) + state_and_count + clients + _summary(heartbeat)
+    return frame.ljust(MIN_FRAME, b"\0")
 
 
 def decode(ip: IPAddress, frame: bytes) -> Heartbeat | None:
     """Return the heartbeat in a frame; None if it is malformed or about another IP. Never raises."""
-    mac, expected = frame[6:12], ETHERTYPE.to_bytes(2) + prefix(ip)
-    body = frame[12 + len(expected) :]
-    if len(frame) > MAX_FRAME or len(body) < 2 or not frame.startswith(expected, 12) or mac[0] & 1 or not any(mac):
+    expected = ETHERTYPE.to_bytes(2) + prefix(ip)
+    body = frame[_ETHERTYPE_OFFSET + len(expected) :]
+    if len(frame) > MAX_FRAME or len(body) < 2 or not frame.startswith(expected, _ETHERTYPE_OFFSET):
         return None
-    state, count, size = body[0], body[1], len(ip.packed) + 2
-    end = 2 + count * size
-    if state not in set(State) or count > capacity(ip) or end > len(body):
+    mac = frame[_SOURCE_MAC]
+    is_multicast = mac[0] & 1
+    if is_multicast or not any(mac):
         return None
-    clients = tuple(body[at : at + size] for at in range(2, end, size))
-    summarized = _read_summary(mac, body[end:], clients)
-    return summarized if summarized and summarized.state == state else Heartbeat(mac, State(state), clients)
+    state, count = body[:2]
+    size = _client_size(ip)
+    clients_end = 2 + count * size
+    if state not in set(State) or count > capacity(ip) or clients_end > len(body):
+        return None
+    clients = tuple(body[start : start + size] for start in range(2, clients_end, size))
+    summarized = _read_summary(mac, body[clients_end:], clients)
+    if summarized is not None and summarized.state == state:
+        return summarized
+    return Heartbeat(mac, State(state), clients)
 
 
 def encode_copy(ip: IPAddress, heartbeat: Heartbeat, frame: bytes) -> bytes:
     """Put the summary into an announcement of the IP, or into a request for it."""
     if ip.version == 6:
         return ndp.with_option(frame, _EXPERIMENTAL_OPTION, _summary(heartbeat))
-    return frame[: SUMMARY_OFFSETS[4]] + _summary(heartbeat) + frame[SUMMARY_OFFSETS[4] + _SUMMARY_OCTETS :]
+    start = SUMMARY_OFFSETS[4]
+    end = start + _SUMMARY_OCTETS
+    return frame[:start] + _summary(heartbeat) + frame[end:]
 
 
 def decode_copy(ip: IPAddress, frame: bytes) -> Heartbeat | None:
     """Return the heartbeat in an ARP or NDP message about the IP, if it has one. Never raises."""
-    return _read_summary(frame[6:12], frame[SUMMARY_OFFSETS[ip.version] :])
+    start = SUMMARY_OFFSETS[ip.version]
+    return _read_summary(frame[_SOURCE_MAC], frame[start:])
 
 
 def _summary(heartbeat: Heartbeat) -> bytes:
@@ -144,4 +163,6 @@ def _read_summary(mac: bytes, octets: bytes, clients: tuple[Client, ...] = ()) -
     if len(octets) < _SUMMARY_OCTETS or not octets.startswith(SUMMARY_MAGIC):
         return None
     state, flaw = divmod(octets[2], 16)
-    return Heartbeat(mac, State(state), clients, flaw, octets[3:_SUMMARY_OCTETS]) if state in set(State) else None
+    cluster = octets[3:_SUMMARY_OCTETS]
+    known_state = state in set(State)
+    return Heartbeat(mac, State(state), clients, flaw, cluster) if known_state else None

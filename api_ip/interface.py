@@ -15,8 +15,13 @@ from metallb_kernel.netlink.addresses import RTM_DELADDR, RTM_GETADDR, RTM_NEWAD
 from metallb_kernel.netlink.client import FAMILIES, NLM_F_CREATE, NLM_F_REPLACE, attribute
 
 # linux/if_addr.h, linux/if_link.h, linux/if.h and linux/if_arp.h.
-_IFA_CACHEINFO, _IFA_FLAGS, _IFA_F_NODAD, _IFA_F_NOPREFIXROUTE = 6, 8, 0x2, 0x200
-_IFF_RUNNING, _IFF_NOARP, _ARPHRD_ETHER = 0x40, 0x80, 1
+_IFA_CACHEINFO: Final = 6
+_IFA_FLAGS: Final = 8
+_IFA_F_NODAD: Final = 0x2
+_IFA_F_NOPREFIXROUTE: Final = 0x200
+_IFF_RUNNING: Final = 0x40
+_IFF_NOARP: Final = 0x80
+_ARPHRD_ETHER: Final = 1
 _IFLA_LINKINFO: Final = 18
 _LOOPBACK: Final = 1
 
@@ -27,6 +32,15 @@ class Link(NamedTuple):
     mac: bytes
     carrier: bool
     master: int
+
+
+class _Candidate(NamedTuple):
+    """An interface whose subnet contains the IP. The fields are in the order of their weight, and the lowest value wins."""
+
+    is_port: bool
+    host_bits: int
+    no_carrier: bool
+    link_index: int
 
 
 class Snapshot(msgspec.Struct, frozen=True):
@@ -50,7 +64,8 @@ class Interface:
     """The named interface, or else the one with the smallest subnet that contains the IP. Every method may raise OSError."""
 
     def __init__(self, ip: IPAddress, name: str) -> None:
-        self._ip, self._wanted = ip, name
+        self._ip = ip
+        self._wanted = name
         self.index = self._choose()
         self.name = socket.if_indextoname(self.index)
 
@@ -67,14 +82,18 @@ class Interface:
         if not mac:
             raise OSError(f"{self.name} is not an Ethernet interface with ARP")
         on_link = self._addresses(self.index)
-        same = [address for address in (*on_link, *self._addresses(_LOOPBACK)) if address.address[0] == self._ip.packed]
-        source = next((address.address[0] for address in on_link if address.usable and address not in same), None)
-        in_subnet = any(map(self._contains_ip, on_link))
-        displaced = bool(master) or not (in_subnet or self._wanted)
+        on_loopback = self._addresses(_LOOPBACK)
+        bindings = [address for address in on_link + on_loopback if _packed(address) == self._ip.packed]
+        own_addresses = [address for address in on_link if address not in bindings]
+        source = next((_packed(address) for address in own_addresses if address.usable), None)
+        in_subnet = any(self._contains_ip(address) for address in on_link)
+        belongs_here = in_subnet or bool(self._wanted)
+        displaced = bool(master) or not belongs_here
+        lacks_ndp_source = self._ip.version == 6 and source is None
         fault = ""
         if master:
             fault = f"{self.name} is a port of a bridge or bond"
-        elif displaced or not carrier or (self._ip.version == 6 and source is None):  # NDP needs a source address.
+        elif displaced or not carrier or lacks_ndp_source:
             fault = f"{self.name} has no carrier or no address"
         return Snapshot(
             mac=mac,
@@ -82,14 +101,16 @@ class Interface:
             displaced=displaced,
             in_subnet=in_subnet,
             source=source,
-            bound=any(address.api_ip for address in same),
-            bound_first=source is not None and on_link[0] in same,
-            bound_by_other_program=not all(address.api_ip for address in same),
+            bound=any(address.api_ip for address in bindings),
+            bound_first=source is not None and on_link[0] in bindings,
+            bound_by_other_program=not all(address.api_ip for address in bindings),
         )
 
     def bind(self, lifetime_s: int) -> None:
         """Add the IP as a deprecated address, or renew its lifetime."""
-        flags = _IFA_F_NOPREFIXROUTE | (_IFA_F_NODAD if self._ip.version == 6 else 0)
+        flags = _IFA_F_NOPREFIXROUTE
+        if self._ip.version == 6:
+            flags |= _IFA_F_NODAD
         message = (
             self._message()
             + attribute(_IFA_CACHEINFO, struct.pack("=II8x", 0, lifetime_s))
@@ -113,7 +134,12 @@ class Interface:
     def _addresses(self, index: int = 0) -> list[AddressChange]:
         """Return the addresses of the IP's family on one interface, or on all."""
         replies = client.dump(RTM_GETADDR, struct.pack("=B3xI", FAMILIES[self._ip.version], index))
-        return [address for kind, _, data in replies if (address := read_change(kind, data)) and index in {0, address.index}]
+        listed = []
+        for kind, _, data in replies:
+            address = read_change(kind, data)
+            if address and index in {0, address.index}:
+                listed.append(address)
+        return listed
 
     def _contains_ip(self, address: AddressChange) -> bool:
         packed, length = address.address
@@ -122,16 +148,27 @@ class Interface:
 
     def _choose(self) -> int:
         """A named interface that has become a port of a bridge receives nothing, so the IP follows the node's address then."""
-        if self._wanted and not read_link(named := socket.if_nametoindex(self._wanted)).master:
-            return named
-        candidates = [
-            (bool(link.master), -address.address[1], not link.carrier, address.index)
-            for address in filter(self._contains_ip, self._addresses())
-            if (link := read_link(address.index)).mac
-        ]
+        if self._wanted:
+            named = socket.if_nametoindex(self._wanted)
+            if not read_link(named).master:
+                return named
+        candidates = []
+        for address in self._addresses():
+            if not self._contains_ip(address):
+                continue
+            link = read_link(address.index)
+            if link.mac:
+                _, length = address.address
+                host_bits = self._ip.max_prefixlen - length
+                candidates.append(_Candidate(bool(link.master), host_bits, not link.carrier, address.index))
         if not candidates:
             raise OSError(f"no Ethernet interface has a subnet that contains {self._ip}")
-        return min(candidates)[-1]
+        return min(candidates).link_index
+
+
+def _packed(address: AddressChange) -> bytes:
+    packed, _ = address.address
+    return packed
 
 
 def check_permission() -> None:
@@ -149,4 +186,8 @@ def read_link(index: int) -> Link:
     ethernet = kind == _ARPHRD_ETHER and not flags & _IFF_NOARP
     in_vrf = b"vrf\0" in attributes.get(_IFLA_LINKINFO, b"")  # A VRF is a master too, but leaves the frames to its ports.
     (master,) = struct.unpack("=I", attributes.get(client.IFLA_MASTER, bytes(4)))
-    return Link(attributes[client.IFLA_ADDRESS] if ethernet else b"", bool(flags & _IFF_RUNNING), 0 if in_vrf else master)
+    return Link(
+        mac=attributes[client.IFLA_ADDRESS] if ethernet else b"",
+        carrier=bool(flags & _IFF_RUNNING),
+        master=0 if in_vrf else master,
+    )

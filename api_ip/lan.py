@@ -15,6 +15,7 @@ from metallb_kernel.packets import arp, bpf, ndp, sockets
 from metallb_kernel.packets.ip import IP_ETHERTYPE
 
 Check = tuple[int, int, int]
+"""A condition of a socket filter: the load instruction, the offset and the expected value."""
 
 
 class Lan:
@@ -47,23 +48,27 @@ class Lan:
 
     def heartbeats(self) -> list[Heartbeat]:
         """Return the valid heartbeats that have arrived."""
-        return [message for frame in sockets.waiting(self.heartbeat_socket) if (message := heartbeat.decode(self._ip, frame))]
+        decoded = (heartbeat.decode(self._ip, frame) for frame in sockets.waiting(self.heartbeat_socket))
+        return [message for message in decoded if message is not None]
 
     def copies(self) -> list[Heartbeat]:
         """Return those that have arrived in ARP or NDP messages."""
-        return [message for frame in sockets.waiting(self.copy_socket) if (message := heartbeat.decode_copy(self._ip, frame))]
+        decoded = (heartbeat.decode_copy(self._ip, frame) for frame in sockets.waiting(self.copy_socket))
+        return [message for message in decoded if message is not None]
 
     def answers(self) -> Iterator[bytes]:
         """Yield the MAC address in each ARP or NDP message that says where the IP is."""
         for frame in sockets.waiting(self._neighbor_socket):
-            match arp.read(frame) if self._ip.version == 4 else ndp.read(frame):
+            message = arp.read(frame) if self._ip.version == 4 else ndp.read(frame)
+            match message:
                 case arp.ArpRequest(sender_mac=mac) | arp.ArpReply(sender_mac=mac) | ndp.Advertisement(mac=mac):
                     yield mac
 
     def send_heartbeat(self, message: Heartbeat, link: Snapshot, *, announce: bool) -> None:
         """Broadcast a heartbeat and its copy. With `announce`, the copy points the neighbor caches of the LAN at this node."""
         _send(self.heartbeat_socket, heartbeat.encode(self._ip, message))
-        if frame := self._announcement(link) if announce else self._request(link):
+        frame = self._announcement(link) if announce else self._request(link)
+        if frame:
             _send(self._neighbor_socket, heartbeat.encode_copy(self._ip, message, frame))
 
     def probe(self, link: Snapshot) -> None:
@@ -81,7 +86,9 @@ class Lan:
         """A DAD probe is unsuitable for IPv6: a host that is just adding the IP would give it up."""
         if isinstance(self._ip, IPv4Address):
             return arp.probe(link.mac, self._ip)
-        return ndp.solicitation(link.mac, IPv6Address(link.source), self._ip) if link.source else None
+        if not link.source:
+            return None
+        return ndp.solicitation(link.mac, IPv6Address(link.source), self._ip)
 
 
 def is_copy(ip: IPAddress) -> list[Check]:
@@ -94,7 +101,12 @@ def is_copy(ip: IPAddress) -> list[Check]:
 
 
 def _has(offset: int, expected: bytes) -> list[Check]:
-    return [(bpf.LOAD_WORD, offset + at, int.from_bytes(expected[at : at + 4])) for at in range(0, len(expected), 4)]
+    """Return the checks that a frame has these octets at an offset, one for each four octets."""
+    checks = []
+    for start in range(0, len(expected), 4):
+        word = int.from_bytes(expected[start : start + 4])
+        checks.append((bpf.LOAD_WORD, offset + start, word))
+    return checks
 
 
 def _send(through: socket.socket, frame: bytes) -> None:

@@ -10,8 +10,9 @@ from config.api_ip import NAME, NAME_LABEL, NAMESPACE
 
 def static_pod(settings: Settings) -> dict[str, Any]:
     """Return the Pod, which is the same on every node. It has no limits, because a throttled holder would lose the IP."""
-    address = settings.health_address
-    host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(str(address), str(address))  # noqa: S104 - nothing is bound here
+    address = str(settings.health_address)
+    loopback_by_wildcard = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - nothing is bound here
+    host = loopback_by_wildcard.get(address, address)
     files = {f"credentials-{number}": path for number, path in enumerate(settings.files)}
 
     def probe(path: str, failures: int) -> dict[str, Any]:

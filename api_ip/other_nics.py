@@ -38,7 +38,8 @@ class OtherNics:
             bpf.Instruction(bpf.JUMP_EQUAL, 0, 1, interface.index),
             bpf.Instruction(bpf.RETURN, 0, 0, bpf.DROP),
         )
-        sockets.attach(self._socket, bpf.restrict_to_link((*not_on_interface, *bpf.matching(*is_copy(ip)))))
+        program = (*not_on_interface, *bpf.matching(*is_copy(ip)))
+        sockets.attach(self._socket, bpf.restrict_to_link(program))
         list(sockets.waiting(self._socket))  # These came before the filter.
 
     def heartbeats(self) -> Iterator[tuple[Heartbeat, bool]]:
@@ -47,9 +48,7 @@ class OtherNics:
             for _ in range(sockets.FRAMES_PER_WAKE):
                 frame, (name, *_) = self._socket.recvfrom(arp.MIN_FRAME)
                 if message := heartbeat.decode_copy(self._ip, frame):
-                    self.macs[name] = self.macs.pop(name, b"") or _mac(name)
-                    if len(self.macs) > MAX_NICS:
-                        self._forget(next(iter(self.macs)))
+                    self._remember(name)
                     yield message, name in self._same_segment
 
     def confirm(self, copies: Iterable[Heartbeat]) -> None:
@@ -64,13 +63,21 @@ class OtherNics:
         self._introduce_at = now + INTRODUCE_S
         for name in list(self.macs):
             try:
-                mac = self.macs[name] = _mac(name)
+                mac = _mac(name)
+                self.macs[name] = mac
                 if mac:
                     message = Heartbeat(mac, State.OTHER_NIC, flaw=Flaw.NONE)
                     frame = heartbeat.encode_copy(self._ip, message, arp.probe(mac, self._ip))
                     self._socket.sendto(frame, (name, arp.ETHERTYPE_ARP))
             except OSError:  # It is down or gone.
                 self._forget(name)
+
+    def _remember(self, name: str) -> None:
+        known_mac = self.macs.pop(name, b"")  # Inserting it again moves it to the end.
+        self.macs[name] = known_mac or _mac(name)
+        if len(self.macs) > MAX_NICS:
+            oldest = next(iter(self.macs))
+            self._forget(oldest)
 
     def _forget(self, name: str) -> None:
         del self.macs[name]

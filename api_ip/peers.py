@@ -23,6 +23,7 @@ class _Peer(msgspec.Struct):
     heard_at: float = -inf
     held_at: float = -inf
     original_at: float = -inf
+    """When a heartbeat last arrived that was not a copy."""
     lone_copies: int = 0
     deaf_heartbeats: int = 0
 
@@ -36,17 +37,24 @@ class Peers:
 
     def record(self, now: float, heartbeat: Heartbeat, *, copy: bool) -> bool:
         """Take a heartbeat or its copy; return whether it is news. A copy is not while the heartbeats arrive."""
-        peer = self._peers[heartbeat.mac] = self._peers.pop(heartbeat.mac, _Peer(heartbeat.state))
+        peer = self._peers.pop(heartbeat.mac, _Peer(heartbeat.state))
+        self._peers[heartbeat.mac] = peer  # Inserting it again moves it to the end.
         if len(self._peers) > MAX_PEERS:
-            del self._peers[next(iter(self._peers))]
+            oldest = next(iter(self._peers))
+            del self._peers[oldest]
         if not copy:
-            peer.original_at, peer.lone_copies = now, 0
+            peer.original_at = now
+            peer.lone_copies = 0
         elif now - peer.original_at < LATE_S:
             return False
         elif heartbeat.state.holding:
             peer.lone_copies += 1
-        peer.deaf_heartbeats = peer.deaf_heartbeats + 1 if heartbeat.flaw == Flaw.DEAF else 0
-        peer.state, peer.heard_at = heartbeat.state, now
+        if heartbeat.flaw == Flaw.DEAF:
+            peer.deaf_heartbeats += 1
+        else:
+            peer.deaf_heartbeats = 0
+        peer.state = heartbeat.state
+        peer.heard_at = now
         if heartbeat.state.holding:
             peer.held_at = now
         return True
@@ -66,14 +74,10 @@ class Peers:
 
     def deaf(self, now: float) -> list[bytes]:
         """Return the holders that this node hears, but that do not hear it."""
-        return [
-            mac for mac, peer in self._peers.items() if peer.deaf_heartbeats >= DEAF_HEARTBEATS and self.just_heard(now, mac)
-        ]
+        deaf_macs = [mac for mac, peer in self._peers.items() if peer.deaf_heartbeats >= DEAF_HEARTBEATS]
+        return [mac for mac in deaf_macs if self.just_heard(now, mac)]
 
     def filtered(self, now: float) -> list[bytes]:
         """Return the holders of which only the copies arrive."""
-        return [
-            mac
-            for mac, peer in self._peers.items()
-            if peer.lone_copies >= FILTERED_COPIES and now - peer.held_at < self.memory_s
-        ]
+        filtered_macs = [mac for mac, peer in self._peers.items() if peer.lone_copies >= FILTERED_COPIES]
+        return [mac for mac in filtered_macs if now - self.held_at(mac) < self.memory_s]

@@ -37,7 +37,8 @@ class Rank:
         self._outsider = False
         self._first_cluster = UNKNOWN_CLUSTER  # That of the first holder that this process knew.
         self._members: dict[bytes, _Member] = {}
-        self._contested_until = self._counted_at = -inf
+        self._contested_until = -inf
+        self._counted_at = -inf
 
     @property
     def flaw(self) -> Flaw:
@@ -47,7 +48,8 @@ class Rank:
 
     def on_certificate(self, flaw: Flaw, cluster: bytes) -> None:
         """Take what the local API server's certificate shows."""
-        self._certificate, self.cluster = flaw, cluster
+        self._certificate = flaw
+        self.cluster = cluster
 
     def on_heartbeat(self, now: float, heartbeat: Heartbeat, *, holding: bool) -> None:
         """Take another node's heartbeat."""
@@ -55,7 +57,9 @@ class Rank:
         flaw = heartbeat.flaw or Flaw.NONE
         ready_holder = not holding and heartbeat.state is State.READY
         # Another try must not take the IP from a holder that may be serving.
-        if ready_holder and (flaw <= self._certificate or flaw >= Flaw.CERTIFICATE_EXPIRED):
+        holder_keeps_ip = flaw <= self._certificate
+        holder_cannot_serve = flaw >= Flaw.CERTIFICATE_EXPIRED
+        if ready_holder and (holder_keeps_ip or holder_cannot_serve):
             self.reachability.retry(now)
         if UNKNOWN_CLUSTER in {self.cluster, heartbeat.cluster}:
             return
@@ -114,6 +118,9 @@ class Rank:
 
     def _lead(self, now: float) -> int:
         """Return how many more nodes this cluster has than any other; 0 until the count is complete."""
+        if now < self._counted_at:
+            return 0
         sizes = Counter(member.cluster for member in self._members.values())
-        own = 1 + sizes.pop(self.cluster, 0)
-        return own - max(sizes.values(), default=0) if now >= self._counted_at else 0
+        own_size = 1 + sizes.pop(self.cluster, 0)  # With this node.
+        largest_rival = max(sizes.values(), default=0)
+        return own_size - largest_rival

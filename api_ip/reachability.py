@@ -99,7 +99,9 @@ class Reachability:
                 self.on_reached(now)
             return
         complains = heartbeat.state is State.CANNOT_CONNECT
-        holders_flaw = (heartbeat.flaw or Flaw.NONE) if heartbeat.state is State.READY else Flaw.NONE
+        holders_flaw: int = Flaw.NONE
+        if heartbeat.state is State.READY:
+            holders_flaw = heartbeat.flaw or Flaw.NONE
         if complains or holders_flaw >= Flaw.CANNOT_CONNECT:
             self._disputed_until = now + COMPLAINT_S
         # If an unreachable holder complains about its successor, that is still the same fault.

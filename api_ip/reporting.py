@@ -32,19 +32,17 @@ class Reporter:
 
     def election(self, now: float, election: Election, rank: Rank, link: Snapshot) -> None:
         """Record the state after a step of the election."""
-        foreign = election.foreign_host(now) or b""
-        self.problem(Problem.FOREIGN_HOST, "another program on this node" if foreign == link.mac else foreign.hex(":"))
-        cut_off = f"another NIC hears the holder, but {self.status.interface} does not" if election.cut_off(now) else ""
-        self.problem(Problem.INTERFACE, link.fault or cut_off)
+        self.problem(Problem.FOREIGN_HOST, _foreign_host(election.foreign_host(now), link.mac))
+        interface_fault = link.fault
+        if not interface_fault and election.cut_off(now):
+            interface_fault = f"another NIC hears the holder, but {self.status.interface} does not"
+        self.problem(Problem.INTERFACE, interface_fault)
         unreachable = rank.reachability.unreachable_at is not None
         self.problem(Problem.UNREACHABLE, "other nodes could not connect to the IP here" if unreachable else "")
         self.problem(Problem.CANNOT_CONNECT, self._connection_failure(election.attempts))
-        for problem, text, macs in (
-            (Problem.OTHER_CLUSTER, "the API server has another CA at", rank.other_cluster(now)),
-            (Problem.HEARTBEATS, "only ARP or NDP arrives from", election.peers.filtered(now)),
-            (Problem.DEAF_PEER, "no frame arrives at", election.peers.deaf(now)),
-        ):
-            self.problem(problem, f"{text} {', '.join(mac.hex(':') for mac in macs)}" if macs else "")
+        self.problem(Problem.OTHER_CLUSTER, _naming("the API server has another CA at", rank.other_cluster(now)))
+        self.problem(Problem.HEARTBEATS, _naming("only ARP or NDP arrives from", election.peers.filtered(now)))
+        self.problem(Problem.DEAF_PEER, _naming("no frame arrives at", election.peers.deaf(now)))
         self.holder(election.reason or "", holding=election.holding)
 
     def _connection_failure(self, attempts: Attempts) -> str:
@@ -57,15 +55,34 @@ class Reporter:
     def holder(self, reason: str, *, holding: bool) -> None:
         """Record whether this node holds the IP."""
         status = self.status
-        if holding != status.holder:
-            status.holder, status.reason = holding, reason
-            status.claims += holding
-            self._log.info("ip_claimed" if holding else "ip_released", ip=status.ip, interface=status.interface, reason=reason)
+        if holding == status.holder:
+            return
+        status.holder = holding
+        status.reason = reason
+        if holding:
+            status.claims += 1
+        self._log.info("ip_claimed" if holding else "ip_released", ip=status.ip, interface=status.interface, reason=reason)
+
+
+def _foreign_host(mac: bytes | None, own_mac: bytes) -> str:
+    if mac is None:
+        return ""
+    if mac == own_mac:
+        return "another program on this node"
+    return mac.hex(":")
+
+
+def _naming(text: str, macs: list[bytes]) -> str:
+    """Return a problem's detail that ends in these MAC addresses; empty if there are none."""
+    if not macs:
+        return ""
+    listed = ", ".join(mac.hex(":") for mac in macs)
+    return f"{text} {listed}"
 
 
 def metrics(status: Status) -> str:
     """Return the metrics in Prometheus' text format."""
-    problems = {f',problem="{one}"': one in status.problems for one in Problem}
+    problems = {f',problem="{problem}"': problem in status.problems for problem in Problem}
     lines = []
     for name, kind, meaning, samples in (
         ("holder", "gauge", "1 if this node holds the IP.", {"": status.holder}),

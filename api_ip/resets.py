@@ -19,7 +19,8 @@ class Resets:
     def __init__(self, settings: Settings, reporter: Reporter) -> None:
         self.stranded = StrandedClients()
         self.own = OwnClients()
-        self._ip, self._port = settings.ip, settings.api_port
+        self._ip = settings.ip
+        self._port = settings.api_port
         self._reporter = reporter
         self._listing_error = ""
         self._unaborted: set[connections.Socket] = set()
@@ -44,10 +45,11 @@ class Resets:
     def retry(self) -> None:
         """Repeat what has failed. That concerns only the same sockets, because newer connections to the IP are healthy."""
         if self._listing_error:
-            self._clients()
+            self._clients()  # Only to learn whether listing works again.
         errors = connections.abort(self._unaborted)
         self._unaborted = set(errors)
-        self._reporter.problem(Problem.CONNECTIONS, next(iter(errors.values()), self._listing_error))
+        first_error = next(iter(errors.values()), self._listing_error)
+        self._reporter.problem(Problem.CONNECTIONS, first_error)
 
     def _clients(self) -> list[Client]:
         with self._listing():

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from api_ip import connections, server
 from api_ip.election import STOP_DELAY_S, Actions, Election
-from api_ip.heartbeat import INTERVAL_S
+from api_ip.heartbeat import INTERVAL_S, Heartbeat
 from api_ip.interface import Interface, Snapshot, check_permission
 from api_ip.lan import Lan
 from api_ip.other_nics import OtherNics
@@ -48,9 +48,12 @@ class Daemon:
         self._resets = Resets(settings, self._reporter)
         self._rank = Rank()
         self._election: Election | None = None
-        self._step_now, self._check_now, self._connect_now = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        self._step_now = asyncio.Event()
+        self._check_now = asyncio.Event()
+        self._connect_now = asyncio.Event()
         self._watched: Sequence[socket.socket] = ()
-        self._stopping_since = self._exit_at = inf
+        self._stopping_since = inf
+        self._exit_at = inf
 
     async def run(self) -> None:
         """Run until SIGTERM, or until only a new container can read the credentials.
@@ -59,20 +62,28 @@ class Daemon:
             OSError: a capability is missing, or the health port is in use.
         """
         check_permission()
-        sockets.open_socket().close()
+        sockets.open_socket().close()  # Fails without CAP_NET_RAW.
         settings = self._settings
-        with closing(await server.start(str(settings.health_address), settings.health_port, self._reporter.status)):
+        health_server = await server.start(str(settings.health_address), settings.health_port, self._reporter.status)
+        with closing(health_server):
             async with asyncio.TaskGroup() as group:
-                tasks = [group.create_task(job()) for job in (self._stop_on_signal, self._check_forever, self._connect_forever)]
-                while self._exit_at == inf:
-                    try:
-                        await self._run_on(Interface(settings.ip, settings.interface))
-                    except OSError as error:  # Exiting would add the kubelet's backoff to a late DHCP lease.
-                        self._reporter.problem(Problem.INTERFACE, f"{settings.interface}: {error}".removeprefix(": "))
-                        self._reporter.holder("interfaceUnusable", holding=False)
-                        await asyncio.sleep(INTERVAL_S)
+                jobs = (self._stop_on_signal, self._check_forever, self._connect_forever)
+                tasks = [group.create_task(job()) for job in jobs]
+                await self._run_until_stopped()
                 for task in tasks:
                     task.cancel()
+
+    async def _run_until_stopped(self) -> None:
+        """Choose the interface and run on it, and choose again whenever it changes or fails."""
+        settings = self._settings
+        while self._exit_at == inf:
+            try:
+                interface = Interface(settings.ip, settings.interface)
+                await self._run_on(interface)
+            except OSError as error:  # Exiting would add the kubelet's backoff to a late DHCP lease.
+                self._reporter.problem(Problem.INTERFACE, f"{settings.interface}: {error}".removeprefix(": "))
+                self._reporter.holder("interfaceUnusable", holding=False)
+                await asyncio.sleep(INTERVAL_S)
 
     async def _stop_on_signal(self) -> None:
         await stop_event().wait()
@@ -87,14 +98,17 @@ class Daemon:
         with closing(ReadinessCheck(self._settings, self._reporter, self._rank)) as check:
             ready = False
             while not check.needs_new_mounts():
-                requested, was_ready, began = self._check_now.is_set(), ready, monotonic()
+                requested = self._check_now.is_set()
+                was_ready = ready
+                began = monotonic()
                 self._check_now.clear()
                 ready = await check.ready()
                 if self._election is not None:
                     self._election.on_check(monotonic(), began, ready=ready)
                 if requested or ready != was_ready:
                     self._step_now.set()
-                if ready or not was_ready:  # A first failure is checked again at once.
+                first_failure = was_ready and not ready
+                if not first_failure:  # That one is checked again at once.
                     await wait_until(self._check_now, began + INTERVAL_S)
         self._log.info("restarting_for_new_credentials", files=self._settings.files)
         self._stop(within_s=0)  # Without an offer: the standbys wait for longer than a restart takes.
@@ -115,7 +129,8 @@ class Daemon:
 
     async def _run_on(self, interface: Interface) -> None:
         """Take part in the election until the process stops, the MAC address changes, or the node's address has moved."""
-        ip, first = self._settings.ip, interface.snapshot()
+        ip = self._settings.ip
+        first = interface.snapshot()
         self._reporter.status.interface = interface.name
         jitter = random.random()  # noqa: S311 - not a secret
         bound = first.bound or self._reporter.status.holder
@@ -126,7 +141,10 @@ class Daemon:
             other_nics = OtherNics(ip, interface, stack) if isinstance(ip, IPv4Address) else None
             stack.callback(self._watch)
             stepped_at = -inf
-            while (link := interface.snapshot()).mac == first.mac:
+            while True:
+                link = interface.snapshot()
+                if link.mac != first.mac:
+                    return
                 if link.displaced and interface.superseded():
                     if link.bound:
                         interface.unbind()
@@ -137,9 +155,11 @@ class Daemon:
                 next_sockets = self._receive(now, election, lan, other_nics)
                 if link.bound_by_other_program:
                     election.on_bound_by_other_program(now)
-                self._apply(now, election, election.step(now, usable=not link.fault), interface, lan, link)
+                actions = election.step(now, usable=not link.fault)
+                self._apply(now, election, actions, interface, lan, link)
                 self._reporter.election(now, election, self._rank, link)
-                if now >= (self._exit_at if election.holding else self._stopping_since):
+                exit_at = self._exit_at if election.holding else self._stopping_since  # Only a holder waits for a successor.
+                if now >= exit_at:
                     if election.holding and not link.fault:
                         interface.bind(election.last_lifetime_s())
                     return
@@ -164,9 +184,11 @@ class Daemon:
         """Report what has arrived; return the sockets to wait for."""
         elsewhere = list(other_nics.heartbeats()) if other_nics else []  # First, or they could seem to be missing below.
         for mac in lan.answers():
-            if not other_nics or mac not in other_nics.macs.values():
+            from_own_nic = other_nics is not None and mac in other_nics.macs.values()
+            if not from_own_nic:
                 election.on_answer(now, mac)
-        heartbeats, copies = lan.heartbeats(), lan.copies()
+        heartbeats = lan.heartbeats()
+        copies = lan.copies()
         for heartbeat in heartbeats:
             if heartbeat.mac != election.mac:
                 election.on_heartbeat(now, heartbeat)
@@ -180,32 +202,50 @@ class Daemon:
             other_nics.introduce(now)
         if lan.had_traffic():
             election.on_traffic(now)
-        copies_can_wait = heartbeats or (election.holding and self._reporter.status.api_server_ready)  # A step costs CPU.
-        return [lan.heartbeat_socket] if copies_can_wait else [lan.heartbeat_socket, lan.copy_socket]
+        serving = election.holding and self._reporter.status.api_server_ready
+        if heartbeats or serving:  # A step costs CPU, so the copies wait for the next one.
+            return [lan.heartbeat_socket]
+        return [lan.heartbeat_socket, lan.copy_socket]
 
     def _apply(self, now: float, election: Election, actions: Actions, interface: Interface, lan: Lan, link: Snapshot) -> None:
-        resets, held = self._resets, link.bound or self._reporter.status.holder
+        """Carry out the actions of a step, and bind or unbind the IP to match the election."""
+        held = link.bound or self._reporter.status.holder  # Both still show the state before the step.
         if heartbeat := actions.heartbeat:
             if election.holding:
                 if not held:
-                    resets.abort_local()  # This node's connections to the previous holder.
-                if link.bound_first and self._settings.ip.version == 4:
-                    interface.unbind()  # The kubelet and kubeadm take the first address for the node's.
-                interface.bind(election.lifetime_s)
-                heartbeat = replace(heartbeat, clients=resets.next_page(now))
-                if resets.own.has_new_client:
-                    self._rank.reachability.on_reached(now)
+                    self._resets.abort_local()  # This node's connections to the previous holder.
+                self._bind(interface, link, election.lifetime_s)
+                heartbeat = self._with_clients(now, heartbeat)
             lan.send_heartbeat(heartbeat, link, announce=actions.announce)
         if actions.announce:
-            resets.reset_stranded(now)
+            self._resets.reset_stranded(now)
         if actions.probe:
             lan.probe(link)
         if actions.check:
             self._check_now.set()
         if actions.connect and link.in_subnet:
             self._connect_now.set()
-        if held and not election.holding and not link.bound_by_other_program:
-            resets.abort_local()  # The kernel can send RSTs only while it has the IP.
+        released = held and not election.holding
+        if released and not link.bound_by_other_program:
+            self._unbind(interface)
+        self._resets.retry()
+
+    def _bind(self, interface: Interface, link: Snapshot, lifetime_s: int) -> None:
+        """Bind the IP, or renew its lifetime."""
+        if link.bound_first and self._settings.ip.version == 4:
+            # The kubelet and kubeadm take the first address for the node's. Binding the IP anew moves it to the end.
             interface.unbind()
-            resets.abort_local()  # Local clients may have reconnected in between.
-        resets.retry()
+        interface.bind(lifetime_s)
+
+    def _unbind(self, interface: Interface) -> None:
+        """Remove the IP, and end the connections that use it."""
+        self._resets.abort_local()  # The kernel can send RSTs only while it has the IP.
+        interface.unbind()
+        self._resets.abort_local()  # Local clients may have reconnected in between.
+
+    def _with_clients(self, now: float, heartbeat: Heartbeat) -> Heartbeat:
+        """Add some of this holder's clients to its heartbeat, so that a successor can reset them."""
+        clients = self._resets.next_page(now)
+        if self._resets.own.has_new_client:
+            self._rank.reachability.on_reached(now)
+        return replace(heartbeat, clients=clients)

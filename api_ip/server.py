@@ -19,7 +19,7 @@ REQUEST_S: Final = 10.0
 
 async def start(address: str, port: int, status: Status) -> asyncio.Server:
     """Start listening. At the connection limit the oldest one is closed, so that idle clients cannot fail the liveness probe."""
-    writers: dict[asyncio.StreamWriter, None] = {}
+    writers: dict[asyncio.StreamWriter, None] = {}  # A set that keeps its order.
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if len(writers) >= MAX_CONNECTIONS:
@@ -30,7 +30,8 @@ async def start(address: str, port: int, status: Status) -> asyncio.Server:
         try:
             with suppress(OSError, EOFError, asyncio.LimitOverrunError):
                 async with asyncio.timeout(REQUEST_S):
-                    writer.write(_respond(await reader.readuntil(b"\r\n\r\n"), status))
+                    request = await reader.readuntil(b"\r\n\r\n")
+                    writer.write(_respond(request, status))
         finally:
             writers.pop(writer, None)
             writer.close()
@@ -39,18 +40,28 @@ async def start(address: str, port: int, status: Status) -> asyncio.Server:
 
 
 def _respond(request: bytes, status: Status) -> bytes:
-    code, kind, body = HTTPStatus.OK, "text/plain", b"ok\n"
-    match request.partition(b"?")[0].split()[:2]:
+    without_query, _, _ = request.partition(b"?")
+    method_and_path = without_query.split()[:2]
+    match method_and_path:
         case [b"GET", b"/healthz"]:
-            pass
+            return _response(HTTPStatus.OK, b"ok\n")
         case [b"GET", b"/readyz"]:
-            if not status.api_server_ready or Problem.INTERFACE in status.problems:
-                code, body = HTTPStatus.SERVICE_UNAVAILABLE, f"not ready: {', '.join(status.problems) or 'starting'}\n".encode()
+            return _readiness(status)
         case [b"GET", b"/status"]:
-            kind, body = "application/json", msgspec.json.encode(status)
+            return _response(HTTPStatus.OK, msgspec.json.encode(status), "application/json")
         case [b"GET", b"/metrics"]:
-            kind, body = "text/plain; version=0.0.4", metrics(status).encode()
+            return _response(HTTPStatus.OK, metrics(status).encode(), "text/plain; version=0.0.4")
         case _:
-            code, body = HTTPStatus.NOT_FOUND, b"try /healthz, /readyz, /status or /metrics\n"
+            return _response(HTTPStatus.NOT_FOUND, b"try /healthz, /readyz, /status or /metrics\n")
+
+
+def _readiness(status: Status) -> bytes:
+    if status.api_server_ready and Problem.INTERFACE not in status.problems:
+        return _response(HTTPStatus.OK, b"ok\n")
+    cause = ", ".join(status.problems) or "starting"
+    return _response(HTTPStatus.SERVICE_UNAVAILABLE, f"not ready: {cause}\n".encode())
+
+
+def _response(code: HTTPStatus, body: bytes, kind: str = "text/plain") -> bytes:
     headers = f"Content-Type: {kind}\r\nContent-Length: {len(body)}\r\nConnection: close"
     return f"HTTP/1.1 {code.value} {code.phrase}\r\n{headers}\r\n\r\n".encode() + body

@@ -70,9 +70,11 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 def read(arguments: Sequence[str]) -> Settings:
     """Parse a command line. Raises what bootstrap.flags.parse does."""
     if not arguments or arguments[0].startswith("-"):
-        parse(FLAGS, [one for one in arguments if one.lstrip("-") in {"h", "help", "version"}], {})
+        help_flags = [argument for argument in arguments if argument.lstrip("-") in {"h", "help", "version"}]
+        parse(FLAGS, help_flags, {})  # These need no IP, and end the program.
         raise FlagError("the first argument must be the IP, as in: metallb-py api-ip 192.0.2.100")
-    ip, flags = _address("the first argument", arguments[0]), parse(FLAGS, arguments[1:], {})
+    ip = _address("the first argument", arguments[0])
+    flags = parse(FLAGS, arguments[1:], {})
     if not is_remote_unicast(ip):
         raise FlagError(f"other hosts cannot connect to {ip}; choose an unused IP in the nodes' subnet")
     if flags.not_in_effect:
@@ -80,8 +82,11 @@ def read(arguments: Sequence[str]) -> Settings:
     if flags.text("client-key") and not flags.text("client-certificate"):
         raise FlagError("flag --client-key needs --client-certificate")
     for name in ("client-certificate", "client-key", "token-file"):
-        if flags.boolean("print-manifest") and flags.text(name)[:1] not in {"", "/"}:
-            raise FlagError(f"flag --{name}: {flags.text(name)!r} is relative; give the absolute path on the node")
+        path = flags.text(name)
+        relative = bool(path) and not path.startswith("/")
+        if relative and flags.boolean("print-manifest"):
+            raise FlagError(f"flag --{name}: {path!r} is relative; give the absolute path on the node")
+    passed_on = sorted(flags.given - {"print-manifest", "image"})
     return Settings(
         ip=ip,
         interface=flags.text("interface"),
@@ -95,7 +100,7 @@ def read(arguments: Sequence[str]) -> Settings:
         log_level=flags.text("log-level"),
         print_manifest=flags.boolean("print-manifest"),
         image=flags.text("image"),
-        pod_flags=tuple(f"--{name}={flags.values[name]}" for name in sorted(flags.given - {"print-manifest", "image"})),
+        pod_flags=tuple(f"--{name}={flags.values[name]}" for name in passed_on),
     )
 
 
