@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final, TypeVar
 
@@ -20,6 +21,7 @@ from kube.objects import KeyedObject, RawObject
 from kube.resources import Resource
 
 T = TypeVar("T", bound=KeyedObject)
+U = TypeVar("U")
 
 CONFIG_KINDS: Final = ("IPAddressPool", "L2Advertisement", "BGPAdvertisement", "BGPPeer", "BFDProfile", "Community")
 STATES: Final = resources.metallb("configurationstates", "ConfigurationState")
@@ -49,25 +51,21 @@ class _Reader:
             if isinstance(error, (Unreachable, Unauthorized)):
                 self.failure = self.failure or error
             self.read_failures.append(ReadFailure(f"{resource.kind} objects", _reason(error, resource)))
-            return () if isinstance(error, NotFound) and resource.kind in CONFIG_KINDS else None
+            cannot_exist = isinstance(error, NotFound) and resource.kind in CONFIG_KINDS  # Their CRD is not installed.
+            return () if cannot_exist else None
+        unread = f"{resource.kind} objects"
         if where is None and resource.namespaced:
-            try:
+            with suppress(KubeError):
                 self.partial[resource.kind] = await self._list(resource, self._namespace)
-            except KubeError:
-                pass
-            else:
-                self.read_failures.append(
-                    ReadFailure(f"{resource.kind} objects outside namespace {self._namespace}", _reason(forbidden, resource))
-                )
-                return None
-        self.read_failures.append(ReadFailure(f"{resource.kind} objects", _reason(forbidden, resource)))
+                unread += f" outside namespace {self._namespace}"
+        self.read_failures.append(ReadFailure(unread, _reason(forbidden, resource)))
         return None
 
     async def _list(self, resource: Resource[T], where: str | None) -> tuple[T, ...]:
         listing = await self._client.list_all(resource, namespace=where)
         self.answered = True
-        for one in listing.undecoded:
-            self.read_failures.append(ReadFailure(f"{resource.kind} {sanitize(one.key)}", sanitize(one.problem)))
+        for malformed in listing.undecoded:
+            self.read_failures.append(ReadFailure(f"{resource.kind} {sanitize(malformed.key)}", sanitize(malformed.problem)))
         return tuple(listing.items)
 
 
@@ -93,9 +91,9 @@ def kinds(lb_namespace: str) -> Mapping[str, tuple[Resource[Any], str | None]]:
     cluster_wide: tuple[Resource[Any], ...] = (*core, GATEWAYS)
     namespaced = (resources.PODS.raw(), STATES, resources.SERVICE_L2_STATUSES, resources.SERVICE_BGP_STATUSES)
     configured = (resources.resource_of(kind) for kind in CONFIG_KINDS)
-    return {one.kind: (one, None) for one in cluster_wide} | {
-        one.kind: (one, lb_namespace) for one in (*namespaced, *configured)
-    }
+    everywhere = {resource.kind: (resource, None) for resource in cluster_wide}
+    in_installation = {resource.kind: (resource, lb_namespace) for resource in (*namespaced, *configured)}
+    return everywhere | in_installation
 
 
 async def read(client: KubeClient, *, lb_namespace: str, namespace: str) -> Facts:
@@ -105,75 +103,75 @@ async def read(client: KubeClient, *, lb_namespace: str, namespace: str) -> Fact
         KubeError: the API server is unreachable, or rejects the credentials.
     """
     reader = _Reader(client, namespace)
+    tasks = {}
     async with asyncio.TaskGroup() as group:
-        standard = {kind: one for kind, one in kinds(lb_namespace).items() if kind != GATEWAYS.kind}
-        tasks = {kind: group.create_task(reader.all(*one)) for kind, one in standard.items()}
+        for kind, (resource, where) in kinds(lb_namespace).items():
+            if kind != GATEWAYS.kind:  # Those are read below, and only if the controller serves them.
+                tasks[kind] = group.create_task(reader.all(resource, where))
     if reader.failure is not None and not reader.answered:
         raise reader.failure
-    found = {kind: one.result() for kind, one in tasks.items()}
-    if any(one.is_on("gateway-addresses") for one in _parse_all(found["Pod"], parse_daemon) or ()):
-        found[GATEWAYS.kind] = await reader.all(GATEWAYS, None)
-    some = facts_of(reader.partial, lb_namespace)
-    return replace(
-        facts_of(found, lb_namespace, reader.read_failures),
-        partial=NamespacedFacts(namespace, some.services, some.slices, some.events),
-    )
+    by_kind = {kind: task.result() for kind, task in tasks.items()}
+    daemons = _parse_all(by_kind["Pod"], parse_daemon) or ()
+    if any(daemon.is_on("gateway-addresses") for daemon in daemons):
+        by_kind[GATEWAYS.kind] = await reader.all(GATEWAYS, None)
+    in_namespace = facts_of(reader.partial, lb_namespace)
+    facts = facts_of(by_kind, lb_namespace, reader.read_failures)
+    return replace(facts, partial=NamespacedFacts(namespace, in_namespace.services, in_namespace.slices, in_namespace.events))
 
 
 def facts_of(
-    found: Mapping[str, tuple[Any, ...] | None], lb_namespace: str, read_failures: Iterable[ReadFailure] = ()
+    by_kind: Mapping[str, tuple[Any, ...] | None], lb_namespace: str, read_failures: Iterable[ReadFailure] = ()
 ) -> Facts:
     """Build Facts from objects by kind; None stands for a kind that could not be read. Pure."""
-    events = _parse_all(found.get("Event"), parse_event)
+    events = _parse_all(by_kind.get("Event"), parse_event)
     return Facts(
         lb_namespace=lb_namespace,
-        services=found.get("Service"),
-        slices=found.get("EndpointSlice"),
-        nodes=found.get("Node"),
-        namespaces=found.get("Namespace"),
-        daemons=_parse_all(found.get("Pod"), parse_daemon),
-        configuration={kind: found.get(kind) for kind in CONFIG_KINDS},
-        states=found.get("ConfigurationState"),
-        gateways=found.get("Gateway"),
-        layer2=_parse_all(found.get("ServiceL2Status"), lambda one: parse_announcement(one, "interfaces")),
-        bgp=_parse_all(found.get("ServiceBGPStatus"), lambda one: parse_announcement(one, "peers")),
+        services=by_kind.get("Service"),
+        slices=by_kind.get("EndpointSlice"),
+        nodes=by_kind.get("Node"),
+        namespaces=by_kind.get("Namespace"),
+        daemons=_parse_all(by_kind.get("Pod"), parse_daemon),
+        configuration={kind: by_kind.get(kind) for kind in CONFIG_KINDS},
+        states=by_kind.get("ConfigurationState"),
+        gateways=by_kind.get("Gateway"),
+        layer2=_parse_all(by_kind.get("ServiceL2Status"), lambda status: parse_announcement(status, "interfaces")),
+        bgp=_parse_all(by_kind.get("ServiceBGPStatus"), lambda status: parse_announcement(status, "peers")),
         events=None if events is None else tuple(sorted(events)),
         read_failures=tuple(sorted(read_failures)),
     )
 
 
-U = TypeVar("U")
-
-
-def _parse_all(found: Iterable[RawObject] | None, read_one: Callable[[Mapping[str, Any]], U | None]) -> tuple[U, ...] | None:
-    """Apply `read_one` to all objects, skipping malformed ones."""
-    if found is None:
+def _parse_all(objects: Iterable[RawObject] | None, parse: Callable[[Mapping[str, Any]], U | None]) -> tuple[U, ...] | None:
+    """Apply `parse` to all objects, skipping malformed ones."""
+    if objects is None:
         return None
-    parsed = []
-    for one in found:
+    results = []
+    for raw in objects:
         try:
-            parsed.append(read_one(one.document))
+            parsed = parse(raw.document)
         except (TypeError, ValueError, AttributeError, KeyError):
             continue
-    return tuple(one for one in parsed if one is not None)
+        if parsed is not None:
+            results.append(parsed)
+    return tuple(results)
 
 
 def parse_daemon(pod: Mapping[str, Any]) -> Daemon | None:
     """Return the Daemon for a metallb-py or MetalLB Pod; None for any other."""
-    metadata, spec, status = pod["metadata"], pod.get("spec") or {}, pod.get("status") or {}
+    metadata = pod["metadata"]
+    spec = pod.get("spec") or {}
+    status = pod.get("status") or {}
     labels = metadata.get("labels") or {}
     component = labels.get("component") or labels.get("app.kubernetes.io/component")
     if component not in COMPONENTS or status.get("phase") in {"Succeeded", "Failed"}:
         return None
-    conditions = {one.get("type"): one.get("status") for one in status.get("conditions") or ()}
-    container: Mapping[str, Any] = next((one for one in spec.get("containers") or () if one.get("name") == component), {})
-    ports = {one.get("name"): one.get("containerPort", 0) for one in container.get("ports") or ()}
+    container = _container_named(component, spec)
     return Daemon(
         component=component,
         node=str(spec.get("nodeName") or ""),
         pod=metadata["name"],
-        ready=conditions.get("Ready") == "True" and not metadata.get("deletionTimestamp"),
-        port=next((int(ports[name]) for name in STATUS_PORTS if name in ports), 0),
+        ready=is_ready(status) and not metadata.get("deletionTimestamp"),
+        port=_status_port(container),
         arguments=tuple(map(str, container.get("args") or ())),
         image=str(container.get("image") or ""),
         running=speaker_running(pod),
@@ -184,29 +182,69 @@ def parse_daemon(pod: Mapping[str, Any]) -> Daemon | None:
     )
 
 
+def is_ready(status: Mapping[str, Any]) -> bool:
+    """Return whether the status of a Pod has the condition Ready."""
+    conditions = status.get("conditions") or ()
+    states = {condition.get("type"): condition.get("status") for condition in conditions}
+    return states.get("Ready") == "True"
+
+
+def _container_named(name: str, spec: Mapping[str, Any]) -> Mapping[str, Any]:
+    containers = spec.get("containers") or ()
+    return next((container for container in containers if container.get("name") == name), {})
+
+
+def _status_port(container: Mapping[str, Any]) -> int:
+    """Return the port of /status; 0 if the container declares none."""
+    ports = container.get("ports") or ()
+    numbers = {port.get("name"): port.get("containerPort", 0) for port in ports}
+    for name in STATUS_PORTS:
+        if name in numbers:
+            return int(numbers[name])
+    return 0
+
+
 def pod_problem(status: Mapping[str, Any]) -> str:
     """Return what the scheduler or the kubelet says about a Pod that does not run."""
-    for one in status.get("conditions") or ():
-        if one.get("type") == "PodScheduled" and one.get("status") == "False":
-            return f"it cannot be scheduled: {one.get('message') or one.get('reason')}"
-    for one in status.get("containerStatuses") or ():
-        state = one.get("state") or {}
+    for condition in status.get("conditions") or ():
+        if condition.get("type") == "PodScheduled" and condition.get("status") == "False":
+            why = condition.get("message") or condition.get("reason")
+            return f"it cannot be scheduled: {why}"
+    for container in status.get("containerStatuses") or ():
+        state = container.get("state") or {}
         if "running" in state:
             continue
-        if ended := state.get("terminated") or (one.get("lastState") or {}).get("terminated"):
-            last_line = (ended.get("message") or "").strip().rpartition("\n")[2]
-            how = f"container {one['name']} exited with status {ended.get('exitCode')} ({ended.get('reason') or 'Error'})"
-            return f"{how}: {last_line}" if last_line and ended.get("reason") != "OOMKilled" else how
+        last_state = container.get("lastState") or {}
+        termination = state.get("terminated") or last_state.get("terminated")
+        if termination:
+            return _describe_exit(container["name"], termination)
         if waiting := state.get("waiting"):
-            return f"container {one['name']} waits: {': '.join(filter(None, (waiting.get('reason'), waiting.get('message'))))}"
+            parts = (waiting.get("reason"), waiting.get("message"))
+            why = ": ".join(part for part in parts if part)
+            return f"container {container['name']} waits: {why}"
     return ""
+
+
+def _describe_exit(container: str, termination: Mapping[str, Any]) -> str:
+    reason = termination.get("reason") or "Error"
+    description = f"container {container} exited with status {termination.get('exitCode')} ({reason})"
+    message = termination.get("message") or ""
+    _, _, last_line = message.strip().rpartition("\n")
+    if last_line and reason != "OOMKilled":  # The last line of a process that was killed does not say why.
+        return f"{description}: {last_line}"
+    return description
 
 
 def _meant_for(spec: Mapping[str, Any]) -> str:
     """Return the node to which the DaemonSet controller has pinned a Pod."""
-    required = ((spec.get("affinity") or {}).get("nodeAffinity") or {}).get("requiredDuringSchedulingIgnoredDuringExecution")
-    fields = (one for term in (required or {}).get("nodeSelectorTerms") or () for one in term.get("matchFields") or ())
-    return next((str(one["values"][0]) for one in fields if one.get("operator") == "In" and one.get("values")), "")
+    affinity = spec.get("affinity") or {}
+    node_affinity = affinity.get("nodeAffinity") or {}
+    required = node_affinity.get("requiredDuringSchedulingIgnoredDuringExecution") or {}
+    for term in required.get("nodeSelectorTerms") or ():
+        for requirement in term.get("matchFields") or ():
+            if requirement.get("operator") == "In" and requirement.get("values"):
+                return str(requirement["values"][0])
+    return ""
 
 
 def parse_announcement(document: Mapping[str, Any], field: str) -> Announcement | None:
@@ -214,15 +252,22 @@ def parse_announcement(document: Mapping[str, Any], field: str) -> Announcement 
     status = document.get("status") or {}
     if not status.get("node"):
         return None  # Created, but not written yet.
-    where = (one["name"] if isinstance(one, Mapping) else one for one in status.get(field) or ())
-    return Announcement(f"{status['serviceNamespace']}/{status['serviceName']}", str(status["node"]), tuple(map(str, where)))
+    names = []
+    for entry in status.get(field) or ():
+        name = entry["name"] if isinstance(entry, Mapping) else entry  # Interfaces are objects, and peers are strings.
+        names.append(str(name))
+    service = f"{status['serviceNamespace']}/{status['serviceName']}"
+    return Announcement(service, str(status["node"]), tuple(names))
 
 
 def parse_event(event: Mapping[str, Any]) -> Event:
     """Return the relevant fields of an Event."""
-    involved, series = event.get("involvedObject") or {}, event.get("series") or {}
+    involved = event.get("involvedObject") or {}
+    series = event.get("series") or {}
+    source = event.get("source") or {}
     at = series.get("lastObservedTime") or event.get("lastTimestamp") or event.get("eventTime")
-    name = "/".join(filter(None, (involved.get("namespace"), involved.get("name"))))
+    parts = (involved.get("namespace"), involved.get("name"))
+    name = "/".join(part for part in parts if part)
     return Event(
         at=str(at or event["metadata"].get("creationTimestamp") or ""),
         object=f"{involved.get('kind', '?')} {name}",
@@ -230,5 +275,5 @@ def parse_event(event: Mapping[str, Any]) -> Event:
         reason=str(event.get("reason") or ""),
         note=str(event.get("message") or ""),
         count=int(series.get("count") or event.get("count") or 1),
-        by=str((event.get("source") or {}).get("component") or event.get("reportingComponent") or ""),
+        by=str(source.get("component") or event.get("reportingComponent") or ""),
     )

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 import msgspec
 
+from cli.facts.api import is_ready
 from cli.facts.daemons import TIMEOUT_S
 from cli.facts.environment import parse_pod
 from config.api_ip import NAME, NAME_LABEL, NAMESPACE, Status
@@ -37,9 +38,9 @@ async def read_api_ip_pods(client: KubeClient) -> list[ApiIpPod]:
 
 
 async def _query(client: KubeClient, pod: RawObject) -> ApiIpPod:
-    name, port = pod.metadata.name, min(parse_pod(pod).ports, default=0)
-    conditions = (pod.document.get("status") or {}).get("conditions") or ()
-    ready = any((one.get("type"), one.get("status")) == ("Ready", "True") for one in conditions)
+    name = pod.metadata.name
+    port = min(parse_pod(pod).ports, default=0)
+    ready = is_ready(pod.document.get("status") or {})
     try:
         body = await port_forward.get_plain(client, NAMESPACE, name, port, "/status", limit_s=TIMEOUT_S)
         return ApiIpPod(name, ready, msgspec.json.decode(body, type=Status))

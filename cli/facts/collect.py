@@ -14,7 +14,7 @@ from cli.facts.model import Facts, ReadFailure
 from cli.options import DEFAULT_NAMESPACE, EXIT_ERROR, RETRY_FOR_S, CommandError, credentials, has_connection_flags
 from cli.output.formats import format_message
 from cli.output.terminal import progress
-from kube.auth import CredentialsError
+from kube.auth import Credentials, CredentialsError
 from kube.client import KubeClient
 from kube.errors import KubeError
 
@@ -31,8 +31,9 @@ def run(
     status = render(facts)
     if options.output in {"text", "wide"} or status == EXIT_ERROR:
         sys.stdout.flush()
-        for line in (*(f"warning: cannot read {failure}" for failure in facts.read_failures), f"cluster: {facts.cluster}"):
-            print(format_message(line), file=sys.stderr)
+        for failure in facts.read_failures:
+            print(format_message(f"warning: cannot read {failure}"), file=sys.stderr)
+        print(format_message(f"cluster: {facts.cluster}"), file=sys.stderr)
     return status
 
 
@@ -42,50 +43,66 @@ def collect_facts(options: argparse.Namespace, read_extra: ExtraReader | None = 
     Raises:
         CommandError: nothing could be read.
     """
-    explicit = has_connection_flags(options) or (bool(os.environ.get("KUBECONFIG")) and not options.socket)
-    paths = options.socket or ([] if has_connection_flags(options) else sockets.default_sockets())
+    by_flags = has_connection_flags(options)
+    by_kubeconfig = bool(os.environ.get("KUBECONFIG")) and not options.socket
+    cluster_chosen = by_flags or by_kubeconfig
+    paths = options.socket or []
+    if not paths and not by_flags:
+        paths = sockets.default_sockets()
     statuses, failures = sockets.query(paths)
-    no_response = "no daemon responded: " + (
-        ", ".join(map(str, failures)) or f"no socket in {sockets.RUN_DIRECTORY}; see --socket"
-    )
     if not statuses:
-        if options.socket and not explicit:
-            raise CommandError(no_response)
-        try:
-            return _from_api(options, read_extra, ()).with_statuses((), failures if options.socket else ())
-        except CommandError as error:
-            raise CommandError(str(error) if explicit else f"{error}; {no_response}") from error
+        return _without_local_daemons(options, read_extra, failures, cluster_chosen=cluster_chosen)
     folder = os.path.commonpath([path.absolute() for path in paths])
     facts = Facts(lb_namespace=options.metallb_namespace or DEFAULT_NAMESPACE, cluster=f"local daemons at {folder}")
-    if explicit or (not options.socket and "KUBERNETES_SERVICE_HOST" in os.environ):
+    in_pod = "KUBERNETES_SERVICE_HOST" in os.environ
+    if cluster_chosen or (in_pod and not options.socket):
         try:
             facts = _from_api(options, read_extra, tuple(paths))
         except CommandError as error:
-            if has_connection_flags(options):
+            if by_flags:
                 raise
             failures.append(ReadFailure("the API server", str(error)))
     return facts.with_statuses(statuses, failures)
 
 
+def _without_local_daemons(
+    options: argparse.Namespace, read_extra: ExtraReader | None, failures: list[ReadFailure], *, cluster_chosen: bool
+) -> Facts:
+    """Fall back to the API server, unless the user has asked only for sockets. `failures` are those of the sockets."""
+    why = ", ".join(map(str, failures)) or f"no socket in {sockets.RUN_DIRECTORY}; see --socket"
+    no_response = "no daemon responded: " + why
+    if options.socket and not cluster_chosen:
+        raise CommandError(no_response)
+    try:
+        facts = _from_api(options, read_extra, ())
+    except CommandError as error:
+        message = str(error) if cluster_chosen else f"{error}; {no_response}"
+        raise CommandError(message) from error
+    return facts.with_statuses((), failures if options.socket else ())
+
+
 def _from_api(options: argparse.Namespace, read_extra: ExtraReader | None, paths: tuple[Path, ...]) -> Facts:
     """Read the API server, and the daemons by port-forward unless their sockets are used."""
 
-    async def read() -> Facts:
-        client = await KubeClient.connect(found, user_agent="lbctl", retry_for_s=RETRY_FOR_S)
+    async def read(login: Credentials) -> Facts:
+        client = await KubeClient.connect(login, user_agent="lbctl", retry_for_s=RETRY_FOR_S)
         try:
-            lb_namespace = options.metallb_namespace or await installation.find(client, found.namespace())
+            lb_namespace = options.metallb_namespace or await installation.find(client, login.namespace())
             facts = await api.read(client, lb_namespace=lb_namespace, namespace=options.namespace)
             if not options.pre:
                 facts = await installation.verified(client, facts)
-            facts = replace(facts, cluster=api.cluster_name(found), sockets=paths)
-            facts = facts if paths else await daemons.query(client, facts)
-            return facts if read_extra is None else await read_extra(client, facts)
+            facts = replace(facts, cluster=api.cluster_name(login), sockets=paths)
+            if not paths:
+                facts = await daemons.query(client, facts)
+            if read_extra is not None:
+                facts = await read_extra(client, facts)
+            return facts
         finally:
             await client.close()
 
     try:
-        found = credentials(options)
-        options.namespace = options.namespace or found.namespace() or "default"
-        return interruptible.run(read())
+        login = credentials(options)
+        options.namespace = options.namespace or login.namespace() or "default"
+        return interruptible.run(read(login))
     except (CredentialsError, KubeError) as error:
         raise CommandError(str(error)) from error

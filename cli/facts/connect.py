@@ -17,12 +17,12 @@ def run(subcommand: str, action: Callable[[KubeClient, Credentials], Awaitable[i
     """Connect to the selected cluster, and return the exit status of `action`."""
 
     async def connected() -> int:
-        found = credentials(options)
+        login = credentials(options)
         if sys.stderr.isatty():
-            print(f"lbctl {subcommand}: cluster {cluster_name(found)}", file=sys.stderr)
-        client = await KubeClient.connect(found, user_agent="lbctl", retry_for_s=RETRY_FOR_S)
+            print(f"lbctl {subcommand}: cluster {cluster_name(login)}", file=sys.stderr)
+        client = await KubeClient.connect(login, user_agent="lbctl", retry_for_s=RETRY_FOR_S)
         try:
-            return await action(client, found)
+            return await action(client, login)
         finally:
             await client.close()
 

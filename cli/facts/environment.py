@@ -21,18 +21,33 @@ from kube.resources import CONFIG_MAPS, PODS
 KUBE_PROXY: Final = ("kube-system", "kube-proxy")
 LEGACY_CONFIG_MAP: Final = "config"
 """The ConfigMap that MetalLB read before 0.13."""
+_ALL_NODE_IPS: Final = frozenset({None, "", "0.0.0.0", "::"})  # noqa: S104 - nothing is bound here
+"""The values of hostIP with which a host port applies to every IP of the node."""
 
 
 def parse_pod(pod: RawObject) -> PodInfo:
     """Return the relevant part of a Pod."""
     spec: Mapping[str, Any] = pod.document.get("spec") or {}
-    containers = [one for one in spec.get("containers") or () if isinstance(one, Mapping)]
-    field = "containerPort" if spec.get("hostNetwork") else "hostPort"
-    ports = [port for container in containers for port in container.get("ports") or () if isinstance(port.get(field), int)]
-    mapped = (port for port in ports if field == "hostPort" and port.get("hostIP") in {None, "", "0.0.0.0", "::"})  # noqa: S104
-    settings = {str(env.get("name")): str(env.get("value") or "") for one in containers for env in one.get("env") or ()}
+    declared = spec.get("containers") or ()
+    containers = [container for container in declared if isinstance(container, Mapping)]
+    host_network = spec.get("hostNetwork")
+    port_field = "containerPort" if host_network else "hostPort"
+    images = []
+    ports = set()
+    mapped_ports = set()
+    settings = {}
     arguments: list[str] = []
     for container in containers:
+        images.append(str(container.get("image") or ""))
+        for port in container.get("ports") or ():
+            number = port.get(port_field)
+            if not isinstance(number, int):
+                continue
+            ports.add(number)
+            if not host_network and port.get("hostIP") in _ALL_NODE_IPS:
+                mapped_ports.add(f"{number}/{port.get('protocol', 'TCP')}")
+        for variable in container.get("env") or ():
+            settings[str(variable.get("name"))] = str(variable.get("value") or "")
         arguments += container.get("command") or ()
         arguments += container.get("args") or ()
     return PodInfo(
@@ -40,11 +55,11 @@ def parse_pod(pod: RawObject) -> PodInfo:
         uid=pod.uid,
         version=pod.version,
         node=str(spec.get("nodeName") or ""),
-        images=tuple(str(one.get("image") or "") for one in containers),
-        ports=frozenset(port[field] for port in ports),
+        images=tuple(images),
+        ports=frozenset(ports),
         settings=settings,
         has_lb_class=settings.get("lb_class_only") == "true" or "-lb-class" in " ".join(arguments),
-        mapped_ports=frozenset(f"{port[field]}/{port.get('protocol', 'TCP')}" for port in mapped),
+        mapped_ports=frozenset(mapped_ports),
         labels=pod.metadata.labels or {},
         arguments=tuple(arguments),
     )
@@ -64,11 +79,14 @@ async def read(client: KubeClient, facts: Facts, *, with_pods: bool = True) -> F
             return None
 
     async def list_pods() -> tuple[PodInfo, ...] | None:
+        if not with_pods:
+            return None
         try:
-            return tuple((await client.list_all(PODS.raw().reduced(parse_pod))).items) if with_pods else None
+            listing = await client.list_all(PODS.raw().reduced(parse_pod))
         except KubeError as error:
             read_failures.append(ReadFailure("Pods of other namespaces", _reason(error)))
             return None
+        return tuple(listing.items)
 
     async def list_rollouts() -> tuple[Rollout, ...] | None:
         if all(pod.ready for pod in facts.daemons_of("speaker")):
@@ -79,11 +97,14 @@ async def read(client: KubeClient, facts: Facts, *, with_pods: bool = True) -> F
             read_failures.append(ReadFailure("DaemonSets and ControllerRevisions", _reason(error)))
             return None
 
-    pods, proxy, old, rollouts = await asyncio.gather(
+    pods, proxy, legacy, rollouts = await asyncio.gather(
         list_pods(), config_map(*KUBE_PROXY), config_map(facts.lb_namespace, LEGACY_CONFIG_MAP), list_rollouts()
     )
     environment = Environment(
-        pods, None if proxy is None else _settings(proxy), None if old is None else "config" in (old.data or {}), rollouts
+        pods=pods,
+        proxy=None if proxy is None else _settings(proxy),
+        has_legacy_config=None if legacy is None else _has_config(legacy),
+        rollouts=rollouts,
     )
     return replace(facts, environment=environment, read_failures=(*facts.read_failures, *read_failures))
 
@@ -92,10 +113,15 @@ def _reason(error: KubeError) -> str:
     return "permission denied" if isinstance(error, Forbidden) else sanitize(error.message, MESSAGE_MAX)
 
 
+def _has_config(legacy: ConfigMap) -> bool:
+    return "config" in (legacy.data or {})
+
+
 def _settings(proxy: ConfigMap) -> Mapping[str, Any]:
     """Return kube-proxy's configuration, as kubeadm stores it."""
+    files = proxy.data or {}
     try:
-        found = yaml.safe_load((proxy.data or {}).get("config.conf", ""))
+        settings = yaml.safe_load(files.get("config.conf", ""))
     except yaml.YAMLError:
-        found = None
-    return found if isinstance(found, Mapping) else {}
+        return {}
+    return settings if isinstance(settings, Mapping) else {}

@@ -28,24 +28,28 @@ async def find(client: KubeClient, hint: str | None = None) -> str:
     Raises:
         CommandError: there are several installations, and none is the obvious one.
     """
-    found = await namespaces(client, hint)
-    if not found or DEFAULT_NAMESPACE in found:
+    installed_in = await namespaces(client, hint)
+    if not installed_in or DEFAULT_NAMESPACE in installed_in:
         return DEFAULT_NAMESPACE
-    if hint is not None and hint in found:
+    if hint is not None and hint in installed_in:
         return hint
-    if len(found) > 1:
-        raise CommandError(f"found installations in namespaces {', '.join(found)}; choose one with --metallb-namespace")
-    return found[0]
+    if len(installed_in) > 1:
+        raise CommandError(f"found installations in namespaces {', '.join(installed_in)}; choose one with --metallb-namespace")
+    return installed_in[0]
 
 
 async def verified(client: KubeClient, facts: Facts) -> Facts:
     """Return the facts, with a ReadFailure if their namespace has no installation."""
     markers = (facts.daemons, facts.states, facts.objects_of("IPAddressPool"))
-    if any(markers) or all(one is None for one in markers):
+    unreadable = all(marker is None for marker in markers)
+    if any(markers) or unreadable:
         return facts
     why = f"nothing found in namespace {facts.lb_namespace}; if it is installed elsewhere, pass --metallb-namespace"
-    if elsewhere := [one for one in await namespaces(client) if one != facts.lb_namespace]:
+    installed_in = await namespaces(client)
+    elsewhere = [namespace for namespace in installed_in if namespace != facts.lb_namespace]
+    if elsewhere:
         why = f"it is not in namespace {facts.lb_namespace}; pass --metallb-namespace {elsewhere[0]}"
+        # The empty lists say nothing about the installation, so they become unknown.
         facts = replace(
             facts, daemons=None, states=None, layer2=None, bgp=None, configuration=dict.fromkeys(facts.configuration)
         )
@@ -61,7 +65,7 @@ async def namespaces(client: KubeClient, hint: str | None = None) -> list[str]:
             except (Forbidden, NotFound):
                 continue
             if listing.items:
-                return sorted({one.metadata.namespace for one in listing.items})
+                return sorted({marker.metadata.namespace for marker in listing.items})
             if namespace is None:
-                break
+                break  # The cluster-wide list was empty, so those of single namespaces are too.
     return []

@@ -14,10 +14,12 @@ T = TypeVar("T")
 
 def run(main: Coroutine[Any, Any, T]) -> T:
     """Like asyncio.run(), whose own SIGINT handler may cancel a future in the middle of the callback that completes it."""
-    handles_it = threading.current_thread() is threading.main_thread() and callable(signal.getsignal(signal.SIGINT))
+    in_main_thread = threading.current_thread() is threading.main_thread()
+    handles_sigint = in_main_thread and callable(signal.getsignal(signal.SIGINT))
 
     async def cancellable() -> T:
-        if handles_it and (task := asyncio.current_task()) is not None:
+        task = asyncio.current_task()
+        if handles_sigint and task is not None:
             with suppress(NotImplementedError):  # On Windows, the handler of asyncio.run() stays.
                 asyncio.get_running_loop().add_signal_handler(signal.SIGINT, task.cancel)
         return await main

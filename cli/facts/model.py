@@ -7,6 +7,7 @@ reason.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
@@ -65,13 +66,19 @@ class Daemon:
 
     def argument(self, flag: str) -> str:
         """Return the value of a command-line flag: empty if unset, "true" for a boolean flag."""
-        found = ""
+        value = ""  # The last occurrence wins.
         for index, text in enumerate(self.arguments):
-            name, equals, value = text.lstrip("-").partition("=")
-            if name == flag and text.startswith("-"):
-                following = self.arguments[index + 1 : index + 2]
-                found = value if equals else following[0] if following and not following[0].startswith("-") else "true"
-        return found
+            name, equals, attached = text.lstrip("-").partition("=")
+            if name != flag or not text.startswith("-"):
+                continue
+            following = self.arguments[index + 1 : index + 2]
+            if equals:
+                value = attached
+            elif following and not following[0].startswith("-"):
+                value = following[0]
+            else:
+                value = "true"
+        return value
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -200,13 +207,15 @@ class Facts:
         """Return whether a list is complete for the Service namespace/name, so that anything missing does not exist."""
         if any(failure.what == f"Service {key}" for failure in self.read_failures):
             return False
-        nearby = key.startswith(f"{self.partial.name}/") and getattr(self.partial, member) is not None
-        return nearby or getattr(self, member) is not None
+        in_partial = key.startswith(f"{self.partial.name}/") and getattr(self.partial, member) is not None
+        return in_partial or getattr(self, member) is not None
 
     @property
     def has_all_services(self) -> bool:
         """Whether all Services are known, from the API server or from a daemon."""
-        return self.services is not None or any("plan" in one for one in self.statuses)
+        if self.services is not None:
+            return True
+        return any("plan" in status for status in self.statuses)
 
     @property
     def has_all_config(self) -> bool:
@@ -216,14 +225,20 @@ class Facts:
     @property
     def has_gateway_addresses(self) -> bool:
         """Whether a controller is known to run with --gateway-addresses."""
-        return any(one.is_on("gateway-addresses") for one in self.daemons or ())
+        daemons = self.daemons or ()
+        return any(daemon.is_on("gateway-addresses") for daemon in daemons)
 
     @property
     def only_allocates(self) -> bool:
         """Whether the controller runs without speakers and advertisements on purpose, as when Calico advertises the IPs."""
         unadvertised = self.objects_of("L2Advertisement") == self.objects_of("BGPAdvertisement") == ()
-        alone = unadvertised and {pod.component for pod in self.daemons or ()} == {"controller"}
-        return alone and not any(event.reason == "FailedCreate" and "speaker" in event.object for event in self.visible_events)
+        daemons = self.daemons or ()
+        components = {daemon.component for daemon in daemons}
+        if not unadvertised or components != {"controller"}:
+            return False
+        # Speakers whose Pods were refused, as by Pod Security, are not missing on purpose.
+        refusals = [event for event in self.visible_events if event.reason == "FailedCreate"]
+        return not any("speaker" in event.object for event in refusals)
 
     @property
     def visible_services(self) -> tuple[objects.Service, ...]:
@@ -249,31 +264,42 @@ class Facts:
 
     def documents(self) -> list[Mapping[str, Any]]:
         """Return all configuration objects as JSON."""
-        return [{"kind": kind, **one.document} for kind, found in self.configuration.items() for one in found or ()]
+        documents: list[Mapping[str, Any]] = []
+        for kind, listed in self.configuration.items():
+            if listed is not None:
+                documents += [{"kind": kind, **raw.document} for raw in listed]
+        return documents
 
     def daemons_of(self, component: str) -> tuple[Daemon, ...]:
         """Return the Pods of the controller, or of the speakers."""
-        return tuple(one for one in self.daemons or () if one.component == component)
+        daemons = self.daemons or ()
+        return tuple(daemon for daemon in daemons if daemon.component == component)
 
     @property
     def controller(self) -> Status | None:
         """The /status of the controller; the leader's if there are several."""
-        found = [one for one in self.statuses if one.get("component") == "controller"]
-        return next((one for one in found if one.get("world", {}).get("leads", True)), found[0] if found else None)
+        controllers = [status for status in self.statuses if status.get("component") == "controller"]
+        for status in controllers:
+            if status.get("world", {}).get("leads", True):
+                return status
+        return controllers[0] if controllers else None
 
     @property
     def speakers(self) -> Mapping[str, Status]:
         """The /status of each speaker that responded, by node."""
-        return {str(one.get("node", "?")): one for one in self.statuses if one.get("component") != "controller"}
+        return {str(status.get("node", "?")): status for status in self.statuses if status.get("component") != "controller"}
 
     def with_statuses(self, statuses: Iterable[Status], read_failures: Iterable[ReadFailure]) -> Facts:
         """Return a copy with these /status documents and read failures added."""
         return replace(self, statuses=(*self.statuses, *statuses), read_failures=(*self.read_failures, *read_failures))
 
 
-def labels_of(some: Iterable[objects.View] | None) -> dict[str, dict[str, str]]:
+def labels_of(views: Iterable[objects.View] | None) -> dict[str, dict[str, str]]:
     """Return the labels of Nodes or Namespaces, by name."""
-    return {one.metadata.name: one.metadata.labels or {} for one in some or ()}
+    labels = {}
+    for view in views or ():
+        labels[view.metadata.name] = view.metadata.labels or {}
+    return labels
 
 
 @dataclass(frozen=True, slots=True)
@@ -298,18 +324,22 @@ class _Index:
 @lru_cache(maxsize=2)
 def _index(facts: Facts) -> _Index:
     """Index all facts by Service: there may be thousands."""
-    parts: tuple[dict[str, list[Any]], ...] = ({}, {}, {}, {})
-    slices, layer2, bgp, events = parts
-    for part in facts.slices or facts.partial.slices or ():
-        slices.setdefault(f"{part.metadata.namespace}/{part.service_name}", []).append(part)
-    for one in facts.layer2 or ():
-        layer2.setdefault(one.service, []).append(one)
-    for one in facts.bgp or ():
-        bgp.setdefault(one.service, []).append(one)
+    slices = defaultdict(list)
+    for endpoint_slice in facts.slices or facts.partial.slices or ():
+        slices[f"{endpoint_slice.metadata.namespace}/{endpoint_slice.service_name}"].append(endpoint_slice)
+    layer2 = defaultdict(list)
+    for announcement in facts.layer2 or ():
+        layer2[announcement.service].append(announcement)
+    bgp = defaultdict(list)
+    for announcement in facts.bgp or ():
+        bgp[announcement.service].append(announcement)
+    events = defaultdict(list)
     for event in facts.visible_events:
         kind, _, key = event.object.partition(" ")
         if kind == "Service":
-            events.setdefault(key, []).append(event)
-    keys = {key for part in parts for key in part}
-    about = {key: ServiceFacts(*(tuple(part.get(key, ())) for part in parts)) for key in keys}
-    return _Index({one.key: one for one in facts.visible_services}, about)
+            events[key].append(event)
+    about = {}
+    for key in {*slices, *layer2, *bgp, *events}:
+        about[key] = ServiceFacts(tuple(slices[key]), tuple(layer2[key]), tuple(bgp[key]), tuple(events[key]))
+    services: dict[str, objects.Service] = {service.key: service for service in facts.visible_services}
+    return _Index(services, about)

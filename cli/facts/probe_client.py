@@ -27,24 +27,36 @@ Sender = Callable[[bytes], Awaitable[bytes]]
 async def connect(client: KubeClient, facts: Facts) -> tuple[Facts, Mapping[str, Sender]] | str:
     """Return the facts, and a sender for each node that can probe; or why no node can."""
     if facts.sockets:
-        daemons = {path: status for path in facts.sockets for status in sockets.query([path])[0]}
-        statuses = {path: status for path, status in daemons.items() if status.get("component") == "speaker"}
-        senders = {str(status.get("node")): partial(_send_by_socket, path) for path, status in statuses.items()}
-        return facts.with_statuses(list(statuses.values()), ()), senders
+        return _connect_by_socket(facts)
     try:
         token = await client.token(facts.lb_namespace, PROBER.name, valid_s=TOKEN_LIFETIME_S)
     except KubeError as error:
         return f"network probes were skipped: {token_error(error, facts.lb_namespace, PROBER)}"
-    speakers = [one for one in facts.daemons_of("speaker") if one.ready and one.port and one.node]
-    return facts, {one.node: partial(_send_by_port_forward, client, facts.lb_namespace, one, token) for one in speakers}
+    senders: dict[str, Sender] = {}
+    for speaker in facts.daemons_of("speaker"):
+        if speaker.ready and speaker.port and speaker.node:
+            senders[speaker.node] = partial(_send_by_port_forward, client, facts.lb_namespace, speaker, token)
+    return facts, senders
+
+
+def _connect_by_socket(facts: Facts) -> tuple[Facts, Mapping[str, Sender]]:
+    speakers = {}
+    for path in facts.sockets:
+        statuses, _ = sockets.query([path])
+        for status in statuses:
+            if status.get("component") == "speaker":
+                speakers[path] = status
+    senders = {str(status.get("node")): partial(_send_by_socket, path) for path, status in speakers.items()}
+    return facts.with_statuses(list(speakers.values()), ()), senders
 
 
 async def probe(node: str, send: Sender, targets: Sequence[tuple[str, int]]) -> Sequence[Mapping[str, Any]] | str:
     """Return a node's result for each IP and port, or why it has none."""
     body = {"questions": [{"address": address, "port": port} for address, port in targets]}
     try:
-        answers = json.loads(await send(json.dumps(body).encode()))["answers"]
-        return [answer for _, answer in zip(targets, answers, strict=True)]
+        response = await send(json.dumps(body).encode())
+        answers = json.loads(response)["answers"]
+        return [answer for _, answer in zip(targets, answers, strict=True)]  # Raises ValueError unless each has an answer.
     except NotFound:
         return f"probe from node {node} failed: its speaker is too old to support probes"
     except Forbidden:
@@ -52,7 +64,8 @@ async def probe(node: str, send: Sender, targets: Sequence[tuple[str, int]]) -> 
             f"probe from node {node} failed: no permission to port-forward, or ServiceAccount {PROBER.name} may not POST /ask"
         )
     except (*sockets.FAILURES, LookupError, TypeError) as error:
-        return f"probe from node {node} failed: {sanitize(getattr(error, 'message', '') or str(error), MESSAGE_MAX)}"
+        message = getattr(error, "message", "") or str(error)
+        return f"probe from node {node} failed: {sanitize(message, MESSAGE_MAX)}"
 
 
 async def _send_by_port_forward(client: KubeClient, lb_namespace: str, speaker: Daemon, token: str, body: bytes) -> bytes:

@@ -32,12 +32,13 @@ async def read(client: KubeClient, namespace: str) -> tuple[Rollout, ...]:
 
 def parse(daemon_sets: Iterable[RawObject], revisions: Iterable[RawObject]) -> Iterator[Rollout]:
     """Yield the rollouts that maxUnavailable paces. The highest revision is the current one, also after a rollback."""
-    current = {
-        owner_of(revision.document): (revision.metadata.labels or {}).get(REVISION_LABEL, "")
-        for revision in sorted(revisions, key=lambda revision: revision.document["revision"])
-    }
+    current = {}
+    for revision in sorted(revisions, key=lambda revision: revision.document["revision"]):
+        labels = revision.metadata.labels or {}
+        current[owner_of(revision.document)] = labels.get(REVISION_LABEL, "")
     for daemon_set in daemon_sets:
-        name, status = daemon_set.metadata.name, daemon_set.document["status"]
+        name = daemon_set.metadata.name
+        status = daemon_set.document["status"]
         strategy = daemon_set.document["spec"]["updateStrategy"]
         if strategy["type"] == "RollingUpdate" and name in current:
             limit = strategy["rollingUpdate"]["maxUnavailable"]

@@ -68,15 +68,16 @@ def read_status(path: Path) -> Status:
 def find_sockets(environment: Mapping[str, str], lab: Path) -> list[Path]:
     """Return the local daemons' sockets: from $METALLB_STATUS_SOCKET, else this checkout's lab, else /run/metallb."""
     if named := environment.get("METALLB_STATUS_SOCKET"):
-        return [Path(one) for one in named.split(os.pathsep)]
+        return [Path(path) for path in named.split(os.pathsep)]
     return _in_lab(lab) or sorted(RUN_DIRECTORY.glob("*.sock"))
 
 
 def _in_lab(lab: Path) -> list[Path]:
     # os.walk skips the directories of Pods that terminate meanwhile.
-    return sorted(
-        Path(folder, name) for folder, _, names in os.walk(lab) for name in names if name in {"controller.sock", "speaker.sock"}
-    )
+    paths = []
+    for folder, _, names in os.walk(lab):
+        paths += [Path(folder, name) for name in names if name in {"controller.sock", "speaker.sock"}]
+    return sorted(paths)
 
 
 def default_sockets() -> list[Path]:
@@ -86,7 +87,8 @@ def default_sockets() -> list[Path]:
     """
     lab = Path(os.environ.get("METALLB_LAB", ".lab"))
     if kubeconfig := os.environ.get("KUBECONFIG"):
-        return _in_lab(lab / "pods") if Path(kubeconfig).resolve().is_relative_to(lab.resolve()) else []
+        of_this_lab = Path(kubeconfig).resolve().is_relative_to(lab.resolve())
+        return _in_lab(lab / "pods") if of_this_lab else []
     return find_sockets(os.environ, lab)
 
 
