@@ -18,7 +18,10 @@ from kube.objects import Service
 
 def fitted(finding: Finding, facts: Facts, service: Service | None = None) -> Finding:
     """Return the finding with a remedy for this installation, and for the Service that it is about."""
-    text = finding.advice or (service is not None and _advice(finding.code, service, facts)) or finding.remedy
+    text = finding.advice
+    if not text and service is not None:
+        text = _advice(finding.code, service, facts)
+    text = text or finding.remedy
     return replace(finding, advice=text.replace("-n metallb-system", f"-n {facts.lb_namespace}"))
 
 
@@ -85,23 +88,31 @@ def _with_pod_network(service: Service, facts: Facts) -> str:
 def _annotation(service: Service, name: str) -> str:
     """Return the key under which the Service has an annotation; empty if it has none."""
     keys = (prefix + name for prefix in (observe.PREFIX, observe.DEPRECATED_PREFIX))
-    return next((key for key in keys if key in (service.metadata.annotations or {})), "")
+    annotations = service.metadata.annotations or {}
+    return next((key for key in keys if key in annotations), "")
 
 
 def _lists_interfaces(service: Service, facts: Facts) -> bool:
-    return any(one.interfaces for one in advertisements_of(observe.service(service), compiled(facts).config).layer2)
+    advertisements = advertisements_of(observe.service(service), compiled(facts).config)
+    return any(advertisement.interfaces for advertisement in advertisements.layer2)
 
 
 def _advertisement(service: Service, facts: Facts) -> str:
     """Return which field keeps the advertisements from selecting a Service."""
-    config, reduced = compiled(facts).config, observe.service(service)
+    config = compiled(facts).config
+    reduced = observe.service(service)
     pool = config.pool_of(reduced.recorded.addresses)
     if pool is None:
         return ""
     layer2, bgp = advertisements_of(reduced, config)
-    if names := [one.name for some in (layer2, bgp) for one in some if one.node_selectors]:
-        return f"Correct the nodeSelectors of the advertisement {names[0]}, or label a node to match them."
-    every = (one for some in (config.l2_advertisements, config.bgp_advertisements) for one in some)
-    if names := [one.name for one in every if pool.name in one.pools and one.service_selectors]:
-        return f"Correct the serviceSelectors of the advertisement {names[0]}, or label the Service to match them."
+    for advertisements in (layer2, bgp):
+        for selecting in advertisements:
+            if selecting.node_selectors:
+                return f"Correct the nodeSelectors of the advertisement {selecting.name}, or label a node to match them."
+    for advertisements in (config.l2_advertisements, config.bgp_advertisements):
+        for candidate in advertisements:
+            if pool.name in candidate.pools and candidate.service_selectors:
+                return (
+                    f"Correct the serviceSelectors of the advertisement {candidate.name}, or label the Service to match them."
+                )
     return f"Select pool {pool.name} in an L2Advertisement or BGPAdvertisement in namespace {facts.lb_namespace}."

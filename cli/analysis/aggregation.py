@@ -14,13 +14,19 @@ from kube import objects
 
 def warnings(services: Iterable[objects.Service], facts: Facts) -> list[Finding]:
     """Return a finding for each of these Services that is affected."""
-    local = [one for one in services if one.spec.external_traffic_policy == "Local"]
+    local = [service for service in services if service.spec.external_traffic_policy == "Local"]
     if not local:
         return []
-    config, found = compiled(facts).config, []
-    for one in local:
-        addresses = addresses_in(("ExternalIP", entry.ip) for entry in one.status.load_balancer.ingress or ())
-        pool, versions = config.pool_of(addresses), {address.version for address in addresses}
-        if pool is not None and (text := aggregation.without_host_route(config, pool, one.metadata.labels or {}, versions)):
-            found.append(Finding(aggregation.CODE, f"{one.key}: {text}"))
-    return found
+    config = compiled(facts).config
+    findings = []
+    for service in local:
+        ingress = service.status.load_balancer.ingress or ()
+        addresses = addresses_in(("ExternalIP", entry.ip) for entry in ingress)
+        pool = config.pool_of(addresses)
+        if pool is None:
+            continue
+        versions = {address.version for address in addresses}
+        labels = service.metadata.labels or {}
+        if text := aggregation.without_host_route(config, pool, labels, versions):
+            findings.append(Finding(aggregation.CODE, f"{service.key}: {text}"))
+    return findings

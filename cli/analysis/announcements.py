@@ -55,28 +55,44 @@ def service_report(key: str, status: Status) -> Mapping[str, Any] | None:
 def announcers(key: str, facts: Facts) -> Announcers:
     """Return the nodes that announce the Service."""
     queried = facts.speakers
-    own = {node for node, status in queried.items() if (service_report(key, status) or {}).get("announcing")}
+    reports = {}
+    for node, status in queried.items():
+        reports[node] = service_report(key, status) or {}
+    self_reported = {node for node, report in reports.items() if report.get("announcing")}
+    winners = {str(report["winner"]) for report in reports.values() if report.get("winner")}
     evidence = _evidence(key, facts)
-    winners = {
-        str(report["winner"]) for one in queried.values() if (report := service_report(key, one)) and report.get("winner")
-    }
     if facts.layer2 is not None:
-        others, by = {one.node for one in evidence.confirmed if not one.peer}, "ServiceL2Status"
+        unqueried = {claim.node for claim in evidence.confirmed if not claim.peer}
+        source = "ServiceL2Status"
     else:
-        others, by = winners - queried.keys(), f"the speaker on {min(queried)}" if queried else ""
-    running = {one.node for one in facts.daemons_of("speaker")}
-    all_queried = facts.daemons is not None and running <= queried.keys()
-    elected = facts.layer2 is not None or bool(queried)  # All speakers elect the same node.
-    routers = facts.bgp is not None or (bool(queried) and not any(_has_bgp(one) for one in queried.values()))
-    decision = condition(facts.service(key), ANNOUNCED)
-    undecided = evidence.unverified or (not queried and decision is not None and decision.status == "Unknown")
+        unqueried = winners - queried.keys()
+        source = f"the speaker on {min(queried)}" if queried else ""
+    layer2 = self_reported | unqueried
+    if not layer2:
+        layer2 = winners & _restarting(facts)
     return Announcers(
-        layer2=tuple(sorted(own | others or winners & _restarting(facts))),
+        layer2=tuple(sorted(layer2)),
         routers=by_peer([*advertised(key, queried.values()), *evidence.confirmed]),
         evidence=evidence,
-        known=(all_queried or (elected and routers)) and not undecided,
-        by="/status" if own else by,
+        known=_is_complete(key, evidence, facts),
+        by="/status" if self_reported else source,
     )
+
+
+def _is_complete(key: str, evidence: Evidence, facts: Facts) -> bool:
+    """Return whether the facts show every node that announces the Service."""
+    queried = facts.speakers
+    decision = condition(facts.service(key), ANNOUNCED)
+    controller_unsure = decision is not None and decision.status == "Unknown"
+    if evidence.unverified or (controller_unsure and not queried):
+        return False
+    running = {speaker.node for speaker in facts.daemons_of("speaker")}
+    if facts.daemons is not None and running <= queried.keys():
+        return True
+    layer2_known = facts.layer2 is not None or bool(queried)  # All speakers elect the same node.
+    uses_bgp = any(_has_bgp(status) for status in queried.values())
+    bgp_known = facts.bgp is not None or (bool(queried) and not uses_bgp)
+    return layer2_known and bgp_known
 
 
 @lru_cache(maxsize=2)
@@ -94,51 +110,71 @@ def _has_bgp(status: Status) -> bool:
 def live_members(status: Status) -> frozenset[str] | None:
     """Return the alive and suspect members in a speaker's view, itself included; None if memberlist is disabled."""
     members = status.get("gossip", {}).get("members")
-    return frozenset(one["name"] for one in members if one["state"] in {"alive", "suspect"}) if members else None
+    if not members:
+        return None
+    return frozenset(member["name"] for member in members if member["state"] in {"alive", "suspect"})
 
 
 def condition(service: objects.Service | None, type_: str) -> objects.Condition | None:
     """Return a condition of a Service."""
-    found = () if service is None else service.status.conditions or ()
-    return next((one for one in found if one.type == type_), None)
+    if service is None:
+        return None
+    conditions = service.status.conditions or ()
+    return next((candidate for candidate in conditions if candidate.type == type_), None)
 
 
 @lru_cache(maxsize=2)
 def speaker_state(facts: Facts) -> Speakers:
     """Return which speakers are alive: according to memberlist, else Nodes and containers, else Pod readiness."""
-    pods = [(one.node, one.ready if facts.nodes is None else one.running) for one in facts.daemons_of("speaker")]
-    state = speakers_of([node_view(one) for one in facts.nodes or ()], map(state_view, facts.states or ()), pods)
-    if views := [nodes for status in facts.speakers.values() if (nodes := live_members(status)) is not None]:
-        claiming = {one.node for one in (*(facts.layer2 or ()), *(facts.bgp or ()))} | state.sessions.keys()
-        return Speakers(stopped=frozenset(claiming).difference(*views), sessions=state.sessions)
-    return state
+    pods = []
+    for pod in facts.daemons_of("speaker"):
+        alive = pod.ready if facts.nodes is None else pod.running
+        pods.append((pod.node, alive))
+    nodes = facts.nodes or ()
+    states = facts.states or ()
+    state = speakers_of([node_view(node) for node in nodes], map(state_view, states), pods)
+    memberships = [live_members(status) for status in facts.speakers.values()]
+    views = [members for members in memberships if members is not None]
+    if not views:
+        return state
+    announcements = (facts.layer2 or ()) + (facts.bgp or ())
+    claiming = {announcement.node for announcement in announcements} | state.sessions.keys()
+    in_no_view = frozenset(claiming).difference(*views)
+    return Speakers(stopped=in_no_view, sessions=state.sessions)
 
 
 def _evidence(key: str, facts: Facts) -> Evidence:
     """Evaluate the status objects of the speakers that were not queried."""
-    about, queried, state = facts.about(key), facts.speakers, speaker_state(facts)
-    claims = [Claim(one.node) for one in about.layer2] + [Claim(one.node, peer) for one in about.bgp for peer in one.where]
+    about = facts.about(key)
+    queried = facts.speakers
+    state = speaker_state(facts)
+    claims = [Claim(announcement.node) for announcement in about.layer2]
+    for announcement in about.bgp:
+        claims += [Claim(announcement.node, peer) for peer in announcement.where]
     decision = condition(facts.service(key), ANNOUNCED)
-    if (
-        facts.daemons is None
-        and not queried
-        and decision is not None
-        and decision.status == "False"
-        and decision.reason != SESSION_DOWN
-    ):
-        state = replace(state, stopped=frozenset(one.node for one in claims))  # The controller sees the Pods that we cannot.
-    return evaluate((one for one in claims if one.node not in queried), state)
+    speakers_unknown = facts.daemons is None and not queried
+    controller_denies = decision is not None and decision.status == "False" and decision.reason != SESSION_DOWN
+    if speakers_unknown and controller_denies:  # The controller sees the Pods that we cannot.
+        state = replace(state, stopped=frozenset(claim.node for claim in claims))
+    return evaluate((claim for claim in claims if claim.node not in queried), state)
 
 
 def advertised(service: str, statuses: Iterable[Status]) -> list[Claim]:
     """Return the established sessions over which these speakers advertise a Service."""
-    return [
-        Claim(str(status.get("node", "?")), peer)
-        for status in statuses
-        for peer, decision in status.get("bgp", {}).get("services", {}).get(service, {}).items()
-        if (session := status["bgp"]["peers"].get(peer, {})).get("up")
-        if any(one not in session.get("unsendable", ()) for one in decision["prefixes"])
-    ]
+    claims = []
+    for status in statuses:
+        bgp = status.get("bgp", {})
+        for peer, decision in bgp.get("services", {}).get(service, {}).items():
+            session = bgp["peers"].get(peer, {})
+            if session.get("up") and can_send_any(session, decision["prefixes"]):
+                claims.append(Claim(str(status.get("node", "?")), peer))
+    return claims
+
+
+def can_send_any(session: Status, prefixes: Iterable[str]) -> bool:
+    """Return whether a BGP session can carry at least one of these prefixes."""
+    unsendable = session.get("unsendable", ())
+    return any(prefix not in unsendable for prefix in prefixes)
 
 
 def by_peer(claims: Iterable[Claim]) -> Mapping[str, Sequence[str]]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from ipaddress import ip_network
 
-from cli.analysis.announcements import Announcers
+from cli.analysis.announcements import Announcers, can_send_any
 from cli.analysis.findings import Finding
 from cli.analysis.prediction import compiled
 from cli.facts.model import Facts, Status
@@ -25,29 +25,31 @@ def unadvertised(key: str, address: IPAddress, announcing: Announcers, facts: Fa
 
 def for_unannounced(key: str, address: IPAddress, facts: Facts) -> Finding | None:
     """Return the same for a Service that is not announced because of its family. Without /status, the BGPPeers show why."""
-    configured = (_not_offered(address, one.name, facts) for one in compiled(facts).config.peers)
-    return unadvertised(key, address, Announcers(), facts) or next(filter(None, configured), None)
+    if reported := unadvertised(key, address, Announcers(), facts):
+        return reported
+    for peer in compiled(facts).config.peers:
+        if finding := _not_offered(address, peer.name, facts):
+            return finding
+    return None
 
 
 def _not_offered(address: IPAddress, peer: str, facts: Facts) -> Finding | None:
     """Return a finding if a BGPPeer's own settings leave out the family of an IP."""
-    one = next((one for one in compiled(facts).config.peers if one.name == peer), None)
-    if one is None or one.dual_stack or one.address is None or one.address.version == address.version:
+    peers = compiled(facts).config.peers
+    settings = next((candidate for candidate in peers if candidate.name == peer), None)
+    if settings is None or settings.dual_stack:
+        return None
+    if settings.address is None or settings.address.version == address.version:
         return None
     return _single_stack(address, peer)
 
 
 def _obstacles(key: str, address: IPAddress, announcing: Announcers, facts: Facts) -> Iterator[Finding | None]:
     """Yield for each session that is meant for the Service why it lacks the IP, or None if it carries it."""
-    reports = (
-        (node, peer, verdict, status["bgp"]["peers"].get(peer, {}))
-        for node, status in sorted(facts.speakers.items())
-        for peer, verdict in status.get("bgp", {}).get("services", {}).get(key, {}).items()
-        if verdict["reason"] in {Reason.BGP_ANNOUNCED, Reason.FAMILY_NOT_CARRIED, Reason.NO_NEXT_HOP}
-    )
     others = []
-    for node, peer, verdict, session in reports:
-        if prefixes := [one for one in verdict["prefixes"] if ip_network(one).version == address.version]:
+    for node, peer, verdict, session in _sessions_meant_for(key, facts):
+        prefixes = [prefix for prefix in verdict["prefixes"] if ip_network(prefix).version == address.version]
+        if prefixes:
             yield _not_sent(address, prefixes, node, peer, session)
         elif Reason.NO_NEXT_HOP.sentence in verdict["detail"]:
             yield _no_next_hop(address, node, peer)
@@ -56,13 +58,22 @@ def _obstacles(key: str, address: IPAddress, announcing: Announcers, facts: Fact
         else:
             others.append(_finding(address, f"{node} reports for {peer}: {verdict['detail']}", ""))
     yield from others  # Last, because a session of the other family is not at fault while there is one of this family.
-    yield from (_not_offered(address, one.peer, facts) for one in announcing.evidence.confirmed if one.peer)
+    yield from (_not_offered(address, claim.peer, facts) for claim in announcing.evidence.confirmed if claim.peer)
+
+
+def _sessions_meant_for(key: str, facts: Facts) -> Iterator[tuple[str, str, Status, Status]]:
+    """Yield the node, the BGPPeer, the speaker's verdict on the Service, and the state of the session."""
+    for node, status in sorted(facts.speakers.items()):
+        bgp = status.get("bgp", {})
+        for peer, verdict in bgp.get("services", {}).get(key, {}).items():
+            if verdict["reason"] in {Reason.BGP_ANNOUNCED, Reason.FAMILY_NOT_CARRIED, Reason.NO_NEXT_HOP}:
+                yield node, peer, verdict, bgp["peers"].get(peer, {})
 
 
 def _not_sent(address: IPAddress, prefixes: list[str], node: str, peer: str, session: Status) -> Finding | None:
     if not session.get("up"):
         return _finding(address, f"the session between {node} and {peer} is down", "", "LB042")
-    if any(one not in session.get("unsendable", ()) for one in prefixes):
+    if can_send_any(session, prefixes):
         return None
     family = f"IPv{address.version} unicast"
     if family.lower() in session.get("families", ()):

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final, NamedTuple
 
+from cli.analysis.announcements import can_send_any
 from cli.analysis.bgp_routes import BgpSimulator, Routes
 from cli.analysis.findings import down_reason
 from cli.analysis.prediction import ElectionSimulator, compiled
@@ -48,7 +49,7 @@ def reported(key: str, facts: Facts) -> Cause | None:
             session = bgp["peers"].get(peer, {})
             if verdict["prefixes"] and not session.get("up"):
                 return Cause(SESSION_DOWN, f"the BGP session between {node} and {peer} is down: {down_reason(session)}")
-            if verdict["prefixes"] and all(one in session.get("unsendable", ()) for one in verdict["prefixes"]):
+            if verdict["prefixes"] and not can_send_any(session, verdict["prefixes"]):
                 causes.append(Cause(Reason.FAMILY_NOT_CARRIED.value, f"{node} cannot send its routes to {peer}"))
             if not verdict["prefixes"] and verdict["reason"] != Reason.NO_MATCHING_BGP_ADVERTISEMENT:
                 causes.append(Cause(verdict["reason"], f"{node} does not advertise it to {peer}: {verdict['detail']}"))
@@ -58,9 +59,12 @@ def reported(key: str, facts: Facts) -> Cause | None:
 def predicted(key: str, facts: Facts) -> Cause | None:
     """Return the cause according to the API objects; None if no BGPAdvertisement selects the Service, or that is unknown."""
     view = facts.service(key)
-    if view is None or not facts.has_all_config or not advertisements_of(observe.service(view), compiled(facts).config).bgp:
+    if view is None or not facts.has_all_config:
         return None
-    if not compiled(facts).config.peers:
+    config = compiled(facts).config
+    if not advertisements_of(observe.service(view), config).bgp:
+        return None
+    if not config.peers:
         return Cause(NO_BGP_PEER, "a BGPAdvertisement selects it, but there is no valid BGPPeer")
     routes = _routes(facts)
     if routes is None or ServiceKey(key) not in routes.services:
@@ -83,14 +87,17 @@ def _causes(key: ServiceKey, routes: Routes) -> Iterator[Cause]:
         verdicts = peer_verdicts(decide(routes.services[key], place.cluster, node), place.neighborhood)
         if not verdicts:
             yield Cause(Reason.PEER_ELSEWHERE.value, f"the nodeSelectors of no BGPPeer match {node}")
-        for one in verdicts:
-            if one.prefixes:
-                yield Cause(NOT_REPORTED, f"{node} should advertise it to {one.peer}, but has not reported that")
+        for verdict in verdicts:
+            if verdict.prefixes:
+                yield Cause(NOT_REPORTED, f"{node} should advertise it to {verdict.peer}, but has not reported that")
             else:
-                yield Cause(one.reason.value, f"{node} does not advertise it to {one.peer}: {one.detail}")
+                yield Cause(verdict.reason.value, f"{node} does not advertise it to {verdict.peer}: {verdict.detail}")
 
 
 def _rank(cause: Cause) -> int:
+    """Return how well a cause explains the missing routes; the highest is shown."""
     if cause.reason in _LEAST_TELLING_FIRST:
         return _LEAST_TELLING_FIRST.index(cause.reason)
-    return len(_LEAST_TELLING_FIRST) + (cause.reason == NOT_REPORTED)
+    if cause.reason == NOT_REPORTED:
+        return len(_LEAST_TELLING_FIRST) + 1
+    return len(_LEAST_TELLING_FIRST)

@@ -53,7 +53,7 @@ class NodeRoutes:
     def detail(self, service: Service, peer: str) -> str:
         """Return what this node advertises to a peer for a Service, or why it advertises nothing."""
         found = peer_verdicts(decide(service, self.cluster, self.node), self.neighborhood)
-        return next((one.detail for one in found if one.peer == peer), "the BGPPeer does not exist")
+        return next((verdict.detail for verdict in found if verdict.peer == peer), "the BGPPeer does not exist")
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,24 +71,29 @@ class Routes:
 
     def of(self, service: ServiceKey) -> NodesByPeer:
         """Return the nodes that advertise a Service, by peer."""
-        peers = {id(one.table): one.table.peers_of(service) for one in self.places.values()}
-        found: dict[str, list[str]] = {}
+        # Most nodes share a table, so each table is asked only once.
+        tables = {id(routes.table): routes.table for routes in self.places.values()}
+        peers_by_table = {table_id: table.peers_of(service) for table_id, table in tables.items()}
+        nodes_by_peer: dict[str, list[str]] = {}
         for node, routes in self.places.items():
-            for peer in peers[id(routes.table)]:
-                found.setdefault(peer, []).append(node)
-        return {peer: tuple(nodes) for peer, nodes in sorted(found.items())}
+            for peer in peers_by_table[id(routes.table)]:
+                nodes_by_peer.setdefault(peer, []).append(node)
+        return {peer: tuple(nodes) for peer, nodes in sorted(nodes_by_peer.items())}
 
     def why(self, service: ServiceKey, before: NodesByPeer, after: NodesByPeer) -> Mapping[str, str]:
         """Return a reason for each BGPPeer whose nodes differ; `after` must come from this object's `of`."""
-        found = {}
+        reasons = {}
         for peer in sorted({*before, *after}):
-            nodes = sorted({*before.get(peer, ())} ^ {*after.get(peer, ())})
-            if nodes:
-                found[peer] = self._why(service, peer, NodeName(nodes[0]), advertises=nodes[0] in after.get(peer, ()))
-        return found
+            old_nodes = set(before.get(peer, ()))
+            new_nodes = set(after.get(peer, ()))
+            if old_nodes != new_nodes:
+                example = min(old_nodes ^ new_nodes)
+                reasons[peer] = self._why(service, peer, NodeName(example), advertises=example in new_nodes)
+        return reasons
 
     def _why(self, service: ServiceKey, peer: str, node: NodeName, *, advertises: bool) -> str:
-        routes, view = self.places.get(node), self.services.get(service)
+        routes = self.places.get(node)
+        view = self.services.get(service)
         if view is None:
             return "the Service is deleted"
         if routes is None:
@@ -107,12 +112,13 @@ class BgpSimulator:
     def decide(self, facts: Facts, world: World) -> Routes:
         """Return the routes for these facts; `world` is the input that all speakers share."""
         documents = facts.documents()
-        if not any(one["kind"] == "BGPPeer" for one in documents):
+        if not any(document["kind"] == "BGPPeer" for document in documents):
             return Routes({}, {})
-        namespaces, nodes = labels_of(facts.namespaces), labels_of(facts.nodes)
+        namespaces = labels_of(facts.namespaces)
+        nodes = labels_of(facts.nodes)
         members = world.cluster.members
         labelled = {  # The election has kept only the labels that layer 2 selects.
-            name: msgspec.structs.replace(one, labels=(nodes or {}).get(name, {})) for name, one in world.cluster.nodes.items()
+            name: msgspec.structs.replace(node, labels=nodes.get(name, {})) for name, node in world.cluster.nodes.items()
         }
         with_bgp = msgspec.structs.replace(world.cluster, config=compiled(facts).config, nodes=labelled)
         world = msgspec.structs.replace(world, cluster=with_bgp)
@@ -121,10 +127,12 @@ class BgpSimulator:
         places: dict[NodeName, NodeRoutes] = {}
         tables: dict[object, RouteTable] = {}
         clusters: list[Cluster] = []
-        invalid, refused = list[str](), list[str]()
+        invalid: list[str] = []
+        refused: list[str] = []
         for view in facts.nodes or ():
             node = NodeName(view.metadata.name)
-            if node in facts.lost or (members is not None and node not in members):
+            outside_memberlist = members is not None and node not in members
+            if node in facts.lost or outside_memberlist:
                 continue
             reported = reported_site(node, facts)
             site = _site(view, facts.lb_namespace)
@@ -134,10 +142,13 @@ class BgpSimulator:
             configured = compile_config(documents, namespaces, self._valid.get(node, {}), context)
             self._valid[node] = configured.valid
             config = configured.config
-            cluster = next((one for one in clusters if one.config == config), None)
+            # Nodes with equal configurations get the same Cluster object, so that they can share a table.
+            cluster = next((candidate for candidate in clusters if candidate.config == config), None)
             if cluster is None:
-                clusters.append(cluster := msgspec.structs.replace(world.cluster, config=config, nodes=labelled))
-            node_facts = _with_assumed_routers(known or _with_assumed_devices(site, config), config)
+                cluster = msgspec.structs.replace(world.cluster, config=config, nodes=labelled)
+                clusters.append(cluster)
+            with_devices = known or _with_assumed_devices(site, config)
+            node_facts = _with_assumed_routers(with_devices, config)
             peerings_here = resolve_peerings(config, node_facts, self._valid_peers.get(node, {}))
             self._valid_peers[node] = peerings_here.valid
             invalid += errors(configured.problems)
@@ -146,7 +157,8 @@ class BgpSimulator:
             refused += (f"on {node}, {problem}" for problem in peerings_here.problems if LAST_VALID_STAYS in problem.message)
             table_key = id(cluster), _table_key(node, cluster, peerings_here, services.values(), held)
             if table_key not in tables:
-                tables[table_key] = table = RouteTable()
+                table = RouteTable()
+                tables[table_key] = table
                 table.set_peerings(peerings_here)
                 for service in services.values():
                     table.adopt(decide(service, cluster, node))
@@ -162,26 +174,33 @@ def _table_key(
     `held` are the IPs of all Services: one may be a node's own.
     """
     view = cluster.nodes.get(node, Node(node))
+    selected_by = tuple(
+        selects(advertisement.node_selectors, view.labels) for advertisement in cluster.config.bgp_advertisements
+    )
+    sessions = tuple(
+        (peering.peer, peering.neighbor.peer_as, peering.neighbor.families, frozenset(peering.next_hops))
+        for peering in peerings_here.peerings
+    )
+    local_endpoints = tuple(
+        (service.key, node in service.ready_nodes, node in service.terminating_nodes, node in service.nodes_without_sharers)
+        for service in services
+        if service.policy is TrafficPolicy.LOCAL
+    )
+    has_faults = node in cluster.health and cluster.health[node].faults
     return (
         election.check_node(view, cluster) is election.ELIGIBLE,
-        node if view.maintenance else None,
-        tuple(selects(one.node_selectors, view.labels) for one in cluster.config.bgp_advertisements),
-        tuple(
-            (one.peer, one.neighbor.peer_as, one.neighbor.families, frozenset(one.next_hops)) for one in peerings_here.peerings
-        ),
-        tuple(
-            (one.key, node in one.ready_nodes, node in one.terminating_nodes, node in one.nodes_without_sharers)
-            for one in services
-            if one.policy is TrafficPolicy.LOCAL
-        ),
+        node if view.maintenance else None,  # With its name in the key, a node gets a table of its own.
+        selected_by,
+        sessions,
+        local_endpoints,
         frozenset(view.addresses) & held,
-        node if node in cluster.health and cluster.health[node].faults else None,
+        node if has_faults else None,
     )
 
 
 def errors(problems: Iterable[Problem]) -> list[str]:
     """Return the problems that keep an object from taking effect."""
-    return [str(one) for one in problems if one.severity is Severity.ERROR]
+    return [str(problem) for problem in problems if problem.severity is Severity.ERROR]
 
 
 def reported_site(node: str, facts: Facts) -> Status | None:
@@ -199,7 +218,8 @@ def _reported_fallbacks(node: str, facts: Facts) -> list[str]:
 
 def _site(view: objects.Node, lb_namespace: str) -> NodeFacts:
     """Return the BGP facts in a Node object."""
-    internal = ((one.type, one.address) for one in view.status.addresses or () if one.type == "InternalIP")
+    addresses = view.status.addresses or ()
+    internal = ((entry.type, entry.address) for entry in addresses if entry.type == "InternalIP")
     return NodeFacts(
         node=NodeName(view.metadata.name),
         namespace=lb_namespace,
@@ -210,12 +230,17 @@ def _site(view: objects.Node, lb_namespace: str) -> NodeFacts:
 
 def _with_assumed_devices(site: NodeFacts, config: Config) -> NodeFacts:
     """Assume that the node has every device and Secret that the BGPPeers name."""
-    devices = {one.interface or InterfaceName(one.vrf) for one in config.peers if one.interface or one.vrf}
-    secrets = {one.password_secret: node_facts_status.USABLE for one in config.peers if one.password_secret}
+    devices = set()
+    for peer in config.peers:
+        device = peer.interface or InterfaceName(peer.vrf)
+        if device:
+            devices.add(device)
+    secrets = {peer.password_secret: node_facts_status.USABLE for peer in config.peers if peer.password_secret}
     return replace(site, links=dict.fromkeys(devices, (LINK_PLACEHOLDER,)), secrets=secrets)
 
 
 def _with_assumed_routers(site: NodeFacts, config: Config) -> NodeFacts:
     """Assume that router and ASN discovery have succeeded for every peer."""
-    asns = {one.name: ASN_PLACEHOLDER for one in config.peers if one.dynamic_asn is not None}
-    return replace(site, routers={**dict.fromkeys(site.links, ROUTER_PLACEHOLDER), **site.routers}, asns={**asns, **site.asns})
+    routers = dict.fromkeys(site.links, ROUTER_PLACEHOLDER)
+    asns = {peer.name: ASN_PLACEHOLDER for peer in config.peers if peer.dynamic_asn is not None}
+    return replace(site, routers={**routers, **site.routers}, asns={**asns, **site.asns})

@@ -9,11 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
 from ipaddress import ip_address, ip_network
+from typing import Final
 
 from cli.analysis.findings import Finding, key_mismatches
 from cli.analysis.members import Member, members
 from cli.facts.model import Daemon, Facts, Status
 from kube.objects import Node
+
+_BIND_ERROR_CODES: Final = {"EADDRINUSE": "LB061", "EADDRNOTAVAIL": "LB059"}
 
 
 def pod_findings(facts: Facts) -> Iterator[Finding]:
@@ -23,7 +26,7 @@ def pod_findings(facts: Facts) -> Iterator[Finding]:
     controllers = facts.daemons_of("controller")
     if not controllers:
         yield Finding("LB050", f"no controller Pod found in namespace {facts.lb_namespace}")
-    elif not any(one.ready for one in controllers):
+    elif not any(pod.ready for pod in controllers):
         yield Finding("LB050", no_controller(facts))
     if not facts.daemons_of("speaker"):
         yield Finding(
@@ -41,79 +44,96 @@ def speaker_findings(facts: Facts) -> list[Finding]:
 
 
 def _unready_speakers(facts: Facts) -> Iterator[Finding]:
-    for one in facts.daemons_of("speaker"):
-        if not one.ready:
-            yield visible(facts).get(one.home) or _not_ready(one, facts).on(one.home)
+    for pod in facts.daemons_of("speaker"):
+        if not pod.ready:
+            yield visible(facts).get(pod.home) or _not_ready(pod, facts).on(pod.home)
 
 
 def no_controller(facts: Facts) -> str:
     """Return that no controller is ready, with the cause if a Pod or its Node shows one."""
-    causes = (
-        down.text if (down := _node_down(one.node, facts)) is not None else one.problem
-        for one in facts.daemons_of("controller")
-    )
-    cause = next(filter(None, causes), "")
-    return f"no controller Pod is ready in namespace {facts.lb_namespace}{cause and ': '}{cause}"
+    text = f"no controller Pod is ready in namespace {facts.lb_namespace}"
+    for pod in facts.daemons_of("controller"):
+        node_down = _node_down(pod.node, facts)
+        cause = pod.problem if node_down is None else node_down.text
+        if cause:
+            return f"{text}: {cause}"
+    return text
 
 
 def _not_ready(pod: Daemon, facts: Facts) -> Finding:
+    text = f"speaker Pod {pod.pod} ({pod.home or 'unscheduled'}) is not ready"
+    if why := _why_not_ready(pod, facts):
+        text += f": {why}"
+    return Finding("LB054", text)
+
+
+def _why_not_ready(pod: Daemon, facts: Facts) -> str:
+    if pod.problem:
+        return pod.problem
     status = facts.speakers.get(pod.node, {})
-    unsynced = ", ".join(status.get("world", {}).get("waiting_for", ()))
-    why = pod.problem or (unsynced and f"it cannot list {unsynced}") or status.get("gossip", {}).get("hold", "")
-    return Finding("LB054", f"speaker Pod {pod.pod} ({pod.home or 'unscheduled'}) is not ready{why and ': '}{why}")
+    if unsynced := ", ".join(status.get("world", {}).get("waiting_for", ())):
+        return f"it cannot list {unsynced}"
+    hold: str = status.get("gossip", {}).get("hold", "")
+    return hold
 
 
 def bind_errors(facts: Facts) -> list[Finding]:
     """Return the speakers whose memberlist port another program has."""
-    return [one for one in visible(facts).values() if one.code == "LB061"]
+    return [cause for cause in visible(facts).values() if cause.code == "LB061"]
 
 
 def memberlist_findings(facts: Facts) -> list[Finding]:
     """Return why speakers are missing from the memberlist cluster."""
     causes = visible(facts)
-    keyless = {node for status in facts.statuses for node in status.get("gossip", {}).get("other_key", {})}
-    found = list(causes.values())
-    found += (Finding("LB053", text) for text in key_mismatches(facts.statuses))
+    keyless = set()
+    for status in facts.statuses:
+        keyless.update(status.get("gossip", {}).get("other_key", {}))
+    findings = list(causes.values())
+    findings += (Finding("LB053", text) for text in key_mismatches(facts.statuses))
     explained = causes.keys() | keyless
-    for one in members(facts):
+    for member in members(facts):
         # A speaker that is cut off itself misses all others, which says nothing about them.
-        if one.node not in explained and _missed_by(one, facts) - explained:
-            found.append(Finding("LB055", f"memberlist state of {one.node}: {one.state}").on(one.node))
-    return found
+        if member.node not in explained and _missed_by(member, facts) - explained:
+            findings.append(Finding("LB055", f"memberlist state of {member.node}: {member.state}").on(member.node))
+    return findings
 
 
 def _missed_by(member: Member, facts: Facts) -> frozenset[str]:
     """Return the speakers that do not see a member alive, although it has a Pod."""
-    if member.gossip is None or not (member.pod or facts.daemons is None):
+    has_no_pod = facts.daemons is not None and not member.pod
+    if member.gossip is None or has_no_pod:
         return frozenset()
-    return frozenset(node for state, nodes in member.gossip.items() if state != "alive" for node in nodes)
+    observers = [nodes for state, nodes in member.gossip.items() if state != "alive"]
+    return frozenset[str]().union(*observers)
 
 
 @lru_cache(maxsize=2)
 def visible(facts: Facts) -> Mapping[str, Finding]:
     """Return the cause for each node whose speaker does not work, as far as one can be seen."""
-    pods = {one.home: one for one in facts.daemons_of("speaker")}
-    found = {}
-    for one in members(facts):
-        name, status, pod = one.node, facts.speakers.get(one.node, {}), pods.get(one.node)
-        missed = bool(_missed_by(one, facts))
+    pods = {pod.home: pod for pod in facts.daemons_of("speaker")}
+    causes = {}
+    for member in members(facts):
+        name = member.node
+        status = facts.speakers.get(name, {})
+        pod = pods.get(name)
+        missed = bool(_missed_by(member, facts))
+        unready = pod is not None and not pod.ready
         cause = _bind_error(name, status)
-        if cause is None and (missed or (pod is not None and not pod.ready)):
+        if cause is None and (missed or unready):
             cause = _cut_off(name, status) or _node_down(name, facts)
         if cause is None and missed and pod is not None:
             cause = _not_running(pod, facts)
         if cause is not None:
-            found[name] = cause.on(name)
-    return found
+            causes[name] = cause.on(name)
+    return causes
 
 
 def _bind_error(name: str, status: Status) -> Finding | None:
     error = status.get("gossip", {}).get("bind_error")
     if not error:
         return None
-    return Finding(
-        {"EADDRINUSE": "LB061", "EADDRNOTAVAIL": "LB059"}.get(error["errno"], "LB054"), f"on {name}, {error['message']}"
-    )
+    code = _BIND_ERROR_CODES.get(error["errno"], "LB054")
+    return Finding(code, f"on {name}, {error['message']}")
 
 
 def _cut_off(name: str, status: Status) -> Finding | None:
@@ -123,9 +143,15 @@ def _cut_off(name: str, status: Status) -> Finding | None:
         return Finding("LB059", f"node {name} is cut off: {lost}")
     if not gossip.get("address"):
         return None
-    address, interfaces = ip_address(gossip["address"]), status.get("interfaces") or {}
-    links = {key: one for key, one in interfaces.items() if any(address in ip_network(net) for net in one["subnets"])}
-    if links and not any(one["carrier"] for one in links.values()):
+    address = ip_address(gossip["address"])
+    interfaces = status.get("interfaces") or {}
+    links = {}
+    for link_name, link in interfaces.items():
+        in_subnet = any(address in ip_network(subnet) for subnet in link["subnets"])
+        if in_subnet:
+            links[link_name] = link
+    has_carrier = any(link["carrier"] for link in links.values())
+    if links and not has_carrier:
         return Finding("LB073", f"{', '.join(links)} of node {name} has no carrier")
     return None
 
@@ -133,19 +159,27 @@ def _cut_off(name: str, status: Status) -> Finding | None:
 def _node_down(name: str, facts: Facts) -> Finding | None:
     """Return the cause if a Node is NotReady. While its kubelet reports that and its speaker answers, it explains nothing."""
     node = _nodes(facts).get(name)
-    ready = next((one for one in node.status.conditions or () if one.type == "Ready"), None) if node else None
-    if ready is None or ready.status == "True" or (ready.status == "False" and name in facts.speakers):
+    if node is None:
+        return None
+    conditions = node.status.conditions or ()
+    ready = next((condition for condition in conditions if condition.type == "Ready"), None)
+    if ready is None or ready.status == "True":
+        return None
+    if ready.status == "False" and name in facts.speakers:
         return None
     since = f" since {ready.last_transition_time}" if ready.last_transition_time else ""
-    if heirs := [(one, other) for one in _internal_ips(node) for other in _ready_by_address(facts).get(one, ())]:
-        return Finding("LB058", f"node {name} is NotReady{since}, and node {heirs[0][1]} now has its address {heirs[0][0]}")
-    return Finding("LB057", f"node {name} is NotReady{since}: {(ready.message or ready.reason or ready.status).rstrip('.')}")
+    for address in _internal_ips(node):
+        if heirs := _ready_by_address(facts).get(address):
+            return Finding("LB058", f"node {name} is NotReady{since}, and node {heirs[0]} now has its address {address}")
+    why = ready.message or ready.reason or ready.status
+    return Finding("LB057", f"node {name} is NotReady{since}: {why.rstrip('.')}")
 
 
 def _not_running(pod: Daemon, facts: Facts) -> Finding | None:
     """Return the cause if a speaker has not started memberlist, or its node has died and is not NotReady yet."""
-    status = facts.speakers.get(pod.node)
-    if not pod.ready and (status is None or not status.get("gossip", {}).get("members")):
+    status = facts.speakers.get(pod.node, {})
+    memberlist_started = status.get("gossip", {}).get("members")
+    if not pod.ready and not memberlist_started:
         return _not_ready(pod, facts)
     if pod.node in facts.silent:
         return Finding("LB057", f"node {pod.node} answers neither the other speakers nor lbctl, but is not NotReady yet")
@@ -154,19 +188,23 @@ def _not_running(pod: Daemon, facts: Facts) -> Finding | None:
 
 @lru_cache(maxsize=2)
 def _nodes(facts: Facts) -> Mapping[str, Node]:
-    return {one.metadata.name: one for one in facts.nodes or ()}
+    nodes = facts.nodes or ()
+    return {node.metadata.name: node for node in nodes}
 
 
-def _internal_ips(node: Node | None) -> list[str]:
+def _internal_ips(node: Node) -> list[str]:
     """Nodes behind one NAT share their ExternalIP."""
-    return [one.address for one in node.status.addresses or () if one.type == "InternalIP"] if node else []
+    addresses = node.status.addresses or ()
+    return [entry.address for entry in addresses if entry.type == "InternalIP"]
 
 
 @lru_cache(maxsize=2)
 def _ready_by_address(facts: Facts) -> Mapping[str, list[str]]:
-    found: dict[str, list[str]] = {}
+    names: dict[str, list[str]] = {}
     for node in facts.nodes or ():
-        if any(one.type == "Ready" and one.status == "True" for one in node.status.conditions or ()):
+        conditions = node.status.conditions or ()
+        states = {(condition.type, condition.status) for condition in conditions}
+        if ("Ready", "True") in states:
             for address in _internal_ips(node):
-                found.setdefault(address, []).append(node.metadata.name)
-    return found
+                names.setdefault(address, []).append(node.metadata.name)
+    return names

@@ -68,32 +68,35 @@ class Outcome:
 
 def outcome(before: Facts, after: Facts) -> Outcome | None:
     """Return the effects of going from one state of the cluster to the other; None if too little could be read."""
-    controller, speakers, routing = _ControllerSimulator.of(before), ElectionSimulator.of(before), BgpSimulator()
+    controller = _ControllerSimulator.of(before)
+    speakers = ElectionSimulator.of(before)
+    routing = BgpSimulator()
     if controller is None or speakers is None or not before.has_all_config:
         return None
     last = compiled(before)
     configured = compiled_after(after, last.valid)
-    old_ips, old_election = controller.decide(before), speakers.decide(before)
+    old_ips = controller.decide(before)
+    old_election = speakers.decide(before)
     old_routes = routing.decide(before, speakers.world)
     new_ips = controller.decide(after, configured)
     new_election = speakers.decide(_with_addresses(after, new_ips))
     new_routes = routing.decide(after, speakers.world)
     effects = []
     for key in sorted({*old_ips, *new_ips}):
-        old, new = (
-            _state(old_ips.get(key), old_election.get(key), old_routes.of(key)),
-            _state(new_ips.get(key), new_election.get(key), new_routes.of(key)),
-        )
+        old = _state(old_ips.get(key), old_election.get(key), old_routes.of(key))
+        new = _state(new_ips.get(key), new_election.get(key), new_routes.of(key))
         if old != new or key not in old_ips:
-            routers = new_routes.why(key, old.routers, new.routers)
-            why = _why(old, new, new_ips.get(key), new_election.get(key)) or next(iter(routers.values()), "")
-            effects.append(Effect(key, old, new, why, routers))
-    known = dict.fromkeys((*errors(last.problems), *old_routes.invalid))
-    problems = dict.fromkeys((*errors(configured.problems), *new_routes.invalid, *new_routes.refused))
+            why_routers = new_routes.why(key, old.routers, new.routers)
+            why = _why(old, new, new_ips.get(key), new_election.get(key))
+            if not why:
+                why = next(iter(why_routers.values()), "")
+            effects.append(Effect(key, old, new, why, why_routers))
+    unsure = dict.fromkeys((*errors(last.problems), *old_routes.invalid))
+    problems_before = {*unsure, *old_routes.refused}
+    problems_after = dict.fromkeys((*errors(configured.problems), *new_routes.invalid, *new_routes.refused))
+    introduced = tuple(problem for problem in problems_after if problem not in problems_before)
     unasked = tuple(node for node in new_routes.places if reported_site(node, after) is None)
-    return Outcome(
-        tuple(effects), tuple(one for one in problems if one not in {*known, *old_routes.refused}), tuple(known), unasked
-    )
+    return Outcome(tuple(effects), introduced, tuple(unsure), unasked)
 
 
 class _ControllerSimulator:
@@ -112,7 +115,7 @@ class _ControllerSimulator:
         world = controller_world(facts, configuration)
         assert world is not None
         gone = dict.fromkeys(self._planner.services.keys() - world.services.keys())
-        changed = {key: one for key, one in world.services.items() if self._planner.services.get(key) != one}
+        changed = {key: service for key, service in world.services.items() if self._planner.services.get(key) != service}
         retention = world.retention if self._planner.config is None else {}
         change = Change(
             services={**gone, **changed}, config=world.config, quotas=world.quotas, nodes=world.nodes, retention=retention
@@ -124,21 +127,27 @@ class _ControllerSimulator:
 def _with_addresses(facts: Facts, decided: Mapping[ServiceKey, Allocation]) -> Facts:
     """Return the facts with the controller's allocations written to the Services."""
     written = []
-    for one in facts.services or ():
-        decision = decided.get(ServiceKey(one.key))
-        if decision is not None:
-            entries = tuple(objects.LoadBalancerIngress(ip=str(address)) for address in decision.recorded.addresses)
-            pool = {ALLOCATED_FROM_POOL: str(decision.recorded.pool)} if decision.recorded.pool else {}
-            status = objects.ServiceStatus(load_balancer=objects.LoadBalancerStatus(ingress=entries))
-            edited = _edited(one, annotations={**(one.metadata.annotations or {}), **pool})
-            one = msgspec.structs.replace(edited, status=status)  # noqa: PLW2901 - the updated Service
-        written.append(one)
+    for service in facts.services or ():
+        decision = decided.get(ServiceKey(service.key))
+        written.append(service if decision is None else _with_allocation(service, decision))
     return replace(facts, services=tuple(written))
+
+
+def _with_allocation(service: objects.Service, decision: Allocation) -> objects.Service:
+    annotations = dict(service.metadata.annotations or {})
+    if decision.recorded.pool:
+        annotations[ALLOCATED_FROM_POOL] = str(decision.recorded.pool)
+    entries = tuple(objects.LoadBalancerIngress(ip=str(address)) for address in decision.recorded.addresses)
+    status = objects.ServiceStatus(load_balancer=objects.LoadBalancerStatus(ingress=entries))
+    return msgspec.structs.replace(_edited(service, annotations=annotations), status=status)
 
 
 def _state(allocated: Allocation | None, elected: Decision | None, routers: NodesByPeer) -> ServiceState:
     addresses = () if allocated is None else tuple(map(str, allocated.recorded.addresses))
-    return ServiceState(addresses, elected.winner if elected is not None and addresses else None, routers)
+    node = None
+    if elected is not None and addresses:
+        node = elected.winner
+    return ServiceState(addresses, node, routers)
 
 
 def _why(old: ServiceState, new: ServiceState, allocated: Allocation | None, elected: Decision | None) -> str:
@@ -149,22 +158,26 @@ def _why(old: ServiceState, new: ServiceState, allocated: Allocation | None, ele
         return allocated.detail
     if old.node == new.node and old.routers != new.routers:
         return ""
-    return elected.detail if elected.winner is None else f"{elected.winner} is first of {', '.join(elected.ranking)}"
+    if elected.winner is None:
+        return elected.detail
+    return f"{elected.winner} is first of {', '.join(elected.ranking)}"
 
 
 def applied(facts: Facts, documents: Iterable[Mapping[str, Any]]) -> Facts:
     """Return the facts after `kubectl apply`: fields that an earlier apply set and this one omits are removed."""
-    found = _documents(facts)
+    by_key = _documents(facts)
     for document in documents:
         key = _key(document, facts)
-        found[key] = _merged(found.get(key) or _new_object(document), document)
-    return _facts(facts, found)
+        live = by_key.get(key) or _new_object(document)
+        by_key[key] = _merged(live, document)
+    return _facts(facts, by_key)
 
 
 def deleted(facts: Facts, documents: Iterable[Mapping[str, Any]]) -> Facts:
     """Return the facts after `kubectl delete`."""
     gone = {_key(document, facts) for document in documents}
-    return _facts(facts, {key: one for key, one in _documents(facts).items() if key not in gone})
+    remaining = {key: document for key, document in _documents(facts).items() if key not in gone}
+    return _facts(facts, remaining)
 
 
 Key = tuple[str, str]
@@ -178,18 +191,25 @@ def _documents(facts: Facts) -> dict[Key, Mapping[str, Any]]:
         "Node": facts.nodes or (),
         "Namespace": facts.namespaces or (),
     }
-    found: dict[Key, Mapping[str, Any]] = {
-        (kind, one.key): msgspec.to_builtins(one) for kind, some in typed.items() for one in some
-    }
-    raw = {**facts.configuration, "Gateway": facts.gateways}
-    return found | {(kind, one.key): one.document for kind, some in raw.items() for one in some or ()}
+    by_key: dict[Key, Mapping[str, Any]] = {}
+    for kind, views in typed.items():
+        for view in views:
+            by_key[kind, view.key] = msgspec.to_builtins(view)
+    untyped = {**facts.configuration, "Gateway": facts.gateways}
+    for kind, listed in untyped.items():
+        for raw in listed or ():
+            by_key[kind, raw.key] = raw.document
+    return by_key
 
 
 def _key(document: Mapping[str, Any], facts: Facts) -> Key:
-    kind, metadata = str(document.get("kind")), document["metadata"]
-    lb_namespace = facts.lb_namespace if kind in facts.configuration else "default"
-    place = "" if kind in {"Node", "Namespace"} else f"{metadata.get('namespace') or lb_namespace}/"
-    return kind, f"{place}{metadata['name']}"
+    kind = str(document.get("kind"))
+    metadata = document["metadata"]
+    if kind in {"Node", "Namespace"}:
+        return kind, str(metadata["name"])
+    default_namespace = facts.lb_namespace if kind in facts.configuration else "default"
+    namespace = metadata.get("namespace") or default_namespace
+    return kind, f"{namespace}/{metadata['name']}"
 
 
 def _new_object(document: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -197,53 +217,75 @@ def _new_object(document: Mapping[str, Any]) -> Mapping[str, Any]:
     if document.get("kind") != "Service":
         return {"metadata": {"creationTimestamp": "9999"}}
     spec = document.get("spec") or {}
-    families = spec.get("ipFamilies") or (["IPv4", "IPv6"] if "DualStack" in str(spec.get("ipFamilyPolicy")) else ["IPv4"])
-    ips = [PLACEHOLDERS[one] for one in families if one in PLACEHOLDERS] or [PLACEHOLDERS["IPv4"]]
+    dual_stack = "DualStack" in str(spec.get("ipFamilyPolicy"))
+    default_families = ["IPv4", "IPv6"] if dual_stack else ["IPv4"]
+    families = spec.get("ipFamilies") or default_families
+    ips = [PLACEHOLDERS[family] for family in families if family in PLACEHOLDERS]
+    if not ips:
+        ips = [PLACEHOLDERS["IPv4"]]
     return {"metadata": {"creationTimestamp": "9999"}, "spec": {"ipFamilies": families, "clusterIP": ips[0], "clusterIPs": ips}}
 
 
 def _merged(live: Mapping[str, Any], document: Mapping[str, Any]) -> Mapping[str, Any]:
-    text = (live.get("metadata", {}).get("annotations") or {}).get(LAST_APPLIED)
+    """Return a live object after a document was applied to it. It keeps its status, and gets a new generation."""
+    metadata = live.get("metadata", {})
+    with_status = {**document, "status": live.get("status", {})}
+    merged = _three_way(live, _last_applied(metadata), with_status)
+    generation = metadata.get("generation") or 0
+    merged["metadata"] = merged["metadata"] | {"generation": generation + 1, "resourceVersion": ""}
+    return merged
+
+
+def _last_applied(metadata: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return the document that kubectl applied last; empty if there is none, or it is malformed."""
+    annotations = metadata.get("annotations") or {}
+    text = annotations.get(LAST_APPLIED)
+    if not text:
+        return {}
     try:
-        last = json.loads(text) if text else {}
+        last = json.loads(text)
     except ValueError:
-        last = {}
-    merged = _three_way(live, last if isinstance(last, Mapping) else {}, {**document, "status": live.get("status", {})})
-    generation = (live.get("metadata", {}).get("generation") or 0) + 1
-    return merged | {"metadata": merged["metadata"] | {"generation": generation, "resourceVersion": ""}}
+        return {}
+    return last if isinstance(last, Mapping) else {}
 
 
 def _three_way(live: Mapping[str, Any], last: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any]:
-    merged = {key: value for key, value in live.items() if key in new or key not in last}
+    removed = last.keys() - new.keys()
+    merged = {key: value for key, value in live.items() if key not in removed}
     for key, value in new.items():
-        below, before = live.get(key), last.get(key)
-        if isinstance(value, Mapping) and isinstance(below, Mapping):
-            merged[key] = _three_way(below, before if isinstance(before, Mapping) else {}, value)
+        live_value = live.get(key)
+        if isinstance(value, Mapping) and isinstance(live_value, Mapping):
+            last_value = last.get(key)
+            if not isinstance(last_value, Mapping):
+                last_value = {}
+            merged[key] = _three_way(live_value, last_value, value)
         else:
             merged[key] = value
     return merged
 
 
-def _facts(facts: Facts, found: Mapping[Key, Mapping[str, Any]]) -> Facts:
+def _facts(facts: Facts, by_key: Mapping[Key, Mapping[str, Any]]) -> Facts:
+    """Return the facts with these objects in place of their own. A kind that could not be read stays unknown."""
+
     def of(kind: str) -> tuple[Any, ...]:
         resource, _ = kinds(facts.lb_namespace)[kind]
-        made = []
-        for (one, key), document in found.items():
-            if one == kind:
+        parsed = []
+        for (its_kind, key), document in by_key.items():
+            if its_kind == kind:
                 namespace, _, name = key.rpartition("/")
-                made.append(
-                    resource.from_mapping(
-                        {**document, "metadata": {**document["metadata"], "namespace": namespace, "name": name}}
-                    )
-                )
-        return tuple(made)
+                metadata = {**document["metadata"], "namespace": namespace, "name": name}
+                parsed.append(resource.from_mapping({**document, "metadata": metadata}))
+        return tuple(parsed)
 
+    configuration = {}
+    for kind, listed in facts.configuration.items():
+        configuration[kind] = None if listed is None else of(kind)
     return replace(
         facts,
         services=None if facts.services is None else of("Service"),
         nodes=None if facts.nodes is None else of("Node"),
         namespaces=None if facts.namespaces is None else of("Namespace"),
-        configuration={kind: None if some is None else of(kind) for kind, some in facts.configuration.items()},
+        configuration=configuration,
         gateways=None if facts.gateways is None else of("Gateway"),
     )
 
@@ -253,7 +295,8 @@ V = TypeVar("V", bound=objects.View)
 
 def _edited(view: V, **metadata: Any) -> V:
     """Return a modified copy without resourceVersion, because stores ignore an update with the same one."""
-    return msgspec.structs.replace(view, metadata=msgspec.structs.replace(view.metadata, resource_version="", **metadata))
+    new_metadata = msgspec.structs.replace(view.metadata, resource_version="", **metadata)
+    return msgspec.structs.replace(view, metadata=new_metadata)
 
 
 def _in_maintenance(view: objects.Node) -> objects.Node:
@@ -267,14 +310,22 @@ def _in_maintenance(view: objects.Node) -> objects.Node:
 def with_node(facts: Facts, node: str, state: str) -> Facts:
     """Return the facts with a node `down`, `drained` of all but DaemonSet Pods, or in `maintenance`."""
     if state == "maintenance":
-        excluded = (_in_maintenance(view) if view.metadata.name == node else view for view in facts.nodes or ())
-        return replace(facts, nodes=tuple(excluded))
-    slices = tuple(msgspec.structs.replace(_edited(part), endpoints=_without(part, node)) for part in facts.slices or ())
+        nodes = []
+        for view in facts.nodes or ():
+            chosen = view.metadata.name == node
+            nodes.append(_in_maintenance(view) if chosen else view)
+        return replace(facts, nodes=tuple(nodes))
+    all_slices = facts.slices or ()
+    slices = tuple(_without_node(endpoint_slice, node) for endpoint_slice in all_slices)
     if state == "drained":
         return replace(facts, slices=slices)
-    daemons = None if facts.daemons is None else tuple(one for one in facts.daemons if one.node != node)
+    daemons = None
+    if facts.daemons is not None:
+        daemons = tuple(daemon for daemon in facts.daemons if daemon.node != node)
     return replace(facts, slices=slices, daemons=daemons, lost=facts.lost | {node})
 
 
-def _without(part: objects.EndpointSlice, node: str) -> tuple[objects.Endpoint, ...]:
-    return tuple(one for one in part.endpoints or () if one.node_name != node)
+def _without_node(endpoint_slice: objects.EndpointSlice, node: str) -> objects.EndpointSlice:
+    endpoints = endpoint_slice.endpoints or ()
+    remaining = tuple(endpoint for endpoint in endpoints if endpoint.node_name != node)
+    return msgspec.structs.replace(_edited(endpoint_slice), endpoints=remaining)

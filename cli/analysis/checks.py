@@ -18,19 +18,21 @@ from cli.analysis.findings import Finding
 from cli.analysis.pools import all_known, pools
 from cli.analysis.pools import findings as pool_findings
 from cli.analysis.prediction import compiled, excluded_nodes, gateway_requests, lb_class
-from cli.facts.model import Facts, PodInfo
+from cli.facts.model import Event, Facts, PodInfo
 from cli.migrate import kube_vip
-from config.model import EXCLUDE_LABEL, ServiceKey
+from config.model import EXCLUDE_LABEL, Pool, ServiceKey
 from config.node_addresses import read as addresses_in
 from config.rules import HOST_BITS, MAINTENANCE
 from config.text import join_limited
 from controller import observe
 from controller.gateways.condition import condition_for
+from kube.objects import Service
 from speaker.bgp.peers.neighbors import HOLD_TIME_S, RECOMMENDED_HOLD_TIME_S
 
 CheckOutput = Iterable[Finding] | str | None
 """A check's findings; a string with the reason if it does not apply; None if the result is unknown."""
-MEMBERLIST_PORT, BGP_PORT = 7946, 179
+MEMBERLIST_PORT: Final = 7946
+BGP_PORT: Final = 179
 PRODUCTS: Final = {
     "klipper-lb": "k3s ServiceLB",
     "kube-vip": "kube-vip",
@@ -80,43 +82,51 @@ class CheckResult:
             return "SKIP"
         if not self.known:
             return "UNKNOWN"
-        return "WARN" if self.warnings or self.left_out else "OK"
+        if self.warnings or self.left_out:
+            return "WARN"
+        return "OK"
 
 
 def run_checks(facts: Facts, *, before: bool = False) -> list[CheckResult]:
     """Run all checks, or those that work before an installation."""
-    return [_result(check, facts) for check in CHECKS if check.before or not before]
+    if before:
+        return [_result(check, facts) for check in CHECKS if check.before]
+    return [_result(check, facts) for check in CHECKS]
 
 
 def _result(check: Check, facts: Facts) -> CheckResult:
-    output, left_out = check.run(facts), tuple(check.unverified(facts))
-    result = CheckResult(
-        check.group, check.claim, (), known=output is not None and not left_out, left_out=left_out, title=check.title
-    )
+    output = check.run(facts)
+    left_out = tuple(check.unverified(facts))
+    known = output is not None and not left_out
+    result = CheckResult(check.group, check.claim, (), known=known, left_out=left_out, title=check.title)
     if isinstance(output, str):
         return replace(result, known=False, skipped=output)
-    found = (replace(finding, advisory=True) if check.advisory else finding for finding in output or ())
-    failures, warnings = general.by_severity(fitted(finding, facts) for finding in found)
+    findings = output or ()
+    if check.advisory:
+        findings = [replace(finding, advisory=True) for finding in findings]
+    failures, warnings = general.by_severity(fitted(finding, facts) for finding in findings)
     return replace(result, findings=failures, warnings=warnings)
 
 
 def installation_findings(facts: Facts) -> list[Finding]:
     """Return the problems of the daemons, the configuration and the pools, for `lbctl status` and the dashboard."""
-    outputs = (
-        run(facts)
-        for run in (
-            causes.pod_findings,
-            _check_configuration,
-            _check_watches,
-            _check_memberlist,
-            _check_health,
-            _check_sessions,
-            _check_pools,
-            _check_gateways,
-            _check_maintenance,
-        )
+    checks = (
+        causes.pod_findings,
+        _check_configuration,
+        _check_watches,
+        _check_memberlist,
+        _check_health,
+        _check_sessions,
+        _check_pools,
+        _check_gateways,
+        _check_maintenance,
     )
-    return [one for output in outputs if output is not None and not isinstance(output, str) for one in output]
+    findings: list[Finding] = []
+    for check in checks:
+        output = check(facts)
+        if output is not None and not isinstance(output, str):
+            findings += output
+    return findings
 
 
 def _check_kube_proxy(facts: Facts) -> CheckOutput:
@@ -141,14 +151,16 @@ def _foreign_pods(facts: Facts) -> tuple[PodInfo, ...] | None:
     """Return the Pods that are not part of this installation."""
     if facts.environment is None or facts.environment.pods is None or facts.daemons is None:
         return None
-    own = {f"{facts.lb_namespace}/{one.pod}" for one in facts.daemons or ()}
-    return tuple(one for one in facts.environment.pods if one.key not in own)
+    own = {f"{facts.lb_namespace}/{daemon.pod}" for daemon in facts.daemons}
+    return tuple(pod for pod in facts.environment.pods if pod.key not in own)
 
 
 def _memberlist_port(facts: Facts) -> int:
     """Return the port that the speakers are configured with."""
-    speakers = {f"{facts.lb_namespace}/{one.pod}": one for one in facts.daemons_of("speaker")}
-    for pod in (facts.environment.pods or ()) if facts.environment else ():
+    if facts.environment is None:
+        return MEMBERLIST_PORT
+    speakers = {f"{facts.lb_namespace}/{speaker.pod}": speaker for speaker in facts.daemons_of("speaker")}
+    for pod in facts.environment.pods or ():
         if pod.key in speakers:
             text = speakers[pod.key].argument("ml-bindport") or pod.settings.get("METALLB_ML_BIND_PORT", "")
             return int(text) if text.isdecimal() else MEMBERLIST_PORT
@@ -160,34 +172,63 @@ def _check_host_ports(facts: Facts) -> CheckOutput:
     if pods is None:
         return causes.bind_errors(facts) or None
     # Another BGP daemon is in the way only if it takes a session that a speaker needs.
-    bgp_works = bool(facts.daemons) and peers.all_known(facts) and not any(one.code != "LB046" for one in peers.findings(facts))
-    ports = (_memberlist_port(facts), *(() if bgp_works else (BGP_PORT,)))
+    bgp_works = _bgp_works(facts)
+    ports = [_memberlist_port(facts)]
+    if not bgp_works:
+        ports.append(BGP_PORT)
     problems = causes.bind_errors(facts)
     for port in ports:
         # Once speakers are installed, a real conflict shows as a bind error, an unscheduled Pod or a session that is down.
         advisory = bool(facts.daemons_of("speaker")) or port == BGP_PORT
-        if keys := [pod.key for pod in pods if port in pod.ports]:
+        keys = [pod.key for pod in pods if port in pod.ports]
+        if keys:
             problems.append(Finding("LB061", f"host port {port} is in use by Pod {join_limited(keys, 1)}", advisory=advisory))
-    calico = [one for one in pods if not bgp_works and any("calico/node" in image for image in one.images)]
-    if any(one.settings.get("CALICO_NETWORKING_BACKEND", "bird") == "bird" for one in calico) and facts.objects_of("BGPPeer"):
+    calico_runs_bgp = any(_is_calico_with_bgp(pod) for pod in pods)
+    if calico_runs_bgp and not bgp_works and facts.objects_of("BGPPeer"):
         text = "Calico also runs BGP on the nodes, and a router accepts one session per node"
         problems.append(Finding("LB061", text, advisory=True))
     return [*problems, *_shadowed_service_ports(facts, pods)]
 
 
+def _bgp_works(facts: Facts) -> bool:
+    """Return whether the speakers' sessions are known, and have no problem that another BGP daemon could cause."""
+    if not facts.daemons or not peers.all_known(facts):
+        return False
+    return all(finding.code == "LB046" for finding in peers.findings(facts))
+
+
+def _is_calico_with_bgp(pod: PodInfo) -> bool:
+    is_calico = any("calico/node" in image for image in pod.images)
+    return is_calico and pod.settings.get("CALICO_NETWORKING_BACKEND", "bird") == "bird"
+
+
 def _shadowed_service_ports(facts: Facts, pods: Iterable[PodInfo]) -> Iterator[Finding]:
     """In IPVS mode an external IP is one of each node's own, so a hostPort applies to it. The Service's own Pods do no harm."""
-    if facts.environment is None or (facts.environment.proxy or {}).get("mode") != "ipvs":
+    if facts.environment is None:
         return
-    mapping = [pod for pod in pods if pod.mapped_ports and pod.node]
-    for service in (service for service in facts.services or () if service.spec.type == "LoadBalancer"):
-        ports = {f"{port.port}/{port.protocol}" for port in service.spec.ports or ()}
-        for pod in (pod for pod in mapping if ports & pod.mapped_ports):
-            if not (service.spec.selector and service.spec.selector.items() <= pod.labels.items()):
-                taken = min(ports & pod.mapped_ports)
-                text = f"{service.key}: on {pod.node}, the hostPort {taken} of Pod {pod.key} takes its traffic, because of IPVS"
+    proxy = facts.environment.proxy or {}
+    if proxy.get("mode") != "ipvs":
+        return
+    scheduled = [pod for pod in pods if pod.node]
+    with_host_ports = [pod for pod in scheduled if pod.mapped_ports]
+    for service in facts.services or ():
+        if service.spec.type != "LoadBalancer":
+            continue
+        service_ports = service.spec.ports or ()
+        ports = {f"{port.port}/{port.protocol}" for port in service_ports}
+        for pod in with_host_ports:
+            shadowed = ports & pod.mapped_ports
+            if shadowed and not _selects(service, pod):
+                text = f"{service.key}: on {pod.node}, the hostPort {min(shadowed)} of Pod {pod.key} takes its traffic, because of IPVS"
                 yield Finding("LB061", text, "Remove that hostPort, or limit it to the node's IP with hostIP.", advisory=True)
                 break
+
+
+def _selects(service: Service, pod: PodInfo) -> bool:
+    selector = service.spec.selector
+    if not selector:
+        return False
+    return selector.items() <= pod.labels.items()
 
 
 def _check_other_load_balancers(facts: Facts) -> CheckOutput:
@@ -196,40 +237,59 @@ def _check_other_load_balancers(facts: Facts) -> CheckOutput:
         return None
     if served := lb_class(facts):
         return f"other load balancers not checked: this one serves only the class {served}"
-    found: dict[tuple[str, bool], str] = {}
-    for one in pods:
-        if kube_vip.serves_only_control_plane(kube_vip.settings(one.settings, one.arguments)):
+    first_pods: dict[tuple[str, bool], str] = {}  # By product, and by whether it serves only one class.
+    for pod in pods:
+        if kube_vip.serves_only_control_plane(kube_vip.settings(pod.settings, pod.arguments)):
             continue
-        for image in one.images:
-            for name, product in PRODUCTS.items():
-                if name in image:
-                    found.setdefault((product, one.has_lb_class), one.key)
-    return [Finding("LB062", f"{product} is running (Pod {key})", advisory=apart) for (product, apart), key in found.items()]
+        for image in pod.images:
+            for fragment, product in PRODUCTS.items():
+                if fragment in image:
+                    first_pods.setdefault((product, pod.has_lb_class), pod.key)
+    findings = []
+    for (product, has_lb_class), key in first_pods.items():
+        findings.append(Finding("LB062", f"{product} is running (Pod {key})", advisory=has_lb_class))
+    return findings
 
 
 def _check_overlaps(facts: Facts) -> CheckOutput:
     if facts.nodes is None or facts.services is None or facts.objects_of("IPAddressPool") is None:
         return None
-    return list(_overlaps(facts)) if compiled(facts).config.pools else "no valid IPAddressPool to check for overlaps"
+    configured = compiled(facts).config.pools
+    if not configured:
+        return "no valid IPAddressPool to check for overlaps"
+    findings: list[Finding] = []
+    for pool in configured.values():
+        findings += _overlaps_with_nodes(pool, facts)
+        findings += _overlap_with_cluster_ips(pool, facts)
+    return findings
 
 
-def _overlaps(facts: Facts) -> Iterator[Finding]:
-    for pool in compiled(facts).config.pools.values():
-        for node in facts.nodes or ():
-            own = addresses_in((one.type, one.address) for one in node.status.addresses or ())
-            for address in own:
-                if any(address in one and one.size > 1 for one in pool.ranges):  # An entry of its own is deliberate.
-                    text = f"pool {pool.name} contains {address}, an IP of node {node.metadata.name}"
-                    yield Finding("LB008", text, advisory=True)  # The controller skips it.
-            pods = ip_network(node.spec.pod_cidr, strict=False) if node.spec.pod_cidr else None
-            if pods is not None and any(one.first in pods or pods.network_address in one for one in pool.ranges):
-                text = f"pool {pool.name} overlaps {pods}, the Pod CIDR of node {node.metadata.name}"
+def _overlaps_with_nodes(pool: Pool, facts: Facts) -> Iterator[Finding]:
+    """Yield the nodes' IPs that a pool contains, up to the first node whose Pod CIDR it overlaps."""
+    wide_ranges = [ip_range for ip_range in pool.ranges if ip_range.size > 1]  # An entry for a single IP is deliberate.
+    for node in facts.nodes or ():
+        entries = node.status.addresses or ()
+        for address in addresses_in((entry.type, entry.address) for entry in entries):
+            if any(address in ip_range for ip_range in wide_ranges):
+                text = f"pool {pool.name} contains {address}, an IP of node {node.metadata.name}"
+                yield Finding("LB008", text, advisory=True)  # The controller skips it.
+        if not node.spec.pod_cidr:
+            continue
+        pod_cidr = ip_network(node.spec.pod_cidr, strict=False)
+        for ip_range in pool.ranges:
+            if ip_range.first in pod_cidr or pod_cidr.network_address in ip_range:
+                text = f"pool {pool.name} overlaps {pod_cidr}, the Pod CIDR of node {node.metadata.name}"
                 yield Finding("LB063", text, advisory=True)  # Many CNIs ignore spec.podCIDR.
-                break
-        cluster_ips = ((one.key, ip) for one in facts.services or () for ip in one.spec.cluster_ips or () if ip != "None")
-        inside = next(((key, ip) for key, ip in cluster_ips if ip_address(ip) in pool), None)
-        if inside is not None:
-            yield Finding("LB063", f"pool {pool.name} contains {inside[1]}, the cluster IP of {inside[0]}")
+                return
+
+
+def _overlap_with_cluster_ips(pool: Pool, facts: Facts) -> list[Finding]:
+    """Return a finding for the first cluster IP that a pool contains, if any."""
+    for service in facts.services or ():
+        for ip in service.spec.cluster_ips or ():
+            if ip != "None" and ip_address(ip) in pool:
+                return [Finding("LB063", f"pool {pool.name} contains {ip}, the cluster IP of {service.key}")]
+    return []
 
 
 def _check_legacy_config(facts: Facts) -> CheckOutput:
@@ -245,16 +305,22 @@ def _check_exclude_label(facts: Facts) -> CheckOutput:
     if facts.nodes is None:
         return None
     excluded = excluded_nodes(facts)
-    every = excluded and len(excluded) == len(facts.nodes)
-    return [Finding("LB065", f"all {len(excluded)} nodes have the label {EXCLUDE_LABEL}")] if every else []
+    if excluded and len(excluded) == len(facts.nodes):
+        return [Finding("LB065", f"all {len(excluded)} nodes have the label {EXCLUDE_LABEL}")]
+    return []
 
 
 def _check_maintenance(facts: Facts) -> CheckOutput:
     if facts.nodes is None:
         return None
     excluded = excluded_nodes(facts)
-    names = [node.metadata.name for node in facts.nodes if MAINTENANCE in (node.metadata.annotations or {})]
-    return [Finding("LB171", f"node {name} is in maintenance", advisory=True) for name in names if name in excluded]
+    findings = []
+    for node in facts.nodes:
+        name = node.metadata.name
+        annotations = node.metadata.annotations or {}
+        if MAINTENANCE in annotations and name in excluded:
+            findings.append(Finding("LB171", f"node {name} is in maintenance", advisory=True))
+    return findings
 
 
 def _check_pods(facts: Facts) -> CheckOutput:
@@ -271,9 +337,10 @@ def _check_pods(facts: Facts) -> CheckOutput:
 
 def _without_speaker(facts: Facts) -> Iterator[str]:
     """Yield the Linux nodes that have no speaker Pod while others do."""
-    with_speaker = {one.home for one in facts.daemons_of("speaker")}
+    with_speaker = {speaker.home for speaker in facts.daemons_of("speaker")}
     for node in facts.nodes or ():
-        system = (node.metadata.labels or {}).get("kubernetes.io/os", "linux")
+        labels = node.metadata.labels or {}
+        system = labels.get("kubernetes.io/os", "linux")
         if with_speaker and system == "linux" and node.metadata.name not in with_speaker:
             yield node.metadata.name
 
@@ -286,81 +353,98 @@ def _check_admission(facts: Facts) -> CheckOutput:
         "DaemonSet": not facts.daemons_of("speaker") or any(_without_speaker(facts)),
     }
     owners = tuple(f"{kind} {facts.lb_namespace}/" for kind, lacks_pod in missing.items() if lacks_pod)
-    attempts = (one for one in facts.events if one.reason in {"FailedCreate", "SuccessfulCreate"})
-    last = {one.object: one for one in attempts if one.object.startswith(owners)}
-    advice = "Change the quota, admission webhook or policy that the message names."
-    return [
-        Finding("LB056", one.note, "" if "PodSecurity" in one.note else advice)
-        for one in last.values()
-        if one.reason == "FailedCreate"
-    ]
+    last_attempts = {}
+    for event in facts.events:
+        if event.reason in {"FailedCreate", "SuccessfulCreate"} and event.object.startswith(owners):
+            last_attempts[event.object] = event
+    return [_refusal(event) for event in last_attempts.values() if event.reason == "FailedCreate"]
+
+
+def _refusal(event: Event) -> Finding:
+    if "PodSecurity" in event.note:
+        return Finding("LB056", event.note)  # The code's own remedy is for this case.
+    return Finding("LB056", event.note, "Change the quota, admission webhook or policy that the message names.")
 
 
 def _all_queried(facts: Facts) -> bool:
-    return bool(facts.speakers) and {one.node for one in facts.daemons_of("speaker")} <= facts.speakers.keys()
+    running = {speaker.node for speaker in facts.daemons_of("speaker")}
+    return bool(facts.speakers) and running <= facts.speakers.keys()
 
 
 def _check_memberlist(facts: Facts) -> CheckOutput:
-    lists = [one.get("gossip", {}).get("members") for one in facts.speakers.values()]
-    if lists and all(one is None for one in lists) and not general.key_mismatches(facts.statuses):
+    views = [status.get("gossip", {}).get("members") for status in facts.speakers.values()]
+    none_gossips = all(view is None for view in views)
+    if views and none_gossips and not general.key_mismatches(facts.statuses):
         return "memberlist is disabled"
-    found = causes.memberlist_findings(facts)
-    return found if found or (_all_queried(facts) and all(lists)) else None
+    if findings := causes.memberlist_findings(facts):
+        return findings
+    complete = _all_queried(facts) and all(views)
+    return [] if complete else None
 
 
 def _check_health(facts: Facts) -> CheckOutput:
     if not facts.speakers:
         return None
-    return (
-        node_health.findings(facts)
-        if node_health.health(facts)
-        else "node health checks are disabled, or not supported by all speakers"
-    )
+    if not node_health.health(facts):
+        return "node health checks are disabled, or not supported by all speakers"
+    return node_health.findings(facts)
 
 
 def _check_sessions(facts: Facts) -> CheckOutput:
-    found = list(peers.findings(facts))
-    if found or not peers.all_known(facts):
-        return found or None
+    if findings := list(peers.findings(facts)):
+        return findings
+    if not peers.all_known(facts):
+        return None
     return [] if peers.all_sessions(facts) else "no BGP sessions to check"
 
 
 def _check_bfd(facts: Facts) -> CheckOutput:
-    if not (configured := compiled(facts).config.peers):
+    configured = compiled(facts).config.peers
+    if not configured:
         return "no BGPPeer to check for BFD" if facts.objects_of("BGPPeer") == () else None
-    found = []
+    findings = []
     for peer in configured:
         hold_s = HOLD_TIME_S if peer.hold_time_s is None else peer.hold_time_s
-        if not peer.bfd_profile and not 0 < hold_s <= RECOMMENDED_HOLD_TIME_S:
+        short_hold_time = 0 < hold_s <= RECOMMENDED_HOLD_TIME_S
+        if not peer.bfd_profile and not short_hold_time:
             until = f"until the hold timer expires, up to {hold_s:g} s" if hold_s else "indefinitely, as holdTime is 0"
-            found.append(Finding("LB066", f"BGPPeer {peer.name} has no BFD: a dead node's routes stay {until}"))
-    return found
+            findings.append(Finding("LB066", f"BGPPeer {peer.name} has no BFD: a dead node's routes stay {until}"))
+    return findings
 
 
 def _check_aggregation(facts: Facts) -> CheckOutput:
     advertisements = facts.objects_of("BGPAdvertisement")
     if advertisements is None or facts.services is None or not facts.has_all_config:
         return None
-    return aggregation.warnings(facts.services, facts) if advertisements else "no BGPAdvertisement to check for aggregation"
+    if not advertisements:
+        return "no BGPAdvertisement to check for aggregation"
+    return aggregation.warnings(facts.services, facts)
 
 
 def _check_watches(facts: Facts) -> CheckOutput:
-    found = [Finding("LB052", text) for text in general.stale_caches(facts.statuses)]
-    return found if found or _all_queried(facts) else None
+    findings = [Finding("LB052", text) for text in general.stale_caches(facts.statuses)]
+    if findings or _all_queried(facts):
+        return findings
+    return None
 
 
 def _check_configuration(facts: Facts) -> CheckOutput:
-    found = list(general.config_findings(facts))
-    if not found and not facts.states:
+    findings = list(general.config_findings(facts))
+    if not findings and not facts.states:
         return None
     host_bits = (problem for problem in compiled(facts).problems if problem.code == HOST_BITS)
-    return found + [Finding("LB172", f"{problem.object}: {problem.message}", advisory=True) for problem in host_bits]
+    return findings + [Finding("LB172", f"{problem.object}: {problem.message}", advisory=True) for problem in host_bits]
 
 
 def _check_pools(facts: Facts) -> CheckOutput:
     listed = pools(facts)
-    found = pool_findings(listed, facts) if listed or facts.objects_of("IPAddressPool") is not None else []
-    return found if found or (listed and all_known(listed, facts) and all(one.advertisements for one in listed)) else None
+    if not listed and facts.objects_of("IPAddressPool") is None:
+        return None
+    if findings := pool_findings(listed, facts):
+        return findings
+    all_advertised = all(pool.advertisements for pool in listed)
+    complete = listed and all_known(listed, facts) and all_advertised
+    return [] if complete else None
 
 
 def _check_gateways(facts: Facts) -> CheckOutput:
@@ -369,13 +453,16 @@ def _check_gateways(facts: Facts) -> CheckOutput:
         return "Gateway addresses are not enabled"
     if facts.gateways is None or facts.services is None:
         return None
-    requests = gateway_requests(facts, {ServiceKey(one.key): observe.service(one) for one in facts.services})
-    return [
-        Finding("LB092", f"Gateway {key}: {found.message}")
-        for key, gateway in sorted(requests.store.snapshot().items())
-        if gateway.uid and not gateway.deleting  # One from `doctor -f` has no Service yet.
-        if (found := condition_for(gateway, requests.services_of(key), requests.lb_class)) and not found.assigned
-    ]
+    services = {ServiceKey(service.key): observe.service(service) for service in facts.services}
+    requests = gateway_requests(facts, services)
+    findings = []
+    for key, gateway in sorted(requests.store.snapshot().items()):
+        if not gateway.uid or gateway.deleting:  # One from `doctor -f` has no UID, and no Service yet.
+            continue
+        condition = condition_for(gateway, requests.services_of(key), requests.lb_class)
+        if condition and not condition.assigned:
+            findings.append(Finding("LB092", f"Gateway {key}: {condition.message}"))
+    return findings
 
 
 CHECKS: Final = (

@@ -11,7 +11,7 @@ from cli.analysis.findings import Finding
 from cli.facts.model import Facts
 from config.model import IPAddress
 from config.text import join_limited
-from kube.objects import EndpointSlice, Service, ServicePort
+from kube.objects import Endpoint, EndpointSlice, Service, ServicePort
 
 CILIUM_PLACEHOLDER: Final = "192.192.192.192"
 """The only endpoint of the Service of Cilium's Ingress or Gateway. Each node passes that traffic to its own Envoy."""
@@ -19,49 +19,61 @@ CILIUM_PLACEHOLDER: Final = "192.192.192.192"
 
 def is_served_by_cilium(slices: Iterable[EndpointSlice]) -> bool:
     """Return whether these endpoints are a placeholder, whose ports and family say nothing about the Service."""
-    return any(CILIUM_PLACEHOLDER in endpoint.addresses for part in slices for endpoint in part.endpoints or ())
+    return any(CILIUM_PLACEHOLDER in endpoint.addresses for endpoint in _endpoints_in(slices))
+
+
+def _endpoints_in(slices: Iterable[EndpointSlice]) -> Iterator[Endpoint]:
+    for endpoint_slice in slices:
+        yield from endpoint_slice.endpoints or ()
 
 
 def summary(service: Service, addresses: Sequence[IPAddress], facts: Facts) -> str:
     """Return how many endpoints are ready, and where. A dual-stack Pod is in a slice of each family, and counts once."""
-    if is_served_by_cilium(facts.about(service.key).slices):
+    slices = facts.about(service.key).slices
+    if is_served_by_cilium(slices):
         return "a placeholder: Cilium's Envoy serves it on every node"
-    pods: dict[str, str] = {}
-    others: dict[str, Counter[str]] = {}
-    for part in facts.about(service.key).slices:
-        for one in part.endpoints or ():
-            if one.is_ready and one.target_ref is not None:
-                pods[one.target_ref.name] = one.node_name or "no node"
-            elif one.is_ready:
-                others.setdefault(part.address_type, Counter())[one.node_name or "no node"] += 1
-    count = len(pods) + max((one.total() for one in others.values()), default=0)
+    node_by_pod: dict[str, str] = {}
+    without_pod: Counter[str] = Counter()  # By family. Nothing shows which of them are one server, so the larger family counts.
+    nodes = set()
+    for endpoint_slice in slices:
+        for endpoint in endpoint_slice.endpoints or ():
+            if not endpoint.is_ready:
+                continue
+            node = endpoint.node_name or "no node"
+            if endpoint.target_ref is not None:
+                node_by_pod[endpoint.target_ref.name] = node
+            else:
+                without_pod[endpoint_slice.address_type] += 1
+                nodes.add(node)
+    nodes.update(node_by_pod.values())
+    count = len(node_by_pod) + max(without_pod.values(), default=0)
     if not count:
         return "0 ready"
-    missing = "".join(f"; none for IPv{one.version}" for one in addresses if not _serving(service, facts, one.version))
-    return f"{count} ready on {', '.join(sorted(set(pods.values()).union(*others.values())))}{missing}"
+    text = f"{count} ready on {', '.join(sorted(nodes))}"
+    for address in addresses:
+        if not _serving(service, facts, address.version):
+            text += f"; none for IPv{address.version}"
+    return text
 
 
 def terminating(service: Service, facts: Facts) -> list[str]:
     """Return the terminating Pods that still serve, each with its node. They can keep a Local Service's IP there."""
     pods = set()
-    for part in facts.about(service.key).slices:
-        for endpoint in part.endpoints or ():
-            if endpoint.conditions.terminating and endpoint.conditions.serving and endpoint.target_ref is not None:
-                pods.add(f"{endpoint.target_ref.name} on {endpoint.node_name or 'no node'}")
+    for endpoint in _endpoints_in(facts.about(service.key).slices):
+        if endpoint.conditions.terminating and endpoint.conditions.serving and endpoint.target_ref is not None:
+            pods.add(f"{endpoint.target_ref.name} on {endpoint.node_name or 'no node'}")
     return sorted(pods)
 
 
 def ready_nodes(service: str, facts: Facts) -> set[str | None]:
     """Return the nodes of a Service's ready endpoints."""
-    return {
-        endpoint.node_name for part in facts.about(service).slices for endpoint in part.endpoints or () if endpoint.is_ready
-    }
+    return {endpoint.node_name for endpoint in _endpoints_in(facts.about(service).slices) if endpoint.is_ready}
 
 
 def odds(service: Service, version: int, facts: Facts) -> int:
     """Return n such that each ready endpoint in use gets at least one of n connections on average."""
     slices = _serving(service, facts, version)
-    by_node = Counter(endpoint.node_name for part in slices for endpoint in part.endpoints or () if endpoint.is_ready)
+    by_node = Counter(endpoint.node_name for endpoint in _endpoints_in(slices) if endpoint.is_ready)
     if service.spec.external_traffic_policy == "Local":  # A node is chosen first, and then one of its endpoints.
         return len(by_node) * max(by_node.values(), default=0)
     return by_node.total()
@@ -72,41 +84,57 @@ def unserved_ports(service: Service, version: int, node: str | None, facts: Fact
 
     A Service or node without any endpoint has none: the speakers judge that, and may know more, as during a handover.
     """
-    node = node if service.spec.external_traffic_policy == "Local" else None
+    if service.spec.external_traffic_policy != "Local":
+        node = None  # Every node uses all endpoints.
     if not _serving(service, facts, node=node) or is_served_by_cilium(facts.about(service.key).slices):
         return []
-    slices = _serving(service, facts, version, node)
-    served = {(one.name or "", one.protocol or "TCP") for part in slices for one in part.ports or ()}
-    return [one for one in service.spec.ports or () if (one.name, one.protocol) not in served]
+    served = set()
+    for endpoint_slice in _serving(service, facts, version, node):
+        for slice_port in endpoint_slice.ports or ():
+            name = slice_port.name or ""
+            protocol = slice_port.protocol or "TCP"
+            served.add((name, protocol))
+    ports = service.spec.ports or ()
+    return [port for port in ports if (port.name, port.protocol) not in served]
 
 
 def gaps(
     service: Service, addresses: Sequence[IPAddress], nodes: Collection[str], facts: Facts
 ) -> Iterator[tuple[Finding, bool]]:
     """Yield each family and port that lacks an endpoint, and whether that leaves an IP without any working port on a node."""
-    places: Sequence[str | None] = sorted(nodes) if nodes and service.spec.external_traffic_policy == "Local" else [None]
+    places: Sequence[str | None] = [None]
+    if nodes and service.spec.external_traffic_policy == "Local":
+        places = sorted(nodes)
+    port_count = len(service.spec.ports or ())
     for node in places:
-        unserved = {one: unserved_ports(service, one.version, node, facts) for one in addresses}
+        unserved = {address: unserved_ports(service, address.version, node, facts) for address in addresses}
         for address, ports in unserved.items():
             if ports and not _serving(service, facts, address.version, node):
                 where = f" on {node}" if _serving(service, facts, address.version) else ""
                 yield Finding("LB069", f"{address} has no ready IPv{address.version} endpoint{where}"), True
                 continue
             for port in ports:
-                family = "" if all(port in some for some in unserved.values()) else f"IPv{address.version} "
+                in_all_families = all(port in family_ports for family_ports in unserved.values())
+                family = "" if in_all_families else f"IPv{address.version} "
                 nowhere = port in unserved_ports(service, address.version, None, facts)
                 finding = _port_finding(service, port, family, None if nowhere else node)
-                yield replace(finding, port=f"{port.port}/{port.protocol}"), len(ports) == len(service.spec.ports or ())
+                yield replace(finding, port=f"{port.port}/{port.protocol}"), len(ports) == port_count
 
 
 def _serving(service: Service, facts: Facts, version: int | None = None, node: str | None = None) -> list[EndpointSlice]:
     """Return the slices with an endpoint that gets traffic. kube-proxy falls back to terminating ones that still serve."""
-    return [
-        part
-        for part in facts.about(service.key).slices
-        if version is None or part.address_type in {f"IPv{version}", ""}
-        if any((one.is_ready or one.conditions.serving) and node in {None, one.node_name} for one in part.endpoints or ())
-    ]
+    slices = facts.about(service.key).slices
+    if version is not None:
+        slices = tuple(candidate for candidate in slices if candidate.address_type in {f"IPv{version}", ""})
+    return [candidate for candidate in slices if _gets_traffic(candidate, node)]
+
+
+def _gets_traffic(endpoint_slice: EndpointSlice, node: str | None) -> bool:
+    for endpoint in endpoint_slice.endpoints or ():
+        serves = endpoint.is_ready or endpoint.conditions.serving
+        if serves and node in {None, endpoint.node_name}:
+            return True
+    return False
 
 
 def _port_finding(service: Service, port: ServicePort, family: str, node: str | None) -> Finding:
@@ -125,21 +153,23 @@ def _port_finding(service: Service, port: ServicePort, family: str, node: str | 
 
 def advice(service: Service, facts: Facts) -> str:
     """Return what to do about a Service without a ready endpoint; empty if too little is known."""
-    name, selector = service.metadata.name, service.spec.selector
+    name = service.metadata.name
+    selector = service.spec.selector
     if not selector:
         return f"Kubernetes creates no endpoints for this Service. Provide an EndpointSlice with a ready endpoint and the label kubernetes.io/service-name={name}."
     if pending := facts.pending_pods.get(service.key):
         return _inspect_pods([pod.name for pod in pending], "Pending", service)
     if not facts.has_read("slices", service.key):
         return ""
-    listed = [one for part in facts.about(service.key).slices for one in part.endpoints or ()]
+    listed = list(_endpoints_in(facts.about(service.key).slices))
     if not listed:
         labels = ",".join(f"{key}={value}" for key, value in sorted(selector.items()))
         text = f"No running Pod in namespace {service.metadata.namespace} has the labels {labels}. Start one, or correct the Service's selector."
         if service.key not in facts.pending_pods:
             text += " `lbctl explain` names Pending Pods if you may list the Pods of that namespace."
         return text
-    pods = sorted({one.target_ref.name for one in listed if one.target_ref is not None and not one.is_ready})
+    unready = [endpoint for endpoint in listed if not endpoint.is_ready]
+    pods = sorted({endpoint.target_ref.name for endpoint in unready if endpoint.target_ref is not None})
     if not pods:
         return ""
     return _inspect_pods(pods, "not ready", service)

@@ -28,43 +28,57 @@ class TimelineEvent(Event):
 
 def timeline(facts: Facts, service: str = "") -> list[TimelineEvent]:
     """Return metallb-py's Events, oldest first, optionally only those of one Service."""
-    found = [one for one in facts.visible_events if OUR_COMPONENTS.search(one.by) or _is_about_our_pods(one, facts)]
+    events = [event for event in facts.visible_events if _is_ours(event, facts)]
     if service:
-        found = [one for one in found if one.object == f"Service {service}"]
-    return list(_with_failovers(found, facts))
+        events = [event for event in events if event.object == f"Service {service}"]
+    return list(_with_failovers(events, facts))
 
 
-def _is_about_our_pods(one: Event, facts: Facts) -> bool:
-    kind, _, key = one.object.partition(" ")
-    return kind == "Pod" and key.startswith(f"{facts.lb_namespace}/") and one.reason in POD_REASONS
+def _is_ours(event: Event, facts: Facts) -> bool:
+    """Return whether an Event comes from our daemons, or is about their Pods."""
+    if OUR_COMPONENTS.search(event.by):
+        return True
+    kind, _, key = event.object.partition(" ")
+    return kind == "Pod" and key.startswith(f"{facts.lb_namespace}/") and event.reason in POD_REASONS
 
 
-def _with_failovers(found: Iterable[Event], facts: Facts) -> Iterable[TimelineEvent]:
+def _with_failovers(events: Iterable[Event], facts: Facts) -> Iterable[TimelineEvent]:
     owners: dict[str, str] = {}
-    for one in found:
-        entry = TimelineEvent(**asdict(one))
-        if (announced := _ASSIGNED.fullmatch(one.note)) is not None:
+    for event in events:
+        entry = TimelineEvent(**asdict(event))
+        if announced := _ASSIGNED.fullmatch(event.note):
             node = announced[1]
-            before, owners[one.object] = owners.get(one.object, node), node
-            if before != node:
-                outage_s = _outage_s(one, (before, node), facts)
-                cost = "" if outage_s is None else f", outage {outage_s:.1f} s" if outage_s else ", no outage"
-                entry = replace(entry, note=f"{one.note}, moved from {before}{cost}", moved_from=before, outage_s=outage_s)
+            previous = owners.get(event.object, node)
+            owners[event.object] = node
+            if previous != node:
+                outage_s = _outage_s(event, (previous, node), facts)
+                note = f"{event.note}, moved from {previous}{_outage_text(outage_s)}"
+                entry = replace(entry, note=note, moved_from=previous, outage_s=outage_s)
         yield entry
 
 
-def _outage_s(one: Event, nodes: Iterable[str], facts: Facts) -> float | None:
+def _outage_text(outage_s: float | None) -> str:
+    if outage_s is None:
+        return ""
+    return f", outage {outage_s:.1f} s" if outage_s else ", no outage"
+
+
+def _outage_s(event: Event, nodes: Iterable[str], facts: Facts) -> float | None:
     """Return the downtime of a Service's IP during a move between two nodes; None if neither speaker recorded it."""
-    service = facts.service(one.object.partition(" ")[2])
-    addresses = {entry.ip for entry in service.status.load_balancer.ingress or ()} if service is not None else set()
+    _, _, key = event.object.partition(" ")
+    service = facts.service(key)
+    if service is None:
+        return None
+    ingress = service.status.load_balancer.ingress or ()
+    addresses = {entry.ip for entry in ingress}
     try:
-        at = datetime.fromisoformat(one.at).timestamp()
+        at = datetime.fromisoformat(event.at).timestamp()
     except ValueError:
         return None
-    known = [
-        float(each["outage_s"])
-        for node in nodes
-        for each in facts.speakers.get(node, {}).get("takeovers", ())
-        if each["address"] in addresses and abs(each["announced_at"] - at) <= MAX_SKEW_S
-    ]
-    return max(known, default=None)
+    outages_s = []
+    for node in nodes:
+        for takeover in facts.speakers.get(node, {}).get("takeovers", ()):
+            same_move = takeover["address"] in addresses and abs(takeover["announced_at"] - at) <= MAX_SKEW_S
+            if same_move:
+                outages_s.append(float(takeover["outage_s"]))
+    return max(outages_s, default=None)

@@ -81,7 +81,7 @@ class Explanation:
     @property
     def shares(self) -> list[str]:
         """With direct server return, what each node serves, or why one node serves everything."""
-        return [one.fact for one in self.chain if one.what == _SHARES]
+        return [step.fact for step in self.chain if step.what == _SHARES]
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,84 +99,119 @@ class _Allocation:
 
 def explain(key: str, facts: Facts, prediction: Prediction = NO_PREDICTION) -> Explanation | None:
     """Return the explanation of a Service; None if it is unknown."""
-    view, controller = facts.service(key), facts.controller
+    view = facts.service(key)
+    controller = facts.controller
     report = None if controller is None else service_report(key, controller)
-    speakers = {node: one for node, status in facts.speakers.items() if (one := service_report(key, status)) is not None}
+    speakers = _speaker_reports(key, facts)
     if view is None and report is None and not speakers:
         return None
-    if view is not None and (unmanaged := _unmanaged(key, view, facts)) is not None:
-        return with_causes(_with_spec(unmanaged, view), (), facts)
-    address = _address(view, report, next(iter(speakers.values()), None))
+    if view is not None:
+        unmanaged = _unmanaged(key, view, facts)
+        if unmanaged is not None:
+            return with_causes(_with_spec(unmanaged, view), (), facts)
+    any_speaker = next(iter(speakers.values()), None)
+    address = _address(view, report, any_speaker)
     if not address.addresses:
-        return with_causes(_with_spec(_without_address(key, address, facts, prediction), view), (), facts)
-    if report is None and facts.has_all_config and (planned := prediction.allocated.get(ServiceKey(key))) is not None:
+        unallocated = _without_address(key, address, facts, prediction)
+        return with_causes(_with_spec(unallocated, view), (), facts)
+    planned = prediction.allocated.get(ServiceKey(key))
+    if report is None and facts.has_all_config and planned is not None:
         address = replace(address, warnings={reason.value: text for reason, text in planned.warnings})
     announcing_nodes = announcers(key, facts)
     subject = Subject(key, view, _parsed(address.addresses), announcing_nodes)
     if not announcing_nodes and not announcing_nodes.known:
-        found = _unknown_announcers(key, address, announcing_nodes, facts, prediction.elected.get(ServiceKey(key)), speakers)
-        return with_causes(found, service_causes.find(subject, facts), facts)
+        elected = prediction.elected.get(ServiceKey(key))
+        explanation = _unknown_announcers(key, address, announcing_nodes, facts, elected, speakers)
+        return with_causes(explanation, service_causes.find(subject, facts), facts)
     reason, detail = _reason(key, announcing_nodes, prediction, speakers)
     if not announcing_nodes:
-        if reason == "NO_MATCHING_ADVERTISEMENT":  # That is only the layer 2 election's reason.
-            reason, detail = bgp_reason.predicted(key, facts) or (reason, detail)
-        reason, detail = (
-            bgp_reason.reported(key, facts) or _stale_status_reason(announcing_nodes, reason, facts) or (reason, detail)
-        )
-    return with_causes(_with_address(subject, address, reason, detail, facts), service_causes.find(subject, facts), facts)
+        reason, detail = _why_unannounced(key, announcing_nodes, reason, detail, facts)
+    explanation = _with_address(subject, address, reason, detail, facts)
+    return with_causes(explanation, service_causes.find(subject, facts), facts)
 
 
-def with_causes(explanation: Explanation, found: Iterable[Cause], facts: Facts) -> Explanation:
+def _speaker_reports(key: str, facts: Facts) -> dict[str, Status]:
+    """Return the Service's entry in the /status of each speaker that has one, by node."""
+    reports = {}
+    for node, status in facts.speakers.items():
+        report = service_report(key, status)
+        if report is not None:
+            reports[node] = report
+    return reports
+
+
+def _why_unannounced(key: str, announcing_nodes: Announcers, reason: str, detail: str, facts: Facts) -> tuple[str, str]:
+    """Return the most telling reason and its message. `reason` and `detail` are those of the layer 2 election."""
+    if reason == "NO_MATCHING_ADVERTISEMENT":  # A BGPAdvertisement may still select it.
+        predicted = bgp_reason.predicted(key, facts)
+        if predicted is not None:
+            reason, detail = predicted
+    if reported := bgp_reason.reported(key, facts):
+        return reported
+    if stale := _stale_status_reason(announcing_nodes, reason, facts):
+        return stale
+    return reason, detail
+
+
+def with_causes(explanation: Explanation, added: Iterable[Cause], facts: Facts) -> Explanation:
     """Add causes to an explanation, and fit all its remedies to the Service."""
-    sentence, broken = explanation.sentence, explanation.broken
-    findings, warnings = list(explanation.findings), list(explanation.warnings)
-    for label, one in found:
-        if one.code == "LB068" and any(other.code == "LB009" for other in warnings):
+    sentence = explanation.sentence
+    broken = explanation.broken
+    findings = list(explanation.findings)
+    warnings = list(explanation.warnings)
+    for label, finding in added:
+        warned_codes = {warning.code for warning in warnings}
+        if finding.code == "LB068" and "LB009" in warned_codes:
             continue  # The controller has said the same about all nodes.
-        sentence = sentence.replace(f" {Label.WARNING}: {one.text}", f" {label}: {one.text}")  # A probe confirms a warning.
-        (warnings if label is Label.WARNING else findings).append(one)
-        broken |= label is Label.BROKEN or (label is Label.CONFLICT and one.code != "LB091")
-        if one.text not in sentence and not (
-            label is Label.CAUSE and explanation.detail and one.text.endswith(explanation.detail)
-        ):
-            sentence += f" {label}: {one.text.rstrip('.')}."
+        # A probe confirms a warning.
+        sentence = sentence.replace(f" {Label.WARNING}: {finding.text}", f" {label}: {finding.text}")
+        if label is Label.WARNING:
+            warnings.append(finding)
+        else:
+            findings.append(finding)
+        harmful_conflict = label is Label.CONFLICT and finding.code != "LB091"
+        if label is Label.BROKEN or harmful_conflict:
+            broken = True
+        repeats_detail = label is Label.CAUSE and explanation.detail and finding.text.endswith(explanation.detail)
+        if finding.text not in sentence and not repeats_detail:
+            sentence += f" {label}: {finding.text.rstrip('.')}."
     view = facts.service(explanation.service)
     return replace(
         explanation,
         sentence=sentence,
         broken=broken,
-        findings=tuple(fitted(one, facts, view) for one in dict.fromkeys(findings)),
-        warnings=tuple(fitted(one, facts, view) for one in dict.fromkeys(warnings) if one not in findings),
+        findings=tuple(fitted(finding, facts, view) for finding in dict.fromkeys(findings)),
+        warnings=tuple(fitted(warning, facts, view) for warning in dict.fromkeys(warnings) if warning not in findings),
     )
 
 
 def _parsed(addresses: Iterable[str]) -> tuple[IPAddress, ...]:
     """Return the IPs among a Service's addresses, which may also be host names."""
-    return tuple(node_addresses.read(("ExternalIP", one) for one in addresses))
+    return tuple(node_addresses.read(("ExternalIP", address) for address in addresses))
 
 
 def _unmanaged(key: str, view: objects.Service, facts: Facts) -> Explanation | None:
     wanted = view.spec.load_balancer_class
+    class_is_known = facts.controller is not None or bool(facts.daemons)
     if view.spec.type != "LoadBalancer":
-        reason, detail = (
-            "NOT_LOAD_BALANCER",
-            f"spec.type is {view.spec.type}, and only LoadBalancer Services get an external IP",
-        )
-    elif (facts.controller is not None or facts.daemons) and not serves(lb_class(facts), wanted):
-        served = lb_class(facts)
+        reason = "NOT_LOAD_BALANCER"
+        detail = f"spec.type is {view.spec.type}, and only LoadBalancer Services get an external IP"
+    elif class_is_known and not serves(lb_class(facts), wanted):
+        served = lb_class(facts) or "only Services without a class"
         reason = "OTHER_CLASS"
-        detail = f"spec.loadBalancerClass is {wanted or 'not set'}, but this installation serves {served or 'only Services without a class'}"
+        detail = f"spec.loadBalancerClass is {wanted or 'not set'}, but this installation serves {served}"
     else:
         return None
-    return _unannounced(
-        key,
-        _Allocation(_ingress(view), None, reason, detail, by="Service"),
-        f"{key} is not managed by this installation: {detail}.",
-    )
+    address = _Allocation(_ingress(view), None, reason, detail, by="Service")
+    return _unannounced(key, address, f"{key} is not managed by this installation: {detail}.")
 
 
 def _ingress(view: objects.Service) -> tuple[str, ...]:
-    return tuple(one.ip or one.hostname for one in view.status.load_balancer.ingress or ())
+    addresses = []
+    for entry in view.status.load_balancer.ingress or ():
+        address = entry.ip or entry.hostname
+        addresses.append(address)
+    return tuple(addresses)
 
 
 def _address(view: objects.Service | None, report: Status | None, speaker: Status | None) -> _Allocation:
@@ -188,15 +223,14 @@ def _address(view: objects.Service | None, report: Status | None, speaker: Statu
         by = "the controller" if report else "a speaker"
         return _Allocation(tuple(known["addresses"]), known.get("pool"), known["reason"], known["detail"], _warnings(known), by)
     annotations = view.metadata.annotations or {}
-    pool = next((annotations[one] for one in POOL_ANNOTATIONS if annotations.get(one)), None)
-    assigned = condition(view, ADDRESS_ASSIGNED)
+    pool = next((annotations[name] for name in POOL_ANNOTATIONS if annotations.get(name)), None)
+    allocation = _Allocation(_ingress(view), pool, warnings=_warnings(known), by="Service")
     if report is not None:
-        reason, detail, by = report["reason"], report["detail"], "the controller"
-    elif assigned is not None:
-        reason, detail, by = assigned.reason, assigned.message, "condition AddressAssigned"
-    else:
-        reason, detail, by = "", "", "Service"
-    return _Allocation(_ingress(view), pool, reason, detail, _warnings(known), by)
+        return replace(allocation, reason=report["reason"], detail=report["detail"], by="the controller")
+    assigned = condition(view, ADDRESS_ASSIGNED)
+    if assigned is not None:
+        return replace(allocation, reason=assigned.reason, detail=assigned.message, by="condition AddressAssigned")
+    return allocation
 
 
 def _warnings(report: Status) -> Mapping[str, str]:
@@ -204,21 +238,25 @@ def _warnings(report: Status) -> Mapping[str, str]:
     text = report.get("warning", "")
     if "warnings" in report or not text:
         return dict(report.get("warnings", {}))
-    return {next((reason for words, reason in _WARNINGS_UP_TO_0_3.items() if words in text), "OUTSIDE_NETWORKS"): text}
+    for words, reason in _WARNINGS_UP_TO_0_3.items():
+        if words in text:
+            return {reason: text}
+    return {"OUTSIDE_NETWORKS": text}
 
 
 def _announced_condition(key: str, announcing_nodes: Announcers, facts: Facts) -> objects.Condition | None:
     """Return the Announced condition, unless it is Unknown, or True and in doubt."""
-    found = condition(facts.service(key), ANNOUNCED)
-    if found is None or found.status == "False":
-        return found
-    unmaintained = bool(facts.daemons) and not any(one.ready for one in facts.daemons_of("controller"))
-    contradicted = (
-        announcing_nodes.evidence.stale
-        or announcing_nodes.evidence.session_down
-        or (announcing_nodes.evidence.unverified and facts.states is not None)
-    )
-    return found if found.status == "True" and not unmaintained and not contradicted else None
+    announced = condition(facts.service(key), ANNOUNCED)
+    if announced is None or announced.status == "False":
+        return announced
+    controller_ready = any(pod.ready for pod in facts.daemons_of("controller"))
+    unmaintained = bool(facts.daemons) and not controller_ready
+    evidence = announcing_nodes.evidence
+    unconfirmed = evidence.unverified and facts.states is not None
+    contradicted = evidence.stale or evidence.session_down or unconfirmed
+    if announced.status != "True" or unmaintained or contradicted:
+        return None
+    return announced
 
 
 def _unknown_announcers(
@@ -232,18 +270,25 @@ def _unknown_announcers(
     """Explain a Service whose announcers are unknown. The controller's condition may still say whether there are any."""
     claim = _announced_condition(key, announcing_nodes, facts)
     held = _ip_summary(key, address)
+    unverified_routers = by_peer(announcing_nodes.evidence.unverified)
     findings: tuple[Finding, ...] = ()
     if claim is not None and claim.status == "False":
-        code = codes.of_reason(claim.reason)
-        findings = (Finding("LB044" if code is None else code.number, claim.message),)
-        sentence, reason, detail = f"{held}: {claim.message}.", claim.reason, claim.message
-    elif claim is None and (peers := by_peer(announcing_nodes.evidence.unverified)):
-        reason, detail = "SESSION_STATE_UNKNOWN", f"the state of its BGP sessions with {', '.join(peers)} is unknown"
+        reason = claim.reason
+        detail = claim.message
+        findings = (_finding_for(reason, detail),)
+        sentence = f"{held}: {detail}."
+    elif claim is None and unverified_routers:
+        reason = "SESSION_STATE_UNKNOWN"
+        detail = f"the state of its BGP sessions with {', '.join(unverified_routers)} is unknown"
         sentence = f"{held}; {detail}."
     else:
-        reason, detail = "NO_SPEAKER", _expected(claim, elected)
-        declined = "".join(f" {node} does not announce it: {one['detail']}." for node, one in sorted(speakers.items())[:1])
-        sentence = f"{held}; {detail}.{declined}"
+        reason = "NO_SPEAKER"
+        detail = _expected(claim, elected)
+        sentence = f"{held}; {detail}."
+        if speakers:
+            node = min(speakers)
+            sentence += f" {node} does not announce it: {speakers[node]['detail']}."
+    announced = claim is not None and claim.status == "True"
     return Explanation(
         service=key,
         addresses=address.addresses,
@@ -252,19 +297,26 @@ def _unknown_announcers(
         reason=reason,
         detail=detail,
         sentence=sentence,
-        routers=by_peer(announcing_nodes.evidence.unverified) if claim is not None and claim.status == "True" else {},
+        routers=unverified_routers if announced else {},
         chain=_chain(key, facts.service(key), address, announcing_nodes, facts),
         findings=findings,
         certain=claim is not None,
-        announced=claim is not None and claim.status == "True",
+        announced=announced,
     )
+
+
+def _finding_for(reason: str, detail: str) -> Finding:
+    """Return the finding for a Service that is not announced for this reason."""
+    code = codes.of_reason(reason)
+    return Finding("LB044" if code is None else code.number, detail)
 
 
 def _expected(claim: objects.Condition | None, elected: Decision | None) -> str:
     """Return the likely state, from the controller's condition and a simulated election."""
     if claim is not None:
-        by = f"probably by {elected.winner}" if elected is not None and elected.winner else "but the announcing node is unknown"
-        return f"it is announced, {by}"
+        if elected is not None and elected.winner:
+            return f"it is announced, probably by {elected.winner}"
+        return "it is announced, but the announcing node is unknown"
     if elected is None:
         return "its announcement status is unknown"
     if elected.winner is None:
@@ -273,40 +325,44 @@ def _expected(claim: objects.Condition | None, elected: Decision | None) -> str:
 
 
 def _ip_summary(key: str, address: _Allocation) -> str:
-    return f"{key} has {' and '.join(address.addresses)}" + (f" from pool {address.pool}" if address.pool else "")
+    summary = f"{key} has {' and '.join(address.addresses)}"
+    if address.pool:
+        summary += f" from pool {address.pool}"
+    return summary
 
 
 def _without_address(key: str, address: _Allocation, facts: Facts, prediction: Prediction) -> Explanation:
-    chosen = (service_report(key, facts.controller or {}) or {}).get("addresses")
-    if chosen and (rejection := writes.of_service(key, facts)):
-        address = replace(address, reason="WRITE_FAILED", detail=rejection)
-    elif chosen:
-        address = replace(
-            address,
-            reason="UNDECIDED",
-            detail=f"the controller has chosen {' and '.join(chosen)}, but has not written the status yet",
-        )
-    elif facts.controller is None and (rejection := writes.from_events(key, facts)):
-        address = replace(address, reason="WRITE_FAILED", detail=rejection, by="Event")
-    elif not address.detail:
-        planned, ready = prediction.allocated.get(ServiceKey(key)), any(one.ready for one in facts.daemons_of("controller"))
-        if facts.daemons is not None and not ready:
-            address = replace(
-                address,
-                reason="NO_CONTROLLER",
-                detail=causes.no_controller(facts),
-                by="Pods",
-            )
-        elif facts.has_all_config and planned is not None and planned.outcome is Outcome.REFUSED:
-            address = replace(address, reason=planned.reason.value, detail=planned.detail, by="worked out here")
-        else:
-            address = replace(address, reason="UNDECIDED", detail="the controller has not allocated one yet")
+    address = _why_no_address(key, address, facts, prediction)
     return _unannounced(key, address, f"{key} has no external IP: {address.detail}.")
+
+
+def _why_no_address(key: str, address: _Allocation, facts: Facts, prediction: Prediction) -> _Allocation:
+    """Return an allocation without IPs, with the best reason that the facts give for that."""
+    controller = facts.controller or {}
+    report = service_report(key, controller) or {}
+    if chosen := report.get("addresses"):
+        if rejection := writes.of_service(key, facts):
+            return replace(address, reason="WRITE_FAILED", detail=rejection)
+        detail = f"the controller has chosen {' and '.join(chosen)}, but has not written the status yet"
+        return replace(address, reason="UNDECIDED", detail=detail)
+    if facts.controller is None:
+        rejection = writes.from_events(key, facts)
+        if rejection:
+            return replace(address, reason="WRITE_FAILED", detail=rejection, by="Event")
+    if address.detail:
+        return address
+    controller_ready = any(pod.ready for pod in facts.daemons_of("controller"))
+    if facts.daemons is not None and not controller_ready:
+        return replace(address, reason="NO_CONTROLLER", detail=causes.no_controller(facts), by="Pods")
+    planned = prediction.allocated.get(ServiceKey(key))
+    if facts.has_all_config and planned is not None and planned.outcome is Outcome.REFUSED:
+        return replace(address, reason=planned.reason.value, detail=planned.detail, by="worked out here")
+    return replace(address, reason="UNDECIDED", detail="the controller has not allocated one yet")
 
 
 def _unannounced(key: str, address: _Allocation, sentence: str) -> Explanation:
     """Return the explanation of a Service that no node should announce."""
-    code = getattr(codes.of_reason(address.reason), "number", "")
+    code = codes.of_reason(address.reason)
     return Explanation(
         service=key,
         addresses=address.addresses,
@@ -316,7 +372,7 @@ def _unannounced(key: str, address: _Allocation, sentence: str) -> Explanation:
         detail=address.detail,
         sentence=sentence,
         chain=(Step("address", address.detail, address.by),) if address.by else (),
-        findings=(Finding(code, address.detail),) if code else (),
+        findings=() if code is None else (Finding(code.number, address.detail),),
     )
 
 
@@ -325,22 +381,24 @@ def _reason(key: str, announcing_nodes: Announcers, prediction: Prediction, spea
     for node in announcing_nodes.layer2:
         if node in speakers:
             return speakers[node]["reason"], speakers[node]["detail"]
-    own = prediction.elected.get(ServiceKey(key))
+    predicted = prediction.elected.get(ServiceKey(key))
     if announcing_nodes.layer2:
         node = announcing_nodes.layer2[0]
-        if own is not None and own.winner == node:
-            return "WON_ELECTION", f"{node} is first of {', '.join(own.ranking)} for {own.addresses[0]}"
-        expected = next((one["detail"] for _, one in sorted(speakers.items()) if one.get("winner") == node), "")
+        if predicted is not None and predicted.winner == node:
+            return "WON_ELECTION", f"{node} is first of {', '.join(predicted.ranking)} for {predicted.addresses[0]}"
+        agreeing = (report for _, report in sorted(speakers.items()) if report.get("winner") == node)
+        expected = next((report["detail"] for report in agreeing), "")
         return "WON_ELECTION", expected or f"according to {announcing_nodes.by}"
     if announcing_nodes.routers:
         return "BGP_ANNOUNCED", _by_bgp(announcing_nodes)
     if speakers:
-        report = next((one for node, one in sorted(speakers.items()) if node == one.get("winner")), speakers[min(speakers)])
+        winners = [node for node, report in speakers.items() if report.get("winner") == node]
+        report = speakers[min(winners or speakers)]  # The winner knows best why it does not announce.
         return report["reason"], report["detail"]
-    if own is not None and own.winner is not None:
-        return NOT_REPORTED, f"{own.winner} is elected, but has not reported the announcement yet"
-    if own is not None:
-        return own.reason.value, own.detail
+    if predicted is not None and predicted.winner is not None:
+        return NOT_REPORTED, f"{predicted.winner} is elected, but has not reported the announcement yet"
+    if predicted is not None:
+        return predicted.reason.value, predicted.detail
     return "UNDECIDED", "no speaker reports an announcement"
 
 
@@ -348,8 +406,11 @@ def _stale_status_reason(announcing_nodes: Announcers, reason: str, facts: Facts
     """Return why a Service's status objects are stale, unless the election's `reason` is more specific."""
     if peers := by_peer(announcing_nodes.evidence.session_down):
         return SESSION_DOWN, f"no BGP session with {', '.join(peers)} is established; see `lbctl peers`"
-    stale = [one for one in announcing_nodes.evidence.stale if one.peer or reason in {NOT_REPORTED, "UNDECIDED"}]
-    return ("SPEAKER_DOWN", speaker_state(facts).why_down(stale[0].node)) if stale else None
+    election_explains = reason not in {NOT_REPORTED, "UNDECIDED"}
+    for claim in announcing_nodes.evidence.stale:
+        if claim.peer or not election_explains:
+            return "SPEAKER_DOWN", speaker_state(facts).why_down(claim.node)
+    return None
 
 
 def _by_bgp(announcing_nodes: Announcers) -> str:
@@ -357,8 +418,10 @@ def _by_bgp(announcing_nodes: Announcers) -> str:
 
 
 def _with_address(subject: Subject, address: _Allocation, reason: str, detail: str, facts: Facts) -> Explanation:
-    key, announcing_nodes = subject.key, subject.announcers
-    by_bgp, names, findings = _by_bgp(announcing_nodes), " and ".join(announcing_nodes.layer2), []
+    key = subject.key
+    announcing_nodes = subject.announcers
+    names = " and ".join(announcing_nodes.layer2)
+    findings: list[Finding] = []
     if len(announcing_nodes.layer2) > 1:
         announced = f"announced by {names} (split brain, or memberlist has not converged)"
         findings.append(Finding("LB041", f"{names} both announce it"))
@@ -368,23 +431,29 @@ def _with_address(subject: Subject, address: _Allocation, reason: str, detail: s
         announced = "announced over BGP"
     else:
         announced = "but is not announced"
-        code = codes.of_reason(reason)
-        if reason in {"FAMILY_NOT_CARRIED", "NO_NEXT_HOP"}:
-            findings += filter(None, (bgp_families.for_unannounced(key, one, facts) for one in subject.addresses))
-        findings = findings or [Finding("LB044" if code is None else code.number, detail)]
-        detail = "; ".join(one.text for one in findings)
+        findings = _unannounced_findings(subject, reason, detail, facts)
+        detail = "; ".join(finding.text for finding in findings)
     if missing := service_causes.unannounced(subject, facts):
         announced += f" except for {' and '.join(map(str, missing))}"
-    rest = f" BGP: {by_bgp}." if announcing_nodes.layer2 and by_bgp else ""
+    rest = ""
+    if announcing_nodes.layer2 and announcing_nodes.routers:
+        rest = f" BGP: {_by_bgp(announcing_nodes)}."
     warnings: list[Finding] = []
     if reason == "NO_MATCHING_ADVERTISEMENT" and facts.only_allocates:
         advice = "No speakers are installed, so another program must advertise the IP. Test that with `lbctl probe`."
-        findings, warnings = [], [Finding("LB030", detail, advice)]
+        findings = []
+        warnings = [Finding("LB030", detail, advice)]
     for why, text in address.warnings.items():
         rest += f" Warning: {text}."
-        if (code := codes.of_reason(why)) is not None:
-            (findings if why == Reason.EXTERNAL_IP_CONFLICT else warnings).append(Finding(code.number, text))
-    if (address_code := codes.of_reason(address.reason)) is not None:
+        code = codes.of_reason(why)
+        if code is None:
+            continue
+        if why == Reason.EXTERNAL_IP_CONFLICT:
+            findings.append(Finding(code.number, text))
+        else:
+            warnings.append(Finding(code.number, text))
+    address_code = codes.of_reason(address.reason)
+    if address_code is not None:
         findings.append(Finding(address_code.number, address.detail))
     return Explanation(
         service=key,
@@ -402,12 +471,24 @@ def _with_address(subject: Subject, address: _Allocation, reason: str, detail: s
     )
 
 
+def _unannounced_findings(subject: Subject, reason: str, detail: str, facts: Facts) -> list[Finding]:
+    """Return why a Service is not announced: for each IP if its family is the cause, else once."""
+    if reason in {"FAMILY_NOT_CARRIED", "NO_NEXT_HOP"}:
+        by_address = (bgp_families.for_unannounced(subject.key, address, facts) for address in subject.addresses)
+        findings = [finding for finding in by_address if finding is not None]
+        if findings:
+            return findings
+    return [_finding_for(reason, detail)]
+
+
 def _spec_steps(view: objects.Service | None) -> list[Step]:
     """Return the fields of the Service that decide who can reach it, and that metallb-py does not act on."""
+    if view is None:
+        return []
     steps = []
-    if view is not None and (ranges := view.spec.load_balancer_source_ranges):
+    if ranges := view.spec.load_balancer_source_ranges:
         steps.append(Step("clients", f"spec.loadBalancerSourceRanges admits only {join_limited(ranges, 10)}", "Service"))
-    if view is not None and (extra := view.spec.external_ips):
+    if extra := view.spec.external_ips:
         fact = f"spec.externalIPs has {join_limited(extra, 10)}; speakers do not announce the IPs of that field"
         steps.append(Step("other IPs", fact, "Service"))
     return steps
@@ -417,7 +498,8 @@ def _preference_steps(view: objects.Service, nodes: Sequence[str], facts: Facts)
     """Yield the L2Advertisements that prefer one of the announcing nodes."""
     if not facts.has_all_config:
         return
-    labels = labels_of(node for node in facts.nodes or () if node.metadata.name in nodes)
+    all_nodes = facts.nodes or ()
+    labels = labels_of(node for node in all_nodes if node.metadata.name in nodes)
     for advertisement in advertisements_of(observe.service(view), compiled(facts).config).layer2:
         for node in nodes:
             preferences = advertisement.preferences if node in labels else ()
@@ -437,30 +519,17 @@ def _chain(
     steps = []
     if address.detail:
         steps.append(Step("address", address.detail, address.by))
-    if view is not None and facts.has_read("slices", key):
-        steps.append(Step("endpoints", endpoints.summary(view, _parsed(address.addresses), facts), "EndpointSlice"))
-    if view is not None and (terminating := endpoints.terminating(view, facts)):
-        steps.append(Step("terminating", f"still serving: {join_limited(terminating, 3)}", "EndpointSlice"))
-    pending = facts.pending_pods.get(key, ())[: service_causes.SHOWN_MAX]
-    steps += (Step("Pending", f"{pod.name}: {pod.problem or 'it has not started'}", "Pod") for pod in pending)
+    if view is not None:
+        steps += _endpoint_steps(view, address, facts)
+    for pod in facts.pending_pods.get(key, ())[: service_causes.SHOWN_MAX]:
+        problem = pod.problem or "it has not started"
+        steps.append(Step("Pending", f"{pod.name}: {problem}", "Pod"))
     steps += _spec_steps(view)
-    for one in facts.about(key).layer2:
-        on = f" on {', '.join(one.where)}" if one.where else " on all interfaces"
-        stale = (
-            "" if one.node in announcing_nodes.layer2 else f"; stale: {speaker_state(facts).why_down(one.node) or 'withdrawn'}"
-        )
-        steps.append(Step("layer 2", f"{one.node}{on}{stale}", "ServiceL2Status"))
+    steps += _layer2_steps(key, announcing_nodes, facts)
     if view is not None:
         steps += _preference_steps(view, announcing_nodes.layer2, facts)
-    for claims, state, source in (
-        (advertised(key, facts.speakers.values()), "", "/status"),
-        (announcing_nodes.evidence.confirmed, "", "ServiceBGPStatus"),
-        (announcing_nodes.evidence.session_down, "; session down", "ServiceBGPStatus"),
-        (announcing_nodes.evidence.unverified, "; session state unknown", "ServiceBGPStatus"),
-    ):
-        steps += (Step("BGP", f"{peer} from {', '.join(nodes)}{state}", source) for peer, nodes in by_peer(claims).items())
-    health = sorted(node_health.service_notes(key, facts).items(), key=lambda one: one[0] not in announcing_nodes.layer2)
-    steps += (Step("health", f"{node}: {text}", "/status") for node, text in health)
+    steps += _bgp_steps(key, announcing_nodes, facts)
+    steps += _health_steps(key, announcing_nodes, facts)
     announcing = announcing_nodes.nodes
     if announcing and not announcing_nodes.layer2:
         shares = steering.bgp_share_notes(key, address.addresses, facts)
@@ -471,3 +540,38 @@ def _chain(
     last = facts.about(key).events[-1:]
     steps += (Step("last Event", f"{event.reason}: {event.note}", event.at) for event in last)
     return tuple(steps)
+
+
+def _endpoint_steps(view: objects.Service, address: _Allocation, facts: Facts) -> Iterator[Step]:
+    if facts.has_read("slices", view.key):
+        yield Step("endpoints", endpoints.summary(view, _parsed(address.addresses), facts), "EndpointSlice")
+    if terminating := endpoints.terminating(view, facts):
+        yield Step("terminating", f"still serving: {join_limited(terminating, 3)}", "EndpointSlice")
+
+
+def _layer2_steps(key: str, announcing_nodes: Announcers, facts: Facts) -> Iterator[Step]:
+    for announcement in facts.about(key).layer2:
+        interfaces = ", ".join(announcement.where) if announcement.where else "all interfaces"
+        fact = f"{announcement.node} on {interfaces}"
+        if announcement.node not in announcing_nodes.layer2:
+            why = speaker_state(facts).why_down(announcement.node) or "withdrawn"
+            fact += f"; stale: {why}"
+        yield Step("layer 2", fact, "ServiceL2Status")
+
+
+def _bgp_steps(key: str, announcing_nodes: Announcers, facts: Facts) -> Iterator[Step]:
+    for claims, state, source in (
+        (advertised(key, facts.speakers.values()), "", "/status"),
+        (announcing_nodes.evidence.confirmed, "", "ServiceBGPStatus"),
+        (announcing_nodes.evidence.session_down, "; session down", "ServiceBGPStatus"),
+        (announcing_nodes.evidence.unverified, "; session state unknown", "ServiceBGPStatus"),
+    ):
+        for peer, nodes in by_peer(claims).items():
+            yield Step("BGP", f"{peer} from {', '.join(nodes)}{state}", source)
+
+
+def _health_steps(key: str, announcing_nodes: Announcers, facts: Facts) -> Iterator[Step]:
+    """Yield how the nodes' health affects the Service, beginning with the announcing node."""
+    notes = node_health.service_notes(key, facts)
+    for node in sorted(notes, key=lambda node: node not in announcing_nodes.layer2):
+        yield Step("health", f"{node}: {notes[node]}", "/status")

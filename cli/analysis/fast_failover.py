@@ -17,19 +17,29 @@ from speaker.failover.status import SelfCheck
 
 def check(facts: Facts) -> list[Finding] | str | None:
     """Return what would keep it from acting; a string if it is off; None if that is unknown."""
-    pods, reports = facts.daemons_of("speaker"), _reports(facts)
-    speakers = {one.node for one in pods if one.node} | facts.speakers.keys()
+    pods = facts.daemons_of("speaker")
+    reports = _reports(facts)
+    speakers = {pod.node for pod in pods if pod.node} | facts.speakers.keys()
     enabled = _enabled(facts)
     if not enabled:
         return "fast failover is off" if speakers else None
     # A speaker without memberlist reports None. One that was not queried, or is an older release, is taken to vote if it is ready.
     idle = {node for node, status in facts.speakers.items() if status.get("fast_failover", {}) is None}
-    voters = reports.keys() | {one.node for one in pods if one.ready and one.node in enabled and one.node not in idle}
+    ready = {pod.node for pod in pods if pod.ready}
+    presumed_voters = (ready & enabled) - idle
+    voters = reports.keys() | presumed_voters
     outside = non_members(voters, facts)
     voters -= outside
-    found = [*_obstacles(reports), *_too_few(speakers, voters, JOIN_ADVICE if outside else "")]
-    known = all(node in reports and None not in (reports[node].permitted, reports[node].unanswered) for node in voters)
-    return found if found or known else None
+    advice = JOIN_ADVICE if outside else ""
+    findings = [*_obstacles(reports), *_too_few(speakers, voters, advice)]
+    if findings:
+        return findings
+    known = all(_is_complete(reports.get(node)) for node in voters)
+    return [] if known else None
+
+
+def _is_complete(report: SelfCheck | None) -> bool:
+    return report is not None and report.permitted is not None and report.unanswered is not None
 
 
 def check_steering(facts: Facts) -> list[Finding] | str | None:
@@ -43,26 +53,33 @@ def check_steering(facts: Facts) -> list[Finding] | str | None:
 
 
 def _enabled(facts: Facts) -> set[str]:
-    return {one.node for one in facts.daemons_of("speaker") if one.is_on("fast-failover")} | _reports(facts).keys()
+    return {pod.node for pod in facts.daemons_of("speaker") if pod.is_on("fast-failover")} | _reports(facts).keys()
 
 
 def _reports(facts: Facts) -> Mapping[str, SelfCheck]:
-    found = {}
+    reports = {}
     for node, status in sorted(facts.speakers.items()):
         with suppress(msgspec.ValidationError):
-            found[node] = msgspec.convert(status.get("fast_failover"), SelfCheck)
-    return found
+            reports[node] = msgspec.convert(status.get("fast_failover"), SelfCheck)
+    return reports
 
 
 def _obstacles(reports: Mapping[str, SelfCheck]) -> Iterator[Finding]:
-    if blocked := [f"{node} to {other}" for node, one in reports.items() for other in one.unanswered or ()]:
+    blocked = []
+    for node, report in reports.items():
+        silent_peers = report.unanswered or ()
+        blocked += [f"{node} to {peer}" for peer in silent_peers]
+    if blocked:
         yield Finding("LB083", f"neither ICMP echo nor TCP port 10250 is answered from {join_limited(blocked, 3)}")
-    if forbidden := [node for node, one in reports.items() if one.permitted is False]:
+    forbidden = [node for node, report in reports.items() if report.permitted is False]
+    if forbidden:
         yield Finding("LB084", f"the speakers on {join_limited(forbidden, 3)} may not patch pods/status")
 
 
 def _too_few(speakers: set[str], voters: set[str], advice: str) -> Iterator[Finding]:
-    if 2 * (len(voters) - 1) <= len(speakers):
+    surviving_voters = len(voters) - 1
+    if 2 * surviving_voters <= len(speakers):
         text = f"{len(voters)} of {len(speakers)} speakers vote, which leaves no majority when one of them dies"
-        absent = sorted(speakers - voters)
-        yield Finding("LB085", f"{text}; no vote from {join_limited(absent, 3)}" if absent else text, advice)
+        if absent := sorted(speakers - voters):
+            text += f"; no vote from {join_limited(absent, 3)}"
+        yield Finding("LB085", text, advice)

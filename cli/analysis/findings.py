@@ -41,7 +41,8 @@ class Finding:
 
     def names(self, address: str) -> bool:
         """Return whether its message names an IP."""
-        return any(word in {address, f"{address}:"} for word in self.text.replace(",", " ").replace(";", " ").split())
+        words = self.text.replace(",", " ").replace(";", " ").split()
+        return address in words or f"{address}:" in words  # Colons cannot be separators, because IPv6 addresses have them.
 
     def as_data(self) -> Mapping[str, str]:
         """Return the finding for JSON and YAML output."""
@@ -50,23 +51,28 @@ class Finding:
 
 def result_data(result: Any) -> dict[str, object]:
     """Return a dataclass with `findings` and `warnings` for JSON and YAML output."""
-    return asdict(result) | {kind: list(map(Finding.as_data, getattr(result, kind))) for kind in ("findings", "warnings")}
+    data = asdict(result)
+    data["findings"] = [finding.as_data() for finding in result.findings]
+    data["warnings"] = [warning.as_data() for warning in result.warnings]
+    return data
 
 
-def by_severity(found: Iterable[Finding]) -> tuple[tuple[Finding, ...], tuple[Finding, ...]]:
+def by_severity(findings: Iterable[Finding]) -> tuple[tuple[Finding, ...], tuple[Finding, ...]]:
     """Return the distinct failures, and the distinct warnings."""
-    distinct = dict.fromkeys(found)
+    distinct = dict.fromkeys(findings)
     failures = tuple(finding for finding in distinct if not finding.advisory)
-    return failures, tuple(finding for finding in distinct if finding.advisory)
+    warnings = tuple(finding for finding in distinct if finding.advisory)
+    return failures, warnings
 
 
 def stale_caches(statuses: Iterable[Status]) -> list[str]:
     """Return a message for each daemon and kind whose watch has been silent for too long."""
-    return [
-        f"{status.get('node') or status.get('component')} has received no {kind} updates for {silent_s} s; its cache may be stale"
-        for status in statuses
-        for kind, silent_s in status.get("stale_views", {}).items()
-    ]
+    messages = []
+    for status in statuses:
+        daemon = status.get("node") or status.get("component")
+        for kind, silent_s in status.get("stale_views", {}).items():
+            messages.append(f"{daemon} has received no {kind} updates for {silent_s} s; its cache may be stale")
+    return messages
 
 
 def key_mismatches(statuses: Iterable[Status]) -> list[str]:
@@ -79,13 +85,13 @@ def key_mismatches(statuses: Iterable[Status]) -> list[str]:
 
 def config_findings(facts: Facts) -> Iterator[Finding]:
     """Yield each error in the ConfigurationStates once, and invalid Namespace quotas."""
-    messages: dict[str, list[str]] = {}
-    for one in facts.states or ():
-        status: Mapping[str, Any] = one.document.get("status") or {}
+    lines = []
+    for state in facts.states or ():
+        status: Mapping[str, Any] = state.document.get("status") or {}
         if status.get("result") == "Invalid":
-            for line in str(status.get("errorSummary") or "the configuration is invalid").splitlines():
-                messages.setdefault(line, []).append(one.metadata.name)
-    for line in messages:
+            summary = status.get("errorSummary") or "the configuration is invalid"
+            lines += str(summary).splitlines()
+    for line in dict.fromkeys(lines):
         yield Finding("LB051", line)
     for namespace in facts.namespaces or ():
         yield from (Finding("LB051", str(problem)) for problem in quotas.problems(namespace))

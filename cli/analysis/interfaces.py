@@ -20,26 +20,30 @@ def of_node(node: str, facts: Facts) -> Interfaces:
 def announcing(node: str, address: str, facts: Facts) -> Interfaces:
     """Return the interfaces on which a node announces an IP."""
     names = facts.speakers.get(node, {}).get("plan", {}).get("owned", {}).get(address, ())
-    return {name: one for name, one in of_node(node, facts).items() if name in names}
+    return {name: link for name, link in of_node(node, facts).items() if name in names}
 
 
-def facing(some: Interfaces, address: str) -> Interfaces:
+def facing(candidates: Interfaces, address: str) -> Interfaces:
     """Return those that clients of an IP probably use: the ones in its subnet, else those without an address, else all."""
-    inside = {name: one for name, one in some.items() if _contains(one["subnets"], address)}
-    return inside or {name: one for name, one in some.items() if not one["subnets"]} or some
+    without_address = {name: link for name, link in candidates.items() if not link["subnets"]}
+    return _in_subnet(candidates, address) or without_address or candidates
+
+
+def _in_subnet(candidates: Interfaces, address: str) -> Interfaces:
+    return {name: link for name, link in candidates.items() if _contains(link["subnets"], address)}
 
 
 def macs(node: str, facts: Facts) -> frozenset[str]:
     """Return the MAC addresses of a node; none if its speaker was not queried."""
     links = facts.speakers.get(node, {}).get("world", {}).get("links", ())
-    return frozenset(str(one.get("mac")) for one in links)
+    return frozenset(str(link.get("mac")) for link in links)
 
 
 def obstacle(node: str, address: str, facts: Facts) -> Finding | None:
     """Return what keeps a node from taking an IP's traffic on every interface that clients may use."""
-    every = announcing(node, address, facts)
-    used = {name: one for name, one in every.items() if _contains(one["subnets"], address)} or every
-    live = {name: one for name, one in used.items() if one["carrier"]}
+    announcing_on = announcing(node, address, facts)
+    used = _in_subnet(announcing_on, address) or announcing_on
+    live = {name: link for name, link in used.items() if link["carrier"]}
     if used and not live:
         return Finding("LB073", f"{address} is announced on {', '.join(used)} of node {node}, which has no carrier")
     return drops(node, address, live, facts) or _drops_routed_clients(node, address, live, facts)
@@ -50,28 +54,42 @@ def drops(node: str, address: str, used: Interfaces, facts: Facts, *, from_subne
     if not used:
         return None
     version = ip_address(address).version
-    if all(one.get("forwarding", {}).get(f"ipv{version}") is False for one in used.values()):
-        name = f"net.ipv4.conf.{min(used).replace('.', '/')}.forwarding" if version == 4 else "net.ipv6.conf.all.forwarding"
-        return Finding("LB089", f"the kernel of node {node} does not forward packets for {address} to Pods: {name} is 0")
-    on_link = from_subnet or any(_contains(one["subnets"], address) for one in of_node(node, facts).values())
-
-    def filters(one: Status) -> bool:
-        if all(ip_network(net).version != 4 for net in one["subnets"]):  # Loose mode needs an address too.
-            return bool(one["rp_filter"]) and 4 not in one.get("default_routes", ())
-        elsewhere = (on_link and not _contains(one["subnets"], address)) or _contains(one["routed_elsewhere"], address)
-        return one["rp_filter"] == 1 and elsewhere
-
-    if version != 4 or not all(map(filters, used.values())) or return_path.is_in_effect(node, address, facts):
+    if all(link.get("forwarding", {}).get(f"ipv{version}") is False for link in used.values()):
+        sysctl = "net.ipv6.conf.all.forwarding"
+        if version == 4:
+            example = min(used).replace(".", "/")  # That is how sysctl writes the dot in a VLAN's name.
+            sysctl = f"net.ipv4.conf.{example}.forwarding"
+        return Finding("LB089", f"the kernel of node {node} does not forward packets for {address} to Pods: {sysctl} is 0")
+    if version != 4:
+        return None  # IPv6 has no rp_filter.
+    on_link = from_subnet or bool(_in_subnet(of_node(node, facts), address))
+    all_filter = all(_filters(link, address, on_link=on_link) for link in used.values())
+    if not all_filter or return_path.is_in_effect(node, address, facts):
         return None
-    where = ", ".join(f"{name} (rp_filter={one['rp_filter']})" for name, one in used.items())
+    where = ", ".join(f"{name} (rp_filter={link['rp_filter']})" for name, link in used.items())
     cause = f"node {node} answers ARP on {where}, but its route to that subnet uses another interface"
     return Finding("LB074", f"packets to {address} are dropped: {cause}")
 
 
+def _filters(link: Status, address: str, *, on_link: bool) -> bool:
+    """Return whether the reverse path filter of an interface drops the packets of clients in an IPv4 address's subnet."""
+    has_ipv4 = any(ip_network(subnet).version == 4 for subnet in link["subnets"])
+    if not has_ipv4:  # Loose mode needs an address too.
+        return bool(link["rp_filter"]) and not _has_default_route(link)
+    subnet_is_elsewhere = on_link and not _contains(link["subnets"], address)
+    replies_leave_elsewhere = subnet_is_elsewhere or _contains(link["routed_elsewhere"], address)
+    return link["rp_filter"] == 1 and replies_leave_elsewhere
+
+
+def _has_default_route(link: Status) -> bool:
+    return 4 in link.get("default_routes", ())  # The list holds IP versions.
+
+
 def _drops_routed_clients(node: str, address: str, used: Interfaces, facts: Facts) -> Finding | None:
-    default = sorted(name for name, one in of_node(node, facts).items() if 4 in one.get("default_routes", ()))
-    strict = used and all(one["rp_filter"] == 1 and name not in default for name, one in used.items())
-    if ip_address(address).version != 4 or not default or not strict:
+    default = sorted(name for name, link in of_node(node, facts).items() if _has_default_route(link))
+    all_strict = all(link["rp_filter"] == 1 for link in used.values())
+    replies_leave_elsewhere = bool(default) and used.keys().isdisjoint(default)
+    if ip_address(address).version != 4 or not used or not all_strict or not replies_leave_elsewhere:
         return None
     if return_path.is_in_effect(node, address, facts):
         return None
@@ -84,4 +102,4 @@ def _drops_routed_clients(node: str, address: str, used: Interfaces, facts: Fact
 
 
 def _contains(subnets: Iterable[str], address: str) -> bool:
-    return any(ip_address(address) in ip_network(one) for one in subnets)
+    return any(ip_address(address) in ip_network(subnet) for subnet in subnets)

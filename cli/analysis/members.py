@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from cli.analysis import node_health
+from cli.analysis.announcements import live_members
 from cli.analysis.prediction import excluded_nodes
 from cli.facts.model import Facts
 from config.model import NodeName
@@ -39,48 +40,58 @@ class Member:
     @property
     def is_healthy(self) -> bool:
         """Whether nothing known prevents it from announcing."""
-        return self.ready is not False and (self.gossip is None or self.gossip.keys() <= {"alive"})
+        alive_for_all = self.gossip is None or self.gossip.keys() <= {"alive"}
+        return self.ready is not False and alive_for_all
 
 
 @lru_cache(maxsize=2)
 def members(facts: Facts) -> Sequence[Member]:
     """Return all nodes that have a speaker, or should have one."""
-    seen: dict[str, dict[str, list[str]]] = {}
-    views = {
-        node: status["gossip"]["members"] for node, status in facts.speakers.items() if status.get("gossip", {}).get("members")
-    }
+    views = {}
+    for node, status in facts.speakers.items():
+        if view := status.get("gossip", {}).get("members"):
+            views[node] = view
+    seen: dict[str, dict[str, list[str]]] = {}  # By member and state, the speakers that see it so.
     for viewer, view in sorted(views.items()):
-        for one in view:
-            seen.setdefault(one["name"], {}).setdefault(one["state"], []).append(viewer)
-    pods = {one.home: one for one in facts.daemons_of("speaker") if one.home}
+        for entry in view:
+            viewers_by_state = seen.setdefault(entry["name"], {})
+            viewers_by_state.setdefault(entry["state"], []).append(viewer)
+    pods = {pod.home: pod for pod in facts.daemons_of("speaker") if pod.home}
     excluded = excluded_nodes(facts)
-    names = {*seen, *pods, *facts.speakers}
     health = node_health.health(facts)
-    found = []
-    for name in sorted(names):
-        pod, node = pods.get(name), health.get(NodeName(name))
+    listed = []
+    for name in sorted({*seen, *pods, *facts.speakers}):
+        pod = pods.get(name)
         states = {state: tuple(viewers) for state, viewers in seen.get(name, {}).items()}
-        missing = tuple(viewer for viewer in views if not any(viewer in viewers for viewers in states.values()))
-        if missing and pod is not None:
-            states["not a member"] = missing
-        announced = None if facts.layer2 is None else sum(one.node == name for one in facts.layer2)
-        found.append(
-            Member(
-                name,
-                "" if pod is None else pod.pod,
-                None if facts.daemons is None else pod is not None and pod.ready,
-                name in excluded,
-                states if views else None,
-                announced,
-                node_health.summary(name, facts),
-                () if node is None else tuple(map(str, node.faults)),
-            )
+        known_to = set[str]().union(*states.values())
+        unknown_to = tuple(viewer for viewer in views if viewer not in known_to)
+        if unknown_to and pod is not None:
+            states["not a member"] = unknown_to
+        ready = None
+        if facts.daemons is not None:
+            ready = pod is not None and pod.ready
+        announced = None
+        if facts.layer2 is not None:
+            announced = sum(announcement.node == name for announcement in facts.layer2)
+        its_health = health.get(NodeName(name))
+        member = Member(
+            node=name,
+            pod="" if pod is None else pod.pod,
+            ready=ready,
+            excluded=name in excluded,
+            gossip=states if views else None,
+            services=announced,
+            health=node_health.summary(name, facts),
+            faults=() if its_health is None else tuple(map(str, its_health.faults)),
         )
-    return found
+        listed.append(member)
+    return listed
 
 
 def non_members(nodes: Iterable[str], facts: Facts) -> set[str]:
     """Return those of the nodes that are outside the largest memberlist cluster; none if no speaker has listed its members."""
-    views = (status.get("gossip", {}).get("members") or () for _, status in sorted(facts.speakers.items()))
-    clusters = [{member["name"] for member in view if member["state"] in {"alive", "suspect"}} for view in views]
-    return set(nodes) - max(clusters, key=len) if any(clusters) else set()
+    views = [live_members(status) for _, status in sorted(facts.speakers.items())]
+    clusters = [view for view in views if view]
+    if not clusters:
+        return set()
+    return set(nodes) - max(clusters, key=len)

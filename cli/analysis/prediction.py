@@ -16,7 +16,7 @@ import controller.decide.world
 import controller.observe
 from cli.analysis import node_health
 from cli.analysis.announcements import live_members
-from cli.facts.model import Facts, labels_of
+from cli.facts.model import Daemon, Facts, labels_of
 from config.compile import Compiled, compile_config
 from config.cross_validation import ValidationContext
 from config.eligibility import node_obstacle
@@ -73,8 +73,11 @@ NO_PREDICTION = Prediction({}, {})
 @lru_cache(maxsize=2)
 def predict(facts: Facts) -> Prediction:
     """Return the decisions about all Services; none if too little could be read."""
-    seen, planner = ElectionSimulator.of(facts), planner_of(facts)
-    return Prediction(NO_PREDICTION.elected if seen is None else seen.decide(facts), planner.decisions if planner else {})
+    speakers = ElectionSimulator.of(facts)
+    planner = planner_of(facts)
+    elected = {} if speakers is None else speakers.decide(facts)
+    allocated = {} if planner is None else planner.decisions
+    return Prediction(elected, allocated)
 
 
 @lru_cache(maxsize=2)
@@ -94,15 +97,20 @@ def controller_world(facts: Facts, configuration: Compiled | None = None) -> con
     """Return the controller's planner input; None if too little could be read."""
     if facts.services is None or facts.objects_of("IPAddressPool") is None:
         return None
-    quotas = {one.metadata.name: limit for one in facts.namespaces or () if (limit := in_effect(one)) is not None}
-    services = {ServiceKey(one.key): controller.observe.service(one) for one in facts.services}
+    quotas = {}
+    for namespace in facts.namespaces or ():
+        limit = in_effect(namespace)
+        if limit is not None:
+            quotas[namespace.metadata.name] = limit
+    services = {ServiceKey(service.key): controller.observe.service(service) for service in facts.services}
     requests = gateway_requests(facts, services)
     stores = node_networks.NodeStores()
     stores.nodes.replace(map(node_networks.node_view, facts.nodes or ()), node_networks.node_fingerprint)
     stores.states.replace(map(node_networks.state_view, facts.states or ()), node_networks.state_fingerprint)
+    configuration = configuration or compiled(facts)
     return controller.decide.plan.World(
-        config=requests.with_reservations((configuration or compiled(facts)).config, quotas),
-        services={key: requests.with_request(one) for key, one in services.items()},
+        config=requests.with_reservations(configuration.config, quotas),
+        services={key: requests.with_request(service) for key, service in services.items()},
         lb_class=lb_class(facts),
         quotas=quotas,
         retention=_retention(facts),
@@ -112,32 +120,40 @@ def controller_world(facts: Facts, configuration: Compiled | None = None) -> con
 
 def _retention(facts: Facts) -> Mapping[ServiceKey, RetentionEntry]:
     """Return the retained and previous IPs that the controller reports, if it could be queried. Their times count from 0."""
-    reported = (facts.controller or {}).get("plan", {})
-    found = {}
+    status = facts.controller or {}
+    reported = status.get("plan", {})
+    entries = {}
     for key, lost in reported.get("previous_addresses", {}).items():
         addresses = tuple(map(parse_address, lost["addresses"]))
         awaited = tuple(map(parse_address, lost.get("awaited", ())))
-        found[key] = RetentionEntry((), 0.0, previous=PreviousIPs(addresses, lost["for_s"], lost.get("request", ""), awaited))
-    for key, one in reported.get("kept_for_deleted", {}).items():
-        found[key] = RetentionEntry(tuple(map(parse_address, one["addresses"])), one["for_s"], one["for_s"])
-    return found
+        previous = PreviousIPs(addresses, lost["for_s"], lost.get("request", ""), awaited)
+        entries[key] = RetentionEntry((), 0.0, previous=previous)
+    for key, kept in reported.get("kept_for_deleted", {}).items():
+        addresses = tuple(map(parse_address, kept["addresses"]))
+        entries[key] = RetentionEntry(addresses, kept["for_s"], kept["for_s"])
+    return entries
 
 
 def gateway_requests(facts: Facts, services: Mapping[ServiceKey, controller.decide.world.Service]) -> GatewayRequests:
     """Return the Gateways with their Services, as the controller matches them."""
-    allowed = (one.argument(SERVICE_NAMESPACES_FLAG) for one in facts.daemons_of("controller"))
-    requests = GatewayRequests(lb_class(facts), next(filter(None, allowed), SERVICE_NAMESPACES))
+    allowed = _first_argument(SERVICE_NAMESPACES_FLAG, facts.daemons_of("controller")) or SERVICE_NAMESPACES
+    requests = GatewayRequests(lb_class(facts), allowed)
     requests.store.replace(_gateways(facts.gateways or ()), gateway_fingerprint)
     requests.update(services)
     return requests
 
 
-def _gateways(found: Iterable[RawObject]) -> Iterable[Gateway]:
-    for one in found:
-        with contextlib.suppress(
-            TypeError, ValueError, AttributeError, KeyError
-        ):  # The controller also skips undecodable Gateways.
-            yield gateway(one)
+def _first_argument(flag: str, daemons: Iterable[Daemon]) -> str:
+    """Return the value of a flag in the first Pod that sets it; empty if none does."""
+    values = (daemon.argument(flag) for daemon in daemons)
+    return next((value for value in values if value), "")
+
+
+def _gateways(listed: Iterable[RawObject]) -> Iterable[Gateway]:
+    for raw in listed:
+        # The controller also skips undecodable Gateways.
+        with contextlib.suppress(TypeError, ValueError, AttributeError, KeyError):
+            yield gateway(raw)
 
 
 @lru_cache(maxsize=2)
@@ -169,7 +185,13 @@ class ElectionSimulator:
     @classmethod
     def of(cls, facts: Facts) -> ElectionSimulator | None:
         """Return a simulator for these facts; None if too little could be read."""
-        needed = (facts.services, facts.slices, facts.nodes, *map(facts.objects_of, ("IPAddressPool", "L2Advertisement")))
+        needed = (
+            facts.services,
+            facts.slices,
+            facts.nodes,
+            facts.objects_of("IPAddressPool"),
+            facts.objects_of("L2Advertisement"),
+        )
         return None if None in needed else cls(facts)
 
     def decide(self, facts: Facts) -> Mapping[ServiceKey, Decision]:
@@ -197,25 +219,27 @@ class ElectionSimulator:
 
 def holders(facts: Facts) -> Mapping[IPAddress, NodeName]:
     """Return the node that announces each address now; sticky elections prefer it."""
-    found: dict[IPAddress, NodeName] = {}
-    for one in facts.layer2 or ():
-        service = facts.service(one.service)
-        for entry in () if service is None else service.status.load_balancer.ingress or ():
+    nodes: dict[IPAddress, NodeName] = {}
+    for announcement in facts.layer2 or ():
+        service = facts.service(announcement.service)
+        if service is None:
+            continue
+        for entry in service.status.load_balancer.ingress or ():
             with contextlib.suppress(TextError):
-                found[parse_address(entry.ip)] = NodeName(one.node)
-    return found
+                nodes[parse_address(entry.ip)] = NodeName(announcement.node)
+    return nodes
 
 
 def lb_class(facts: Facts) -> str:
     """Return the loadBalancerClass that this installation serves; empty for Services without one."""
     if facts.controller is not None:
         return str(facts.controller.get("world", {}).get("lb_class", ""))
-    return next((text for one in facts.daemons or () if (text := one.argument("lb-class"))), "")
+    return _first_argument("lb-class", facts.daemons or ())
 
 
 def honours_exclude_label(facts: Facts) -> bool:
     """Return whether speakers respect the label that excludes a node from load balancing."""
-    return not any(one.is_on("ignore-exclude-lb") for one in facts.daemons_of("speaker"))
+    return not any(speaker.is_on("ignore-exclude-lb") for speaker in facts.daemons_of("speaker"))
 
 
 def excluded_nodes(facts: Facts) -> frozenset[str]:
@@ -230,24 +254,33 @@ def excluded_nodes(facts: Facts) -> frozenset[str]:
 
 def members(facts: Facts) -> frozenset[NodeName] | None:
     """Return the nodes that take part in elections: from memberlist, else those with a ready Pod; None if unknown."""
-    found: Iterable[str] | None = None
+    names = _member_names(facts)
+    if names is None:
+        return None
+    return frozenset(map(NodeName, names)) - facts.lost
+
+
+def _member_names(facts: Facts) -> Iterable[str] | None:
     for status in facts.speakers.values():
-        found = live_members(status)
-        if found is not None:
-            break
-    else:
-        if facts.daemons is not None:
-            found = [one.node for one in facts.daemons_of("speaker") if one.ready]
-        elif facts.lost:
-            found = [one.metadata.name for one in facts.nodes or ()]
-    return None if found is None else frozenset(map(NodeName, found)) - facts.lost
+        view = live_members(status)
+        if view is not None:
+            return view
+    if facts.daemons is not None:
+        return [speaker.node for speaker in facts.daemons_of("speaker") if speaker.ready]
+    if facts.lost:  # With None, the lost nodes would take part too.
+        nodes = facts.nodes or ()
+        return [node.metadata.name for node in nodes]
+    return None
 
 
 def all_ours(facts: Facts) -> bool:
     """Return whether all speakers are metallb-py's: only those publish their subnets in their ConfigurationStates."""
-    ours = {
-        (one.metadata.labels or {}).get("metallb.io/node-name")
-        for one in facts.states or ()
-        if NETWORKS in (one.metadata.annotations or {})
-    }
-    return facts.states is None or all(one.node in ours for one in facts.daemons_of("speaker"))
+    if facts.states is None:
+        return True
+    ours = set()
+    for state in facts.states:
+        annotations = state.metadata.annotations or {}
+        labels = state.metadata.labels or {}
+        if NETWORKS in annotations:
+            ours.add(labels.get("metallb.io/node-name"))
+    return all(speaker.node in ours for speaker in facts.daemons_of("speaker"))

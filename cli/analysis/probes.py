@@ -23,7 +23,8 @@ from kube.objects import Service, ServicePort
 from speaker.layer2.probe.policy import MAX_TARGETS
 
 ProbeResult = Mapping[str, Any]
-GROUP, CLAIM = "Services", "the right node answers for each address, and its port accepts connections"
+GROUP = "Services"
+CLAIM = "the right node answers for each address, and its port accepts connections"
 TITLE = "from another node, layer 2 IPs resolve to the announcing node, and their TCP ports accept connections"
 _CONFIRM = "The network may treat nodes differently, so run `lbctl probe` on a client. If that fails too:"
 
@@ -46,67 +47,109 @@ class ProbePlan:
     left_out: tuple[str, ...] = ()
 
 
+_Ranked = tuple[int, Probe]
+"""A probe, after its position among the probes of its IP."""
+
+
 def plan(facts: Facts, probers: Sequence[str], only: str | None = None) -> ProbePlan:
     """Distribute the layer 2 IPs, or `only` those of one Service, over the nodes that can probe. None probes its own IPs."""
     if facts.layer2 is None or facts.services is None:
         return ProbePlan({}, ("cannot read Services or ServiceL2Statuses",))
-    announcing = Counter(one.service for one in facts.layer2)
+    announcer_counts = Counter(announcement.service for announcement in facts.layer2)
+    # A Service with several announcers is failing over, or has LB041.
     owners = {
-        one.service: one.node for one in facts.layer2 if announcing[one.service] == 1
-    }  # The others are failing over, or LB041.
-    reach = reachability.networks(facts)
-    wanted: list[tuple[int, Probe]] = []
+        announcement.service: announcement.node for announcement in facts.layer2 if announcer_counts[announcement.service] == 1
+    }
+    wanted: list[_Ranked] = []
     untested: dict[str, list[str]] = {}
     for service in facts.services:
-        if (owner := owners.get(service.key)) is not None and only in {None, service.key}:
-            for ip in filter(None, (one.ip for one in service.status.load_balancer.ingress or ())):
-                if ip not in facts.speakers.get(owner, {}).get("plan", {}).get("owned", {ip}):
-                    untested.setdefault("its node does not answer for it", []).append(ip)
-                    continue
-                unserved = endpoints.unserved_ports(service, 6 if ":" in ip else 4, owner, facts)
-                ports = _ports(service, unserved, untested) or [0]
-                wanted += ((rank, Probe(service.key, ip, port, owner)) for rank, port in enumerate(ports))
+        if service.key in owners and only in {None, service.key}:
+            wanted += _probes_of(service, owners[service.key], facts, untested)
+    probes, left_out = _distribute(wanted, probers, facts)
+    bgp = facts.bgp or ()
+    only_routed = {announcement.service for announcement in bgp} - announcer_counts.keys()
+    if wanted and only_routed:
+        untested["advertised only over BGP"] = sorted(only_routed)
+    for why, subjects in untested.items():
+        distinct = list(dict.fromkeys(subjects))
+        left_out.append(f"{join_limited(distinct, 5)}: {why}")
+    return ProbePlan(probes, tuple(left_out))
+
+
+def _probes_of(service: Service, owner: str, facts: Facts, untested: dict[str, list[str]]) -> Iterator[_Ranked]:
+    """Yield the probes for the IPs and ports of a Service, and add what gets none to `untested` under its reason."""
+    owners_plan = facts.speakers.get(owner, {}).get("plan", {})
+    for entry in service.status.load_balancer.ingress or ():
+        ip = entry.ip
+        if not ip:
+            continue
+        if "owned" in owners_plan and ip not in owners_plan["owned"]:
+            untested.setdefault("its node does not answer for it", []).append(ip)
+            continue
+        version = 6 if ":" in ip else 4
+        unserved = endpoints.unserved_ports(service, version, owner, facts)
+        ports = _ports(service, unserved, untested) or [0]  # Without a port, ARP or NDP can still be tried.
+        for rank, port in enumerate(ports):
+            yield rank, Probe(service.key, ip, port, owner)
+
+
+def _distribute(wanted: Sequence[_Ranked], probers: Sequence[str], facts: Facts) -> tuple[dict[str, list[Probe]], list[str]]:
+    """Return the probes of each node, and messages about those that no node can take."""
+    networks = reachability.networks(facts)
     probes: dict[str, list[Probe]] = {}
+    load: Counter[str] = Counter()
     unreachable: set[str] = set()
-    too_many: list[int] = []
-    for rank, probe in sorted(wanted, key=lambda one: one[0]):  # Every IP gets a probe before any gets a second.
-        nodes = [one for one in probers if one != probe.owner and _reaches(reach.get(one), probe.address)]
-        if free := [one for one in nodes if len(probes.get(one, ())) < MAX_TARGETS]:
-            hosts = endpoints.ready_nodes(probe.service, facts)
-            probes.setdefault(min(free, key=lambda one: (hosts == {one}, len(probes.get(one, ())), one)), []).append(probe)
-        elif nodes:
-            too_many.append(rank)
+    excess = {"IPs": 0, "ports": 0}
+    for rank, probe in sorted(wanted, key=lambda ranked: ranked[0]):  # Every IP gets a probe before any gets a second.
+        other_nodes = [node for node in probers if node != probe.owner]
+        on_subnet = [node for node in other_nodes if _reaches(networks.get(node), probe.address)]
+        free = [node for node in on_subnet if load[node] < MAX_TARGETS]
+        if free:
+            prober = _best_prober(free, endpoints.ready_nodes(probe.service, facts), load)
+            probes.setdefault(prober, []).append(probe)
+            load[prober] += 1
+        elif on_subnet:
+            excess["IPs" if rank == 0 else "ports"] += 1
         else:
             unreachable.add(probe.address)
-    left_out = [f"{len(unreachable)} IPs: no other node with a speaker is on their subnet"] if unreachable else []
-    for count, what in ((too_many.count(0), "IPs"), (len(too_many) - too_many.count(0), "ports")):
-        left_out += [f"{count} more {what}: each node probes at most {MAX_TARGETS}"] if count else []
-    if wanted and (routed := sorted({one.service for one in facts.bgp or ()} - announcing.keys())):
-        untested["advertised only over BGP"] = routed
-    left_out += (f"{join_limited(list(dict.fromkeys(some)), 5)}: {why}" for why, some in untested.items())
-    return ProbePlan(probes, tuple(left_out))
+    left_out = []
+    if unreachable:
+        left_out.append(f"{len(unreachable)} IPs: no other node with a speaker is on their subnet")
+    left_out += [f"{count} more {what}: each node probes at most {MAX_TARGETS}" for what, count in excess.items() if count]
+    return probes, left_out
+
+
+def _best_prober(nodes: Sequence[str], endpoint_nodes: set[str | None], load: Counter[str]) -> str:
+    """Return the node with the fewest probes. One that has all endpoints comes last, because a timeout there proves nothing."""
+
+    def rank(node: str) -> tuple[bool, int, str]:
+        return endpoint_nodes == {node}, load[node], node
+
+    return min(nodes, key=rank)
 
 
 def _ports(service: Service, unserved: Container[ServicePort], untested: dict[str, list[str]]) -> list[int]:
     """Return the ports of a Service that a node can try, and add the others to `untested` under their reason."""
-    found = []
-    for one in service.spec.ports or ():
-        if one in unserved:
+    testable = []
+    for port in service.spec.ports or ():
+        if port in unserved:
             why = "no endpoint has the port (LB067)"
-        elif one.protocol != "TCP":
+        elif port.protocol != "TCP":
             why = "only TCP ports are tried"
         elif service.spec.load_balancer_source_ranges:
             why = "loadBalancerSourceRanges may exclude the nodes"
         else:
-            found.append(one.port)
+            testable.append(port.port)
             continue
-        untested.setdefault(why, []).append(f"{service.key} port {one.port}/{one.protocol}")
-    return found
+        untested.setdefault(why, []).append(f"{service.key} port {port.port}/{port.protocol}")
+    return testable
 
 
 def _reaches(networks: Networks | None, address: str) -> bool:
     """Return whether a node is on the IP's subnet; True if its subnets are unknown."""
-    return networks is None or any(ip_address(address) in network for _, network in networks)
+    if networks is None:
+        return True
+    return any(ip_address(address) in network for _, network in networks)
 
 
 def evaluate(facts: Facts, probed: Sequence[tuple[str, Probe, ProbeResult]], left_out: Sequence[str] = ()) -> CheckResult:
@@ -117,20 +160,24 @@ def evaluate(facts: Facts, probed: Sequence[tuple[str, Probe, ProbeResult]], lef
     for node, probe, result in probed:
         if "refusal" in result:
             inconclusive[f"probe from node {node} failed: {result['refusal']}"] += 1
-        elif error := (result.get("connection") or {}).get("error"):
+        elif error := _connection(result).get("error"):
             inconclusive[f"TCP probe from node {node} failed: {error}"] += 1
-            findings += _findings(facts, node, probe, result) if _is_conclusive(facts, probe, result) else ()
+            if _is_conclusive(facts, probe, result):
+                findings += _findings(facts, node, probe, result)
         elif not _is_conclusive(facts, probe, result):
             inconclusive[f"who replied: the speaker on node {probe.owner} does not report its MAC addresses"] += 1
         else:
-            found = list(_findings(facts, node, probe, result))
-            timed_out = [one.code for one in found] == ["LB072"] and _said(result) == "nothing"
-            if timed_out and (doubt := _doubt_about_timeout(facts, node, probe, answered)):
+            of_probe = list(_findings(facts, node, probe, result))
+            codes = [finding.code for finding in of_probe]
+            only_timed_out = codes == ["LB072"] and _said(result) == "nothing"
+            doubt = _doubt_about_timeout(facts, node, probe, answered) if only_timed_out else ""
+            if doubt:
                 inconclusive[f"{probe.service}: port {probe.port} did not answer node {node}, but {doubt}"] += 1
             else:
-                findings += (fitted(one, facts, facts.service(probe.service)) for one in found)
+                findings += (fitted(finding, facts, facts.service(probe.service)) for finding in of_probe)
     missing = (*left_out, *inconclusive)
-    skipped = "" if probed or missing else "no IP is announced over layer 2"
+    nothing_to_probe = not probed and not missing
+    skipped = "no IP is announced over layer 2" if nothing_to_probe else ""
     failures, warnings = by_severity(findings)
     return CheckResult(
         GROUP,
@@ -146,11 +193,15 @@ def evaluate(facts: Facts, probed: Sequence[tuple[str, Probe, ProbeResult]], lef
 
 def uncontested(probed: Sequence[tuple[str, Probe, ProbeResult]]) -> frozenset[str]:
     """Return the IPs for which only speakers replied."""
-    return frozenset(
-        probe.address
-        for _, probe, result in probed
-        if result.get("replies") and all(one.get("node") for one in result["replies"])
-    )
+    addresses = set()
+    for _, probe, result in probed:
+        if result.get("replies") and _all_from_nodes(result["replies"]):
+            addresses.add(probe.address)
+    return frozenset(addresses)
+
+
+def _all_from_nodes(replies: Sequence[ProbeResult]) -> bool:
+    return all(reply.get("node") for reply in replies)
 
 
 def accepted(probed: Sequence[tuple[str, Probe, ProbeResult]]) -> frozenset[str]:
@@ -158,13 +209,18 @@ def accepted(probed: Sequence[tuple[str, Probe, ProbeResult]]) -> frozenset[str]
     return frozenset(probe.address for _, probe, result in probed if _said(result) == "accepted")
 
 
+def _connection(result: ProbeResult) -> ProbeResult:
+    return result.get("connection") or {}
+
+
 def _said(result: ProbeResult) -> str | None:
-    return (result.get("connection") or {}).get("said")
+    return _connection(result).get("said")
 
 
 def _doubt_about_timeout(facts: Facts, node: str, probe: Probe, answered: Container[str]) -> str:
     """Return why a timeout may be the probing node's doing, as with an eBPF data plane; empty if it counts."""
-    if node not in answered and not facts.speakers.get(node, {}).get("probes", {}).get("ever_answered"):
+    ever_answered = facts.speakers.get(node, {}).get("probes", {}).get("ever_answered")
+    if node not in answered and not ever_answered:
         return "no SYN from that node was ever answered: its CNI may intercept them"
     if endpoints.ready_nodes(probe.service, facts) == {node}:
         return "all endpoints are on that node: its CNI may keep their replies"
@@ -172,24 +228,31 @@ def _doubt_about_timeout(facts: Facts, node: str, probe: Probe, answered: Contai
 
 
 def _is_conclusive(facts: Facts, probe: Probe, result: ProbeResult) -> bool:
-    known = result.get("all_known") or interfaces.macs(probe.owner, facts)
-    return bool(known) or all(one.get("node") for one in result["replies"])
+    """Return whether the replies of nodes can be told from those of foreign hosts."""
+    macs_known = result.get("all_known") or interfaces.macs(probe.owner, facts)
+    return bool(macs_known) or _all_from_nodes(result["replies"])
 
 
 def _findings(facts: Facts, node: str, probe: Probe, result: ProbeResult) -> Iterator[Finding]:
-    owner, own = probe.owner, interfaces.macs(probe.owner, facts)
+    owner = probe.owner
+    owners_macs = interfaces.macs(owner, facts)
     about = f"{probe.service}: {probe.address}"
     replies: Sequence[ProbeResult] = result["replies"]
     if not replies:
         text = f"{about} is announced by node {owner}, but an ARP/NDP probe from node {node} got no reply"
         yield _no_carrier(facts, node, probe) or Finding("LB070", text, advisory=True)
         return
-    expected = [one for one in replies if one.get("node") == owner or one["mac"] in own]
-    unexpected = [one for one in replies if one not in expected]
-    for one in unexpected:
-        who = f"node {one['node']} ({one['mac']})" if one.get("node") else f"a foreign host with MAC {one['mac']}"
+    expected = []
+    unexpected = []
+    for reply in replies:
+        if reply.get("node") == owner or reply["mac"] in owners_macs:
+            expected.append(reply)
+        else:
+            unexpected.append(reply)
+    for reply in unexpected:
+        who = f"node {reply['node']} ({reply['mac']})" if reply.get("node") else f"a foreign host with MAC {reply['mac']}"
         text = f"{about} is announced by node {owner}, but {who} replies {'too' if expected else 'instead'}"
-        proxied = not expected and not one.get("node") and _said(result) == "accepted"
+        proxied = not expected and not reply.get("node") and _said(result) == "accepted"
         yield Finding("LB071", f"{text}, as with proxy ARP" if proxied else text, advisory=proxied)
     if _said(result) == "refused" and not unexpected:
         yield Finding("LB072", f"{about} port {probe.port} refuses connections (probed from node {node})")
@@ -201,9 +264,10 @@ def _findings(facts: Facts, node: str, probe: Probe, result: ProbeResult) -> Ite
 def _no_carrier(facts: Facts, prober: str, probe: Probe) -> Finding | None:
     """Explain an unanswered probe by a lost link, on the owner or on the node that probed."""
     announcing = interfaces.announcing(probe.owner, probe.address, facts)
-    for node, some in ((probe.owner, announcing), (prober, interfaces.of_node(prober, facts))):
-        facing = interfaces.facing(some, probe.address)
-        if facing and not any(one["carrier"] for one in facing.values()):
+    for node, links in ((probe.owner, announcing), (prober, interfaces.of_node(prober, facts))):
+        facing = interfaces.facing(links, probe.address)
+        has_carrier = any(link["carrier"] for link in facing.values())
+        if facing and not has_carrier:
             cause = f"{', '.join(facing)} of node {node} has no carrier"
             text = f"{probe.service}: {probe.address} is unreachable from node {prober}: {cause}"
             return Finding("LB073", text, advisory=node == prober)
@@ -212,6 +276,9 @@ def _no_carrier(facts: Facts, prober: str, probe: Probe) -> Finding | None:
 
 def _dropped(facts: Facts, probe: Probe, mac: str) -> Finding | None:
     """Explain an unanswered SYN by a setting of the interface that answered ARP or NDP."""
-    used = {name: one for name, one in interfaces.announcing(probe.owner, probe.address, facts).items() if one["mac"] == mac}
-    found = interfaces.drops(probe.owner, probe.address, used, facts, from_subnet=True)
-    return found and replace(found, text=f"{probe.service}: {found.text}")
+    announcing = interfaces.announcing(probe.owner, probe.address, facts)
+    used = {name: link for name, link in announcing.items() if link["mac"] == mac}
+    finding = interfaces.drops(probe.owner, probe.address, used, facts, from_subnet=True)
+    if finding is None:
+        return None
+    return replace(finding, text=f"{probe.service}: {finding.text}")

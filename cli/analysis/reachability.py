@@ -9,7 +9,7 @@ from typing import Final
 
 from cli.analysis.announcements import Announcers
 from cli.analysis.findings import Finding
-from cli.facts.model import Facts
+from cli.facts.model import Facts, Status
 from config.model import InterfaceName, IPAddress
 from config.networks import Network, Networks
 from controller.node_networks import node_view, state_view
@@ -21,26 +21,27 @@ CONFLICT_RECENT_S: Final = 300.0
 def bound_ips(key: str, facts: Facts) -> Iterator[Finding]:
     """Yield the nodes whose kernel replies for the Service's IP, because an interface has it."""
     for node, status in sorted(facts.speakers.items()):
-        for one in status.get("bound_ips", ()):
-            if one["service"] == key:
-                yield Finding("LB091", f"{one['address']} is configured on {one['interface']} of node {node}")
+        for binding in status.get("bound_ips", ()):
+            if binding["service"] == key:
+                yield Finding("LB091", f"{binding['address']} is configured on {binding['interface']} of node {node}")
 
 
 def conflicts(key: str, addresses: Collection[str], nodes: Sequence[str], facts: Facts) -> Iterator[tuple[Finding, bool]]:
     """Yield the foreign hosts that the announcing nodes saw claim one of the IPs, and whether they may still have it."""
     for node in nodes:
         if node not in facts.speakers:
-            events = (one for one in reversed(facts.about(key).events) if one.reason == "addressConflict")
-            if (event := next(events, None)) is not None:
-                yield Finding("LB020", f"at {event.at}, {event.note}"), False
+            events = [event for event in facts.about(key).events if event.reason == "addressConflict"]
+            if events:
+                latest = events[-1]
+                yield Finding("LB020", f"at {latest.at}, {latest.note}"), False
             continue
         claims = facts.speakers[node].get("plan", {}).get("conflicts", {})
         for address in addresses:
-            for one in claims.get(address, ()):
-                if one.get("foreign", not one["speaker"]):  # Speakers up to 0.4 do not say whether they reported it.
-                    text = f"a foreign host with MAC {one['mac']} claimed {address} on {one['interface']} of node {node}"
-                    ongoing = one["seconds_ago"] <= CONFLICT_RECENT_S and address not in facts.uncontested
-                    yield Finding("LB020", f"{text}, {one['seconds_ago']:.0f} s ago"), ongoing
+            for claim in claims.get(address, ()):
+                if claim.get("foreign", not claim["speaker"]):  # Speakers up to 0.4 do not say whether they reported it.
+                    text = f"a foreign host with MAC {claim['mac']} claimed {address} on {claim['interface']} of node {node}"
+                    ongoing = claim["seconds_ago"] <= CONFLICT_RECENT_S and address not in facts.uncontested
+                    yield Finding("LB020", f"{text}, {claim['seconds_ago']:.0f} s ago"), ongoing
 
 
 def outside_subnet(key: str, addresses: Collection[IPAddress], announcing: Announcers, facts: Facts) -> Iterator[Finding]:
@@ -49,17 +50,32 @@ def outside_subnet(key: str, addresses: Collection[IPAddress], announcing: Annou
     for node in announcing.layer2:
         if node not in known:
             continue
-        named = {name for one in facts.about(key).layer2 if one.node == node for name in one.where}
+        named: set[str] = set()
+        for announcement in facts.about(key).layer2:
+            if announcement.node == node:
+                named.update(announcement.where)
+        own_subnets = [subnet for _, subnet in known[node]]
+        if named:
+            own_subnets = [subnet for interface, subnet in known[node] if interface in named]
         for address in addresses:
-            own = [net for name, net in known[node] if net.version == address.version and (not named or name in named)]
-            # An interface that an L2Advertisement names needs no address.
-            if any(address in net for net in own) or (named and not own) or address in _node_ips(facts):
+            of_family = [subnet for subnet in own_subnets if subnet.version == address.version]
+            in_subnet = any(address in subnet for subnet in of_family)
+            unnumbered = named and not of_family  # An interface that an L2Advertisement names needs no address.
+            if in_subnet or unnumbered or address in _node_ips(facts):
                 continue
-            inside = [other for other, some in known.items() if other != node and any(address in net for _, net in some)]
+            inside = _nodes_in_subnet(address, known) - {node}
             if inside or not announcing.routers:
                 where = f" on {', '.join(sorted(named))}" if named else ""
                 hint = f", unlike {min(inside)}" if inside else ""
                 yield Finding("LB068", f"{node} announces {address}, but has no address in its subnet{where}{hint}")
+
+
+def _nodes_in_subnet(address: IPAddress, known: Mapping[str, Networks]) -> set[str]:
+    nodes = set()
+    for node, node_networks in known.items():
+        if any(address in subnet for _, subnet in node_networks):
+            nodes.add(node)
+    return nodes
 
 
 def routed_in_subnet(addresses: Collection[IPAddress], announcing: Announcers, facts: Facts) -> Iterator[Finding]:
@@ -67,7 +83,7 @@ def routed_in_subnet(addresses: Collection[IPAddress], announcing: Announcers, f
     if announcing.layer2 or not announcing.routers or not announcing.known:
         return
     for address in addresses:
-        subnet = next((one for one in subnets(facts) if address in one), None)
+        subnet = next((candidate for candidate in subnets(facts) if address in candidate), None)
         if subnet is not None and address not in _node_ips(facts):
             yield Finding(
                 "LB047", f"{address} is advertised only over BGP, so hosts in its own subnet {subnet} cannot reach it"
@@ -77,21 +93,34 @@ def routed_in_subnet(addresses: Collection[IPAddress], announcing: Announcers, f
 @lru_cache(maxsize=2)
 def subnets(facts: Facts) -> Sequence[Network]:
     """Return the subnets of all nodes."""
-    return sorted({net for some in networks(facts).values() for _, net in some}, key=str)
+    distinct = {subnet for node_networks in networks(facts).values() for _, subnet in node_networks}
+    return sorted(distinct, key=str)
 
 
 @lru_cache(maxsize=2)
 def networks(facts: Facts) -> Mapping[str, Networks]:
     """Return the subnets of the nodes whose speakers report them."""
-    found: dict[str, Networks] = {
-        node: frozenset((InterfaceName(name), ip_network(net)) for name, one in links.items() for net in one["subnets"])
-        for node, status in facts.speakers.items()
-        if (links := status.get("interfaces"))
-    }
-    views = map(state_view, facts.states or ())
-    return found | {one.node: one.networks for one in views if one.networks is not None}
+    by_node: dict[str, Networks] = {}
+    for node, status in facts.speakers.items():
+        if links := status.get("interfaces"):
+            by_node[node] = _networks_of(links)
+    for state in facts.states or ():
+        view = state_view(state)
+        if view.networks is not None:
+            by_node[view.node] = view.networks
+    return by_node
+
+
+def _networks_of(links: Mapping[str, Status]) -> Networks:
+    pairs = set()
+    for name, link in links.items():
+        pairs |= {(InterfaceName(name), ip_network(subnet)) for subnet in link["subnets"]}
+    return frozenset(pairs)
 
 
 @lru_cache(maxsize=2)
 def _node_ips(facts: Facts) -> frozenset[IPAddress]:
-    return frozenset(address for one in facts.nodes or () for address in node_view(one).addresses)
+    addresses: set[IPAddress] = set()
+    for node in facts.nodes or ():
+        addresses.update(node_view(node).addresses)
+    return frozenset(addresses)

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Final
 
-from cli.analysis import checks
+from cli.analysis import checks, endpoints
 from cli.analysis.announcements import announcers, service_report
 from cli.analysis.explanation import Explanation, with_causes
 from cli.analysis.findings import Finding
@@ -27,41 +27,68 @@ def with_related(explanation: Explanation, facts: Facts, probed: Iterable[Cause]
     """Return the explanation with the causes from doctor's checks, and from the speakers' probes of this Service."""
     if explanation.reason in {"NOT_LOAD_BALANCER", "OTHER_CLASS"}:
         return explanation
-    prefix = f"{explanation.service}: "
-    confirmed = [(label, replace(one, text=one.text.removeprefix(prefix))) for label, one in probed if explanation.announced_by]
+    confirmed = []
+    if explanation.announced_by:
+        prefix = f"{explanation.service}: "
+        confirmed = [(label, replace(finding, text=finding.text.removeprefix(prefix))) for label, finding in probed]
     return with_causes(explanation, [*_related(explanation, facts), *confirmed], facts)
 
 
 def _related(explanation: Explanation, facts: Facts) -> Iterator[Cause]:
-    failures = {one.code for one in explanation.findings}
-    known = failures | {one.code for one in explanation.warnings}
-    announcing, suspects = announcers(explanation.service, facts).nodes, _suspects(explanation, facts)
+    failures = {finding.code for finding in explanation.findings}
+    known = failures | {warning.code for warning in explanation.warnings}
+    announcing = announcers(explanation.service, facts).nodes
+    suspects = _suspects(explanation, facts)
     shown = Counter[str]()
-    for one in dict.fromkeys(one for result in checks.run_checks(facts) for one in (*result.findings, *result.warnings)):
-        if one.code in known or shown[one.code] >= SHOWN_MAX:
+    for finding in _doctors_findings(facts):
+        if finding.code in known or shown[finding.code] >= SHOWN_MAX:
             continue
-        on_suspect = suspects is None or bool(suspects and (not one.nodes or one.nodes & suspects))
-        if (one.explains(Symptom.SPEAKER_MISSING) and on_suspect) or not failures.isdisjoint(CODES[one.code].leads_to):
-            yield Label.GUESS if one.code == "LB055" else Label.CAUSE, one
-        elif one.nodes & announcing or _puts_at_risk(one, explanation):
-            yield Label.WARNING, one
+        explains_missing_speaker = finding.explains(Symptom.SPEAKER_MISSING) and _concerns(finding, suspects)
+        leads_to_failure = not failures.isdisjoint(CODES[finding.code].leads_to)
+        if explains_missing_speaker or leads_to_failure:
+            label = Label.GUESS if finding.code == "LB055" else Label.CAUSE
+        elif finding.nodes & announcing or _puts_at_risk(finding, explanation):
+            label = Label.WARNING
         else:
             continue
-        shown[one.code] += 1
+        yield label, finding
+        shown[finding.code] += 1
+
+
+def _doctors_findings(facts: Facts) -> list[Finding]:
+    """Return the distinct failures and warnings of all checks."""
+    findings: list[Finding] = []
+    for result in checks.run_checks(facts):
+        findings += result.findings
+        findings += result.warnings
+    return list(dict.fromkeys(findings))
+
+
+def _concerns(finding: Finding, suspects: frozenset[str] | None) -> bool:
+    """Return whether a finding is about one of the suspects. One that names no nodes is about all."""
+    if suspects is None:
+        return True
+    nodes = finding.nodes or suspects
+    return bool(nodes & suspects)
 
 
 def _suspects(explanation: Explanation, facts: Facts) -> frozenset[str] | None:
     """Return the nodes whose speakers may be why the Service fails; None for all."""
-    key, failures = explanation.service, {one.code for one in explanation.findings}
+    key = explanation.service
+    failures = {finding.code for finding in explanation.findings}
     if failures & _ABOUT_ANY_NODE:
         view = facts.service(key)
         if view is None or view.spec.external_traffic_policy != "Local" or "LB037" in failures:
             return None
-        ready = (one for part in facts.about(key).slices for one in part.endpoints or () if one.is_ready)
-        return frozenset(one.node_name for one in ready if one.node_name) or None
+        endpoint_nodes = frozenset(node for node in endpoints.ready_nodes(key, facts) if node)
+        return endpoint_nodes or None
     if failures & _ABOUT_ITS_NODES:
-        reports = (service_report(key, one) or {} for one in facts.speakers.values())
-        return frozenset(one["winner"] for one in reports if one.get("winner")).union(announcers(key, facts).layer2) or None
+        nodes = set(announcers(key, facts).layer2)
+        for status in facts.speakers.values():
+            report = service_report(key, status) or {}
+            if report.get("winner"):
+                nodes.add(report["winner"])
+        return frozenset(nodes) or None
     return frozenset()
 
 

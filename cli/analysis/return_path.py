@@ -19,11 +19,11 @@ def findings(facts: Facts, addresses: Collection[IPAddress]) -> Iterator[Finding
     """Yield the findings about the L2Advertisements of these IPs."""
     for (name, gateway, problem), nodes in _grouped(facts, addresses, "problems", "gateway", "problem"):
         yield Finding("LB131", f"replies for L2Advertisement {name} do not go through {gateway} on {nodes}: {problem}")
-    for (name, interface, other), nodes in _grouped(facts, addresses, "asymmetric", "interface", "leaves_by"):
+    for (name, interface, leaves_by), nodes in _grouped(facts, addresses, "asymmetric", "interface", "leaves_by"):
         command = f"kubectl annotate --overwrite l2advertisements.metallb.io -n {facts.lb_namespace} {name} {GATEWAY}=ROUTER_IP"
         yield Finding(
             "LB130",
-            f"requests for L2Advertisement {name} arrive on {interface} of {nodes}, but replies to remote clients would leave by {other}",
+            f"requests for L2Advertisement {name} arrive on {interface} of {nodes}, but replies to remote clients would leave by {leaves_by}",
             advice=f"If clients come through a router on {interface}, name it, with one IP per family: `{command}`",
         )
 
@@ -38,12 +38,13 @@ def _grouped(facts: Facts, addresses: Collection[IPAddress], kind: str, *fields:
     """Return the advertisement and these fields of each distinct report, with the nodes that make it."""
     nodes: dict[tuple[str, ...], set[str]] = defaultdict(set)
     for node, status in facts.speakers.items():
-        for one in status.get("return_paths", {}).get(kind, ()):
-            if _covers(one, addresses):
-                nodes[tuple(one[name] for name in ("advertisement", *fields))].add(node)
+        for report in status.get("return_paths", {}).get(kind, ()):
+            if _covers(report, addresses):
+                values = tuple(report[name] for name in ("advertisement", *fields))
+                nodes[values].add(node)
     return [(key, join_limited(sorted(names), NODES_SHOWN)) for key, names in sorted(nodes.items())]
 
 
 def _covers(report: Status, addresses: Collection[IPAddress]) -> bool:
     span = AddressRange(ip_address(report["first"]), ip_address(report["last"]))
-    return any(one in span for one in addresses)
+    return any(address in span for address in addresses)

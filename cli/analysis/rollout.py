@@ -12,6 +12,7 @@ import math
 from cli.analysis.findings import Finding
 from cli.facts.model import Facts, Rollout
 from config.text import join_limited
+from kube.objects import Node
 
 NODES_SHOWN = 3
 MINUTES_PER_POD = 2
@@ -21,24 +22,29 @@ def check(facts: Facts) -> list[Finding] | None:
     """Return a finding for each stalled DaemonSet; None if that is unknown."""
     if facts.daemons is None or facts.nodes is None:
         return None
-    not_ready = {
-        node.metadata.name
-        for node in facts.nodes
-        if any(condition.type == "Ready" and condition.status != "True" for condition in node.status.conditions or ())
-    }
+    not_ready = {node.metadata.name for node in facts.nodes if _is_not_ready(node)}
     down = {pod.home for pod in facts.daemons_of("speaker") if not pod.ready} & not_ready
     if not down:
         return []
     if facts.environment is None or facts.environment.rollouts is None:
         return None
-    return [finding for rollout in facts.environment.rollouts if (finding := _stalled(rollout, down, facts))]
+    findings = (_stalled(rollout, down, facts) for rollout in facts.environment.rollouts)
+    return [finding for finding in findings if finding is not None]
+
+
+def _is_not_ready(node: Node) -> bool:
+    conditions = node.status.conditions or ()
+    return any(condition.status != "True" for condition in conditions if condition.type == "Ready")
 
 
 def _stalled(rollout: Rollout, down: set[str], facts: Facts) -> Finding | None:
     pods = [pod for pod in facts.daemons_of("speaker") if pod.owner == rollout.name]
     blocking = sorted({pod.home for pod in pods} & down)
     outdated = sorted({pod.home for pod in pods if pod.revision != rollout.revision} - down)
-    if not outdated or not 0 < _limit(rollout) <= len(blocking):
+    if not outdated:
+        return None
+    limit_is_used_up = 0 < _limit(rollout) <= len(blocking)
+    if not limit_is_used_up:
         return None
     return Finding(
         "LB155",
@@ -51,7 +57,10 @@ def _stalled(rollout: Rollout, down: set[str], facts: Facts) -> Finding | None:
 def _limit(rollout: Rollout) -> int:
     """Return maxUnavailable as a number of Pods."""
     limit = rollout.max_unavailable
-    return limit if isinstance(limit, int) else math.ceil(int(limit.removesuffix("%")) * rollout.desired / 100)
+    if isinstance(limit, int):
+        return limit
+    percent = int(limit.removesuffix("%"))
+    return math.ceil(percent * rollout.desired / 100)
 
 
 def _command(rollout: Rollout, namespace: str, blocking: int, outdated: int) -> str:

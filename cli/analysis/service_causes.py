@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from itertools import islice
@@ -59,32 +59,43 @@ class Subject:
 def find(subject: Subject, facts: Facts) -> list[Cause]:
     """Return the causes that apply to a Service. An IP that is left out of the announcement needs no further cause."""
     missing = unannounced(subject, facts)
-    rest = replace(subject, addresses=tuple(one for one in subject.addresses if one not in missing))
-    found = [(Label.BROKEN, one) for one in missing.values()]
-    return found + [one for causes in CAUSES for one in islice(dict.fromkeys(causes(rest, facts)), SHOWN_MAX)]
+    rest = replace(subject, addresses=tuple(address for address in subject.addresses if address not in missing))
+    causes = [(Label.BROKEN, finding) for finding in missing.values()]
+    for find_causes in CAUSES:
+        distinct = dict.fromkeys(find_causes(rest, facts))
+        causes += islice(distinct, SHOWN_MAX)
+    return causes
 
 
 def unannounced(subject: Subject, facts: Facts) -> dict[IPAddress, Finding]:
     """Return the IPs of an announced Service that no node answers for or advertises, each with the reason."""
-    found, announcers = {}, subject.announcers
+    missing = {}
+    announcers = subject.announcers
     for address in subject.addresses:
         reasons = [_not_answered(subject.key, address, node, facts) for node in announcers.layer2]
         if announcers.routers:
             reasons.append(bgp_families.unadvertised(subject.key, address, announcers, facts))
-        if reasons and all(reasons):
-            found[address] = next(filter(None, reasons))
-    return found
+        findings = [reason for reason in reasons if reason is not None]
+        if findings and len(findings) == len(reasons):  # None stands for a node or session that carries the IP.
+            missing[address] = findings[0]
+    return missing
 
 
 def _not_answered(key: str, address: IPAddress, node: str, facts: Facts) -> Finding | None:
     """Return the speaker's own reason, if it announces the Service without this IP."""
     status = facts.speakers.get(node, {})
-    report, owned = service_report(key, status), status.get("plan", {}).get("owned")
+    report = service_report(key, status)
+    owned = status.get("plan", {}).get("owned")
     if report is None or owned is None or not report["announcing"] or str(address) in owned:
         return None
     _, _, no_interface = report["detail"].partition(f"{address} is not announced: ")
-    code = getattr(codes.of_reason(report["reason"]), "number", "LB038" if no_interface else "LB044")
-    return Finding(code, f"{node} does not answer for {address}: {no_interface or report['detail']}")
+    if code := codes.of_reason(report["reason"]):
+        number = code.number
+    elif no_interface:
+        number = "LB038"
+    else:
+        number = "LB044"
+    return Finding(number, f"{node} does not answer for {address}: {no_interface or report['detail']}")
 
 
 def _rejected_write(subject: Subject, facts: Facts) -> Iterator[Cause]:
@@ -96,25 +107,37 @@ def _unhealthy_nodes(subject: Subject, facts: Facts) -> Iterator[Cause]:
     """An unhealthy node keeps an IP while no healthier node is eligible."""
     nodes = subject.announcers.nodes
     for name, node in node_health.health(facts).items():
-        if name in nodes and (problems := node_health.problems(node)):
+        if name not in nodes:
+            continue
+        if problems := node_health.problems(node):
             yield Label.WARNING, Finding("LB075", f"{name} is unhealthy: {'; '.join(problems)}")
 
 
 def _aggregation(subject: Subject, facts: Facts) -> Iterator[Cause]:
     if subject.view is not None and facts.has_all_config:
-        yield from ((Label.WARNING, one) for one in aggregation.warnings([subject.view], facts))
+        yield from ((Label.WARNING, finding) for finding in aggregation.warnings([subject.view], facts))
 
 
 def _missing_endpoints(subject: Subject, facts: Facts) -> Iterator[Cause]:
     """A missing port is a warning while another port works."""
     if subject.view is not None:
         gaps = endpoints.gaps(subject.view, subject.addresses, subject.announcers.nodes, facts)
-        for one, total in sorted(gaps, key=lambda gap: not gap[1]):
-            yield Label.BROKEN if total else Label.WARNING, one
+        yield from _worst_first(gaps, Label.BROKEN)
+
+
+def _worst_first(judged: Iterable[tuple[Finding, bool]], label: Label) -> Iterator[Cause]:
+    """Yield the severe findings under this label, and then the others as warnings. Only the first few are shown."""
+    warnings = []
+    for finding, severe in judged:
+        if severe:
+            yield label, finding
+        else:
+            warnings.append((Label.WARNING, finding))
+    yield from warnings
 
 
 def _bound_ips(subject: Subject, facts: Facts) -> Iterator[Cause]:
-    yield from ((Label.CONFLICT, one) for one in reachability.bound_ips(subject.key, facts))
+    yield from ((Label.CONFLICT, finding) for finding in reachability.bound_ips(subject.key, facts))
 
 
 def _split_ips(subject: Subject, facts: Facts) -> Iterator[Cause]:
@@ -123,28 +146,28 @@ def _split_ips(subject: Subject, facts: Facts) -> Iterator[Cause]:
 
 
 def _foreign_hosts(subject: Subject, facts: Facts) -> Iterator[Cause]:
-    found = reachability.conflicts(subject.key, list(map(str, subject.addresses)), subject.announcers.layer2, facts)
-    for one, ongoing in sorted(found, key=lambda conflict: not conflict[1]):
-        yield Label.CONFLICT if ongoing else Label.WARNING, one
+    addresses = [str(address) for address in subject.addresses]
+    conflicts = reachability.conflicts(subject.key, addresses, subject.announcers.layer2, facts)
+    yield from _worst_first(conflicts, Label.CONFLICT)
 
 
 def _wrong_subnet(subject: Subject, facts: Facts) -> Iterator[Cause]:
     outside = reachability.outside_subnet(subject.key, subject.addresses, subject.announcers, facts)
     inside = reachability.routed_in_subnet(subject.addresses, subject.announcers, facts)
-    yield from ((Label.WARNING, one) for one in (*outside, *inside))
+    yield from ((Label.WARNING, finding) for finding in (*outside, *inside))
 
 
 def _interface_settings(subject: Subject, facts: Facts) -> Iterator[Cause]:
     """These are warnings until a probe confirms them: an eBPF data plane or a routing rule may get around the setting."""
     for node in subject.announcers.layer2:
         for address in subject.addresses:
-            if (one := interfaces.obstacle(node, str(address), facts)) is not None:
-                yield Label.WARNING, one
+            if finding := interfaces.obstacle(node, str(address), facts):
+                yield Label.WARNING, finding
 
 
 def _return_paths(subject: Subject, facts: Facts) -> Iterator[Cause]:
     if subject.announcers.layer2:
-        yield from ((Label.WARNING, one) for one in return_path.findings(facts, subject.addresses))
+        yield from ((Label.WARNING, finding) for finding in return_path.findings(facts, subject.addresses))
 
 
 CAUSES: Final = (

@@ -19,21 +19,24 @@ def splits(service: Service, facts: Facts) -> Iterator[Finding]:
     """
     ips = _ips(service)
     for ip in ips:
-        for other in _services_by_ip(facts)[ip]:
-            if _ips(other)[0] != ips[0]:
-                ours, theirs = announcers(service.key, facts).layer2, announcers(other.key, facts).layer2
-                if ours and theirs and set(ours).isdisjoint(theirs):
-                    yield Finding("LB150", f"{ours[0]} and {theirs[0]} both answer for {ip}, which {other.key} shares")
+        for sharer in _services_by_ip(facts)[ip]:
+            if _ips(sharer)[0] == ips[0]:
+                continue
+            ours = announcers(service.key, facts).layer2
+            theirs = announcers(sharer.key, facts).layer2
+            if ours and theirs and set(ours).isdisjoint(theirs):
+                yield Finding("LB150", f"{ours[0]} and {theirs[0]} both answer for {ip}, which {sharer.key} shares")
 
 
 def _ips(service: Service) -> list[str]:
-    return [entry.ip for entry in service.status.load_balancer.ingress or () if entry.ip]
+    ingress = service.status.load_balancer.ingress or ()
+    return [entry.ip for entry in ingress if entry.ip]
 
 
 @lru_cache(maxsize=2)
 def _services_by_ip(facts: Facts) -> Mapping[str, list[Service]]:
-    found = defaultdict(list)
+    services = defaultdict(list)
     for service in facts.services or ():
         for ip in _ips(service):
-            found[ip].append(service)
-    return found
+            services[ip].append(service)
+    return services

@@ -44,7 +44,10 @@ class Backend:
     @property
     def nodes(self) -> set[str | None]:
         """The nodes with a ready endpoint."""
-        return {one.node_name for part in self.slices or () for one in part.endpoints or () if one.is_ready}
+        nodes = set()
+        for endpoint_slice in self.slices or ():
+            nodes |= _ready_nodes(endpoint_slice)
+        return nodes
 
     @property
     def outage(self) -> str:
@@ -55,16 +58,13 @@ class Backend:
 
     def ports(self, ip: str) -> set[str]:
         """Return the ports, as TCP/80, that have a ready endpoint in the family of this IP; all ports if that is unknown."""
-        family = "IPv6" if ":" in ip else "IPv4"
-        ready = [
-            part for part in self.slices or () if part.address_type == family and any(e.is_ready for e in part.endpoints or ())
-        ]
-        is_unknown = self.slices is None or is_served_by_cilium(self.slices)
-        return {
-            f"{port.protocol}/{port.port}"
-            for port in self.service.spec.ports or ()
-            if is_unknown or any(not part.ports or port.name in {one.name or "" for one in part.ports} for part in ready)
-        }
+        ports = self.service.spec.ports or ()
+        if self.slices is not None and not is_served_by_cilium(self.slices):
+            family = "IPv6" if ":" in ip else "IPv4"
+            of_family = [candidate for candidate in self.slices if candidate.address_type == family]
+            ready = [candidate for candidate in of_family if _ready_nodes(candidate)]
+            ports = tuple(port for port in ports if _serves(ready, port))
+        return {f"{port.protocol}/{port.port}" for port in ports}
 
     def clients(self, ip: str) -> list[tuple[int, int]]:
         """Return the first and last address of each source range that may connect to this IP, in order."""
@@ -72,15 +72,35 @@ class Backend:
         networks = [ip_network(text.strip(), strict=False) for text in listed]
         version = ip_network(ip).version
         # kube-proxy does not filter a family for which no range is listed.
-        ours = [one for one in networks if one.version == version] or [ip_network((ip, 0), strict=False)]
-        return sorted((int(one[0]), int(one[-1])) for one in ours)
+        of_family = [network for network in networks if network.version == version]
+        if not of_family:
+            of_family = [ip_network((ip, 0), strict=False)]
+        return sorted((int(network[0]), int(network[-1])) for network in of_family)
 
     def admits(self, ip: str, first: int, last: int) -> bool:
         """Return whether all clients in a range may connect to this IP."""
+        first_uncovered = first
         for start, end in self.clients(ip):
-            if start <= first <= end:
-                first = end + 1
-        return first > last
+            if start <= first_uncovered <= end:
+                first_uncovered = end + 1
+        return first_uncovered > last
+
+
+def _ready_nodes(endpoint_slice: objects.EndpointSlice) -> set[str | None]:
+    endpoints = endpoint_slice.endpoints or ()
+    return {endpoint.node_name for endpoint in endpoints if endpoint.is_ready}
+
+
+def _serves(slices: Sequence[objects.EndpointSlice], port: objects.ServicePort) -> bool:
+    """Return whether one of the slices has a Service's port. One that lists no ports counts for all."""
+    for endpoint_slice in slices:
+        if not endpoint_slice.ports:
+            return True
+        for slice_port in endpoint_slice.ports:
+            name = slice_port.name or ""
+            if name == port.name:
+                return True
+    return False
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,18 +113,26 @@ class Preflight:
 
 def ips_of(service: objects.Service | None) -> tuple[str, ...]:
     """Return the IPs in a Service's status; none for a deleted Service."""
-    return () if service is None else tuple(one.ip for one in service.status.load_balancer.ingress or () if one.ip)
+    if service is None:
+        return ()
+    ingress = service.status.load_balancer.ingress or ()
+    return tuple(entry.ip for entry in ingress if entry.ip)
 
 
 def check(old: Backend, new: Backend, facts: Facts) -> Preflight:
     """Return the errors and warnings for transferring the IPs of `old` to `new`."""
-    result, ips = Preflight(), ips_of(old.service)
+    result = Preflight()
+    ips = ips_of(old.service)
     _run_planners(old, new, facts, result)
-    result.errors.extend([new.outage] if new.outage else _losses(old, new, ips))
+    if new.outage:
+        result.errors.append(new.outage)
+    else:
+        result.errors.extend(_losses(old, new, ips))
     result.warnings.extend(f"a rollback will need --force: {text}" for text in _losses(new, old, ips))
+    both_local = all(backend.service.spec.external_traffic_policy == "Local" for backend in (old, new))
     if old.slices is None or new.slices is None:
         result.warnings.append("endpoints were not checked: no permission to list EndpointSlices")
-    elif all(one.service.spec.external_traffic_policy == "Local" for one in (old, new)) and not old.nodes & new.nodes:
+    elif both_local and old.nodes.isdisjoint(new.nodes):
         result.warnings.append(NO_COMMON_NODE)
     return result
 
@@ -119,43 +147,56 @@ def _losses(old: Backend, new: Backend, ips: Sequence[str]) -> Iterator[str]:
 
 
 def _run_planners(old: Backend, new: Backend, facts: Facts, result: Preflight) -> None:
-    ips, now = ips_of(old.service), planner_of(facts)
-    if now is None or facts.namespaces is None or new.key not in now.services or not now.ledger.addresses_of(old.key):
+    """Add the controller's objections to the transfer and to its rollback, and what the speakers would no longer announce."""
+    ips = ips_of(old.service)
+    before = planner_of(facts)
+    if before is None or facts.namespaces is None or new.key not in before.services or not before.ledger.addresses_of(old.key):
         why = next(iter(facts.read_failures), f"the IP of {old.key} is not from a pool in namespace {facts.lb_namespace}")
         result.warnings.append(f"pools, advertisements and the rollback were not checked: {why}")
         return
-    if why := now.transfer_blocker(now.services[old.key], now.services[new.key]):
+    if why := before.transfer_blocker(before.services[old.key], before.services[new.key]):
         result.errors.append(why)
         return
-    then = planner_of(_with_ips(facts, {old.key: (), new.key: ips}))
-    assert then is not None
-    source, target = (replace(then.services[key], recorded=then.decisions[key].recorded) for key in (old.key, new.key))
-    if not set(ips) <= set(map(str, target.recorded.addresses)):
-        result.errors.append(f"{new.key} would not keep the IP: {then.decisions[new.key].detail}")
+
+    # A controller that starts with the IPs in the new Service's status shows whether they would stay there.
+    after = planner_of(_with_ips(facts, {old.key: (), new.key: ips}))
+    assert after is not None
+    source = replace(after.services[old.key], recorded=after.decisions[old.key].recorded)
+    target = replace(after.services[new.key], recorded=after.decisions[new.key].recorded)
+    source_ips = [str(address) for address in source.recorded.addresses]
+    target_ips = [str(address) for address in target.recorded.addresses]
+    if not set(ips) <= set(target_ips):
+        result.errors.append(f"{new.key} would not keep the IP: {after.decisions[new.key].detail}")
         return
-    if why := then.transfer_blocker(target, source):
+    if why := after.transfer_blocker(target, source):
         result.errors.append(f"a rollback would be impossible: {why}")
-    if conflict := then.external_ips.conflict(target, target.recorded.addresses):
+    if conflict := after.external_ips.conflict(target, target.recorded.addresses):
         result.errors.append(conflict.note)
-    after = _with_ips(facts, {one.key: tuple(map(str, one.recorded.addresses)) for one in (source, target)})
-    _compare_announcements(old.key, new.key, facts, after, result)
+    transferred = _with_ips(facts, {source.key: source_ips, target.key: target_ips})
+    _compare_announcements(old.key, new.key, facts, transferred, result)
 
 
 def _compare_announcements(old: ServiceKey, new: ServiceKey, before: Facts, after: Facts, result: Preflight) -> None:
-    speakers, routers = ElectionSimulator.of(before), BgpSimulator()
+    speakers = ElectionSimulator.of(before)
+    routers = BgpSimulator()
     if speakers is None or None in before.configuration.values():
         result.warnings.append(f"advertisements were not checked: {'; '.join(map(str, before.read_failures))}")
         return
-    old_election, peers = speakers.decide(before)[old], routers.decide(before, speakers.world).of(old)
-    interfaces = _interfaces(old, old_election.winner, speakers.world)
-    new_election, routes = speakers.decide(after)[new], routers.decide(after, speakers.world)
+    # `speakers.world` is the input of the last election, so the order of these steps matters.
+    old_election = speakers.decide(before)[old]
+    old_peers = routers.decide(before, speakers.world).of(old)
+    old_interfaces = _interfaces(old, old_election.winner, speakers.world)
+    new_election = speakers.decide(after)[new]
+    routes = routers.decide(after, speakers.world)
+    new_interfaces = _interfaces(new, new_election.winner, speakers.world)
+    keeps_interfaces = "*" in new_interfaces or new_interfaces >= old_interfaces
     if old_election.winner is not None and new_election.winner is None:
         result.errors.append(f"no node would announce the IP over layer 2: {new_election.detail}")
-    elif not (left := _interfaces(new, new_election.winner, speakers.world)) >= interfaces and "*" not in left:
-        result.errors.append(
-            f"the IP would be announced only on {', '.join(sorted(left))}; check the L2Advertisements of {new}"
-        )
-    lost = {peer: nodes for peer, nodes in peers.items() if peer not in routes.of(new)}
+    elif not keeps_interfaces:
+        remaining = ", ".join(sorted(new_interfaces))
+        result.errors.append(f"the IP would be announced only on {remaining}; check the L2Advertisements of {new}")
+    new_peers = routes.of(new)
+    lost = {peer: nodes for peer, nodes in old_peers.items() if peer not in new_peers}
     result.errors.extend(f"BGPPeer {peer} would lose the route: {why}" for peer, why in routes.why(new, lost, {}).items())
 
 
@@ -166,19 +207,27 @@ def _interfaces(key: ServiceKey, node: NodeName | None, world: World) -> set[str
         election.cluster_index(world.cluster).selected_nodes,
     )
     advertisements = terms.advertisements if isinstance(terms, election.Match) else ()
-    return {name for one in advertisements if node in reach[one.name] for name in one.interfaces or ("*",)}
+    patterns: set[str] = set()
+    for advertisement in advertisements:
+        if node in reach[advertisement.name]:
+            patterns.update(advertisement.interfaces or ("*",))
+    return patterns
 
 
 def _with_ips(facts: Facts, ips: Mapping[str, Sequence[str]]) -> Facts:
     """Return the facts with these IPs in the Services' status, and without their transfer requests."""
 
     def edited(service: objects.Service) -> objects.Service:
+        if service.key not in ips:
+            return service
         ingress = tuple(objects.LoadBalancerIngress(ip=ip) for ip in ips[service.key])
-        annotations = {key: text for key, text in (service.metadata.annotations or {}).items() if key != HAND_OVER_TO}
+        annotations = dict(service.metadata.annotations or {})
+        annotations.pop(HAND_OVER_TO, None)
         return msgspec.structs.replace(
             service,
             metadata=msgspec.structs.replace(service.metadata, resource_version="", annotations=annotations),
             status=objects.ServiceStatus(load_balancer=objects.LoadBalancerStatus(ingress=ingress)),
         )
 
-    return replace(facts, services=tuple(edited(one) if one.key in ips else one for one in facts.services or ()))
+    services = facts.services or ()
+    return replace(facts, services=tuple(edited(service) for service in services))

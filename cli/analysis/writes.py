@@ -13,28 +13,37 @@ FAILURES_MIN: Final = 3
 
 def of_service(key: str, facts: Facts) -> str:
     """Return why the controller cannot update a Service's status; empty if it reports no such thing."""
-    error = _error((facts.controller or {}).get("pending_writes", {}).get(key, {}))
-    return error and f"the API server rejects the controller's status update: {error}"
+    controller = facts.controller or {}
+    error = _error(controller.get("pending_writes", {}).get(key, {}))
+    if not error:
+        return ""
+    return f"the API server rejects the controller's status update: {error}"
 
 
 def from_events(key: str, facts: Facts) -> str:
     """Return the same from the Service's Events, unless the controller has reported another outcome since."""
     reasons = {"StatusWriteFailed", "IPAllocated", "AllocationFailed"}
-    last = next((one for one in reversed(facts.about(key).events) if one.reason in reasons), None)
-    return last.note if last is not None and last.reason == "StatusWriteFailed" else ""
+    outcomes = [event for event in facts.about(key).events if event.reason in reasons]
+    if outcomes and outcomes[-1].reason == "StatusWriteFailed":
+        return outcomes[-1].note
+    return ""
 
 
 def check(facts: Facts) -> list[Finding] | None:
     """Return a finding for each daemon and kind of write that fails; None if no daemon responded."""
-    found = []
+    if not facts.statuses:
+        return None
+    findings = []
     for status in facts.statuses:
         node = status.get("node") if status.get("component") == "speaker" else None
+        daemon = f"speaker on {node}" if node else "controller"
         queues = {"Service statuses": status.get("pending_writes", {}), **status.get("pending_requests", {})}
         for kind, queue in queues.items():
-            if error := next(filter(None, map(_error, queue.values())), ""):
-                text = f"the {f'speaker on {node}' if node else 'controller'} cannot write {kind.replace('_', ' ')}: {error}"
-                found.append(Finding("LB024", text, nodes=frozenset([node] if node else ())))
-    return list(dict.fromkeys(found)) if facts.statuses else None
+            errors = (_error(pending) for pending in queue.values())
+            if first_error := next(filter(None, errors), ""):
+                finding = Finding("LB024", f"the {daemon} cannot write {kind.replace('_', ' ')}: {first_error}")
+                findings.append(finding.on(node) if node else finding)
+    return list(dict.fromkeys(findings))
 
 
 def _error(pending: Status) -> str:
