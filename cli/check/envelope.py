@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
+from cli.documents.trees import without_nulls
 from config.check import findings, unknown_field
 from config.compile import STRUCTS
 from config.crd import structural
@@ -33,8 +34,10 @@ _SERVER_FIELDS: Final = frozenset(
 
 def is_ours(document: Mapping[str, Any]) -> bool:
     """Return whether an object is a metallb.io resource, or looks like one with a mistyped apiVersion."""
-    group = str(document.get("apiVersion", "")).rpartition("/")[0]
-    return group == GROUP or (str(document.get("kind")) in {"IPAddressPool", "L2Advertisement"} and _is_misspelt_group(group))
+    group, _, _ = str(document.get("apiVersion", "")).rpartition("/")
+    if group == GROUP:
+        return True
+    return str(document.get("kind")) in {"IPAddressPool", "L2Advertisement"} and _is_misspelt_group(group)
 
 
 def _is_misspelt_group(group: str) -> bool:
@@ -48,15 +51,16 @@ def problems(document: Mapping[str, Any], namespace: str) -> Iterator[Finding]:
     if kind is None:
         yield _unknown_kind(str(document["kind"]))
         return
-    versions = [one.name for one in kind.versions]
+    versions = [served.name for served in kind.versions]
     if group != GROUP or version not in versions:
-        message, remedy = f"{kind.name} has no version {quoted(str(document['apiVersion']))}", f"use {GROUP}/{versions[-1]}"
+        message = f"{kind.name} has no version {quoted(str(document['apiVersion']))}"
+        remedy = f"use {GROUP}/{versions[-1]}"
         yield Finding("apiVersion", "unknown-version", message, remedy)
         return
     schema = structural(kind.storage.struct)["properties"]
-    inside = schema.get("spec", {}).get("properties", {})
+    spec_fields = schema.get("spec", {}).get("properties", {})
     for name in document:
-        if name in inside and name not in schema:
+        if name in spec_fields and name not in schema:
             yield Finding(str(name), "misplaced", f"{name} is outside spec", "indent it under spec")
         elif name not in schema:
             yield unknown_field(str(name), str(name), schema)
@@ -65,7 +69,8 @@ def problems(document: Mapping[str, Any], namespace: str) -> Iterator[Finding]:
 
 def _unknown_kind(name: str) -> Finding:
     if name in OPERATOR_KINDS:
-        message, remedy = f"{name} is read by MetalLB's operator only", "install metallb-py with its own manifests"
+        message = f"{name} is read by MetalLB's operator only"
+        remedy = "install metallb-py with its own manifests"
         return Finding("kind", "unknown-kind", message, remedy, severity=Severity.WARNING)
     remedy = did_you_mean(name, STRUCTS) or f"use one of {', '.join(sorted(STRUCTS))}"
     return Finding("kind", "unknown-kind", f"{GROUP} has no kind {quoted(name)}", remedy)
@@ -77,27 +82,30 @@ def _metadata(metadata: object, namespace: str) -> Iterator[Finding]:
     for name, value in metadata.items():
         path = f"metadata.{name}"
         if name in _METADATA:
-            present = {key: one for key, one in value.items() if one is not None} if isinstance(value, Mapping) else value
-            yield from findings(present, _METADATA[name], path) if value is not None else ()
+            if value is not None:
+                present = without_nulls(value) if isinstance(value, Mapping) else value
+                yield from findings(present, _METADATA[name], path)
         elif name not in _SERVER_FIELDS:
             yield unknown_field(path, str(name), _METADATA)
     name = metadata.get("name")
-    if isinstance(name, str) and name and (len(name) > NAME_MAX or not _NAME.fullmatch(name)):
-        better = re.sub(r"[^a-z0-9.]+", "-", name.lower()).strip("-.")[:NAME_MAX]
-        remedy = f"use {better}" if _NAME.fullmatch(better) else "start with a letter or digit"
-        yield Finding(
-            "metadata.name",
-            "name",
-            f"{quoted(name)} is not a valid name: use only lowercase letters, digits, '-' and '.'",
-            remedy,
-        )
+    if isinstance(name, str) and name:
+        yield from _name(name)
     labels = metadata.get("labels")
     if isinstance(labels, Mapping):
         yield from check_labels({key: value for key, value in labels.items() if isinstance(value, str)}, "metadata.labels")
     where = metadata.get("namespace") or ""
     if where != namespace:
-        message = f"{GROUP} resources are read only from namespace {namespace}, and this one " + (
-            f"is in {quoted(str(where))}" if where else "has no namespace"
-        )
+        actual = f"is in {quoted(str(where))}" if where else "has no namespace"
+        message = f"{GROUP} resources are read only from namespace {namespace}, and this one {actual}"
         remedy = f"set namespace: {namespace}, or pass metallb-py's namespace with --namespace"
         yield Finding("metadata.namespace", "namespace", message, remedy, severity=Severity.WARNING)
+
+
+def _name(name: str) -> Iterator[Finding]:
+    if len(name) <= NAME_MAX and _NAME.fullmatch(name):
+        return
+    hyphenated = re.sub(r"[^a-z0-9.]+", "-", name.lower())
+    suggestion = hyphenated.strip("-.")[:NAME_MAX]
+    remedy = f"use {suggestion}" if _NAME.fullmatch(suggestion) else "start with a letter or digit"
+    message = f"{quoted(name)} is not a valid name: use only lowercase letters, digits, '-' and '.'"
+    yield Finding("metadata.name", "name", message, remedy)

@@ -29,22 +29,11 @@ def finding(source: Document, *, alone: bool) -> Finding | None:
 
     `alone` means that the files contain no resource that they do read; a foreign one is then an error.
     """
-    file, document = source.file, source.value
+    file = source.file
+    document = source.value
     owner = product(document) if is_well_formed(document) else ""
     if owner:
-        holders = kube_vip.control_planes(document)
-        if holders and all(map(kube_vip.serves_only_control_plane, holders)):
-            return None
-        old = owner == "MetalLB"
-        message = (
-            ADDRESS_POOL_SPLIT
-            if document.get("kind") == "AddressPool"
-            else LEGACY_FORMAT
-            if old
-            else f"is {owner}'s configuration, which metallb-py does not read"
-        )
-        remedy = _remedy(document, file, holds_api_server_ip=bool(holders))
-        return Finding("", FOREIGN, message, remedy, severity=Severity.ERROR if old or alone else Severity.WARNING)
+        return _of_other_product(document, owner, file, alone=alone)
     if document.get("kind") and document.get("apiVersion"):
         return None
     meant_for_us = source.named or at(document, "kind", "") in STRUCTS or at(document, "apiVersion", "").startswith("metallb")
@@ -52,14 +41,25 @@ def finding(source: Document, *, alone: bool) -> Finding | None:
         return None
     if PurePath(file).name.startswith("values"):
         remedy = "check the rendered chart: helm template … | lbctl check -"
-        return Finding(
-            "",
-            "helm-values",
-            "not checked: these do not look like values of MetalLB's chart",
-            remedy,
-            severity=Severity.WARNING,
-        )
+        message = "not checked: these do not look like values of MetalLB's chart"
+        return Finding("", "helm-values", message, remedy, severity=Severity.WARNING)
     return NO_OBJECT
+
+
+def _of_other_product(document: Mapping[str, Any], owner: str, file: str, *, alone: bool) -> Finding | None:
+    holders = kube_vip.control_planes(document)
+    if holders and all(map(kube_vip.serves_only_control_plane, holders)):
+        return None
+    is_legacy = owner == "MetalLB"
+    if document.get("kind") == "AddressPool":
+        message = ADDRESS_POOL_SPLIT
+    elif is_legacy:
+        message = LEGACY_FORMAT
+    else:
+        message = f"is {owner}'s configuration, which metallb-py does not read"
+    remedy = _remedy(document, file, holds_api_server_ip=bool(holders))
+    is_error = is_legacy or alone
+    return Finding("", FOREIGN, message, remedy, severity=Severity.ERROR if is_error else Severity.WARNING)
 
 
 def _remedy(document: Mapping[str, Any], file: str, *, holds_api_server_ip: bool) -> str:

@@ -35,16 +35,22 @@ def findings(document: Mapping[str, Any], *, with_bgp: bool = False) -> Iterator
     yield from _switch(service, DIRECT_RETURN, "" if with_bgp else f"{_NEEDS_LOCAL} in layer 2 mode")
     yield from _switch(service, ANNOUNCE_WHILE_TERMINATING, _NEEDS_LOCAL)
     seen = observe.service(service)
-    for problem in filter(None, (seen.request_problem, seen.retention_problem)):
-        message, _, remedy = problem.partition("; ")
-        yield Finding(
-            "", "request", message, remedy, severity=Severity.ERROR if problem is seen.request_problem else Severity.WARNING
-        )
+    if seen.request_problem:
+        yield _request_finding(seen.request_problem, Severity.ERROR)
+    if seen.retention_problem:
+        yield _request_finding(seen.retention_problem, Severity.WARNING)
+
+
+def _request_finding(problem: str, severity: Severity) -> Finding:
+    """Return the finding for one of the controller's messages, which have the remedy after a semicolon."""
+    message, _, remedy = problem.partition("; ")
+    return Finding("", "request", message, remedy, severity=severity)
 
 
 def _switch(service: objects.Service, annotation: str, cluster_warning: str) -> Iterator[Finding]:
     """Check an annotation that turns a feature on or off. `cluster_warning` is empty if it works with both traffic policies."""
-    value = (service.metadata.annotations or {}).get(annotation, "false")
+    annotations = service.metadata.annotations or {}
+    value = annotations.get(annotation, "false")
     has_cluster_policy = service.spec.type == "LoadBalancer" and service.spec.external_traffic_policy != "Local"
     if value not in {"true", "false"}:
         message = f'invalid value "{sanitize(value)}"'
@@ -68,9 +74,10 @@ def against_pools(document: Mapping[str, Any], config: Config) -> Iterator[Findi
     if not seen.load_balancer:
         return
     pools = _possible_pools(seen, config)
-    if seen.wanted_host_part and pools and (problem := host_parts.request_problem(seen.wanted_host_part, pools[0])):
-        message, _, remedy = problem.partition("; ")
-        yield Finding("", "request", message, remedy, severity=Severity.WARNING)
+    if seen.wanted_host_part and pools:
+        problem = host_parts.request_problem(seen.wanted_host_part, pools[0])
+        if problem:
+            yield _request_finding(problem, Severity.WARNING)
     if service.spec.external_traffic_policy == "Local":
         yield from _aggregated(seen, pools, config)
 
@@ -86,8 +93,10 @@ def _possible_pools(service: Service, config: Config) -> list[Pool]:
 
 def _aggregated(seen: Service, pools: list[Pool], config: Config) -> Iterator[Finding]:
     """Yield a warning for a Local Service if every pool that it may get is advertised only as an aggregate."""
-    versions: list[int] = [one.version for one in seen.wanted_addresses] or [seen.primary]
-    warnings = [aggregation.without_host_route(config, one, seen.labels, versions) for one in pools]
+    versions: list[int] = [address.version for address in seen.wanted_addresses]
+    if not versions:
+        versions = [seen.primary]
+    warnings = [aggregation.without_host_route(config, pool, seen.labels, versions) for pool in pools]
     if warnings and all(warnings):
         remedy = CODES[aggregation.CODE].remedy
         remedy = remedy[0].lower() + remedy[1:].removesuffix(".")

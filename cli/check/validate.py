@@ -20,6 +20,7 @@ from cli.gitops.units import compile_units
 from cli.options import DEFAULT_NAMESPACE
 from config import dangling, known_annotations
 from config.cross_validation import ReferencePolicy
+from config.model import ObjectRef
 from config.problem import Finding, Problem
 
 
@@ -28,42 +29,63 @@ def check(documents: Sequence[Document], namespace: str | None = None, releases:
 
     `namespace` is where the daemons run: by default that of the Helm `releases`, or else metallb-system.
     """
-    watched = [namespace] if namespace else namespaces(releases) or [DEFAULT_NAMESPACE]
-    resources = [reference(one.value) for one in documents if is_configuration(one.value)]
+    detected = namespaces(releases) or [DEFAULT_NAMESPACE]
+    watched = [namespace] if namespace else detected
+    resources = [reference(document.value) for document in documents if is_configuration(document.value)]
+    problems = [*_of_each_document(documents, resources, watched, releases), *_of_units(documents, resources)]
+    problems = [(document, placeholders.explain(problem, document.value)) for document, problem in problems]
+    order = {id(document): number for number, document in enumerate(documents)}
+
+    def position(entry: tuple[Document, Problem]) -> tuple[int, int]:
+        document, problem = entry
+        return order[id(document)], document.line_of(problem.path)
+
+    problems.sort(key=position)
+    for release in releases:
+        problems += ((release.source, problem) for problem in values.problems(release))
+    located = (FileProblem(document.file, problem, document.line_of(problem.path)) for document, problem in problems)
+    return list(dict.fromkeys(located))
+
+
+def _of_each_document(
+    documents: Sequence[Document], resources: Sequence[ObjectRef], watched: Sequence[str], releases: Sequence[Release]
+) -> Iterator[tuple[Document, Problem]]:
+    """Yield the problems that a document has by itself. A release's values are not expected to be a Kubernetes object."""
     with_bgp = any(resource.kind == "BGPAdvertisement" for resource in resources)
-    values_files = {file for one in releases for file in (*one.files, real(one.source.file))}
-    found = [
-        (one, Problem.of(reference(one.value), finding))
-        for one in documents
-        for finding in _document_findings(one, watched, alone=not resources, with_bgp=with_bgp)
-        if reference(one.value).kind or finding.code == foreign.FOREIGN or real(one.file) not in values_files
-    ]
+    values_files = {file for release in releases for file in (*release.files, real(release.source.file))}
+    for document in documents:
+        ref = reference(document.value)
+        holds_values = not ref.kind and real(document.file) in values_files
+        for finding in _document_findings(document, watched, alone=not resources, with_bgp=with_bgp):
+            if not holds_values or finding.code == foreign.FOREIGN:
+                yield document, Problem.of(ref, finding)
+
+
+def _of_units(documents: Sequence[Document], resources: Sequence[ObjectRef]) -> Iterator[tuple[Document, Problem]]:
+    """Yield the problems of each unit's configuration, and those that Services have with its pools."""
     load_balancers = [document for document in documents if at(document.value, "spec.type", "") == "LoadBalancer"]
     for unit in compile_units(documents, ReferencePolicy.WARN):
-        found += unit.locate(
-            (*unit.compiled.problems, *dangling.names(unit.compiled, resources), *dangling.pools(unit.compiled))
-        )
-        found += (
-            (one, Problem.of(reference(one.value), finding))
-            for one in load_balancers
-            for finding in services.against_pools(one.value, unit.compiled.config)
-        )
-    found = [(one, placeholders.explain(problem, one.value)) for one, problem in found]
-    order = {id(document): number for number, document in enumerate(documents)}
-    found.sort(key=lambda one: (order[id(one[0])], one[0].line_of(one[1].path)))
-    found += ((one.source, problem) for one in releases for problem in values.problems(one))
-    return list(dict.fromkeys(FileProblem(one.file, problem, one.line_of(problem.path)) for one, problem in found))
+        compiled = unit.compiled
+        yield from unit.locate((*compiled.problems, *dangling.names(compiled, resources), *dangling.pools(compiled)))
+        for document in load_balancers:
+            for finding in services.against_pools(document.value, compiled.config):
+                yield document, Problem.of(reference(document.value), finding)
 
 
 def _document_findings(document: Document, watched: Sequence[str], *, alone: bool, with_bgp: bool) -> Iterator[Finding]:
     """Yield the findings that need no other document."""
-    value, ref = document.value, reference(document.value)
+    value = document.value
     if not isinstance(value, Mapping):
-        yield from (foreign.NO_OBJECT,) if document.named else ()
-    elif value.get("kind") and value.get("apiVersion") and envelope.is_ours(value) and ref.kind != "AddressPool":
-        yield from envelope.problems(value, ref.namespace if ref.namespace in watched else watched[0])
+        if document.named:
+            yield foreign.NO_OBJECT
+        return
+    ref = reference(value)
+    is_object = value.get("kind") and value.get("apiVersion")
+    if is_object and envelope.is_ours(value) and ref.kind != "AddressPool":
+        namespace = ref.namespace if ref.namespace in watched else watched[0]
+        yield from envelope.problems(value, namespace)
         yield from known_annotations.unknown(ref.kind, metadata_map(value, "annotations"))
     elif ref.kind == "Service" and value.get("apiVersion") == "v1":
         yield from services.findings(value, with_bgp=with_bgp)
-    elif other := foreign.finding(document, alone=alone):
-        yield other
+    elif finding := foreign.finding(document, alone=alone):
+        yield finding

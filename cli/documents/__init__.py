@@ -10,6 +10,7 @@ import json
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import Any, Final
 
 import yaml
@@ -40,12 +41,13 @@ class Document:
 
     def line_of(self, path: str) -> int:
         """Return the line of a path such as `spec.addresses[0]`, or of its innermost part that exists."""
-        node, line = self.node, self.line
-        for quoted, plain, name in _STEP.findall(path):
-            found = _child(node, quoted or plain or name)
-            if found is None:
+        node = self.node
+        line = self.line
+        for quoted, index, name in _STEP.findall(path):
+            child = _child(node, quoted or index or name)
+            if child is None:
                 break
-            mark, node = found
+            mark, node = child
             line = self.above + mark.line + 1
         return line
 
@@ -56,9 +58,12 @@ _STEP: Final = re.compile(r'\["([^"]*)"\]|\[([^\]]*)\]|([^.\[]+)')
 def _child(node: yaml.Node | None, step: str) -> tuple[yaml.Mark, yaml.Node] | None:
     """Return the position and the node of a mapping's key or a list's element."""
     if isinstance(node, yaml.MappingNode):
-        return next(((key.start_mark, value) for key, value in reversed(node.value) if key.value == step), None)
+        for key, value in reversed(node.value):  # Of repeated keys, the last one counts.
+            if key.value == step:
+                return key.start_mark, value
     if isinstance(node, yaml.SequenceNode) and step.isdecimal() and int(step) < len(node.value):
-        return node.value[int(step)].start_mark, node.value[int(step)]
+        element = node.value[int(step)]
+        return element.start_mark, element
     return None
 
 
@@ -113,7 +118,8 @@ def _decoded(file: str, data: bytes) -> str | FileProblem:
         line = data.count(b"\n", 0, error.start) + 1
         if encoding != "utf-8":
             return unreadable(file, 0, f"starts as {encoding[:6].upper()} but contains invalid characters", "save it as UTF-8")
-        byte, following = data[error.start : error.start + 1], data[error.start + 1 : error.start + 2]
+        byte = data[error.start : error.start + 1]
+        following = data[error.start + 1 : error.start + 2]
         likely = "perhaps GBK, Shift_JIS or Windows-1251"
         if following < b"\x80":  # Accented western letters mostly stand alone.
             likely = f"in Windows-1252 it would be {byte.decode('cp1252', 'replace')}"
@@ -121,7 +127,7 @@ def _decoded(file: str, data: bytes) -> str | FileProblem:
 
 
 _SEPARATOR: Final = re.compile(r"^---(?=\s|$)", re.MULTILINE)
-_SPACE: Final = re.compile(r"\s*")
+_NOT_SPACE: Final = re.compile(r"\S")
 _PAIR: Final = re.compile(r"\\ud[89ab][0-9a-f]{2}\\ud[c-f][0-9a-f]{2}", re.IGNORECASE)
 """A character above U+FFFF as JSON may escape it, and YAML may not."""
 
@@ -131,60 +137,72 @@ def _parts(text: str) -> Iterator[tuple[int, str]]:
 
     JSON may follow JSON without a separator.
     """
-    if text.lstrip()[:1] == "{" and (ends := _json_ends(text)):
-        starts = [0, *ends[:-1]]
-        for start, end in zip(starts, ends, strict=True):
-            yield text.count("\n", 0, start), _PAIR.sub(lambda pair: str(json.loads(f'"{pair[0]}"')), text[start:end])
+    json_ends = _json_ends(text) if text.lstrip().startswith("{") else []
+    if json_ends:
+        for start, end in pairwise([0, *json_ends]):
+            yield text.count("\n", 0, start), _PAIR.sub(_unescaped, text[start:end])
         return
-    start = above = 0
-    for end in [*(found.start() for found in _SEPARATOR.finditer(text)), len(text)]:
+    separators = [separator.start() for separator in _SEPARATOR.finditer(text)]
+    above = 0
+    for start, end in pairwise([0, *separators, len(text)]):
         if text[start:end].strip():
             yield above, text[start:end]
         above += text.count("\n", start, end)
-        start = end
+
+
+def _unescaped(pair: re.Match[str]) -> str:
+    return str(json.loads(f'"{pair[0]}"'))
 
 
 def _json_ends(text: str) -> list[int]:
     """Return the end of each JSON value in a text; nothing if it is not JSON."""
-    decoder, ends, at = json.JSONDecoder(), list[int](), 0
-    while (at := _SPACE.match(text, at).end()) < len(text):  # type: ignore[union-attr]  # Matches everywhere.
+    decoder = json.JSONDecoder()
+    ends = []
+    end = 0
+    while next_value := _NOT_SPACE.search(text, end):
         try:
-            _, at = decoder.raw_decode(text, at)
+            _, end = decoder.raw_decode(text, next_value.start())
         except (ValueError, RecursionError):
             return []
-        ends.append(at)
+        ends.append(end)
     return ends
 
 
 def _of_node(file: str, above: int, node: yaml.Node) -> Iterator[Document | FileProblem]:
     """Yield the content of one document: usually one object, or a List of them."""
     objects = _objects(node)
-    for one in objects[1:]:
+    for unseparated in objects[1:]:
         message = "a second object starts here without a --- separator, so kubectl applies only the last one"
-        line = above + one.start_mark.line + 1
+        line = above + unseparated.start_mark.line + 1
         yield FileProblem(file, Problem(NO_OBJECT_REF, "", "missing-separator", message, "insert a line with --- above"), line)
     for path, first, again in _repeated_keys(node):
         if len(objects) == 1 or "." in path:
             message = f"duplicate key (first on line {above + first}); only the last value is used"
             yield FileProblem(file, Problem(NO_OBJECT_REF, path, "repeated-key", message, "remove one of them"), above + again)
-    for one in objects:
-        value, line = yaml_text.construct(one), above + one.start_mark.line + 1
-        items = (
-            value.get("items", value) if isinstance(value, Mapping) and str(value.get("kind", "")).endswith("List") else value
-        )
-        if items is value:
-            if value is not None:
-                yield Document(file, value, line, one, above)
+    for object_node in objects:
+        value = yaml_text.construct(object_node)
+        if value is None:
             continue
-        whole = Document(file, value, line, one, above)
-        for index, item in enumerate(items if isinstance(items, list) else []):
-            yield Document(file, item, whole.line_of(f"items[{index}]"), _node_at(one, "items", str(index)), above)
+        whole = Document(file, value, above + object_node.start_mark.line + 1, object_node, above)
+        if not _is_list_kind(value):
+            yield whole
+        elif isinstance(value["items"], list):
+            for index, item in enumerate(value["items"]):
+                item_node = _node_at(object_node, "items", str(index))
+                yield Document(file, item, whole.line_of(f"items[{index}]"), item_node, above)
+
+
+def _is_list_kind(value: Any) -> bool:
+    """Return whether a document is a List, a ServiceList or the like."""
+    return isinstance(value, Mapping) and "items" in value and str(value.get("kind", "")).endswith("List")
 
 
 def _node_at(node: yaml.Node | None, *steps: str) -> yaml.Node | None:
     for step in steps:
-        found = _child(node, step)
-        node = found[1] if found else None
+        child = _child(node, step)
+        if child is None:
+            return None
+        _, node = child
     return node
 
 
@@ -194,27 +212,35 @@ def _repeated_keys(node: yaml.Node, path: str = "") -> Iterator[tuple[str, int, 
         lines: dict[str, int] = {}
         for key, value in node.value:
             if isinstance(key, yaml.ScalarNode) and key.value != "<<":
-                here, line = f"{path}.{key.value}" if path else key.value, key.start_mark.line + 1
+                here = f"{path}.{key.value}" if path else key.value
+                line = key.start_mark.line + 1
                 if key.value in lines:
                     yield here, lines[key.value], line
                 lines[key.value] = line
                 yield from _repeated_keys(value, here)
     elif isinstance(node, yaml.SequenceNode):
-        for index, one in enumerate(node.value):
-            yield from _repeated_keys(one, f"{path}[{index}]")
+        for index, element in enumerate(node.value):
+            yield from _repeated_keys(element, f"{path}[{index}]")
 
 
 def _objects(node: yaml.Node) -> list[yaml.Node]:
     """Return the objects in a mapping: more than one if apiVersion and kind are repeated."""
-    keys = [key.value for key, _ in node.value] if isinstance(node, yaml.MappingNode) else []
+    if not isinstance(node, yaml.MappingNode):
+        return [node]
+    keys = [key.value for key, _ in node.value]
     if min(keys.count("apiVersion"), keys.count("kind")) < 2:
         return [node]
     parts: list[list[tuple[yaml.Node, yaml.Node]]] = [[]]
     for key, value in node.value:
-        if key.value in {"apiVersion", "kind"} and any(key.value == other.value for other, _ in parts[-1]):
+        keys_so_far = [earlier.value for earlier, _ in parts[-1]]
+        if key.value in {"apiVersion", "kind"} and key.value in keys_so_far:
             parts.append([])
         parts[-1].append((key, value))
-    return [yaml.MappingNode(node.tag, part, part[0][0].start_mark, node.end_mark) for part in parts]
+    objects: list[yaml.Node] = []
+    for part in parts:
+        first_key, _ = part[0]
+        objects.append(yaml.MappingNode(node.tag, part, first_key.start_mark, node.end_mark))
+    return objects
 
 
 def _describe_error(error: yaml.YAMLError, text: str) -> tuple[int, str, str]:
@@ -222,7 +248,8 @@ def _describe_error(error: yaml.YAMLError, text: str) -> tuple[int, str, str]:
     if isinstance(error, yaml.reader.ReaderError):
         line = text.count("\n", 0, error.position)
         return line + 1, f"has the character U+{int(error.character):04X}, which YAML does not allow", "remove it"
-    problem, mark = str(getattr(error, "problem", "")), getattr(error, "problem_mark", None)
+    problem = str(getattr(error, "problem", ""))
+    mark = getattr(error, "problem_mark", None)
     lines = text.split("\n")
     line = min(mark.line if mark else 0, len(lines) - 1)
     here = lines[line]
@@ -230,16 +257,22 @@ def _describe_error(error: yaml.YAMLError, text: str) -> tuple[int, str, str]:
         return line + 1, problem, "replace the aliases with their values"
     if isinstance(error, yaml_text.DepthError):
         return line + 1, problem, "remove the deeply nested value"
-    for number, one in enumerate(lines):
-        if (number == line or one.lstrip().startswith(("{{", "{%"))) and (placeholder := placeholders.describe(one)):
-            return number + 1, f"is not valid YAML yet: contains {placeholder[0]}", placeholder[1]
+    for number, content in enumerate(lines):
+        suspect = number == line or content.lstrip().startswith(("{{", "{%"))
+        placeholder = placeholders.describe(content) if suspect else None
+        if placeholder:
+            kind, remedy = placeholder
+            return number + 1, f"is not valid YAML yet: contains {kind}", remedy
     if here.startswith("```"):
         return line + 1, "is a Markdown code fence", "remove the line"
-    if spaced := [number for number in (line, line - 1) if number >= 0 and "\u00a0" in lines[number]]:
-        return spaced[0] + 1, "has a no-break space, probably copied from a web page", "replace it with a normal space"
-    if "\t" in here[: len(here) - len(here.lstrip())]:
+    for number in (line, line - 1):
+        if number >= 0 and "\u00a0" in lines[number]:
+            return number + 1, "has a no-break space, probably copied from a web page", "replace it with a normal space"
+    indentation = here.removesuffix(here.lstrip())
+    if "\t" in indentation:
         return line + 1, "is indented with a tab", "indent with spaces"
-    if "unexpected end of stream" in problem and (opened := getattr(error, "context_mark", None)):
+    opened = getattr(error, "context_mark", None)
+    if "unexpected end of stream" in problem and opened:
         return opened.line + 1, "a quotation mark is never closed", "close it"
     value = here.rpartition(": ")[2].lstrip("- ")
     if value[:1] in _SPECIAL:

@@ -33,14 +33,19 @@ def describe(value: Any) -> tuple[str, str] | None:
     """Return which kind of placeholder a string contains, and how to resolve it."""
     if not isinstance(value, str):
         return None
-    return next(((kind, remedy) for pattern, kind, remedy in _SYNTAXES if re.search(pattern, value)), None)
+    for pattern, kind, remedy in _SYNTAXES:
+        if re.search(pattern, value):
+            return kind, remedy
+    return None
 
 
 def explain(problem: Problem, document: Any) -> Problem:
     """Return the problem, or a warning about the placeholder that causes it."""
     for path, value in walk(document):
-        if _concerns(problem, path) and (found := describe(value)):
-            kind, remedy = found
+        if not _concerns(problem, path):
+            continue
+        if placeholder := describe(value):
+            kind, remedy = placeholder
             code = UNRESOLVED if problem.severity is Severity.ERROR else problem.code
             message = f"not checked: contains {kind}"
             return replace(problem, path=path, code=code, message=message, remedy=remedy, value="", severity=Severity.WARNING)

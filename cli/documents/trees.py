@@ -16,7 +16,7 @@ def reference(document: Any) -> ObjectRef:
 
 
 def at(document: Any, path: str, default: T) -> T:
-    """Return the value at a path such as `spec.template`; `usual` if it is absent or has another type."""
+    """Return the value at a path such as `spec.template`; `default` if it is absent or has another type."""
     for name in path.split("."):
         document = document.get(name) if isinstance(document, Mapping) else None
     return document if isinstance(document, type(default)) else default
@@ -24,7 +24,7 @@ def at(document: Any, path: str, default: T) -> T:
 
 def objects_at(document: Any, path: str) -> list[Mapping[str, Any]]:
     """Return the mappings in the list at a path."""
-    return [one for one in at(document, path, list[Any]()) if isinstance(one, Mapping)]
+    return [element for element in at(document, path, list[Any]()) if isinstance(element, Mapping)]
 
 
 def metadata_map(document: Mapping[str, Any], name: str) -> dict[str, str]:
@@ -39,9 +39,14 @@ def is_well_formed(document: Any) -> bool:
     metadata = document.get("metadata") or {}
     if not isinstance(metadata, Mapping):
         return False
-    texts = (metadata.get(name) or "" for name in ("name", "namespace"))
-    tables = (metadata.get(name) or {} for name in ("labels", "annotations"))
-    return all(isinstance(one, str) for one in texts) and all(isinstance(one, Mapping) for one in tables)
+    for name in ("name", "namespace"):
+        if not isinstance(metadata.get(name) or "", str):
+            return False
+    for name in ("labels", "annotations"):
+        table = metadata.get(name) or {}
+        if not isinstance(table, Mapping):
+            return False
+    return True
 
 
 def walk(value: Any, path: str = "") -> Iterator[tuple[str, Any]]:
@@ -49,7 +54,8 @@ def walk(value: Any, path: str = "") -> Iterator[tuple[str, Any]]:
     yield path, value
     if isinstance(value, Mapping):
         for key, inner in value.items():
-            yield from walk(inner, f'{path}["{key}"]' if "." in str(key) else f"{path}.{key}".removeprefix("."))
+            inner_path = f'{path}["{key}"]' if "." in str(key) else f"{path}.{key}".removeprefix(".")
+            yield from walk(inner, inner_path)
     elif isinstance(value, list):
         for index, inner in enumerate(value):
             yield from walk(inner, f"{path}[{index}]")
@@ -59,9 +65,15 @@ def merge(base: Any, patch: Any) -> Any:
     """Apply a JSON merge patch (RFC 7386), as Helm does for values and Kustomize for custom resources."""
     if not isinstance(patch, Mapping):
         return patch
-    base = base if isinstance(base, Mapping) else {}
-    merged = {**base, **{key: merge(base.get(key), value) for key, value in patch.items()}}
-    return {key: value for key, value in merged.items() if value is not None}
+    merged = dict(base) if isinstance(base, Mapping) else {}
+    for key, value in patch.items():
+        merged[key] = merge(merged.get(key), value)
+    return without_nulls(merged)
+
+
+def without_nulls(mapping: Mapping[Any, Any]) -> dict[Any, Any]:
+    """Return a copy without the keys whose value is null."""
+    return {key: value for key, value in mapping.items() if value is not None}
 
 
 def assign(tree: Any, keys: Sequence[str | int], value: Any) -> Any:
@@ -74,8 +86,9 @@ def assign(tree: Any, keys: Sequence[str | int], value: Any) -> Any:
         items += [None] * (key + 1 - len(items))
         items[key] = assign(items[key], rest, value)
         return items
-    tree = tree if isinstance(tree, Mapping) else {}
-    return {name: one for name, one in {**tree, key: assign(tree.get(key), rest, value)}.items() if one is not None}
+    mapping = dict(tree) if isinstance(tree, Mapping) else {}
+    mapping[key] = assign(mapping.get(key), rest, value)
+    return without_nulls(mapping)
 
 
 def nest(keys: Sequence[str], value: Any) -> Any:

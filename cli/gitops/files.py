@@ -17,7 +17,7 @@ def load(source: Path | str | bytes) -> list[Any] | None:
         if isinstance(source, Path) and not source.is_file():
             return None
         data = source.read_bytes() if isinstance(source, Path) else source
-        return [one for one in yaml_text.load_all(data) if one is not None]
+        return [document for document in yaml_text.load_all(data) if document is not None]
     except (OSError, yaml.YAMLError, ValueError, RecursionError):
         return None
 
@@ -29,9 +29,12 @@ def real(path: Path | str) -> Path:
 
 def in_repository(file: str, path: str) -> Path | None:
     """Resolve a path that is relative to the root of the repository that contains `file`."""
-    for folder in real(file).parents if file and path.strip("./") else ():
-        if os.path.exists(found := folder / path.lstrip("/")):  # noqa: PTH110 - Path.exists() raises for overlong names.
-            return real(found)
+    if not file or not path.strip("./"):
+        return None
+    for folder in real(file).parents:
+        candidate = folder / path.lstrip("/")
+        if os.path.exists(candidate):  # noqa: PTH110 - Path.exists() raises for overlong names.
+            return real(candidate)
         if (folder / ".git").exists():
             break
     return None

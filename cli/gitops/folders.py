@@ -57,27 +57,35 @@ def files(path: Path, *, recursive: bool) -> list[File]:
         OSError: a folder cannot be read.
     """
     if path.name in KUSTOMIZATIONS:
-        path, recursive = path.parent, False
+        path = path.parent
+        recursive = False
     if not path.is_dir():
         return [File(path, named=True)]
     included: set[Path] = set()
-    found = list(_folder(File(path), included, set()))
-    units = {
-        folder: list(_folder(File(folder, unit=str(folder)), included, set()))
-        for folder in (_subfolders(path) if recursive else ())
-    }
+    collected = list(_folder(File(path), included, set()))
+    if not recursive:
+        return collected
+    # All folders are read first, because only then is it known which of them some kustomization includes.
+    units = {folder: list(_folder(File(folder, unit=str(folder)), included, set())) for folder in _subfolders(path)}
     for folder, members in units.items():
-        if real(folder) not in included:
-            found += (one for one in members if one.via or real(one.path) not in included)
-    return found
+        if real(folder) in included:
+            continue
+        for member in members:
+            included_elsewhere = not member.via and real(member.path) in included
+            if not included_elsewhere:
+                collected.append(member)
+    return collected
 
 
 def _subfolders(folder: Path) -> Iterator[Path]:
-    for one in sorted(folder.iterdir()):
-        vendored = one.name == "node_modules" or (one.name == "templates" and any(one.glob("speaker*")))  # The chart itself.
-        if not (vendored or one.name.startswith(".") or one.is_symlink()) and one.is_dir():
-            yield one
-            yield from _subfolders(one)
+    for entry in sorted(folder.iterdir()):
+        is_the_chart = entry.name == "templates" and any(entry.glob("speaker*"))
+        vendored = is_the_chart or entry.name == "node_modules"
+        hidden = entry.name.startswith(".")
+        if vendored or hidden or entry.is_symlink() or not entry.is_dir():
+            continue
+        yield entry
+        yield from _subfolders(entry)
 
 
 def _folder(parent: File, included: set[Path], visited: set[tuple[Path, str]]) -> Iterator[File]:
@@ -88,8 +96,10 @@ def _folder(parent: File, included: set[Path], visited: set[tuple[Path, str]]) -
     folder = parent.path
     path, kustomization = _kustomization(folder)
     if path is None:
-        candidates = (one for one in sorted(folder.iterdir()) if one.suffix in SUFFIXES | TEMPLATE_SUFFIXES | PROGRAM_SUFFIXES)
-        yield from (replace(parent, path=one) for one in candidates if one.is_file())
+        candidates = (
+            entry for entry in sorted(folder.iterdir()) if entry.suffix in SUFFIXES | TEMPLATE_SUFFIXES | PROGRAM_SUFFIXES
+        )
+        yield from (replace(parent, path=entry) for entry in candidates if entry.is_file())
         return
     visit = (real(path), parent.namespace)
     if real(path) in parent.via or visit in visited:
@@ -104,18 +114,22 @@ def _folder(parent: File, included: set[Path], visited: set[tuple[Path, str]]) -
         patched=(*_patches(folder), *parent.patched),
         via=(*parent.via, real(path)),
     )
-    mentioned = (one.rpartition("=")[2] for _, one in walk(kustomization) if isinstance(one, str))
-    included.update(real(folder / one) for one in mentioned if Path(one).suffix in SUFFIXES)
+    texts = (value for _, value in walk(kustomization) if isinstance(value, str))
+    mentioned = (text.rpartition("=")[2] for text in texts)  # A generator names a file as KEY=FILE.
+    included.update(real(folder / name) for name in mentioned if Path(name).suffix in SUFFIXES)
     if kustomization.keys() & GENERATORS:
         yield file
-    if others := ", ".join(sorted(map(str, kustomization.keys() - SUPPORTED))):
-        yield replace(file, left_out=f"not evaluated: {others}; use kubectl kustomize {folder} | lbctl check -")
-    for name in [str(one) for key in RESOURCES for one in at(kustomization, key, list[Any]())]:
+    unsupported = ", ".join(sorted(map(str, kustomization.keys() - SUPPORTED)))
+    if unsupported:
+        yield replace(file, left_out=f"not evaluated: {unsupported}; use kubectl kustomize {folder} | lbctl check -")
+    names = [str(entry) for key in RESOURCES for entry in at(kustomization, key, list[Any]())]
+    for name in names:
         resource = replace(file, path=folder / name)
         if not os.path.exists(resource.path):  # noqa: PTH110 - Path.exists() raises for overlong names.
             yield replace(file, left_out=f"{name} is remote or missing, and was not checked")
         elif resource.path.is_dir():
-            included.update({real(resource.path)} - {real(folder)})
+            if real(resource.path) != real(folder):
+                included.add(real(resource.path))
             yield from _folder(resource, included, visited)
         else:
             yield resource
@@ -123,9 +137,11 @@ def _folder(parent: File, included: set[Path], visited: set[tuple[Path, str]]) -
 
 def _patches(folder: Path) -> Iterator[patches.Patch]:
     """Yield the patches of a kustomization's components, then its own."""
-    components = at(_kustomization(folder)[1], "components", list[Any]())
-    for one in (*(folder / str(name) for name in components), folder):
-        yield from patches.of_kustomization(_kustomization(one)[1], one)
+    _, own = _kustomization(folder)
+    components = [folder / str(name) for name in at(own, "components", list[Any]())]
+    for source in (*components, folder):
+        _, kustomization = _kustomization(source)
+        yield from patches.of_kustomization(kustomization, source)
 
 
 def _kustomization(folder: Path) -> tuple[Path | None, Mapping[str, Any]]:

@@ -32,5 +32,8 @@ def too_small(limits: Mapping[str, Any], minimum: Mapping[str, str], path: str) 
 
 def _amount(quantity: Any) -> float:
     """Return a Kubernetes quantity as a number; 0, which means no limit, for anything else."""
-    found = _QUANTITY.fullmatch(str(quantity))
-    return float(found[1]) * _UNITS[found[2]] if found else 0
+    parsed = _QUANTITY.fullmatch(str(quantity))
+    if parsed is None:
+        return 0
+    number, unit = parsed.groups()
+    return float(number) * _UNITS[unit]

@@ -27,28 +27,39 @@ class Patch:
 def of_kustomization(kustomization: Mapping[str, Any], folder: Path) -> Iterator[Patch]:
     """Yield the patches of a kustomization. JSON patch operations on list elements are skipped."""
     entries = [*objects_at(kustomization, "patches"), *objects_at(kustomization, "patchesJson6902")]
-    entries += (
-        {"patch" if "\n" in str(one) else "path": one} for one in at(kustomization, "patchesStrategicMerge", list[Any]())
-    )
+    for text_or_path in at(kustomization, "patchesStrategicMerge", list[Any]()):
+        is_inline = "\n" in str(text_or_path)
+        entries.append({"patch" if is_inline else "path": text_or_path})
     for entry in entries:
-        for patch in load(at(entry, "patch", "") or folder / at(entry, "path", "")) or ():
-            kind = at(entry, "target.kind", reference(patch).kind)
-            name = at(entry, "target.name", ".*") if "target" in entry else reference(patch).name
-            by_selector = at(entry, "target.labelSelector", "") or at(entry, "target.annotationSelector", "")
-            if kind == "Kustomization" and by_selector:
-                continue  # Selectors are not evaluated, and another application's namespace would be worse than none.
-            if isinstance(patch, Mapping):
-                yield Patch(kind, name, {"spec": at(patch, "spec", dict[str, Any]())})
-            for operation in patch if isinstance(patch, list) else ():
-                keys = at(operation, "path", "").split("/")[1:]
-                if keys and not any(key.isdecimal() or key == "-" for key in keys):
-                    yield Patch(kind, name, nest(keys, operation.get("value")))
+        source = at(entry, "patch", "") or folder / at(entry, "path", "")
+        for patch in load(source) or ():
+            yield from _of_entry(entry, patch)
+
+
+def _of_entry(entry: Mapping[str, Any], patch: Any) -> Iterator[Patch]:
+    """Yield a strategic merge patch, or the operations of a JSON patch, for the target that its entry names."""
+    kind = at(entry, "target.kind", reference(patch).kind)
+    name = at(entry, "target.name", ".*") if "target" in entry else reference(patch).name
+    by_selector = at(entry, "target.labelSelector", "") or at(entry, "target.annotationSelector", "")
+    if kind == "Kustomization" and by_selector:
+        return  # Selectors are not evaluated, and another application's namespace would be worse than none.
+    if isinstance(patch, Mapping):
+        yield Patch(kind, name, {"spec": at(patch, "spec", dict[str, Any]())})
+    elif isinstance(patch, list):
+        for operation in patch:
+            keys = at(operation, "path", "").split("/")[1:]
+            in_list = "-" in keys or any(map(str.isdecimal, keys))
+            if keys and not in_list:
+                yield Patch(kind, name, nest(keys, operation.get("value")))
 
 
 def apply(patches: Iterable[Patch], value: Any) -> Any:
     """Return an object with the patches applied that target it."""
     ref = reference(value)
-    for patch in patches if ref.kind in PATCHED_KINDS else ():
-        if patch.kind in {"", ref.kind} and fnmatchcase(ref.name, patch.name.replace(".*", "*")):
+    if ref.kind not in PATCHED_KINDS:
+        return value
+    for patch in patches:
+        pattern = patch.name.replace(".*", "*")  # Kustomize takes a regular expression; only this part of it is supported.
+        if patch.kind in {"", ref.kind} and fnmatchcase(ref.name, pattern):
             value = merge(value, patch.change)
     return value

@@ -39,44 +39,56 @@ def read(names: Sequence[str], *, recursive: bool = True) -> tuple[list[Document
     Unless `recursive`, only what `kubectl apply` would read: no subfolders, templates or resources inside other documents.
     """
     documents: list[Document] = []
-    found: list[FileProblem] = []
-    files = _files(names, found, recursive=recursive)
+    problems: list[FileProblem] = []
+    files = _files(names, problems, recursive=recursive)
     kustomizations: set[Path] = set()  # Those that include MetalLB resources.
-    for file in (one for one in files if not one.left_out):
+    for file in files:
+        if file.left_out:
+            continue
         try:
             data = sys.stdin.buffer.read() if file.path == STDIN else file.path.read_bytes()
         except OSError as error:
-            found.append(unreadable(str(file.path), 0, f"cannot be read: {error.strerror}", ""))
+            problems.append(unreadable(str(file.path), 0, f"cannot be read: {error.strerror}", ""))
             continue
         text = data.decode(json.detect_encoding(data), "replace")
         if file.path.suffix in folders.PROGRAM_SUFFIXES and not file.named:
             if recursive and NAMES_CHART.search(text):
-                found.append(FileProblem(str(file.path), Problem.of(NO_OBJECT_REF, unknown_tool(str(file.path)))))
+                problems.append(FileProblem(str(file.path), Problem.of(NO_OBJECT_REF, unknown_tool(str(file.path)))))
             continue
-        if has_objects := _OBJECTS.search(text):
+        has_objects = _OBJECTS.search(text)
+        if has_objects:
             kustomizations.update(file.via)
-        related = (
-            file.named
-            or has_objects
-            or NAMES_CHART.search(text)
-            or ("metallb" in str(file.path) and "values" in file.path.name)
-        )
-        if file.path.suffix in folders.TEMPLATE_SUFFIXES and not (file.named or (related and recursive)):
+        named_like_values = "metallb" in str(file.path) and "values" in file.path.name
+        related = file.named or has_objects or NAMES_CHART.search(text) or named_like_values
+        reads_template = file.named or (related and recursive)
+        if file.path.suffix in folders.TEMPLATE_SUFFIXES and not reads_template:
             continue
-        for one in parse_documents("stdin" if file.path == STDIN else str(file.path), data):
-            if isinstance(one, Document):
-                document = _deployed(replace(one, unit=file.unit, named=file.named), file.namespace, file.patched)
-                documents += (document, *_embedded(document)) if has_objects and recursive else (document,)
-            elif related or not (file.unit or "{{" in text):
-                found.append(one)
-    for file in files:
-        if file.left_out and (file.via[-1] in kustomizations or re.match(r"\S*metallb", file.left_out)):
-            problem = Problem(NO_OBJECT_REF, "", "left-out", file.left_out, "", severity=Severity.WARNING)
-            found.append(FileProblem(str(file.path), problem))
+        # A broken file that seems unrelated is still reported if it is directly in a named folder, and is no template.
+        reports_errors = related or not (file.unit or "{{" in text)
+        name = "stdin" if file.path == STDIN else str(file.path)
+        for parsed in parse_documents(name, data):
+            if isinstance(parsed, Document):
+                document = _deployed(replace(parsed, unit=file.unit, named=file.named), file.namespace, file.patched)
+                documents.append(document)
+                if has_objects and recursive:
+                    documents += _embedded(document)
+            elif reports_errors:
+                problems.append(parsed)
+    problems += _left_out(files, kustomizations)
     # Flux Kustomizations come first, because one can patch the namespace of those that it syncs.
     documents = list(_synced(documents, ("Kustomization",)))
     documents = list(_synced(documents, (*STRUCTS, *patches.RELEASE_KINDS)))
-    return documents, list(dict.fromkeys(found))
+    return documents, list(dict.fromkeys(problems))
+
+
+def _left_out(files: Sequence[folders.File], kustomizations: set[Path]) -> Iterator[FileProblem]:
+    """Yield a warning for each part that was not evaluated, if it is in one of these kustomizations or names MetalLB."""
+    for file in files:
+        if not file.left_out:
+            continue
+        if file.via[-1] in kustomizations or re.match(r"\S*metallb", file.left_out):
+            problem = Problem(NO_OBJECT_REF, "", "left-out", file.left_out, "", severity=Severity.WARNING)
+            yield FileProblem(str(file.path), problem)
 
 
 def unknown_tool(file: str) -> Finding:
@@ -85,7 +97,7 @@ def unknown_tool(file: str) -> Finding:
     return Finding("", UNREAD, message, "check the output of helm get values -o yaml too", severity=Severity.WARNING)
 
 
-def _files(names: Sequence[str], found: list[FileProblem], *, recursive: bool) -> list[folders.File]:
+def _files(names: Sequence[str], problems: list[FileProblem], *, recursive: bool) -> list[folders.File]:
     """Return the files to read, each once per unit."""
     files: dict[tuple[Path, str, str], folders.File] = {}
     for name in names:
@@ -95,7 +107,7 @@ def _files(names: Sequence[str], found: list[FileProblem], *, recursive: bool) -
                 if file.namespace or key not in files:
                     files[key] = file
         except OSError as error:
-            found.append(unreadable(error.filename or name, 0, f"cannot be read: {error.strerror}", ""))
+            problems.append(unreadable(error.filename or name, 0, f"cannot be read: {error.strerror}", ""))
     return list(files.values())
 
 
@@ -121,25 +133,39 @@ def _synced(documents: list[Document], kinds: Sequence[str]) -> Iterator[Documen
     Only these kinds change. Clusters can sync one folder with different patches, so a Helm release is yielded once for each.
     """
     syncs: dict[Path, list[Any]] = {}
-    for one in documents:
-        for folder in filter(None, (in_repository(one.file, path) for path in _paths(one.value))):
-            syncs.setdefault(folder, []).append(one.value)
     for document in documents:
-        ref, variants = reference(document.value), list[Document]()
-        if ref.kind in kinds:
-            where = real(document.unit or document.file)
-            for sync in next((syncs[one] for one in (where, *where.parents) if one in syncs), ()):
-                namespace = at(sync, "spec.targetNamespace", ref.namespace or at(sync, "spec.destination.namespace", ""))
-                variant = _deployed(document, namespace, list(patches.of_kustomization(sync["spec"], where)))
-                if not variants or (ref.kind in patches.PATCHED_KINDS and variant not in variants):
-                    variants.append(variant)
+        for path in _paths(document.value):
+            if folder := in_repository(document.file, path):
+                syncs.setdefault(folder, []).append(document.value)
+    for document in documents:
+        variants = _variants(document, syncs) if reference(document.value).kind in kinds else []
         yield from variants or [document]
 
 
+def _variants(document: Document, syncs: Mapping[Path, list[Any]]) -> list[Document]:
+    """Return a document as each sync of the innermost synced folder around it deploys it."""
+    ref = reference(document.value)
+    where = real(document.unit or document.file)
+    innermost = next((syncs[folder] for folder in (where, *where.parents) if folder in syncs), [])
+    variants: list[Document] = []
+    for sync in innermost:
+        default_namespace = ref.namespace or at(sync, "spec.destination.namespace", "")
+        namespace = at(sync, "spec.targetNamespace", default_namespace)
+        variant = _deployed(document, namespace, list(patches.of_kustomization(sync["spec"], where)))
+        differs = ref.kind in patches.PATCHED_KINDS and variant not in variants
+        if not variants or differs:
+            variants.append(variant)
+    return variants
+
+
 def _paths(value: Any) -> list[str]:
-    if reference(value).kind == "Kustomization":
+    """Return the folders that a Flux Kustomization or an Argo CD Application syncs."""
+    kind = reference(value).kind
+    if kind == "Kustomization":
         return [at(value, "spec.path", "")]
-    return [at(one, "path", "") for one in sources(value)] if reference(value).kind == "Application" else []
+    if kind == "Application":
+        return [at(source, "path", "") for source in sources(value)]
+    return []
 
 
 def sources(application: Any) -> list[Mapping[str, Any]]:
@@ -150,4 +176,7 @@ def sources(application: Any) -> list[Mapping[str, Any]]:
 def is_configuration(value: Any) -> bool:
     """Return whether a value is a resource that configures the daemons, in a version that exists."""
     kind = at(value, "kind", "")
-    return kind in STRUCTS and at(value, "apiVersion", "") in {f"{GROUP}/{one.name}" for one in KINDS[kind].versions}
+    if kind not in STRUCTS:
+        return False
+    api_versions = {f"{GROUP}/{version.name}" for version in KINDS[kind].versions}
+    return at(value, "apiVersion", "") in api_versions

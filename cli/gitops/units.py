@@ -31,42 +31,50 @@ class Unit:
 
     def locate(self, problems: Iterable[Problem]) -> Iterator[tuple[Document, Problem]]:
         """Yield the unit's own errors, and those of these problems that concern its resources, each with its document."""
-        errors = [one for one in self.alone.problems if one.severity is Severity.ERROR]
+        errors = [problem for problem in self.alone.problems if problem.severity is Severity.ERROR]
         errors += peer_limits.problems(self.alone)
         for problem in dict.fromkeys((*errors, *problems)):
-            # Which version stays in effect depends on the cluster.
-            if problem.object in self.documents and problem.code != "not-in-force":
-                again = problem.code == "duplicate" and problem.path == "metadata.name"
-                document = self.documents[problem.object][-1 if again else 0]
-                if problem.severity is Severity.ERROR and problem not in errors:
-                    remedy = f"if both folders are for the same cluster, {problem.remedy}"
-                    yield document, replace(problem, severity=Severity.WARNING, remedy=remedy)
-                else:
-                    yield document, problem
+            if problem.object not in self.documents:
+                continue
+            if problem.code == "not-in-force":
+                continue  # Which version stays in effect depends on the cluster.
+            definitions = self.documents[problem.object]
+            defined_again = problem.code == "duplicate" and problem.path == "metadata.name"
+            document = definitions[-1] if defined_again else definitions[0]
+            only_between_units = problem.severity is Severity.ERROR and problem not in errors
+            if only_between_units:
+                remedy = f"if both folders are for the same cluster, {problem.remedy}"
+                yield document, replace(problem, severity=Severity.WARNING, remedy=remedy)
+            else:
+                yield document, problem
 
 
 def compile_units(documents: Sequence[Document], references: ReferencePolicy) -> Iterator[Unit]:
     """Yield each unit that has resources; an empty one if none has."""
-    namespaces, context = (
-        _labels(documents, "Namespace"),
-        ValidationContext(references=references, nodes=_labels(documents, "Node") or None),
-    )
-    resources = [(reference(one.value), one) for one in documents if is_configuration(one.value)]
-    for unit in dict.fromkeys(one.unit for _, one in resources) or [""]:
+    namespaces = _labels(documents, "Namespace")
+    context = ValidationContext(references=references, nodes=_labels(documents, "Node") or None)
+    resources = [(reference(document.value), document) for document in documents if is_configuration(document.value)]
+    units = dict.fromkeys(document.unit for _, document in resources)
+    for unit in units or [""]:
         own: dict[ObjectRef, list[Document]] = {}
-        others = {(ref.kind, ref.name): one.value for ref, one in resources}
-        for ref, one in resources:
-            if one.unit == unit:
-                own.setdefault(ref, []).append(one)
+        others = {(ref.kind, ref.name): document.value for ref, document in resources}
+        for ref, document in resources:
+            if document.unit == unit:
+                own.setdefault(ref, []).append(document)
                 others.pop((ref.kind, ref.name), None)
-        values = [one.value for same in own.values() for one in same]
+        values = [document.value for definitions in own.values() for document in definitions]
         alone = compile_config(values, namespaces, {}, context)
-        yield Unit(
-            own, context, alone, compile_config([*values, *others.values()], namespaces, {}, context) if others else alone
-        )
+        together = alone
+        if others:
+            together = compile_config([*values, *others.values()], namespaces, {}, context)
+        yield Unit(own, context, alone, together)
 
 
 def _labels(documents: Sequence[Document], kind: str) -> dict[str, dict[str, str]]:
     """Return the labels of the built-in objects of a kind, by name."""
-    values = (one.value for one in documents if (at(one.value, "apiVersion", ""), at(one.value, "kind", "")) == ("v1", kind))
-    return {reference(one).name: metadata_map(one, "labels") for one in values}
+    labels = {}
+    for document in documents:
+        ref = reference(document.value)
+        if ref.kind == kind and at(document.value, "apiVersion", "") == "v1":
+            labels[ref.name] = metadata_map(document.value, "labels")
+    return labels

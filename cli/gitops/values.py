@@ -19,7 +19,9 @@ from cli.gitops.repository import UNREAD, is_configuration, unknown_tool
 from config.problem import Finding, Problem, Severity
 from config.suggestions import did_you_mean
 
-REJECTED, IGNORED, DROPPED = "helm-rejected", "helm-ignored", "helm-dropped"
+REJECTED: Final = "helm-rejected"
+IGNORED: Final = "helm-ignored"
+DROPPED: Final = "helm-dropped"
 _UNDECLARED: Final = frozenset({
     "enabled", "configInline", "controller.tlsMinVersion", "controller.tlsCipherSuites", "prometheus.controllerMetricsTLSSecret",
     "prometheus.speakerMetricsTLSSecret",
@@ -30,55 +32,74 @@ _UNDECLARED: Final = frozenset({
 def problems(release: Release) -> list[Problem]:
     """Return the problems of a release's values. Paths are relative to the values."""
     schema = json.loads(files(__package__).joinpath("values.schema.json").read_bytes())
-    found = [*_against_templates(release), *_against_schema(release.values, schema, "", shared=release.shares_values)]
+    findings = [*_against_templates(release), *_against_schema(release.values, schema, "", shared=release.shares_values)]
     for name, needed in limits.NEEDED.items():
         path = f"{name}.limits"
-        found += limits.too_small(at(release.values, path, dict[str, Any]()), needed, path)
-    found += [unknown_tool(release.source.file)] if release.tool is Tool.UNKNOWN else []
+        findings += limits.too_small(at(release.values, path, dict[str, Any]()), needed, path)
+    if release.tool is Tool.UNKNOWN:
+        findings.append(unknown_tool(release.source.file))
     for origin in release.unread:
-        message, remedy = f"Helm values not checked: cannot read {origin}", "pass them as a plain values file"
-        found.append(Finding("", UNREAD, message, remedy, severity=Severity.WARNING))
-    made = [Problem.of(reference(release.source.value), one) for one in found]
-    return [
-        one if one.code == IGNORED or one.path == "configInline" else placeholders.explain(one, release.values) for one in made
-    ]
+        message = f"Helm values not checked: cannot read {origin}"
+        findings.append(Finding("", UNREAD, message, "pass them as a plain values file", severity=Severity.WARNING))
+    return [_as_problem(finding, release) for finding in findings]
+
+
+def _as_problem(finding: Finding, release: Release) -> Problem:
+    problem = Problem.of(reference(release.source.value), finding)
+    holds_for_any_value = problem.code == IGNORED or problem.path == "configInline"
+    if holds_for_any_value:
+        return problem
+    return placeholders.explain(problem, release.values)
 
 
 def _against_templates(release: Release) -> Iterator[Finding]:
     values = release.values
     if values.get("configInline"):
         yield _rejected("configInline", "convert it with lbctl migrate convert, apply the result and remove the key")
-    switches = ("recommended.enabled",) if at(values, "recommended.fastFailover", default=True) else ()
-    fast = next((path for path in (*switches, "fastFailover.enabled") if at(values, path, default=False)), "")
+    fast = _fast_failover_switch(values)
     if fast and not at(values, "speaker.memberlist.enabled", default=True):
         yield _rejected(fast, "set speaker.memberlist.enabled: true")
     if fast and at(values, "speaker.wanConfig", default=False):
         yield Finding(
             "speaker.wanConfig", IGNORED, "it turns fast failover off", f"remove it or {fast}", severity=Severity.WARNING
         )
-    if at(values, path := "speaker.securityContext.runAsNonRoot", default=False) and at(values, "speaker.layer2", default=True):
-        yield _rejected(path, "layer 2 needs root; remove it, or set speaker.layer2: false if you use only BGP")
-    if at(values, path := "controller.securityContext.runAsUser", -1) == 0 and at(
-        values, "controller.securityContext.runAsNonRoot", default=True
-    ):
-        yield _rejected(path, "remove it, or set runAsNonRoot: false")
-    for path in () if release.migrated else ("controller.image", "speaker.image"):
+    non_root = "speaker.securityContext.runAsNonRoot"
+    if at(values, non_root, default=False) and at(values, "speaker.layer2", default=True):
+        yield _rejected(non_root, "layer 2 needs root; remove it, or set speaker.layer2: false if you use only BGP")
+    user = "controller.securityContext.runAsUser"
+    if at(values, user, -1) == 0 and at(values, "controller.securityContext.runAsNonRoot", default=True):
+        yield _rejected(user, "remove it, or set runAsNonRoot: false")
+    if release.migrated:
+        return
+    for path in ("controller.image", "speaker.image"):
         image = at(values, path, dict[str, Any]())
-        if (image.get("repository") or image.get("tag")) and OUR_CHART not in at(image, "repository", ""):
+        is_set = image.get("repository") or image.get("tag")
+        if is_set and OUR_CHART not in at(image, "repository", ""):
             yield _ignored(path, "it names MetalLB's image; set image.repository for a mirror")
 
 
+def _fast_failover_switch(values: Mapping[str, Any]) -> str:
+    """Return the path of the value that turns fast failover on; empty if it is off."""
+    if at(values, "recommended.enabled", default=False) and at(values, "recommended.fastFailover", default=True):
+        return "recommended.enabled"
+    if at(values, "fastFailover.enabled", default=False):
+        return "fastFailover.enabled"
+    return ""
+
+
 def _against_schema(value: Any, schema: Mapping[str, Any], path: str, *, shared: bool) -> Iterator[Finding]:
-    if value not in schema.get("enum", [value]):
+    known = schema.get("properties")
+    if "enum" in schema and value not in schema["enum"]:
         yield _rejected(path, f"use one of {', '.join(filter(None, schema['enum']))}")
     elif "boolean" in schema.get("type", ()) and not isinstance(value, bool):
         yield _rejected(path, "use true or false, without quotes")
-    elif isinstance(value, Mapping) and (known := schema.get("properties")):
+    elif isinstance(value, Mapping) and known:
         for key, inner in value.items():
             below = f"{path}.{key}".removeprefix(".")
+            is_set = bool(inner) or inner is False
             if key in known:
                 yield from _against_schema(inner, known[key], below, shared=shared)
-            elif key != "global" and below not in _UNDECLARED and (inner or inner is False):
+            elif is_set and key != "global" and below not in _UNDECLARED:
                 yield _unknown(below, inner, did_you_mean(str(key), known), shared=shared)
 
 
@@ -86,11 +107,18 @@ def _unknown(path: str, value: Any, suggestion: str, *, shared: bool) -> Finding
     """Return the finding about a key that the chart does not read. If it is `shared`, another chart may."""
     if shared:
         return _ignored(path, "keep it if the templates of a parent chart read it")
-    if any(is_configuration(one) or (isinstance(one, str) and "metallb.io/v1" in one) for _, one in walk(value)):
+    if any(_holds_resource(inner) for _, inner in walk(value)):
         message = "the metallb-py chart does not render the resources in this Helm value, so an upgrade deletes them"
         remedy = "annotate them helm.sh/resource-policy=keep, and deploy them separately from then on"
         return Finding(path, DROPPED, message, remedy, severity=Severity.WARNING)
     return _ignored(path, suggestion or "remove it after the migration")
+
+
+def _holds_resource(value: Any) -> bool:
+    """Return whether a value is a MetalLB resource, or YAML text with one."""
+    if isinstance(value, str):
+        return "metallb.io/v1" in value
+    return is_configuration(value)
 
 
 def _rejected(path: str, remedy: str) -> Finding:
