@@ -56,7 +56,8 @@ def overview() -> str:
     width = max(map(len, SUBCOMMANDS))
     lines = ["Inspect and troubleshoot metallb-py, a load balancer for bare-metal Kubernetes."]
     for heading, group in GROUPS.items():
-        lines += ["", f"{heading}:", *(f"  {name:{width}}  {summary}" for name, (_, summary) in group.items())]
+        lines += ["", f"{heading}:"]
+        lines += [f"  {name:{width}}  {summary}" for name, (_, summary) in group.items()]
     return "\n".join(lines)
 
 

@@ -8,10 +8,11 @@ from __future__ import annotations
 import argparse
 import json
 import sys
+from collections.abc import Sequence
 
 from cli.check import foreign
 from cli.check.validate import check
-from cli.documents import UNREADABLE, unreadable
+from cli.documents import UNREADABLE, Document, FileProblem, unreadable
 from cli.documents.placeholders import UNRESOLVED
 from cli.documents.trees import at, reference
 from cli.gitops.releases import Tool, find
@@ -39,35 +40,56 @@ def run(options: argparse.Namespace) -> int:
     """Return the exit status: 0 valid (warnings allowed), 1 invalid, 2 something or everything could not be checked."""
     documents, unread = read(options.files)
     releases = find(documents)
-    found = [*unread, *check(documents, options.namespace, releases)]
-    objects = len(
-        {
-            (one.file, one.line, reference(one.value).name)
-            for one in documents
-            if at(one.value, "apiVersion", "").startswith(f"{GROUP}/")
-        }
-    )
-    checked = objects or releases or any(one.named or at(one.value, "spec.type", "") == "LoadBalancer" for one in documents)
-    if not checked and not any(one.problem.severity is Severity.ERROR for one in found):
+    problems = [*unread, *check(documents, options.namespace, releases)]
+    objects = _count_objects(documents)
+    errors = sum(located.problem.severity is Severity.ERROR for located in problems)
+    has_other_checked = any(_counts_as_checked(document) for document in documents)
+    checked = objects or releases or has_other_checked
+    if not checked and not errors:
         message = "nothing was checked: found no MetalLB resources, LoadBalancer Services or Helm values"
-        found.append(unreadable(" ".join(options.files), 0, message, "check the path"))
-    errors = sum(one.problem.severity is Severity.ERROR for one in found)
+        problems.append(unreadable(" ".join(options.files), 0, message, "check the path"))
+        errors += 1
     if options.output == "json":
-        print(json.dumps([one.as_json() for one in found], indent=2, ensure_ascii=False))
+        print(json.dumps([located.as_json() for located in problems], indent=2, ensure_ascii=False))
     else:
-        for one in found:
-            if one.problem.code == UNREADABLE:
-                print(f"lbctl: {one}", file=sys.stderr)
-            else:
-                print(one)
-        places = {(one.file, one.line) for one in found if one.problem.code == foreign.FOREIGN}
-        legacy = [one.value for one in documents if (one.file, one.line) in places]
-        if replacement := foreign.replacement(legacy, options.namespace or DEFAULT_NAMESPACE):
-            print(f"\nreplace with:\n\n{replacement}")
-        known = sum(one.tool is not Tool.UNKNOWN for one in releases)
+        _print_problems(problems)
+        _print_replacement(problems, documents, options.namespace or DEFAULT_NAMESPACE)
+        known = sum(release.tool is not Tool.UNKNOWN for release in releases)
         helm = f"; checked the values of {known} Helm releases" if known else ""
-        print(f"{objects} objects, {errors} errors, {len(found) - errors} warnings{helm}")
-    codes = {one.problem.code for one in found}
-    if UNREADABLE in codes or (UNRESOLVED in codes and not errors):
+        print(f"{objects} objects, {errors} errors, {len(problems) - errors} warnings{helm}")
+    codes = {located.problem.code for located in problems}
+    if UNREADABLE in codes:
         return EXIT_ERROR
-    return EXIT_PROBLEM if errors else EXIT_OK
+    if errors:
+        return EXIT_PROBLEM
+    return EXIT_ERROR if UNRESOLVED in codes else EXIT_OK
+
+
+def _count_objects(documents: Sequence[Document]) -> int:
+    """Return the number of MetalLB resources. One that is read several times counts once."""
+    distinct = {
+        (document.file, document.line, reference(document.value).name)
+        for document in documents
+        if at(document.value, "apiVersion", "").startswith(f"{GROUP}/")
+    }
+    return len(distinct)
+
+
+def _counts_as_checked(document: Document) -> bool:
+    return document.named or at(document.value, "spec.type", "") == "LoadBalancer"
+
+
+def _print_problems(problems: Sequence[FileProblem]) -> None:
+    for located in problems:
+        if located.problem.code == UNREADABLE:
+            print(f"lbctl: {located}", file=sys.stderr)
+        else:
+            print(located)
+
+
+def _print_replacement(problems: Sequence[FileProblem], documents: Sequence[Document], namespace: str) -> None:
+    """Print the resources that replace a configuration in another format, if there is one."""
+    places = {(located.file, located.line) for located in problems if located.problem.code == foreign.FOREIGN}
+    legacy = [document.value for document in documents if (document.file, document.line) in places]
+    if replacement := foreign.replacement(legacy, namespace):
+        print(f"\nreplace with:\n\n{replacement}")

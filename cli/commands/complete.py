@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import shlex
 from collections.abc import Sequence
-from itertools import count, takewhile
 
 from argcomplete.completers import ChoicesCompleter
 from argcomplete.finders import CompletionFinder
@@ -21,8 +20,12 @@ def candidates(words: Sequence[str]) -> list[str]:
         build_parser(before[:1]), always_complete_options=False, default_completer=ChoicesCompleter(()), append_space=False
     )
     start = f"{shlex.join(before)} "
-    lines = (finder.rl_complete(start + prefix, state) or "" for state in count())
-    return [line.removeprefix(start) for line in takewhile(bool, lines)]
+    completions: list[str] = []
+    while line := finder.rl_complete(
+        start + prefix, len(completions)
+    ):  # As readline does, ask for the next until none is left.
+        completions.append(line.removeprefix(start))
+    return completions
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -32,5 +35,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print one completion per line."""
-    print("\n".join(candidates(options.words[1:] if options.words[:1] == ["--"] else options.words)))
+    words = options.words
+    if words[:1] == ["--"]:
+        words = words[1:]
+    print("\n".join(candidates(words)))
     return EXIT_OK

@@ -27,87 +27,101 @@ MAX_NAMES: Final = 3
 
 def differences(effect: Effect) -> Iterator[tuple[str, str, str, str]]:
     """Yield each change of a Service as (what, before, after, reason). Pure."""
-    before, after = effect.before, effect.after
-    if before.addresses != after.addresses or (before, after) == (ServiceState(), ServiceState()):
-        yield "external IP", _names(before.addresses, "none"), _names(after.addresses, "none"), effect.why
+    before = effect.before
+    after = effect.after
+    stays_without_ip = before == after == ServiceState()  # A new Service that gets none.
+    if before.addresses != after.addresses or stays_without_ip:
+        yield "external IP", _names(before.addresses), _names(after.addresses), effect.why
     if before.node != after.node:
         yield "layer 2", before.node or "none", after.node or "none", effect.why
     for peer, why in effect.why_routers.items():
         yield f"BGP, {peer}", _names(before.routers.get(peer, ())), _names(after.routers.get(peer, ())), why
 
 
-def _names(some: Sequence[str], nothing: str = "none") -> str:
-    return join_limited(some, MAX_NAMES) or nothing
+def _names(names: Sequence[str]) -> str:
+    return join_limited(names, MAX_NAMES) or "none"
 
 
-def render(found: Outcome | None, output: str) -> int:
+def render(predicted: Outcome | None, output: str) -> int:
     """Print the effects; return the exit status: 0 no change, 1 a Service changes or an object is rejected, 2 unknown."""
-    if found is None:
+    if predicted is None:
         print("lbctl: cannot predict the result without read access to Services, Nodes, Namespaces and all configuration")
         return EXIT_ERROR
     if output in {"json", "yaml"}:
-        print(format_data(asdict(found), output))
+        print(format_data(asdict(predicted), output))
     else:
-        if found.effects:
-            rows = [(one.service, *row) for one in found.effects for row in differences(one)]
-            print(format_table(("SERVICE", "CHANGE", "BEFORE", "AFTER", "REASON"), rows, wide=output == "wide"))
-        else:
-            print("No Services are affected.")
-        for problem in found.problems:
-            print(format_message(f"LB051: would be rejected: {problem}"))
-        for problem in found.unsure:
-            print(
-                format_message(
-                    f"warning: the prediction may be wrong, as the last valid version may still be in effect for: {problem}"
-                )
-            )
-        if found.unasked:
-            print(
-                format_message(
-                    f"warning: speakers on {', '.join(found.unasked)} were not queried; assuming all their BGP sessions come up"
-                )
-            )
-    return EXIT_PROBLEM if found.effects or found.problems else EXIT_OK
+        _print(predicted, wide=output == "wide")
+    if predicted.effects or predicted.problems:
+        return EXIT_PROBLEM
+    return EXIT_OK
+
+
+def _print(predicted: Outcome, *, wide: bool) -> None:
+    if predicted.effects:
+        rows = [(effect.service, *row) for effect in predicted.effects for row in differences(effect)]
+        print(format_table(("SERVICE", "CHANGE", "BEFORE", "AFTER", "REASON"), rows, wide=wide))
+    else:
+        print("No Services are affected.")
+    for problem in predicted.problems:
+        print(format_message(f"LB051: would be rejected: {problem}"))
+    for problem in predicted.unsure:
+        warning = f"warning: the prediction may be wrong, as the last valid version may still be in effect for: {problem}"
+        print(format_message(warning))
+    if predicted.unasked:
+        nodes = ", ".join(predicted.unasked)
+        print(format_message(f"warning: speakers on {nodes} were not queried; assuming all their BGP sessions come up"))
 
 
 def preview(facts: Facts, changes: Sequence[Mapping[str, Any]], output: str, *, delete: bool = False) -> int:
     """Print the effects of applying or deleting objects; return the exit status."""
     may_matter = facts.daemons is None or facts.has_gateway_addresses
-    if may_matter and facts.gateways is None and any(one.get("kind") == "Gateway" for one in changes):
+    changes_gateway = any(change.get("kind") == "Gateway" for change in changes)
+    if changes_gateway and may_matter and facts.gateways is None:
         print("lbctl: cannot predict the result without read access to Gateways and Pods")
         return EXIT_ERROR
-    return render(outcome(facts, (deleted if delete else applied)(facts, changes)), output)
+    after = deleted(facts, changes) if delete else applied(facts, changes)
+    return render(outcome(facts, after), output)
 
 
 def read_objects(names: Sequence[str], subcommand: str) -> list[Mapping[str, Any]] | None:
     """Return the objects in the files; None if one cannot be read, with the reasons on standard error."""
     read, unreadable = repository.read(names, recursive=False)
-    usable = [one for one in read if isinstance(one.value, Mapping) and isinstance(one.value.get("metadata"), Mapping)]
-    not_objects = [f"{one.file}:{one.line}: is not a Kubernetes object" for one in read if one not in usable]
-    nameless = [
-        f"{one.file}:{one.line}: metadata.name is required"
-        for one in usable
-        if not isinstance(one.value["metadata"].get("name"), str)
-    ]
-    mistyped = list(filter(None, map(wrong_type, usable)))
-    for text in [*map(str, unreadable), *not_objects, *nameless, *mistyped]:
+    objects = []
+    not_objects = []
+    nameless = []
+    mistyped = []
+    for document in read:
+        value = document.value
+        is_object = isinstance(value, Mapping) and isinstance(value.get("metadata"), Mapping)
+        if not is_object:
+            not_objects.append(f"{document.file}:{document.line}: is not a Kubernetes object")
+            continue
+        objects.append(value)
+        if not isinstance(value["metadata"].get("name"), str):
+            nameless.append(f"{document.file}:{document.line}: metadata.name is required")
+        if message := wrong_type(document):
+            mistyped.append(message)
+    problems = [*map(str, unreadable), *not_objects, *nameless, *mistyped]
+    for text in problems:
         print(format_message(f"lbctl {subcommand}: {text}"), file=sys.stderr)
-    return None if unreadable or not_objects or nameless or mistyped else [one.value for one in usable]
+    return None if problems else objects
 
 
-def wrong_type(one: documents.Document) -> str:
+def wrong_type(document: documents.Document) -> str:
     """Return a message if a field has a type that the API server rejects; else an empty string."""
-    kind = str(one.value.get("kind"))
+    kind = str(document.value.get("kind"))
     resource, _ = kinds("").get(kind, (None, None))
     if resource is None:
         return ""
     try:
-        resource.from_mapping(one.value)
+        resource.from_mapping(document.value)
     except msgspec.ValidationError as error:
-        problem, _, field = re.sub(r"`| \| null", "", str(error)).partition(" - at $.")
-        explained = re.sub(r"\[.*?\]", "", f"{kind.lower()}.{field}")
-        explained += f" --api-version={resource.api_version}" if resource.group else ""
-        return f"{one.file}:{one.line_of(field)}: {field}: {problem}; see kubectl explain {explained}"
+        message = re.sub(r"`| \| null", "", str(error))  # Such as: Expected `int | null`, got `str` - at `$.spec.ports[0].port`
+        problem, _, field = message.partition(" - at $.")
+        explained = re.sub(r"\[.*?\]", "", f"{kind.lower()}.{field}")  # kubectl explain takes no indexes.
+        if resource.group:
+            explained += f" --api-version={resource.api_version}"
+        return f"{document.file}:{document.line_of(field)}: {field}: {problem}; see kubectl explain {explained}"
     return ""
 
 

@@ -9,7 +9,6 @@ import argparse
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
-from itertools import groupby
 
 from cli import network_probes, webhook_probe
 from cli.analysis import api_ip, overview
@@ -34,6 +33,7 @@ HEADINGS = {"processes": "Components"}
 def services(facts: Facts, explained: Sequence[Explanation]) -> CheckResult:
     """Check that every Service has an external IP that some node announces. Pure."""
     unverified = overview.unverified_services(facts, explained)
+    nothing_to_check = not explained and not unverified
     return CheckResult(
         "Services",
         "every Service has an address, and it is announced",
@@ -42,7 +42,7 @@ def services(facts: Facts, explained: Sequence[Explanation]) -> CheckResult:
         left_out=(join_limited(unverified, 5),) if unverified else (),
         warnings=overview.warnings(explained),
         title="every Service has an external IP and is announced, according to the speakers",
-        skipped="" if explained or unverified else "no LoadBalancer Services to check",
+        skipped="no LoadBalancer Services to check" if nothing_to_check else "",
     )
 
 
@@ -51,22 +51,17 @@ def render(
 ) -> int:
     """Print all results; return the exit status: 0 no problem, 1 a problem, 2 too little could be checked."""
     results = run_checks(facts, before=before)
-    conclusive = any(one.known for one in results)
+    conclusive = any(result.known for result in results)
     if not before:
         explained = overview.explanations(facts)
         results += [services(facts, explained), *probe_results]
         conclusive = conclusive and not overview.unverified(facts, explained)
     results += api_ip.results(facts, api_ip_pods)
     if output in {"json", "yaml"}:
-        print(format_data([_data(one) for one in results], output))
+        print(format_data([_data(result) for result in results], output))
     else:
-        for group in dict.fromkeys(one.group for one in results):
-            print(HEADINGS.get(group, group.capitalize()))
-            for one in results:
-                if one.group == group:
-                    _print(one)
-        print("\n" + ", ".join(f"{count} {word}" for word, count in sorted(Counter(one.status for one in results).items())))
-    if any(one.findings for one in results):
+        _print_all(results)
+    if any(result.findings for result in results):
         return EXIT_PROBLEM
     return EXIT_OK if conclusive else EXIT_ERROR
 
@@ -75,13 +70,28 @@ def _data(result: CheckResult) -> object:
     return result_data(result) | {"title": result.title or result.claim, "status": result.status}
 
 
+def _print_all(results: Sequence[CheckResult]) -> None:
+    for group in dict.fromkeys(result.group for result in results):
+        print(HEADINGS.get(group, group.capitalize()))
+        for result in results:
+            if result.group == group:
+                _print(result)
+    counts = Counter(result.status for result in results)
+    print("\n" + ", ".join(f"{count} {status}" for status, count in sorted(counts.items())))
+
+
 def _print(result: CheckResult) -> None:
-    print(colour_status(f"  {result.status:7}  {result.skipped or result.title or result.claim}"))
+    title = result.skipped or result.title or result.claim
+    print(colour_status(f"  {result.status:7}  {title}"))
+    texts_by_fix: dict[tuple[str, str], list[str]] = {}  # Each remedy is printed once, below its findings.
+    for finding in (*result.findings, *result.warnings):
+        texts_by_fix.setdefault((finding.code, finding.remedy), []).append(finding.text)
     details: list[str] = []
-    problems = sorted((*result.findings, *result.warnings), key=lambda one: (one.code, one.remedy, one.text))
-    for (code, remedy), found in groupby(problems, key=lambda one: (one.code, one.remedy)):
-        details += [*(f"{code}: {one.text}" for one in found), f"Fix:   {remedy}"]
-    for line in (*details, *(f"not checked: {one}" for one in result.left_out)):
+    for (code, remedy), texts in sorted(texts_by_fix.items()):
+        details += [f"{code}: {text}" for text in sorted(texts)]
+        details.append(f"Fix:   {remedy}")
+    details += [f"not checked: {subject}" for subject in result.left_out]
+    for line in details:
         print(format_message(" " * 11 + line, " " * 18))
 
 
@@ -116,11 +126,8 @@ def run(options: argparse.Namespace) -> int:
             facts = replace(facts, uncontested=probed.uncontested)
         return await environment.read(client, facts)
 
-    return collect.run(
-        "doctor",
-        lambda facts: render(
-            applied(facts, changes), options.output, before=options.pre, probe_results=probe_results, api_ip_pods=api_ip_pods
-        ),
-        options,
-        read_extra,
-    )
+    def show(facts: Facts) -> int:
+        changed = applied(facts, changes)
+        return render(changed, options.output, before=options.pre, probe_results=probe_results, api_ip_pods=api_ip_pods)
+
+    return collect.run("doctor", show, options, read_extra)

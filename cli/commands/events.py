@@ -12,7 +12,7 @@ from dataclasses import asdict
 from cli.analysis.events import timeline
 from cli.commands.explain import namespace_of, service_key
 from cli.facts import collect
-from cli.facts.model import Facts
+from cli.facts.model import Event, Facts
 from cli.options import EXIT_ERROR, EXIT_OK, add_common_flags, complete_names
 from cli.output.formats import format_data, format_table
 
@@ -23,35 +23,41 @@ def render(facts: Facts, service: str, output: str) -> int:
     if not complete and (service or facts.partial.events is None):
         print("lbctl events: cannot read Events", file=sys.stderr)
         return EXIT_ERROR
-    found = timeline(facts, service)
+    events = timeline(facts, service)
     if output in {"json", "yaml"}:
-        print(format_data([asdict(one) for one in found], output))
-    elif found:
-        rows = [
-            (one.at, one.object, f"{one.reason}: {one.note}" + (f" ({one.count} times)" if one.count > 1 else ""))
-            for one in found
-        ]
+        print(format_data([asdict(event) for event in events], output))
+    elif events:
+        rows = [(event.at, event.object, _message(event)) for event in events]
         print(format_table(("LAST SEEN", "OBJECT", "MESSAGE"), rows, wide=output == "wide"))
     else:
         print("No Events found." if complete else f"No Events found in namespace {facts.partial.name}.")
     return EXIT_OK
 
 
+def _message(event: Event) -> str:
+    message = f"{event.reason}: {event.note}"
+    if event.count > 1:
+        message += f" ({event.count} times)"
+    return message
+
+
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the arguments."""
     add_common_flags(parser, "events svc/web")
-    complete_names(
-        parser.add_argument("service", metavar="svc/NAME", nargs="?", default="", help="show only the Events of this Service"),
-        "services",
+    service = parser.add_argument(
+        "service", metavar="svc/NAME", nargs="?", default="", help="show only the Events of this Service"
     )
+    complete_names(service, "services")
 
 
 def run(options: argparse.Namespace) -> int:
     """Run the subcommand; return the exit status."""
 
-    def shown(facts: Facts) -> int:
-        key = service_key(options.service, options.namespace or "default") if options.service else ""
+    def show(facts: Facts) -> int:
+        key = ""
+        if options.service:
+            key = service_key(options.service, options.namespace or "default")
         return render(facts, key, options.output)
 
     options.namespace = namespace_of(options)
-    return collect.run("events", shown, options)
+    return collect.run("events", show, options)

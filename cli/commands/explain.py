@@ -35,7 +35,9 @@ def service_key(name: str, namespace: str) -> str:
 
 def namespace_of(options: argparse.Namespace) -> str | None:
     """Return the namespace that the command line gives for its Service, in NAMESPACE/NAME or with -n."""
-    return service_key(options.service, options.namespace or "").partition("/")[0] or None
+    key = service_key(options.service, options.namespace or "")
+    namespace, _, _ = key.partition("/")
+    return namespace or None
 
 
 def render(facts: Facts, service: str, namespace: str, output: str, probed: Sequence[Cause] = ()) -> int:
@@ -48,7 +50,8 @@ def render(facts: Facts, service: str, namespace: str, output: str, probed: Sequ
         kind = "Service" if facts.has_read("services", key) else "LoadBalancer Service"
         message = f"cannot read Service {key}" if unread else f"{kind} {key} not found; check the namespace (-n)"
         print(format_message(f"lbctl: {message}"))
-        print(*map(format_message, daemon_warnings), sep="\n", end="\n" if daemon_warnings else "")
+        for warning in daemon_warnings:
+            print(format_message(warning))
         return EXIT_ERROR if unread else EXIT_PROBLEM
     explanation = with_related(explanation, facts, probed)
     if output in {"json", "yaml"}:
@@ -77,14 +80,18 @@ def _data(explanation: Explanation, facts: Facts) -> object:
 
 def _print(explanation: Explanation, daemon_warnings: Sequence[str], *, wide: bool) -> None:
     print(format_message(explanation.sentence, longest=LINE_MAX))
-    for one in daemon_warnings:
-        if not any(one == finding.text for finding in explanation.findings):
-            print(format_message(one))
+    already_said = {finding.text for finding in explanation.findings}
+    for warning in daemon_warnings:
+        if warning not in already_said:
+            print(format_message(warning))
     width = max((len(step.what) for step in explanation.chain), default=0)
     for step in explanation.chain:
-        by = f" ({SOURCES.get(step.by, step.by)})" if wide or step.by != "Service" else ""
-        print(format_message(f"  {step.what:{width}}  {step.fact}{by}", " " * (width + 4)))
-    for code, remedy in dict.fromkeys((one.code, one.remedy) for one in explanation.findings + explanation.warnings):
+        line = f"  {step.what:{width}}  {step.fact}"
+        if wide or step.by != "Service":
+            line += f" ({SOURCES.get(step.by, step.by)})"
+        print(format_message(line, " " * (width + 4)))
+    fixes = [(finding.code, finding.remedy) for finding in explanation.findings + explanation.warnings]
+    for code, remedy in dict.fromkeys(fixes):
         print(format_message(f"{code}: {remedy}"))
 
 
@@ -97,14 +104,20 @@ def configure(parser: argparse.ArgumentParser) -> None:
     complete_names(subject, "services", codes.CODES)
 
 
+def _print_code(code: codes.Code, output: str) -> None:
+    if output in {"json", "yaml"}:
+        entry = {"code": code.number, "title": code.title, "cause": code.cause, "remedy": code.remedy}
+        print(format_data(entry, output))
+    else:
+        paragraphs = codes.page(code).split("\n\n")
+        print("\n\n".join(format_message(paragraph, "") for paragraph in paragraphs))
+
+
 def run(options: argparse.Namespace) -> int:
     """Run the subcommand; return the exit status."""
-    if (code := codes.CODES.get(options.service.upper())) is not None:
-        if options.output in {"json", "yaml"}:
-            entry = {"code": code.number, "title": code.title, "cause": code.cause, "remedy": code.remedy}
-            print(format_data(entry, options.output))
-        else:
-            print("\n\n".join(format_message(part, "") for part in codes.page(code).split("\n\n")))
+    code = codes.CODES.get(options.service.upper())
+    if code is not None:
+        _print_code(code, options.output)
         return EXIT_OK
     options.namespace = namespace_of(options)
     probed: list[Cause] = []
@@ -115,15 +128,15 @@ def run(options: argparse.Namespace) -> int:
         facts = await pending_pods.read(client, facts, key)
         about = facts.about(key)
         if about.layer2:
-            found = await network_probes.run(client, facts, key)
-            probed.extend(found.causes)
-            facts = replace(facts, uncontested=found.uncontested)
-        troubled = not (about.layer2 or about.bgp) or any(one.type == "Warning" for one in about.events)
-        return replace(facts, environment=(await environment.read(client, facts, with_pods=troubled)).environment)
+            outcome = await network_probes.run(client, facts, key)
+            probed.extend(outcome.causes)
+            facts = replace(facts, uncontested=outcome.uncontested)
+        announced = about.layer2 or about.bgp
+        has_warning = any(event.type == "Warning" for event in about.events)
+        with_environment = await environment.read(client, facts, with_pods=has_warning or not announced)
+        return replace(facts, environment=with_environment.environment)  # Without its read failures.
 
-    return collect.run(
-        "explain",
-        lambda facts: render(facts, options.service, options.namespace or "default", options.output, probed),
-        options,
-        read_extra,
-    )
+    def show(facts: Facts) -> int:
+        return render(facts, options.service, options.namespace or "default", options.output, probed)
+
+    return collect.run("explain", show, options, read_extra)

@@ -25,17 +25,18 @@ def generated() -> Mapping[str, str]:
 
 def differences(root: Path) -> list[str]:
     """Return the paths of files that are missing or outdated."""
-    return [
-        path
-        for path, content in generated().items()
-        if not (root / path).is_file() or (root / path).read_text(encoding="utf-8") != content
-    ]
+    return [path for path, content in generated().items() if not _has_content(root / path, content)]
+
+
+def _has_content(file: Path, content: str) -> bool:
+    return file.is_file() and file.read_text(encoding="utf-8") == content
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the arguments."""
     parser.add_argument("--check", action="store_true", help="write nothing; exit 1 if a file is missing or differs")
-    checkout = ROOT if (ROOT / "pyproject.toml").is_file() and (ROOT / "manifests").is_dir() else None
+    in_checkout = (ROOT / "pyproject.toml").is_file() and (ROOT / "manifests").is_dir()
+    checkout = ROOT if in_checkout else None
     parser.add_argument("--root", type=Path, default=checkout, help="root of the repository (default: the one lbctl runs from)")
 
 

@@ -46,10 +46,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "Measured only for TCP over layer 2, with kube-proxy in iptables and nftables mode."
     )
     parser.epilog = "example: lbctl handover svc/ingress-nginx-controller svc/haproxy -n ingress"
-    complete_names(
-        parser.add_argument("old", metavar="svc/OLD", help="source Service (svc/NAME or NAMESPACE/NAME)"), "services"
-    )
-    complete_names(parser.add_argument("new", metavar="svc/NEW", help="target Service"), "services")
+    source = parser.add_argument("old", metavar="svc/OLD", help="source Service (svc/NAME or NAMESPACE/NAME)")
+    complete_names(source, "services")
+    target = parser.add_argument("new", metavar="svc/NEW", help="target Service")
+    complete_names(target, "services")
     parser.add_argument("-n", "--namespace", help="namespace of both Services (default: from the kubeconfig context)")
     parser.add_argument("--force", action="store_true", help="continue even if a preflight check fails")
     parser.add_argument("--timeout", type=float, default=60.0, metavar="SECONDS", help="how long to wait (default: 60)")
@@ -62,7 +62,8 @@ def run(options: argparse.Namespace) -> int:
 
     async def act(client: KubeClient, credentials: Credentials) -> int:
         options.namespace = options.namespace or credentials.namespace() or "default"
-        old, new = (ServiceKey(service_key(name, options.namespace)) for name in (options.old, options.new))
+        old = ServiceKey(service_key(options.old, options.namespace))
+        new = ServiceKey(service_key(options.new, options.namespace))
         return await _Transfer(client, old, new, options).run()
 
     return connect.run("handover", act, options)
@@ -81,54 +82,66 @@ class _Transfer:
     async def run(self) -> int:
         if self.old == self.new:
             return _report(f"source and target are both {self.old}; specify two different Services")
-        found: dict[ServiceKey, objects.Service] = {}
+        readable: dict[ServiceKey, objects.Service] = {}
         for key in (self.old, self.new):
             with suppress(Forbidden):
-                if (service := await self._get(key)) is None:
+                service = await self._get(key)
+                if service is None:
                     return _report(f"Service {key} not found; check the namespace (-n, or NAMESPACE/NAME)")
-                found[key] = service
-        if problem := await (self._prepare(*found.values()) if len(found) == 2 else self._prepare_one_side(found)):
+                readable[key] = service
+        if len(readable) == 2:
+            problem = await self._prepare(readable[self.old], readable[self.new])
+        else:
+            problem = await self._prepare_one_side(readable)
+        if problem:
             return _report(problem)
         try:
-            if missing := [
-                self._command(key) for key in (self.old, self.new) if key not in found or not await self._request(key)
-            ]:
-                return _report("; ".join(missing))
+            left_to_owners = []
+            for key in (self.old, self.new):
+                requested = key in readable and await self._request(key)
+                if not requested:
+                    left_to_owners.append(self._command(key))
+            if left_to_owners:
+                return _report("; ".join(left_to_owners))
             _report(f"transferring {_join_ips(self.ips)} from {self.old} to {self.new}")
             return await self._follow()
         except asyncio.CancelledError:  # Ctrl-C. A second one ends the process.
             _warn("interrupted; cancelling unless the IP has already moved")
             await self._withdraw()
-            return EXIT_OK if await self._follow() == EXIT_OK else INTERRUPTED
+            status = await self._follow()
+            return EXIT_OK if status == EXIT_OK else INTERRUPTED
         except KubeError as error:
             raise CommandError(f"{error.message}; the handover may continue, so check both Services") from error
 
-    async def _prepare_one_side(self, found: dict[ServiceKey, objects.Service]) -> str:
+    async def _prepare_one_side(self, readable: dict[ServiceKey, objects.Service]) -> str:
         """Run the checks that need only one readable Service; return why the transfer must not start."""
         _warn("ports, advertisements and the rollback were not checked: no permission to get both Services")
-        if self.old in found and not ips_of(found[self.old]):
+        if self.old in readable and not ips_of(readable[self.old]):
             return NO_ADDRESS.format(self.old)
-        return (await self._backend(found[self.new])).outage if self.new in found and not self.options.force else ""
+        if self.new in readable and not self.options.force:
+            target = await self._backend(readable[self.new])
+            return target.outage
+        return ""
 
     async def _prepare(self, old: objects.Service, new: objects.Service) -> str:
         """Determine the IPs, and run the preflight checks unless resuming; return why the transfer must not start."""
-        source, target = observe.service(old), observe.service(new)
+        source = observe.service(old)
+        target = observe.service(new)
         self.ips = ips_of(old)
-        if took_over(target, self.old) and (target.transfer_request.source == self.old or in_progress(target)):
-            self.ips = ips_of(new)
+        target_asks = target.transfer_request.source == self.old
+        if took_over(target, self.old) and (target_asks or in_progress(target)):
+            self.ips = ips_of(new)  # An earlier run has moved them already.
             return ""
-        if (
-            target.recorded.transfer_state == TransferState(TransferRole.TOOK, self.old)
-            and target.transfer_request.source == self.old
-        ):
+        claims_to_have_taken = target.recorded.transfer_state == TransferState(TransferRole.TOOK, self.old)
+        if claims_to_have_taken and target_asks:
             remove = _annotate_command(self.new, f"{TAKE_OVER_FROM}-")
             return f"{self.new} has stale handover annotations that do not match its status. To start a new one, first run: {remove}"
-        if source.recorded.transfer_state == TransferState(TransferRole.GIVES, self.new) and in_progress(source):
-            return ""
+        gives_to_target = source.recorded.transfer_state == TransferState(TransferRole.GIVES, self.new)
+        if gives_to_target and in_progress(source):
+            return ""  # An earlier run has started this very handover.
         if in_progress(source) or in_progress(target):
-            return (
-                f"{self.old if in_progress(source) else self.new} has another handover in progress; retry when it has finished"
-            )
+            busy = self.old if in_progress(source) else self.new
+            return f"{busy} has another handover in progress; retry when it has finished"
         if not self.ips:
             return NO_ADDRESS.format(self.old)
         return await self._preflight(old, new)
@@ -137,7 +150,9 @@ class _Transfer:
         with progress("checking that the IP stays reachable"):
             lb_namespace = self.options.metallb_namespace or await installation.find(self.client, self.options.namespace)
             facts = await api.read(self.client, lb_namespace=lb_namespace, namespace=self.options.namespace)
-            result = check(await self._backend(old), await self._backend(new), facts)
+            source = await self._backend(old)
+            target = await self._backend(new)
+            result = check(source, target, facts)
         if result.errors and not self.options.force:
             return f"preflight checks failed, so {self.old} keeps {_join_ips(self.ips)}: {'. '.join(result.errors)}. Nothing was changed; --force skips these checks"
         for text in (*result.errors, *result.warnings):
@@ -147,15 +162,21 @@ class _Transfer:
     async def _follow(self) -> int:
         """Wait until the IPs have moved or the handover has failed; report which Service has which IP."""
         now = asyncio.get_running_loop().time
-        deadline, healthy_at = now() + self.options.timeout, now()
+        deadline = now() + self.options.timeout
+        healthy_at = now()
         with progress("requested") as update:
             while True:
-                old, new = await self._get(self.old), await self._get(self.new)
-                state, step = f"{self.new} has {_join_ips(ips_of(new))}; {self.old} has {_join_ips(ips_of(old))}", _step(old)
-                if not step and self.ips and set(self.ips) <= set(ips_of(new)) - set(ips_of(old)):
+                old = await self._get(self.old)
+                new = await self._get(self.new)
+                state = f"{self.new} has {_join_ips(ips_of(new))}; {self.old} has {_join_ips(ips_of(old))}"
+                step = _step(old)
+                only_at_target = set(ips_of(new)) - set(ips_of(old))
+                moved = bool(self.ips) and set(self.ips) <= only_at_target
+                if moved and not step:
                     await self._withdraw()
                     return _report(state, EXIT_OK)
-                if step or not (failure := self._failure(old, new)):
+                failure = "" if step else self._failure(old, new)
+                if not failure:
                     healthy_at = now()
                 elif now() - healthy_at >= CONFIRM_S:
                     await self._withdraw()
@@ -179,13 +200,16 @@ class _Transfer:
 
     def _is_requested(self, service: objects.Service) -> bool:
         request = observe.service(service).transfer_request
-        return request.target == self.new if ServiceKey(service.key) == self.old else request.source == self.old
+        if ServiceKey(service.key) == self.old:
+            return request.target == self.new
+        return request.source == self.old
 
     def _annotation(self, key: ServiceKey) -> tuple[str, str]:
         return (HAND_OVER_TO, self.new) if key == self.old else (TAKE_OVER_FROM, self.old)
 
     def _command(self, key: ServiceKey) -> str:
-        return f"no permission to patch {key}. The handover starts when its owner runs: {_annotate_command(key, '='.join(self._annotation(key)))}"
+        command = _annotate_command(key, "=".join(self._annotation(key)))
+        return f"no permission to patch {key}. The handover starts when its owner runs: {command}"
 
     async def _request(self, key: ServiceKey) -> bool:
         """Annotate one of the Services; return False if that is forbidden."""
@@ -198,7 +222,8 @@ class _Transfer:
     async def _withdraw(self) -> None:
         """Remove this handover's annotations: a Service recreated with them would take an IP again."""
         for key in (self.old, self.new):
-            if (service := await self._get(key)) is not None and self._is_requested(service):
+            service = await self._get(key)
+            if service is not None and self._is_requested(service):
                 await self._annotate(key)
 
     async def _annotate(self, key: ServiceKey, *annotations: tuple[str, str]) -> None:

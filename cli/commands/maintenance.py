@@ -39,12 +39,17 @@ Labels = Mapping[str, str]
 
 def node_patch(verb: str, labels: Labels, annotations: Labels) -> Mapping[str, Any] | str:
     """Return the Node patch for start or stop, empty if nothing changes; or the reason for rejecting it. Pure."""
-    labelled, ours = EXCLUDE_LABEL in labels, MAINTENANCE in annotations
+    labelled = EXCLUDE_LABEL in labels
+    set_by_lbctl = MAINTENANCE in annotations
     if verb == "start":
-        return {} if labelled else {"metadata": {"labels": {EXCLUDE_LABEL: ""}, "annotations": {MAINTENANCE: "lbctl"}}}
-    if labelled and not ours:
+        if labelled:
+            return {}
+        return {"metadata": {"labels": {EXCLUDE_LABEL: ""}, "annotations": {MAINTENANCE: "lbctl"}}}
+    if set_by_lbctl:
+        return {"metadata": {"labels": {EXCLUDE_LABEL: None}, "annotations": {MAINTENANCE: None}}}
+    if labelled:
         return f"the label {EXCLUDE_LABEL} was not set by lbctl; to remove it, run: kubectl label node NODE {EXCLUDE_LABEL}-"
-    return {"metadata": {"labels": {EXCLUDE_LABEL: None}, "annotations": {MAINTENANCE: None}}} if labelled or ours else {}
+    return {}
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -62,12 +67,14 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     """Run the subcommand; return the exit status."""
 
-    async def act(client: KubeClient, found: Credentials) -> int:
+    async def act(client: KubeClient, credentials: Credentials) -> int:
         if options.verb == "start":
-            options.metallb_namespace = await _speakers_namespace(client, options.metallb_namespace, found.namespace())
+            options.metallb_namespace = await _speakers_namespace(client, options.metallb_namespace, credentials.namespace())
         else:
             with suppress(CommandError, KubeError):  # The permission to patch the Node is enough.
-                options.metallb_namespace = options.metallb_namespace or await installation.find(client, found.namespace())
+                options.metallb_namespace = options.metallb_namespace or await installation.find(
+                    client, credentials.namespace()
+                )
         return await _apply(client, options)
 
     return connect.run("maintenance", act, options)
@@ -77,9 +84,11 @@ async def _speakers_namespace(client: KubeClient, given: str | None, hint: str |
     """Return the speakers' namespace. In any other, the node would appear to announce nothing."""
     if given is None:
         return await installation.find(client, hint)
-    found = await installation.namespaces(client, given)
-    if found and given not in found and not (await client.list_all(SERVICE_L2_STATUSES, namespace=given)).items:
-        raise CommandError(f"no installation in namespace {given}; pass --metallb-namespace {found[0]}")
+    installed_in = await installation.namespaces(client, given)
+    if installed_in and given not in installed_in:
+        statuses = await client.list_all(SERVICE_L2_STATUSES, namespace=given)
+        if not statuses.items:
+            raise CommandError(f"no installation in namespace {given}; pass --metallb-namespace {installed_in[0]}")
     return given
 
 
@@ -92,7 +101,9 @@ async def _apply(client: KubeClient, options: argparse.Namespace) -> int:
     if isinstance(patch, str):
         print(f"node/{options.node} unchanged: {patch.replace('NODE', options.node)}")
         return EXIT_PROBLEM
-    announced = await _announced(client, options.metallb_namespace, options.node) if options.verb == "start" else {}
+    announced = {}
+    if options.verb == "start":
+        announced = await _announced(client, options.metallb_namespace, options.node)
     if patch:
         await _wait_for_restarts(client, options)
         await client.patch(NODES, options.node, patch)

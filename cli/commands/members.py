@@ -6,7 +6,7 @@ import argparse
 from dataclasses import asdict
 
 from cli.analysis import causes, node_health
-from cli.analysis.members import members
+from cli.analysis.members import Member, members
 from cli.facts import collect
 from cli.facts.model import Facts
 from cli.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, add_common_flags
@@ -15,26 +15,30 @@ from cli.output.formats import format_data, format_message, format_table
 
 def render(facts: Facts, output: str) -> int:
     """Print the members; return the exit status: 0 all are healthy, 1 one is not, 2 unknown."""
-    found = members(facts)
+    listed = members(facts)
     findings = [*causes.speaker_findings(facts), *node_health.findings(facts)]
     if output in {"json", "yaml"}:
-        print(format_data([{**asdict(one), "state": one.state} for one in found], output))
+        print(format_data([{**asdict(member), "state": member.state} for member in listed], output))
     else:
-        rows = [
-            (one.node, _flag(one.ready, "ready", "not ready"), one.services if one.services is not None else "?", one.pod,
-             one.state + (", excluded from load balancing" if one.excluded else ""), one.health)
-            for one in found
-        ]  # fmt: skip
+        rows = [_row(member) for member in listed]
         print(format_table(("NODE", "SPEAKER", "L2 SERVICES", "POD", "MEMBERLIST", "HEALTH"), rows, wide=output == "wide"))
         for finding in findings:
             print(format_message(f"{finding.code}: {finding.text}"))
     if facts.daemons is None and not facts.speakers:
         return EXIT_ERROR
-    return EXIT_OK if found and all(one.is_healthy for one in found) and not findings else EXIT_PROBLEM
+    all_healthy = all(member.is_healthy for member in listed)
+    if listed and all_healthy and not findings:
+        return EXIT_OK
+    return EXIT_PROBLEM
 
 
-def _flag(value: bool | None, yes: str, no: str) -> str:  # noqa: FBT001 - a value, not a switch
-    return "?" if value is None else yes if value else no
+def _row(member: Member) -> tuple[object, ...]:
+    readiness = {True: "ready", False: "not ready", None: "?"}[member.ready]
+    services = "?" if member.services is None else member.services
+    state = member.state
+    if member.excluded:
+        state += ", excluded from load balancing"
+    return member.node, readiness, services, member.pod, state, member.health
 
 
 def configure(parser: argparse.ArgumentParser) -> None:

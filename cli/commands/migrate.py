@@ -107,42 +107,42 @@ def _plan(options: argparse.Namespace) -> int:
         print(f"cluster: {cluster_name(access)}", file=sys.stderr)
         with progress("lbctl migrate plan: reading the cluster"):
             live, unread = interruptible.run(objects(access, options.namespace))
-        documents = [Document("", one) for one in live]
-    for one in unread:
-        print(f"not checked: {one}", file=sys.stderr)
+        documents = [Document("", value) for value in live]
+    for text in unread:
+        print(f"not checked: {text}", file=sys.stderr)
     namespace = options.namespace or DEFAULT_NAMESPACE
     stated = Stated(namespace, options.metallb_version, options.bgp_mode or "", frozenset(options.accept))
-    found = plan(documents, everything=not options.files, stated=stated)
-    if found is None:
+    migration = plan(documents, everything=not options.files, stated=stated)
+    if migration is None:
         remedy = "check the path" if options.files else "check the context and --namespace"
         raise CommandError(f"nothing was checked: found no MetalLB resources, workloads or Helm values; {remedy}")
-    upgrades = list(_upgrades(found, namespace, options))
-    status = _exit_status(found, unread)
+    upgrades = list(_upgrades(migration, namespace, options))
+    status = _exit_status(migration, unread)
     if options.output in {"json", "yaml"}:
-        print(format_data(_data(found, upgrades, unread, status), options.output))
+        print(format_data(_data(migration, upgrades, unread, status), options.output))
     else:
-        _print(found, upgrades, status)
-    for name in sorted(stated.accepted - {step.name for step in found.steps}):
+        _print(migration, upgrades, status)
+    for name in sorted(stated.accepted - {step.name for step in migration.steps}):
         print(f"--accept {sanitize(name)}: this plan has no such prerequisite", file=sys.stderr)
-    if any(speakers.version is None for speakers in found.speakers):
+    if any(speakers.version is None for speakers in migration.speakers):
         print("MetalLB's version is unknown. Pass --metallb-version to compare with the release that you run.", file=sys.stderr)
     if options.files:
         print("Only files were read. Run lbctl migrate plan without files to check the cluster too.", file=sys.stderr)
     return status
 
 
-def _upgrades(found: Plan, namespace: str, options: argparse.Namespace) -> Iterator[Upgrade]:
+def _upgrades(migration: Plan, namespace: str, options: argparse.Namespace) -> Iterator[Upgrade]:
     flags = {"--kubeconfig": options.kubeconfig, "--context": options.context, "--server": options.server}
     connection = {flag: value for flag, value in flags.items() if value}
     repository = options.image_repository
-    for release in found.releases:
-        plain = upgrade(release, namespace=namespace, repository=repository, switches=found.switches, connection=connection)
-        speakers = found.frr_k8s_speakers(release)
+    for release in migration.releases:
+        plain = upgrade(release, namespace=namespace, repository=repository, switches=migration.switches, connection=connection)
+        speakers = migration.frr_k8s_speakers(release)
         yield node_by_node(plain, speakers, connection) if speakers else plain
 
 
-def _exit_status(found: Plan, unread: Sequence[str]) -> int:
-    sections = {step.section for step in found.steps}
+def _exit_status(migration: Plan, unread: Sequence[str]) -> int:
+    sections = {step.section for step in migration.steps}
     if Section.PREREQUISITE in sections:
         return EXIT_PROBLEM
     if unread or Section.UNKNOWN in sections:
@@ -150,28 +150,30 @@ def _exit_status(found: Plan, unread: Sequence[str]) -> int:
     return EXIT_OK
 
 
-def _print(found: Plan, upgrades: Sequence[Upgrade], status: int) -> None:
-    for section, steps in groupby(found.steps, key=lambda step: step.section):
+def _print(migration: Plan, upgrades: Sequence[Upgrade], status: int) -> None:
+    for section, steps in groupby(migration.steps, key=lambda step: step.section):
         print(f"{section.value}:", *steps, sep="\n  ")
-    if any(step.acceptable for step in found.steps):
+    if any(step.acceptable for step in migration.steps):
         print(HOW_TO_ACCEPT)
     if status == EXIT_OK:
-        print(READY_WITH_NOTES if found.steps else READY)
+        print(READY_WITH_NOTES if migration.steps else READY)
     elif status == EXIT_ERROR:
         print(INCOMPLETE)
     for release in upgrades:
         print(*(sanitize(line, LINE_MAX) for line in release.lines()), sep="\n  ")
 
 
-def _data(found: Plan, upgrades: Sequence[Upgrade], unread: Sequence[str], status: int) -> object:
+def _data(migration: Plan, upgrades: Sequence[Upgrade], unread: Sequence[str], status: int) -> object:
     compared = []
-    for speakers in found.speakers:
+    for speakers in migration.speakers:
         version = format_version(speakers.version) if speakers.version else None
         compared.append({"object": str(speakers.ref), "version": version, "bgp_mode": speakers.bgp_mode or None})
     return {
         "ready": status == EXIT_OK,
         "metallb": compared,
-        "steps": [{"section": step.section.name.lower(), "name": step.name, **as_json(step.problem)} for step in found.steps],
+        "steps": [
+            {"section": step.section.name.lower(), "name": step.name, **as_json(step.problem)} for step in migration.steps
+        ],
         "upgrades": [asdict(release) for release in upgrades],
         "unread": unread,
     }
@@ -179,27 +181,39 @@ def _data(found: Plan, upgrades: Sequence[Upgrade], unread: Sequence[str], statu
 
 def _convert(options: argparse.Namespace) -> int:
     documents, problems = read(options.files, recursive=False)
-    objects = [one for one in documents if isinstance(one.value, Mapping)]
-    for release in find(documents):
-        if (inline := release.values.get("configInline")) and not (
-            is_well_formed(source := release.source.value) and product(source)
-        ):
-            objects = [one for one in objects if real(one.file) not in release.files]  # The release has merged them.
-            objects.append(Document(release.source.file, {"configInline": inline}, release.source.line))
-    found = converted([one.value for one in objects], options.namespace)
-    if not found.known and not problems:
+    sources = _with_inline_configs(documents)
+    conversion = converted([document.value for document in sources], options.namespace)
+    if not conversion.known and not problems:
         print(f"lbctl: no supported configuration found; supported formats: {', '.join(FORMATS)}", file=sys.stderr)
         return EXIT_ERROR
-    if found.documents:
-        print(as_yaml(found.documents), end="")
-    where = {reference(one.value): one for one in objects}
-    for note in found.notes:
-        source = where.get(note.object)  # None if the note is about a converted resource.
-        problems.append(
-            FileProblem(source.file, note, source.line_of(note.path)) if source else FileProblem("as converted", note)
-        )
+    if conversion.documents:
+        print(as_yaml(conversion.documents), end="")
+    by_reference = {reference(document.value): document for document in sources}
+    for note in conversion.notes:
+        source = by_reference.get(note.object)
+        if source is None:  # The note is about a converted resource.
+            problems.append(FileProblem("as converted", note))
+        else:
+            problems.append(FileProblem(source.file, note, source.line_of(note.path)))
     for problem in problems:
         print(problem, file=sys.stderr)
-    if any(one.problem.code == UNREADABLE for one in problems):
+    if any(located.problem.code == UNREADABLE for located in problems):
         return EXIT_ERROR
     return EXIT_PROBLEM if problems else EXIT_OK
+
+
+def _with_inline_configs(documents: Sequence[Document]) -> list[Document]:
+    """Return the documents to convert, with the `configInline` of each Helm release in place of its values files."""
+    sources = [document for document in documents if isinstance(document.value, Mapping)]
+    for release in find(documents):
+        inline = release.values.get("configInline")
+        if not inline:
+            continue
+        source = release.source
+        converted_anyway = is_well_formed(source.value) and product(source.value)
+        if not converted_anyway:
+            sources = [
+                document for document in sources if real(document.file) not in release.files
+            ]  # The release has merged them.
+            sources.append(Document(source.file, {"configInline": inline}, source.line))
+    return sources

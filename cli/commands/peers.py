@@ -15,39 +15,59 @@ from cli.output.formats import format_data, format_message, format_table
 HEADERS = ("NODE", "PEER", "ADDRESS", "ASN", "STATE", "PREFIXES", "REASON")
 
 
-def lines(found: Iterable[Mapping[str, Any]], *, wide: bool = False) -> list[str]:
+def lines(entries: Iterable[Mapping[str, Any]], *, wide: bool = False) -> list[str]:
     """Return the sessions as a table, followed by the problems of each node's peers. Pure."""
-    found = list(found)
-    rows = format_table(HEADERS, [_row(one) for one in found if "peer" in one], wide=wide).splitlines()
-    problems = (f"{one['node']}: {one['problem']}" for one in found if "problem" in one)
-    return [*rows, *(line for text in problems for line in format_message(text).splitlines())]
+    entries = list(entries)
+    rows = [_row(entry) for entry in entries if "peer" in entry]
+    printed = format_table(HEADERS, rows, wide=wide).splitlines()
+    for text in _problem_texts(entries):
+        printed += format_message(text).splitlines()
+    return printed
 
 
-def _row(one: Mapping[str, Any]) -> tuple[str, ...]:
-    address = f"[{one['address']}]" if ":" in one["address"] else one["address"]
-    up = one["up"]
-    prefixes = "" if "wanted" not in one else f"{one.get('sent', 0) if up else 0}/{one.get('wanted', 0)}"
-    why = "" if up else one.get("cause") or one.get("reason") or ""
+def _problem_texts(entries: Iterable[Mapping[str, Any]]) -> list[str]:
+    return [f"{entry['node']}: {entry['problem']}" for entry in entries if "problem" in entry]
+
+
+def _row(session: Mapping[str, Any]) -> tuple[str, ...]:
+    node = session["node"] or "-"
+    address = session["address"]
+    if ":" in address:
+        address = f"[{address}]"
+    asn = str(session["peer_asn"] or "any")
+    up = session["up"]
     state = {True: "up", False: "down", None: "unknown"}[up]
-    return one["node"] or "-", one["peer"], f"{address}:{one['port']}", str(one["peer_asn"] or "any"), state, prefixes, why
+    prefixes = ""
+    if "wanted" in session:
+        sent = session.get("sent", 0) if up else 0
+        prefixes = f"{sent}/{session['wanted']}"
+    why = ""
+    if not up:
+        why = session.get("cause") or session.get("reason") or ""
+    return node, session["peer"], f"{address}:{session['port']}", asn, state, prefixes, why
 
 
 def render(facts: Facts, output: str) -> int:
     """Print the sessions; return the exit status: 0 all are established, 1 one is not, 2 unknown."""
-    found, problems, known = [*sessions(facts.statuses), *published(facts)], list(findings(facts)), all_known(facts)
+    entries = [*sessions(facts.statuses), *published(facts)]
+    problems = list(findings(facts))
+    known = all_known(facts)
     if output in {"json", "yaml"}:
-        print(format_data(found, output))
-    elif found or problems:
-        print("\n".join(lines(found, wide=output == "wide")))
-        listed = {f"{one['node']}: {one['problem']}" for one in found if "problem" in one}
-        for one in problems:
-            if one.code != "LB042" and one.text not in listed:
-                print(format_message(f"{one.code}: {one.text}"))
+        print(format_data(entries, output))
+    elif entries or problems:
+        print("\n".join(lines(entries, wide=output == "wide")))
+        listed = set(_problem_texts(entries))
+        for problem in problems:
+            shown_above = problem.code == "LB042" or problem.text in listed  # LB042 is a session that is down.
+            if not shown_above:
+                print(format_message(f"{problem.code}: {problem.text}"))
     elif facts.objects_of("BGPPeer") == ():
         print("No BGPPeers found.")
     else:
         print("No BGP sessions found on the queried speakers." if known else "Cannot read BGPPeers.")
-    return EXIT_PROBLEM if problems else EXIT_OK if known else EXIT_ERROR
+    if problems:
+        return EXIT_PROBLEM
+    return EXIT_OK if known else EXIT_ERROR
 
 
 def configure(parser: argparse.ArgumentParser) -> None:

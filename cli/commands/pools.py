@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from dataclasses import asdict
 
-from cli.analysis.pools import all_known, findings, pools
+from cli.analysis.pools import PoolUsage, all_known, findings, pools
 from cli.facts import collect
 from cli.facts.model import Facts
 from cli.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, add_common_flags
@@ -13,30 +13,42 @@ from cli.output.formats import format_data, format_message, format_table
 from config.text import TextError
 from config.values import without_host_bits
 
+HEADERS = ("POOL", "IN USE", "AVAILABLE", "AUTO-ASSIGN", "ADVERTISED BY", "ADDRESSES")
+
 
 def render(facts: Facts, output: str) -> int:
     """Print the pools; return the exit status: 0 OK, 1 a pool has run out of IPs, is invalid or not advertised, 2 unknown."""
-    found = pools(facts)
-    problems = findings(found, facts) if found or facts.objects_of("IPAddressPool") is not None else []
+    usages = pools(facts)
+    problems = []
+    if usages or facts.objects_of("IPAddressPool") is not None:
+        problems = findings(usages, facts)
+    known = all_known(usages, facts)
     if output in {"json", "yaml"}:
-        print(format_data({"pools": [asdict(one) for one in found], "findings": [one.as_data() for one in problems]}, output))
+        data = {
+            "pools": [asdict(usage) for usage in usages],
+            "findings": [problem.as_data() for problem in problems],
+        }
+        print(format_data(data, output))
     else:
-        rows = [
-            (one.name, _count(one.in_use), one.available, {True: "yes", False: "no", None: "?"}[one.auto_assign],
-             "?" if one.advertisements is None else ", ".join(one.advertisements) or "-", ", ".join(map(_entry, one.addresses)))
-            for one in found
-        ]  # fmt: skip
-        if rows:
-            print(
-                format_table(
-                    ("POOL", "IN USE", "AVAILABLE", "AUTO-ASSIGN", "ADVERTISED BY", "ADDRESSES"), rows, wide=output == "wide"
-                )
-            )
+        if usages:
+            rows = [_row(usage) for usage in usages]
+            print(format_table(HEADERS, rows, wide=output == "wide"))
         elif not problems:
-            print("No IPAddressPools found." if all_known(found, facts) else "Cannot read IPAddressPools.")
-        for one in problems:
-            print(format_message(f"{one.code}: {one.text}. {one.remedy}"))
-    return EXIT_PROBLEM if problems else EXIT_OK if all_known(found, facts) else EXIT_ERROR
+            print("No IPAddressPools found." if known else "Cannot read IPAddressPools.")
+        for problem in problems:
+            print(format_message(f"{problem.code}: {problem.text}. {problem.remedy}"))
+    if problems:
+        return EXIT_PROBLEM
+    return EXIT_OK if known else EXIT_ERROR
+
+
+def _row(usage: PoolUsage) -> tuple[str, ...]:
+    auto_assign = {True: "yes", False: "no", None: "?"}[usage.auto_assign]
+    advertised_by = "?"
+    if usage.advertisements is not None:
+        advertised_by = ", ".join(usage.advertisements) or "-"
+    addresses = ", ".join(_entry(text) for text in usage.addresses)
+    return usage.name, _count(usage.in_use), usage.available, auto_assign, advertised_by, addresses
 
 
 def _entry(text: str) -> str:

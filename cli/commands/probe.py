@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import argparse
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import asdict
-from typing import Final
+from typing import Final, NamedTuple
 
 from cli.analysis.explanation import explain
 from cli.analysis.findings import result_data
 from cli.analysis.prediction import predict
 from cli.analysis.related import with_related
-from cli.client_probe.model import Observation, Path
+from cli.client_probe.model import Observation, Path, Route
 from cli.client_probe.observe import observe
 from cli.client_probe.target import Port, Target, target
 from cli.client_probe.verdict import Verdict, after_move, judge, may_have_moved, who
@@ -35,6 +35,14 @@ TIMEOUT_S: Final = 4.0
 TIMEOUT_MAX_S: Final = 60.0
 _EXIT: Final = {"FAIL": EXIT_PROBLEM, "UNKNOWN": EXIT_ERROR, "WARN": EXIT_OK, "OK": EXIT_OK}
 """The exit status of each result, the worst first."""
+
+
+class _Result(NamedTuple):
+    """What the probe of one IP saw, what the cluster led it to expect, and the verdict."""
+
+    seen: Observation
+    expected: Target
+    verdict: Verdict
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -63,7 +71,7 @@ def run(
     options: argparse.Namespace, read: Callable[..., Facts] = collect_facts, test: Callable[..., Observation] = observe
 ) -> int:
     """Run the subcommand; return the exit status: 0 reachable, 1 a problem, 2 too little could be checked."""
-    if not all(0 < one < 65536 for one in options.port):
+    if not all(0 < port < 65536 for port in options.port):
         raise CommandError("--port must be between 1 and 65535")
     if not 0 < options.timeout <= TIMEOUT_MAX_S:
         raise CommandError(f"--timeout must be above 0 and at most {TIMEOUT_MAX_S:g} seconds")
@@ -72,43 +80,67 @@ def run(
     def targets(facts: Facts) -> list[Target] | Verdict:
         return _of_service(options, facts) if address is None else [_of_address(address, facts)]
 
-    def examine(before: Target) -> tuple[Observation, Target, Verdict]:
-        """After a bad result, read the cluster again, with all that doctor reads: the IP may have moved."""
-        update(f"lbctl probe: probing {before.address}")
-        wanted = {port: before.ports.get(port, Port()).connections for port in options.port or before.ports}
-        seen = test(_unicast(before.address), wanted, options.timeout)
-        verdict, after = judge(seen, before), before
-        if not verdict.findings and not verdict.warnings:
-            return seen, before, verdict
+    def reread(before: Target) -> Target:
+        """Return the target as it is now, with all that doctor reads; unchanged if the cluster does not tell."""
+        if not before.services:
+            return before
         with suppress(CommandError):
-            if before.services and not isinstance(fresh := targets(read(options, environment.read)), Verdict):
-                after = next((new for new in fresh if new.address == before.address), before)
+            fresh = targets(read(options, environment.read))
+            if not isinstance(fresh, Verdict):
+                return next((candidate for candidate in fresh if candidate.address == before.address), before)
+        return before
+
+    def examine(before: Target) -> _Result:
+        """After a bad result, read the cluster again: the IP may have moved."""
+        update(f"lbctl probe: probing {before.address}")
+        ports = options.port or before.ports
+        wanted = {port: before.ports.get(port, Port()).connections for port in ports}
+        seen = test(_unicast(before.address), wanted, options.timeout)
+        verdict = judge(seen, before)
+        if not verdict.findings and not verdict.warnings:
+            return _Result(seen, before, verdict)
+        after = reread(before)
         if not may_have_moved(seen, before, after):
-            return seen, after, judge(seen, after)
+            return _Result(seen, after, judge(seen, after))
         again = test(after.address, wanted, options.timeout)
-        return again, after, after_move(seen, again, after)
+        return _Result(again, after, after_move(seen, again, after))
 
     with progress("lbctl probe: reading the cluster") as update:
         facts, unread = _read(options, address, read)
-        found = targets(facts)
-        results = [] if isinstance(found, Verdict) else list(map(examine, found))
-    verdicts = [found] if isinstance(found, Verdict) else [verdict for _, _, verdict in results]
-    worst = min(verdicts, key=lambda one: list(_EXIT).index(one.status))
+        targets_or_verdict = targets(facts)
+        if isinstance(targets_or_verdict, Verdict):
+            results = []
+            verdicts = [targets_or_verdict]
+        else:
+            results = [examine(before) for before in targets_or_verdict]
+            verdicts = [result.verdict for result in results]
+    worst_first = list(_EXIT)
+    worst = min(verdicts, key=lambda verdict: worst_first.index(verdict.status))
     if options.output in {"json", "yaml"}:
-        probes = [_data(*one) for one in results]
+        probes = [_data(*result) for result in results]
         print(format_data({**result_data(worst), "probes": probes, "cluster": facts.cluster, "unread": unread}, options.output))
         return _EXIT[worst.status]
     for text in unread:
         print(format_message(f"not checked: cannot read {text}"))
-    for seen, one, verdict in results:
-        print(format_message(f"{one.address} ({', '.join(one.services) or 'no known Service'})"))
-        for what, text in (*_steps(seen, one), *(("not checked", text) for text in verdict.skipped)):
-            print(format_message(f"  {what:14}  {text}", " " * 18))
-    for seen, _, verdict in results:
-        _print(verdict, f"{seen.address}: " if len(results) > 1 else "")
-    if not results:
+    if results:
+        _print_results(results)
+    else:
         _print(worst, "")
     return _EXIT[worst.status]
+
+
+def _print_results(results: Sequence[_Result]) -> None:
+    """Print the steps of all IPs, and then their verdicts."""
+    for seen, expected, verdict in results:
+        services = ", ".join(expected.services) or "no known Service"
+        print(format_message(f"{expected.address} ({services})"))
+        steps = list(_steps(seen, expected))
+        steps += [("not checked", text) for text in verdict.skipped]
+        for what, text in steps:
+            print(format_message(f"  {what:14}  {text}", " " * 18))
+    for seen, _, verdict in results:
+        prefix = f"{seen.address}: " if len(results) > 1 else ""
+        _print(verdict, prefix)
 
 
 def _address(text: str) -> IPAddress | None:
@@ -122,7 +154,8 @@ def _address(text: str) -> IPAddress | None:
 
 
 def _unicast(address: IPAddress) -> IPAddress:
-    if address.is_multicast or address.is_unspecified or (address.version == 6 and address.is_link_local):
+    ipv6_link_local = address.version == 6 and address.is_link_local
+    if address.is_multicast or address.is_unspecified or ipv6_link_local:
         raise CommandError(f"{address} cannot be the external IP of a Service; name a routable unicast IP")
     return address
 
@@ -144,57 +177,85 @@ def _read(options: argparse.Namespace, address: IPAddress | None, read: Callable
 def _of_service(options: argparse.Namespace, facts: Facts) -> list[Target] | Verdict:
     """Return a target for each IP of the Service, or why it has none."""
     key = service_key(options.service, options.namespace or "default")
-    found = explain(key, facts, predict(facts))
-    if found is None and facts.has_read("services", key):
+    explanation = explain(key, facts, predict(facts))
+    if explanation is None and facts.has_read("services", key):
         return Verdict("FAIL", f"Service {key} not found; check the namespace (-n)")
-    if found is None:
+    if explanation is None:
         return Verdict("UNKNOWN", f"cannot read Service {key}; name its IP and --port instead")
-    found = with_related(found, facts)
-    addresses = node_addresses.read(("ExternalIP", one) for one in found.addresses)
-    return [target(one, [found], facts) for one in addresses] or Verdict("FAIL", found.sentence, found.findings)
+    explanation = with_related(explanation, facts)
+    addresses = node_addresses.read(("ExternalIP", text) for text in explanation.addresses)
+    if not addresses:
+        return Verdict("FAIL", explanation.sentence, explanation.findings)
+    return [target(address, [explanation], facts) for address in addresses]
 
 
 def _of_address(address: IPAddress, facts: Facts) -> Target:
-    found = (explain(key, facts, predict(facts)) for key in look_up(address, facts).services)
-    return target(address, [with_related(one, facts) for one in found if one is not None], facts)
+    explanations = []
+    for key in look_up(address, facts).services:
+        explanation = explain(key, facts, predict(facts))
+        if explanation is not None:
+            explanations.append(with_related(explanation, facts))
+    return target(address, explanations, facts)
 
 
 def _steps(seen: Observation, expected: Target) -> Iterator[tuple[str, str]]:
-    if (route := seen.route) is not None:
-        via = f" via {route.gateway}" if route.gateway else ""
-        yield "route", "none" if route.path is Path.NONE else f"{route.path}{via}, from {route.source} on {route.interface}"
+    if seen.route is not None:
+        yield "route", _route_text(seen.route)
     for peer, nodes in expected.routers.items():
         yield "BGP", f"advertised to {peer} by {join_limited(nodes, 5)}"
     if seen.replies is not None:
-        yield seen.protocol, f"answered by {' and '.join(who(one, expected) for one in seen.replies) or 'nobody'}"
-    if (entry := seen.neighbor) is not None:
-        agreement = {True: ", which agrees", False: ", which differs", None: ""}[_agrees(seen)]
-        yield "neighbor cache", f"{entry.mac or 'unresolved'} ({entry.state}){agreement}" if entry.state else "no entry"
+        hosts = [who(mac, expected) for mac in seen.replies]
+        yield seen.protocol, f"answered by {' and '.join(hosts) or 'nobody'}"
+    entry = seen.neighbor
+    if entry is not None:
+        text = "no entry"
+        if entry.state:
+            agreement = {True: ", which agrees", False: ", which differs", None: ""}[_agrees(seen)]
+            text = f"{entry.mac or 'unresolved'} ({entry.state}){agreement}"
+        yield "neighbor cache", text
     for port, outcomes in seen.ports.items():
-        yield f"TCP {port}", ", ".join(f"{one} ({count} of {len(outcomes)})" for one, count in Counter(outcomes).items())
+        counts = Counter(outcomes)
+        yield f"TCP {port}", ", ".join(f"{outcome} ({count} of {len(outcomes)})" for outcome, count in counts.items())
         if error := seen.icmp_errors.get(port):
             yield "ICMP", f"{error.kind}, from {error.sender}"
 
 
+def _route_text(route: Route) -> str:
+    if route.path is Path.NONE:
+        return "none"
+    via = f" via {route.gateway}" if route.gateway else ""
+    return f"{route.path}{via}, from {route.source} on {route.interface}"
+
+
 def _agrees(seen: Observation) -> bool | None:
-    return seen.neighbor.mac in seen.replies if seen.neighbor and seen.neighbor.mac and seen.replies else None
+    """Return whether the neighbor cache has a MAC address that answered; None if there is nothing to compare."""
+    if not seen.neighbor or not seen.neighbor.mac or not seen.replies:
+        return None
+    return seen.neighbor.mac in seen.replies
 
 
 def _print(verdict: Verdict, prefix: str) -> None:
     print(colour_status(format_message(f"{verdict.status}  {prefix}{verdict.summary.rstrip('.')}.")))
-    for one in (*verdict.findings, *verdict.warnings):
-        print(format_message(f"{one.code}: {'' if one.text in verdict.summary else f'{one.text}. '}{one.remedy}"))
+    for finding in (*verdict.findings, *verdict.warnings):
+        text = "" if finding.text in verdict.summary else f"{finding.text}. "
+        print(format_message(f"{finding.code}: {text}{finding.remedy}"))
 
 
 def _data(seen: Observation, expected: Target, verdict: Verdict) -> object:
+    replies = None
+    if seen.replies is not None:
+        replies = [{"mac": mac, "node": expected.nodes_by_mac.get(mac)} for mac in seen.replies]
+    neighbor = None
+    if seen.neighbor is not None:
+        neighbor = asdict(seen.neighbor) | {"agrees": _agrees(seen)}
     return {
         "address": seen.address,
         "services": expected.services,
         "announced_by": expected.owner,
         "routers": expected.routers,
-        "route": seen.route and asdict(seen.route),
-        "replies": seen.replies and [{"mac": one, "node": expected.nodes_by_mac.get(one)} for one in seen.replies],
-        "neighbor": seen.neighbor and asdict(seen.neighbor) | {"agrees": _agrees(seen)},
+        "route": None if seen.route is None else asdict(seen.route),
+        "replies": replies,
+        "neighbor": neighbor,
         "ports": seen.ports,
         "icmp_errors": {port: asdict(error) for port, error in seen.icmp_errors.items()},
         **result_data(verdict),

@@ -14,7 +14,7 @@ import json
 import re
 import tarfile
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -23,7 +23,7 @@ import msgspec
 
 from cli.commands import doctor, status
 from cli.facts import collect, environment
-from cli.facts.model import Facts
+from cli.facts.model import Daemon, Facts
 from cli.options import EXIT_OK, CommandError, add_common_flags
 from cli.output.formats import format_message
 from kube.client import KubeClient
@@ -44,11 +44,16 @@ PODS_MAX: Final = 50
 def redacted(value: Any) -> Any:
     """Return a spec without the values of secret fields. References to Secrets are objects, and stay."""
     if isinstance(value, Mapping):
-        return {
-            key: REMOVED if one and SECRET_FIELD.search(key) and not isinstance(one, Mapping) else redacted(one)
-            for key, one in value.items()
-        }
-    return [redacted(one) for one in value] if isinstance(value, list) else value
+        return {key: _redacted_field(key, member) for key, member in value.items()}
+    if isinstance(value, list):
+        return [redacted(member) for member in value]
+    return value
+
+
+def _redacted_field(key: str, value: Any) -> Any:
+    if value and SECRET_FIELD.search(key) and not isinstance(value, Mapping):
+        return REMOVED
+    return redacted(value)
 
 
 def redacted_arguments(arguments: Sequence[str]) -> Iterator[str]:
@@ -57,16 +62,21 @@ def redacted_arguments(arguments: Sequence[str]) -> Iterator[str]:
     for argument in arguments:
         flag, equals, _ = argument.partition("=")
         secret = flag.startswith("-") and bool(SECRET_FIELD.search(flag))
-        yield REMOVED if value_follows else f"{flag}={REMOVED}" if secret and equals else argument
+        if value_follows:
+            yield REMOVED
+        elif secret and equals:
+            yield f"{flag}={REMOVED}"
+        else:
+            yield argument
         value_follows = secret and not equals
 
 
 def without_quoted_passwords(value: Any) -> Any:
     """Return JSON data or text without the lines that quote ExaBGP's password setting."""
     if isinstance(value, Mapping):
-        return {key: without_quoted_passwords(one) for key, one in value.items()}
+        return {key: without_quoted_passwords(member) for key, member in value.items()}
     if isinstance(value, (list, tuple)):
-        return [without_quoted_passwords(one) for one in value]
+        return [without_quoted_passwords(member) for member in value]
     return EXABGP_PASSWORD.sub(REMOVED, value) if isinstance(value, str) else value
 
 
@@ -75,42 +85,61 @@ def without_annotations(document: Mapping[str, Any]) -> Mapping[str, Any]:
     metadata = dict(document.get("metadata") or {})
     annotations = metadata.pop("annotations", None) or {}
     metadata.pop("managedFields", None)
-    return {
-        **document,
-        "metadata": metadata | {"annotations": {key: one for key, one in annotations.items() if KEPT_ANNOTATIONS.search(key)}},
-    }
+    metadata["annotations"] = {key: text for key, text in annotations.items() if KEPT_ANNOTATIONS.search(key)}
+    return {**document, "metadata": metadata}
 
 
 def files(facts: Facts, logs: Mapping[str, str]) -> dict[str, str]:
     """Return the files of the archive by name, without secrets."""
+    content = {}
+    for name, data in _json_data(facts).items():
+        safe = without_quoted_passwords(msgspec.to_builtins(data))
+        content[f"{name}.json"] = json.dumps(safe, indent=1)
+    texts = {f"logs/{name}.log": text for name, text in logs.items()}
+    texts["status.txt"] = _printed(lambda: status.render(facts, "wide"))
+    texts["doctor.txt"] = _printed(lambda: doctor.render(facts, "wide", before=False))
+    for name, text in texts.items():
+        content[name] = without_quoted_passwords(text)
+    return content
+
+
+def _json_data(facts: Facts) -> dict[str, Any]:
+    """Return the content of the JSON files, by name. None stands for what could not be read."""
     views: dict[str, Iterable[Any] | None] = {
         "services": facts.partial.services or facts.services,
         "endpointslices": facts.partial.slices or facts.slices,
         "nodes": facts.nodes,
         "namespaces": facts.namespaces,
     }
-    found: dict[str, Any] = {
-        name: None if some is None else [without_annotations(msgspec.to_builtins(one)) for one in some]
-        for name, some in views.items()
-    }
-    raw = [*(one for some in facts.configuration.values() for one in some or ()), *(facts.states or ())]
-    found["configuration"] = [{**without_annotations(one.document), "spec": redacted(one.document.get("spec"))} for one in raw]
-    found["announced"] = {"layer2": facts.layer2, "bgp": facts.bgp}
-    daemons = facts.daemons and [replace(one, arguments=tuple(redacted_arguments(one.arguments))) for one in facts.daemons]
-    found |= {"events": facts.partial.events or facts.events, "daemons": daemons, "unread": facts.read_failures}
-    found |= {f"status/{one.get('component')}-{one.get('node', '')}".rstrip("-"): one for one in facts.statuses}
-    documents = {
-        f"{name}.json": json.dumps(without_quoted_passwords(msgspec.to_builtins(one)), indent=1) for name, one in found.items()
-    }
-    texts = {f"logs/{name}.log": text for name, text in logs.items()}
-    texts |= {
-        "status.txt": _printed(lambda: status.render(facts, "wide")),
-        "doctor.txt": _printed(lambda: doctor.render(facts, "wide", before=False)),
-    }
-    return documents | {name: without_quoted_passwords(text) for name, text in texts.items()}
+    data: dict[str, Any] = {}
+    for name, listed in views.items():
+        data[name] = None
+        if listed is not None:
+            data[name] = [without_annotations(msgspec.to_builtins(view)) for view in listed]
+    data["configuration"] = _configuration(facts)
+    data["announced"] = {"layer2": facts.layer2, "bgp": facts.bgp}
+    data["events"] = facts.partial.events or facts.events
+    data["daemons"] = None
+    if facts.daemons is not None:
+        data["daemons"] = [replace(daemon, arguments=tuple(redacted_arguments(daemon.arguments))) for daemon in facts.daemons]
+    data["unread"] = facts.read_failures
+    for document in facts.statuses:
+        name = f"status/{document.get('component')}-{document.get('node', '')}"
+        data[name.rstrip("-")] = document
+    return data
 
 
-def _printed(render: Any) -> str:
+def _configuration(facts: Facts) -> list[Mapping[str, Any]]:
+    """Return the configuration objects and the ConfigurationStates, redacted."""
+    documents: list[Mapping[str, Any]] = []
+    for listed in (*facts.configuration.values(), facts.states):
+        for raw in listed or ():
+            spec = redacted(raw.document.get("spec"))
+            documents.append({**without_annotations(raw.document), "spec": spec})
+    return documents
+
+
+def _printed(render: Callable[[], object]) -> str:
     with contextlib.redirect_stdout(io.StringIO()) as out:
         render()
     return out.getvalue()
@@ -119,15 +148,18 @@ def _printed(render: Any) -> str:
 async def logs_of(client: KubeClient, facts: Facts) -> dict[str, str]:
     """Return the last lines of the daemons' logs, or the error for those that cannot be read."""
 
-    async def one(pod: str, component: str) -> tuple[str, str]:
-        path = PODS.path(namespace=facts.lb_namespace, name=pod, subresource="log")
-        query = [("container", component), ("tailLines", str(LOG_LINES)), ("timestamps", "true")]
+    async def log_of(daemon: Daemon) -> tuple[str, str]:
+        path = PODS.path(namespace=facts.lb_namespace, name=daemon.pod, subresource="log")
+        query = [("container", daemon.component), ("tailLines", str(LOG_LINES)), ("timestamps", "true")]
         try:
-            return pod, (await client.call(Request("GET", path, query))).decode("utf-8", "replace")
+            log = await client.call(Request("GET", path, query))
         except KubeError as error:
-            return pod, f"cannot read the log: {error.message}\n"
+            return daemon.pod, f"cannot read the log: {error.message}\n"
+        return daemon.pod, log.decode("utf-8", "replace")
 
-    return dict(await asyncio.gather(*(one(each.pod, each.component) for each in (facts.daemons or ())[:PODS_MAX])))
+    daemons = facts.daemons or ()
+    reads = [log_of(daemon) for daemon in daemons[:PODS_MAX]]
+    return dict(await asyncio.gather(*reads))
 
 
 def make_archive(content: Mapping[str, str], folder: str, now: float) -> bytes:
@@ -137,7 +169,8 @@ def make_archive(content: Mapping[str, str], folder: str, now: float) -> bytes:
         for name, text in sorted(content.items()):
             data = text.encode("utf-8", "backslashreplace")
             entry = tarfile.TarInfo(f"{folder}/{name}")
-            entry.size, entry.mtime = len(data), round(now)
+            entry.size = len(data)
+            entry.mtime = round(now)
             archive.addfile(entry, io.BytesIO(data))
     return written.getvalue()
 
@@ -165,11 +198,8 @@ def run(options: argparse.Namespace) -> int:
             path.write_bytes(make_archive(content, name, now))
         except OSError as error:
             raise CommandError(f"cannot write {path}: {error.strerror}") from error
-        print(
-            format_message(
-                f"wrote {path} ({len(content)} files); it contains names and IP addresses, but no passwords or Secrets"
-            )
-        )
+        message = f"wrote {path} ({len(content)} files); it contains names and IP addresses, but no passwords or Secrets"
+        print(format_message(message))
         return EXIT_OK
 
     return collect.run("report", write, options, read_extra)

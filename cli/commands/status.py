@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from cli.analysis.overview import explanations, overview
+from cli.analysis.overview import Overview, explanations, overview
 from cli.facts import collect
 from cli.facts.model import Facts
 from cli.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, add_common_flags
@@ -17,30 +17,37 @@ MAX_FINDINGS = 20
 
 def render(facts: Facts, output: str) -> int:
     """Print the overview; return the exit status: 0 OK, 1 problem found, 2 unknown."""
-    found = overview(facts, explanations(facts))
+    state = overview(facts, explanations(facts))
     if output in {"json", "yaml"}:
         data = {
-            **found.figures,
-            "findings": [one.as_data() for one in found.findings],
-            "warnings": [one.as_data() for one in found.warnings],
+            **state.figures,
+            "findings": [finding.as_data() for finding in state.findings],
+            "warnings": [finding.as_data() for finding in state.warnings],
             "cluster": facts.cluster,
-            "unknown": found.unknown,
+            "unknown": state.unknown,
             "unread": [str(failure) for failure in facts.read_failures],
         }
         print(format_data(data, output))
     else:
-        width = max(map(len, found.rows)) + 1
-        print("\n".join(f"{title + ':':{width}}  {text}" for title, text in found.rows.items()))
-        print("\n" + colour_status(format_message("  ".join(found.summary))))
-        problems = found.findings + found.warnings
-        shown = problems if output == "wide" else problems[:MAX_FINDINGS]
-        if shown:
-            print(format_table(("CODE", "PROBLEM"), [(one.code, one.text) for one in shown], wide=output == "wide"))
-        if len(shown) < len(problems):
-            print(format_message(f"... and {len(problems) - len(shown)} more; use -o wide to list all."))
-        if shown:
-            print(format_message(f"Run `lbctl explain {shown[0].code}` for the cause and the fix."))
-    return EXIT_PROBLEM if found.findings else EXIT_ERROR if found.unknown else EXIT_OK
+        _print(state, wide=output == "wide")
+    if state.findings:
+        return EXIT_PROBLEM
+    return EXIT_ERROR if state.unknown else EXIT_OK
+
+
+def _print(state: Overview, *, wide: bool) -> None:
+    width = max(map(len, state.rows)) + 1
+    print("\n".join(f"{title + ':':{width}}  {text}" for title, text in state.rows.items()))
+    print("\n" + colour_status(format_message("  ".join(state.summary))))
+    problems = state.findings + state.warnings
+    if not problems:
+        return
+    shown = problems if wide else problems[:MAX_FINDINGS]
+    rows = [(finding.code, finding.text) for finding in shown]
+    print(format_table(("CODE", "PROBLEM"), rows, wide=wide))
+    if len(shown) < len(problems):
+        print(format_message(f"... and {len(problems) - len(shown)} more; use -o wide to list all."))
+    print(format_message(f"Run `lbctl explain {shown[0].code}` for the cause and the fix."))
 
 
 def configure(parser: argparse.ArgumentParser) -> None:

@@ -40,19 +40,20 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 async def _images(options: argparse.Namespace) -> dict[str, Any]:
     """Return the number of Pods for each component and image."""
-    found = credentials(options)
-    client = await KubeClient.connect(found, user_agent="lbctl", retry_for_s=RETRY_FOR_S)
+    login = credentials(options)
+    client = await KubeClient.connect(login, user_agent="lbctl", retry_for_s=RETRY_FOR_S)
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            lb_namespace = options.metallb_namespace or await installation.find(client, found.namespace())
+            lb_namespace = options.metallb_namespace or await installation.find(client, login.namespace())
             pods = await client.list_all(PODS.raw(), namespace=lb_namespace)
     finally:
         await client.close()
-    counts = Counter((one.component, one.image) for pod in pods.items if (one := api.parse_daemon(pod.document)))
+    daemons = (api.parse_daemon(pod.document) for pod in pods.items)
+    counts = Counter((daemon.component, daemon.image) for daemon in daemons if daemon is not None)
     if not counts:
         raise CommandError(f"no controller or speaker in namespace {lb_namespace}; see --metallb-namespace")
     images = [{"component": component, "image": image, "pods": count} for (component, image), count in sorted(counts.items())]
-    return {"cluster": api.cluster_name(found), "images": images}
+    return {"cluster": api.cluster_name(login), "images": images}
 
 
 def run(options: argparse.Namespace) -> int:
@@ -63,13 +64,14 @@ def run(options: argparse.Namespace) -> int:
             with progress("lbctl version: reading the cluster"):
                 versions |= interruptible.run(_images(options))
         except (CommandError, CredentialsError, KubeError, TimeoutError) as error:
-            print(format_message(f"installed version unknown: {str(error) or 'the API server timed out'}"), file=sys.stderr)
+            why = str(error) or "the API server timed out"
+            print(format_message(f"installed version unknown: {why}"), file=sys.stderr)
     if options.output in {"json", "yaml"}:
         print(format_data(versions, options.output))
         return EXIT_OK
     print(f"lbctl {VERSION}")
     if versions["cluster"]:
         print(format_message(f"cluster: {versions['cluster']}"))
-    for one in versions["images"] or ():
-        print(format_message(f"{one['component']}: {one['image']} (Pods: {one['pods']})"))
+    for entry in versions["images"] or ():
+        print(format_message(f"{entry['component']}: {entry['image']} (Pods: {entry['pods']})"))
     return EXIT_OK

@@ -15,13 +15,12 @@ from cli.output.formats import format_message
 
 def render(facts: Facts, node: str, state: str, output: str) -> int:
     """Print the effects; return the same exit status as diff."""
-    known = {one.metadata.name for one in facts.nodes or ()}
-    if facts.nodes is not None and node not in known:
-        print(
-            format_message(f"lbctl what-if: node {node} not found; known nodes: {', '.join(sorted(known)) or 'none'}"),
-            file=sys.stderr,
-        )
-        return EXIT_ERROR
+    if facts.nodes is not None:
+        known = {view.metadata.name for view in facts.nodes}
+        if node not in known:
+            names = ", ".join(sorted(known)) or "none"
+            print(format_message(f"lbctl what-if: node {node} not found; known nodes: {names}"), file=sys.stderr)
+            return EXIT_ERROR
     return diff.render(outcome(facts, with_node(facts, node, state)), output)
 
 

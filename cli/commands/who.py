@@ -32,49 +32,68 @@ class AddressUsage:
 
 def look_up(address: IPAddress, facts: Facts) -> AddressUsage:
     """Return what uses an IP. Pure."""
-    found = compiled(facts).config.pools.items()
-    pool = next((str(name) for name, one in found if address in one), None)
-    node = next(
-        (one.metadata.name for one in facts.nodes or () for own in one.status.addresses or () if own.address == str(address)),
-        None,
-    )
+    pools = compiled(facts).config.pools
+    pool = next((str(name) for name, candidate in pools.items() if address in candidate), None)
+    node = _node_with(address, facts)
     controller = facts.controller or {}
-    plan = controller.get("plan", {})
-    kept = tuple(key for key, one in plan.get("kept_for_deleted", {}).items() if str(address) in one["addresses"])
-    planned = {
-        key
-        for one in facts.statuses
-        for key, report in one.get("plan", {}).get("services", {}).items()
-        if str(address) in report["addresses"]
-    }
-    services = sorted({*services_by_address(facts).get(address, ()), *planned})
+    retained = controller.get("plan", {}).get("kept_for_deleted", {})
+    kept_for = tuple(key for key, entry in retained.items() if str(address) in entry["addresses"])
+    services = _services_with(address, facts)
+    known = bool(services or node) or facts.services is not None or bool(controller)
+
     prediction = predict(facts)
-    explained = [one for key in services if (one := explain(key, facts, prediction)) is not None]
-    where = f" (in pool {pool})" if pool else "" if facts.objects_of("IPAddressPool") is None else " (not in any pool)"
-    sentences = [one.sentence for one in explained]
+    explanations = (explain(key, facts, prediction) for key in services)
+    sentences = [explanation.sentence for explanation in explanations if explanation is not None]
     if node is not None:
         sentences.append(f"{address} is an IP of node {node}.")
-    sentences += (f"{address} is retained for the deleted Service {key}." for key in kept)
-    known = bool(services or node) or facts.services is not None or bool(controller)
+    sentences += (f"{address} is retained for the deleted Service {key}." for key in kept_for)
     if not sentences:
-        sentences = [
-            f"No Service uses {address}{where}."
-            if known
-            else f"Cannot determine what uses {address}: not all Services could be read."
-        ]
-        if known and facts.nodes is None:
-            sentences.append("Node IPs were not checked.")
-    return AddressUsage(str(address), pool, node, kept, tuple(services), tuple(sentences), known)
+        if known:
+            sentences = _describe_unused(address, pool, facts)
+        else:
+            sentences = [f"Cannot determine what uses {address}: not all Services could be read."]
+    return AddressUsage(str(address), pool, node, kept_for, tuple(services), tuple(sentences), known)
+
+
+def _node_with(address: IPAddress, facts: Facts) -> str | None:
+    for node in facts.nodes or ():
+        for entry in node.status.addresses or ():
+            if entry.address == str(address):
+                return node.metadata.name
+    return None
+
+
+def _services_with(address: IPAddress, facts: Facts) -> list[str]:
+    """Return the Services that have an IP, according to their status or to a daemon."""
+    keys = set(services_by_address(facts).get(address, ()))
+    for status in facts.statuses:
+        reports = status.get("plan", {}).get("services", {})
+        keys |= {key for key, report in reports.items() if str(address) in report["addresses"]}
+    return sorted(keys)
+
+
+def _describe_unused(address: IPAddress, pool: str | None, facts: Facts) -> list[str]:
+    where = ""
+    if pool:
+        where = f" (in pool {pool})"
+    elif facts.objects_of("IPAddressPool") is not None:
+        where = " (not in any pool)"
+    sentences = [f"No Service uses {address}{where}."]
+    if facts.nodes is None:
+        sentences.append("Node IPs were not checked.")
+    return sentences
 
 
 def render(facts: Facts, address: IPAddress, output: str) -> int:
     """Print the result; return the exit status: 0 the IP is in use, 1 it is not, 2 unknown."""
-    found = look_up(address, facts)
+    usage = look_up(address, facts)
     if output in {"json", "yaml"}:
-        print(format_data({name: getattr(found, name) for name in AddressUsage.__slots__}, output))
+        print(format_data({name: getattr(usage, name) for name in AddressUsage.__slots__}, output))
     else:
-        print("\n".join(map(format_message, found.sentences)))
-    return EXIT_OK if found.services or found.node else EXIT_PROBLEM if found.known else EXIT_ERROR
+        print("\n".join(map(format_message, usage.sentences)))
+    if usage.services or usage.node:
+        return EXIT_OK
+    return EXIT_PROBLEM if usage.known else EXIT_ERROR
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
