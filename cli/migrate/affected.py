@@ -229,7 +229,9 @@ def lost_families(installation: Installation) -> Iterator[Affected]:
 
 def _receives(peer: Peer, pool: PoolName, config: Config) -> bool:
     audiences = [advertisement.peers for advertisement in config.bgp_advertisements if pool in advertisement.pools]
-    return any(audience is None or peer.name in audience for audience in audiences)
+    if None in audiences:
+        return True  # An advertisement that names no peers goes to all.
+    return any(peer.name in audience for audience in audiences if audience)
 
 
 def _carries(peer: Peer, family: int) -> bool:

@@ -18,7 +18,8 @@ from config.kinds.meta import LabelSelector
 from config.selectors import compile_selector, matches
 
 GROUP: Final = "cilium.io"
-NAMESPACE, NAME = "io.kubernetes.service.namespace", "io.kubernetes.service.name"
+NAMESPACE: Final = "io.kubernetes.service.namespace"
+NAME: Final = "io.kubernetes.service.name"
 WELL_KNOWN: Final = {
     "internet": "0:0", "planned-shut": "65535:0", "graceful-shutdown": "65535:0", "accept-own": "65535:1",
     "llgr-stale": "65535:6", "no-llgr": "65535:7", "blackhole": "65535:666", "no-export": "65535:65281",
@@ -46,7 +47,7 @@ def write(documents: Sequence[Document], writer: ResourceWriter) -> Iterable[Fie
     for policy in by_kind(documents, "CiliumBGPPeeringPolicy"):
         _peering(policy, writer)
         yield policy
-    settings = {one.ref.name: one for one in by_kind(documents, "CiliumBGPPeerConfig")}
+    settings = {config.ref.name: config for config in by_kind(documents, "CiliumBGPPeerConfig")}
     peers: Peers = []
     for cluster in by_kind(documents, "CiliumBGPClusterConfig"):
         peers += _cluster(cluster, settings, writer)
@@ -59,19 +60,31 @@ def write(documents: Sequence[Document], writer: ResourceWriter) -> Iterable[Fie
 
 def _pool(pool: FieldReader, writer: ResourceWriter) -> None:
     spec = pool.inner("spec")
-    whole = spec.get("allowFirstLastIPs", "Yes") != "No"
+    with_ends = spec.get("allowFirstLastIPs", "Yes") != "No"
     addresses = []
     for block in (*spec.each("blocks"), *spec.each("cidrs")):
-        cidr, first = block.get("cidr", ""), block.get("start", "")
+        cidr = block.get("cidr", "")
+        first = block.get("start", "")
         last = block.get("stop", first)
-        addresses.append((cidr if whole else without_ends(cidr)) if cidr else f"{first}-{last}")
+        if not cidr:
+            addresses.append(f"{first}-{last}")
+        elif with_ends:
+            addresses.append(cidr)
+        else:
+            addresses.append(without_ends(cidr))
     selector = spec.inner("serviceSelector")
     namespaces, labels = _split(selector)
-    closed = spec.get("disabled", False) or NAME in _keys(selector)
-    if closed and NAME in _keys(selector):
+    disabled = spec.get("disabled", False)
+    by_name = NAME in _keys(selector)
+    if by_name:
         text = "pools cannot select Services by name, so autoAssign is off for this one"
         spec.warn("serviceSelector", text, f"annotate the Service: metallb.io/address-pool: {pool.ref.name}")
-    allocation = {name: value for name, value in (("namespaces", namespaces), ("serviceSelectors", labels)) if value}
+    closed = disabled or by_name
+    allocation: dict[str, Any] = {}
+    if namespaces:
+        allocation["namespaces"] = namespaces
+    if labels:
+        allocation["serviceSelectors"] = labels
     writer.pool(pool.ref.name, addresses, autoAssign=False if closed else None, serviceAllocation=allocation)
 
 
@@ -79,7 +92,7 @@ def _keys(selector: FieldReader) -> set[str]:
     expressions = selector.get("matchExpressions", list[Any]())
     return {
         *selector.get("matchLabels", dict[str, Any]()),
-        *(str(one.get("key")) for one in expressions if isinstance(one, Mapping)),
+        *(str(expression.get("key")) for expression in expressions if isinstance(expression, Mapping)),
     }
 
 
@@ -89,18 +102,17 @@ def _split(selector: FieldReader) -> tuple[list[str], list[Mapping[str, Any]]]:
     namespaces = [str(labels.pop(NAMESPACE))] if NAMESPACE in labels else []
     labels.pop(NAME, None)
     expressions = []
-    for one in selector.each("matchExpressions"):
-        key, operator, values = one.get("key", ""), one.get("operator", ""), one.strings("values")
+    for expression in selector.each("matchExpressions"):
+        key = expression.get("key", "")
+        operator = expression.get("operator", "")
+        values = expression.strings("values")
         if key == NAMESPACE and operator == "In":
             namespaces += values
         elif key == NAMESPACE:
-            one.warn(
-                "operator",
-                f"namespaces cannot be selected with the operator {operator}",
-                "list them in serviceAllocation.namespaces",
-            )
+            text = f"namespaces cannot be selected with the operator {operator}"
+            expression.warn("operator", text, "list them in serviceAllocation.namespaces")
         elif key != NAME:
-            expressions.append(one.value)
+            expressions.append(expression.value)
     return namespaces, selectors({"matchLabels": labels, "matchExpressions": expressions})
 
 
@@ -125,17 +137,19 @@ def _layer2(policy: FieldReader, writer: ResourceWriter) -> None:
     if not spec.get("loadBalancerIPs", False):
         spec.ignore("serviceSelector", "nodeSelector", "interfaces")
         return
-    found = {
+    advertisement = {
         "interfaces": spec.interfaces("interfaces"),
         "nodeSelectors": selectors(spec.get("nodeSelector", dict[str, Any]())),
         "serviceSelectors": _announced(spec, "serviceSelector"),
     }
-    writer.add("L2Advertisement", policy.ref.name, found)
+    writer.add("L2Advertisement", policy.ref.name, advertisement)
 
 
 def _session(peer: FieldReader, port: int) -> dict[str, Any]:
     """Return the fields of a session that both generations share."""
-    hold, keepalive, connect = (peer.get(f"{name}TimeSeconds", 0) for name in ("hold", "keepAlive", "connectRetry"))
+    hold = peer.get("holdTimeSeconds", 0)
+    keepalive = peer.get("keepAliveTimeSeconds", 0)
+    connect = peer.get("connectRetryTimeSeconds", 0)
     return {
         "peerPort": port if port not in {0, PORT} else None,
         "holdTime": seconds(hold),
@@ -145,7 +159,8 @@ def _session(peer: FieldReader, port: int) -> dict[str, Any]:
 
 
 def _peer_options(peer: FieldReader, ttl_field: str, address: str, node: Mapping[str, Any]) -> dict[str, Any]:
-    restart, secret = peer.inner("gracefulRestart"), peer.get("authSecretRef", "")
+    restart = peer.inner("gracefulRestart")
+    secret = peer.get("authSecretRef", "")
     if secret:
         remedy = "copy it there, with the type kubernetes.io/basic-auth"
         peer.warn("authSecretRef", f"the Secret {secret} must be in the speakers' namespace", remedy, "moved")
@@ -172,20 +187,20 @@ def _peering(policy: FieldReader, writer: ResourceWriter) -> None:
     for router in spec.each("virtualRouters"):
         names = []
         for peer in router.each("neighbors"):
-            found = {
+            session = {
                 "myASN": router.get("localASN", 0),
                 "peerASN": peer.get("peerASN", 0),
                 "peerAddress": peer.get("peerAddress", "").partition("/")[0],
                 **_session(peer, peer.get("peerPort", 0)),
                 **_peer_options(peer, "eBGPMultihopTTL", peer.get("peerAddress", ""), node),
             }
-            names.append(writer.add("BGPPeer", f"{policy.ref.name}-{found['peerAddress'].replace(':', '-')}", found))
+            suffix = session["peerAddress"].replace(":", "-")
+            names.append(writer.add("BGPPeer", f"{policy.ref.name}-{suffix}", session))
         selected = router.get("serviceAdvertisements", [ANNOUNCED])
         _other_addresses(router, "serviceAdvertisements")
         if "serviceSelector" in router.value and ANNOUNCED in selected:
-            writer.add(
-                "BGPAdvertisement", policy.ref.name, {"serviceSelectors": _announced(router, "serviceSelector"), "peers": names}
-            )
+            advertisement = {"serviceSelectors": _announced(router, "serviceSelector"), "peers": names}
+            writer.add("BGPAdvertisement", policy.ref.name, advertisement)
 
 
 def _other_addresses(reader: FieldReader, name: str) -> None:
@@ -197,73 +212,79 @@ def _other_addresses(reader: FieldReader, name: str) -> None:
 def _cluster(cluster: FieldReader, settings: Mapping[str, FieldReader], writer: ResourceWriter) -> Peers:
     """Convert the peers of the second generation. The address families of their settings select the advertisements."""
     spec = cluster.inner("spec")
-    found: Peers = []
+    peers: Peers = []
     node = spec.get("nodeSelector", dict[str, Any]())
     for instance in spec.each("bgpInstances"):
         instance.ignore("name")
         for peer in instance.each("peers"):
-            name, named = peer.get("name", ""), peer.inner("peerConfigRef")
-            named.ignore("group", "kind")
-            config = settings.get(named.get("name", ""))
+            name = peer.get("name", "")
+            config_ref = peer.inner("peerConfigRef")
+            config_ref.ignore("group", "kind")
+            config = settings.get(config_ref.get("name", ""))
             if not peer.get("peerAddress", ""):
                 peer.warn("peerAddress", "a peer without an address was skipped", "create a BGPPeer with the router's address")
                 peer.ignore("peerASN", "autoDiscovery")
                 continue
-            if config is None and named.get("name", ""):
-                named.warn("name", "these settings are not in the files", "also pass the CiliumBGPPeerConfig")
-            more = config.inner("spec") if config else FieldReader(cluster.ref, {})
+            if config is None and config_ref.get("name", ""):
+                config_ref.warn("name", "these settings are not in the files", "also pass the CiliumBGPPeerConfig")
+            config_spec = config.inner("spec") if config else FieldReader(cluster.ref, {})
             session = {
                 "myASN": instance.get("localASN", 0),
                 "peerASN": peer.get("peerASN", 0),
                 "peerAddress": peer.get("peerAddress", ""),
-                **_session(more.inner("timers"), more.inner("transport").get("peerPort", 0)),
-                **_peer_options(more, "ebgpMultihop", peer.get("peerAddress", ""), node),
+                **_session(config_spec.inner("timers"), config_spec.inner("transport").get("peerPort", 0)),
+                **_peer_options(config_spec, "ebgpMultihop", peer.get("peerAddress", ""), node),
             }
             written = writer.add("BGPPeer", name, session)
-            wanted = [family.get("advertisements", dict[str, Any]()) for family in more.each("families")]
+            wanted = [family.get("advertisements", dict[str, Any]()) for family in config_spec.each("families")]
             if any(selector != wanted[0] for selector in wanted):
-                more.warn("families", "each advertisement now applies to both families", "restrict it with ipAddressPools")
-            found += [(written, selector) for selector in wanted]
-    return found
+                config_spec.warn(
+                    "families", "each advertisement now applies to both families", "restrict it with ipAddressPools"
+                )
+            peers += [(written, selector) for selector in wanted]
+    return peers
 
 
 def _advertisement(advertisement: FieldReader, peers: Peers, writer: ResourceWriter) -> None:
     labels = metadata_map(advertisement.value, "labels")
-    selected = sorted({name for name, wanted in peers if wanted and _matches(wanted, labels)})
-    for one in advertisement.inner("spec").each("advertisements"):
-        kind, service = one.get("advertisementType", ""), one.inner("service")
+    selecting = [(name, selector) for name, selector in peers if selector]  # An empty selector selects nothing.
+    selected = sorted({name for name, selector in selecting if _matches(selector, labels)})
+    for entry in advertisement.inner("spec").each("advertisements"):
+        kind = entry.get("advertisementType", "")
+        service = entry.inner("service")
         if kind != "Service" or ANNOUNCED not in service.get("addresses", list[Any]()):
-            one.warn("advertisementType", "only LoadBalancer IPs are advertised", f"keep advertising {kind} with Cilium")
-            one.ignore("selector", "attributes")
+            entry.warn("advertisementType", "only LoadBalancer IPs are advertised", f"keep advertising {kind} with Cilium")
+            entry.ignore("selector", "attributes")
             continue
-        if "selector" not in one.value:
-            one.warn("selector", "selects no Service, so it advertises nothing", "remove it")
-            one.ignore("attributes")
+        if "selector" not in entry.value:
+            entry.warn("selector", "selects no Service, so it advertises nothing", "remove it")
+            entry.ignore("attributes")
             continue
         if not selected:
-            one.warn(
+            entry.warn(
                 "advertisementType",
                 "skipped: no peer in these files selects it",
                 "also pass the CiliumBGPPeerConfig",
             )
-            one.ignore("selector", "attributes")
+            entry.ignore("selector", "attributes")
             continue
         _other_addresses(service, "addresses")
-        attributes = one.inner("attributes")
-        found = {
-            "serviceSelectors": _announced(one, "selector"),
+        attributes = entry.inner("attributes")
+        spec = {
+            "serviceSelectors": _announced(entry, "selector"),
             "peers": selected,
             "aggregationLength": service.get("aggregationLengthIPv4", 0) or None,
             "aggregationLengthV6": service.get("aggregationLengthIPv6", 0) or None,
             "localPref": attributes.get("localPreference", 0) or None,
             "communities": _communities(attributes.inner("communities")),
         }
-        writer.add("BGPAdvertisement", advertisement.ref.name, found)
+        writer.add("BGPAdvertisement", advertisement.ref.name, spec)
 
 
 def _communities(communities: FieldReader) -> list[str]:
-    known = [WELL_KNOWN.get(one, one) for one in communities.strings("wellKnown")]
-    return [*communities.strings("standard"), *known, *(f"large:{one}" for one in communities.strings("large"))]
+    well_known = [WELL_KNOWN.get(name, name) for name in communities.strings("wellKnown")]
+    large = [f"large:{value}" for value in communities.strings("large")]
+    return [*communities.strings("standard"), *well_known, *large]
 
 
 def _matches(selector: Mapping[str, Any], labels: Mapping[str, Any]) -> bool:

@@ -56,7 +56,7 @@ class _Reader:
             if isinstance(error, Forbidden) and not optional:
                 self.forbidden.append(f"no permission to list {resource.plural}")
             return []
-        return [{**one.document, "kind": resource.kind, "apiVersion": resource.api_version} for one in listing.items]
+        return [{**raw.document, "kind": resource.kind, "apiVersion": resource.api_version} for raw in listing.items]
 
 
 async def objects(credentials: Credentials, namespace: str | None) -> tuple[Objects, list[str]]:
@@ -66,28 +66,34 @@ async def objects(credentials: Credentials, namespace: str | None) -> tuple[Obje
         KubeError: the API server does not answer.
     """
     client = await KubeClient.connect(credentials, user_agent="lbctl", retry_for_s=RETRY_FOR_S)
-    reader, found = _Reader(client), Objects()
+    reader = _Reader(client)
+    collected = Objects()
     try:
         namespace = namespace or await installation.find(client, credentials.namespace())
         ours: list[Resource[Any]] = [resource_of(name) for name in KINDS if name not in REPORTS]
         for resource in (*ours, DAEMON_SETS, DEPLOYMENTS, CONFIG_MAPS):
-            found += await reader.list(resource, namespace)
-        for workload, part in [(one, part) for one in found for part in components([one]) if part.name == "speaker"]:
-            found += await _release(reader, workload)
-            found += await reader.list(FRR_CONFIGURATIONS, namespace) if part.bgp_mode == FRR_K8S else ()
-            if part.bgp_mode != NATIVE and not part.ours:
-                found += await _password_secrets(reader, found)
-            if needs_services(part) and not part.ours:
-                found += await reader.list(SERVICES, None)
-        found += await reader.list(NODES, None) + await reader.list(NAMESPACES, None)
-        found += await reader.list(EVENTS, None, field_selector="reason=announceFailed")
-        found += await reader.list(ADDRESS_POOLS, namespace, optional=True)
-        found += await reader.list(LIMIT_RANGES, namespace, optional=True)
-        found += await reader.list(QUOTAS, namespace, optional=True)
-        found += await reader.list(PROMETHEUS_RULES, None, optional=True)
+            collected += await reader.list(resource, namespace)
+        for workload in list(collected):  # A copy, because the loop adds to it.
+            for component in components([workload]):
+                if component.name != "speaker":
+                    continue
+                collected += await _release(reader, workload)
+                if component.bgp_mode == FRR_K8S:
+                    collected += await reader.list(FRR_CONFIGURATIONS, namespace)
+                if component.bgp_mode != NATIVE and not component.ours:
+                    collected += await _password_secrets(reader, collected)
+                if needs_services(component) and not component.ours:
+                    collected += await reader.list(SERVICES, None)
+        collected += await reader.list(NODES, None)
+        collected += await reader.list(NAMESPACES, None)
+        collected += await reader.list(EVENTS, None, field_selector="reason=announceFailed")
+        collected += await reader.list(ADDRESS_POOLS, namespace, optional=True)
+        collected += await reader.list(LIMIT_RANGES, namespace, optional=True)
+        collected += await reader.list(QUOTAS, namespace, optional=True)
+        collected += await reader.list(PROMETHEUS_RULES, None, optional=True)
     finally:
         await client.close()
-    return found, list(dict.fromkeys(reader.forbidden))
+    return collected, list(dict.fromkeys(reader.forbidden))
 
 
 async def _password_secrets(reader: _Reader, resources: Objects) -> Objects:
@@ -105,19 +111,25 @@ async def _release(reader: _Reader, speakers: Mapping[str, Any]) -> Objects:
     labels = metadata_map(speakers, "labels")
     if namespace := labels.get(FLUX_NAMESPACE):
         named = f"metadata.name={labels.get('helm.toolkit.fluxcd.io/name')}"
-        found = await reader.list(HELM_RELEASES, namespace, optional=True, field_selector=named)
-        for entry in [entry for one in found for entry in objects_at(one, "spec.valuesFrom")]:
-            resource = SECRETS if entry.get("kind") == "Secret" else CONFIG_MAPS
-            found += await reader.list(resource, namespace, optional=True, field_selector=f"metadata.name={entry.get('name')}")
-        return found
+        releases = await reader.list(HELM_RELEASES, namespace, optional=True, field_selector=named)
+        values = Objects()
+        for release in releases:
+            for entry in objects_at(release, "spec.valuesFrom"):
+                resource = SECRETS if entry.get("kind") == "Secret" else CONFIG_MAPS
+                values += await reader.list(
+                    resource, namespace, optional=True, field_selector=f"metadata.name={entry.get('name')}"
+                )
+        return releases + values
     if name := metadata_map(speakers, "annotations").get(RELEASE_NAME):
-        return await reader.list(
-            SECRETS, reference(speakers).namespace, label_selector=f"owner=helm,status=deployed,name={name}"
-        )
+        deployed = f"owner=helm,status=deployed,name={name}"
+        return await reader.list(SECRETS, reference(speakers).namespace, label_selector=deployed)
     if name := labels.get("app.kubernetes.io/instance"):
-        return [
-            one
-            for one in await reader.list(APPLICATIONS, None, optional=True)
-            if name in {reference(one).name, *(at(source, "helm.releaseName", "") for source in sources(one))}
-        ]
+        applications = await reader.list(APPLICATIONS, None, optional=True)
+        return [application for application in applications if name in _instance_names(application)]
     return []
+
+
+def _instance_names(application: Mapping[str, Any]) -> set[str]:
+    """Return the names with which an Argo CD Application may label its objects: its own, and those of its Helm releases."""
+    release_names = {at(source, "helm.releaseName", "") for source in sources(application)}
+    return {reference(application).name, *release_names}

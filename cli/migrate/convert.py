@@ -40,29 +40,35 @@ class Converted:
 
 def product(document: Document) -> str:
     """Return the name of the product that a document configures; empty if it is unknown."""
-    return next((name for name, one in FORMATS.items() if one.can_convert(document)), "")
+    return next((name for name, converter in FORMATS.items() if converter.can_convert(document)), "")
 
 
 def converted(documents: Sequence[Document], namespace: str) -> Converted:
     """Return the equivalent resources for this namespace."""
     writer = ResourceWriter(namespace)
-    notes = [_malformed(one) for one in documents if not is_well_formed(one)]
-    documents = [one for one in documents if is_well_formed(one)]
+    notes = [_malformed(document) for document in documents if not is_well_formed(document)]
+    documents = [document for document in documents if is_well_formed(document)]
     known = 0
-    for name, one in FORMATS.items():
+    for name, converter in FORMATS.items():
         theirs = [document for document in documents if product(document) == name]
         known += len(theirs)
-        readers = list(one.write(theirs, writer))
+        readers = list(converter.write(theirs, writer))
         refs = {reader.ref for reader in readers}
         notes += (problem for reader in readers for problem in reader.finish())
         notes += (_unsupported_kind(document, name) for document in theirs if reference(document) not in refs)
     service_readers = list(services.read(documents))
     notes += (problem for reader in service_readers for problem in reader.finish())
-    kinds = list(STRUCTS)
-    written = sorted(writer.documents, key=lambda one: kinds.index(one["kind"]) if one["kind"] in kinds else len(kinds))
+    written = sorted(writer.documents, key=_kind_order)
     problems = compile_config(written, {}, {}, ValidationContext(references=ReferencePolicy.WARN)).problems
     notes += (problem for problem in problems if problem.code not in {"not-in-force", HOST_BITS})
     return Converted(tuple(written), tuple(dict.fromkeys(notes)), known + len(service_readers))
+
+
+def _kind_order(document: Document) -> int:
+    """Sort resources as STRUCTS lists their kinds, and any others last."""
+    kinds = list(STRUCTS)
+    kind = document["kind"]
+    return kinds.index(kind) if kind in kinds else len(kinds)
 
 
 def _malformed(document: Document) -> Problem:

@@ -60,7 +60,8 @@ class Difference:
     def missing_flags(self, speakers: Component) -> list[str]:
         """Return the flags of `lbctl migrate plan` that would tell whether it concerns these speakers."""
         flags = []
-        if (self.since or self.before) and not speakers.version:
+        depends_on_version = self.since or self.before
+        if depends_on_version and not speakers.version:
             flags.append("--metallb-version")
         if self.modes != BGP_MODES and not speakers.bgp_mode:
             flags.append("--bgp-mode")

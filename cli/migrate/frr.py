@@ -23,26 +23,15 @@ def losses(documents: Sequence[Document], speakers: Component, *, by_helm: bool)
     external = _is_external(speakers, by_helm=by_helm)
     for document in documents:
         ref = reference(document)
-        if (ref.kind, ref.name) == ("ConfigMap", "bgpextras") and (by_helm or document.get("data")):
+        is_extra_configuration = ref.kind == "ConfigMap" and ref.name == "bgpextras"
+        if is_extra_configuration and (by_helm or document.get("data")):
+            text = "raw FRR configuration is no longer applied"
             remedy = "move it to BGPPeers and BGPAdvertisements, or to the router"
-            yield step(
-                Section.PREREQUISITE,
-                ref,
-                "data",
-                "raw FRR configuration is no longer applied",
-                remedy,
-                name="frr-configuration",
-            )
+            yield step(Section.PREREQUISITE, ref, "data", text, remedy, name="frr-configuration")
         elif ref.kind == "FRRConfiguration" and not _is_generated(document) and not external:
             text = "its sessions and received routes go away with frr-k8s; metallb-py does not read FRRConfigurations"
-            yield step(
-                Section.PREREQUISITE,
-                ref,
-                "",
-                text,
-                "replace it with BGPPeers and static routes, or install frr-k8s separately",
-                name="frr-configuration",
-            )
+            remedy = "replace it with BGPPeers and static routes, or install frr-k8s separately"
+            yield step(Section.PREREQUISITE, ref, "", text, remedy, name="frr-configuration")
     if has_frr_k8s_sessions(documents, speakers):
         if by_helm and not external:
             text = (
@@ -60,19 +49,26 @@ def losses(documents: Sequence[Document], speakers: Component, *, by_helm: bool)
 
 def has_frr_k8s_sessions(documents: Sequence[Document], speakers: Component) -> bool:
     """Return whether frr-k8s holds BGP sessions for these speakers."""
-    return speakers.bgp_mode == FRR_K8S and any(document.get("kind") == "BGPPeer" for document in documents)
+    return speakers.bgp_mode == FRR_K8S and _has_peers(documents)
+
+
+def _has_peers(documents: Sequence[Document]) -> bool:
+    return any(document.get("kind") == "BGPPeer" for document in documents)
 
 
 def _is_external(speakers: Component, *, by_helm: bool) -> bool:
     """Return whether frr-k8s is installed separately. MetalLB's manifests name its namespace even if they include it."""
     namespace = speakers.external_frr_k8s
-    return bool(namespace) and (by_helm or namespace != speakers.ref.namespace)
+    if not namespace:
+        return False
+    return by_helm or namespace != speakers.ref.namespace
 
 
 def bfd_ports(documents: Sequence[Document], speakers: Component, *, by_helm: bool) -> Iterator[Step]:
     """Yield the peers that lose BFD, because frr-k8s stays on a migrated node. With Helm, a bundled one does not."""
     external = _is_external(speakers, by_helm=by_helm)
-    if speakers.bgp_mode != FRR_K8S or (by_helm and not external):
+    removed_by_helm = by_helm and not external
+    if speakers.bgp_mode != FRR_K8S or removed_by_helm:
         return
     text = (
         "frr-k8s's bfdd holds UDP ports 3784 and 4784 even without a session, so a migrated node has no BFD while frr-k8s "
@@ -111,7 +107,8 @@ def changes(documents: Sequence[Document], speakers: Component, *, by_helm: bool
     """Yield the frr-k8s DaemonSet, and the effects on metrics and on the alerting rules among the documents."""
     for document in documents:
         ref = reference(document)
-        if ref.kind == "DaemonSet" and any(FRR_K8S in at(one, "image", "") for one in containers(document)):
+        runs_frr_k8s = any(FRR_K8S in at(container, "image", "") for container in containers(document))
+        if ref.kind == "DaemonSet" and runs_frr_k8s:
             text = "frr-k8s goes away: metallb-py's speakers run BGP and BFD themselves and accept no routes from peers"
             remedy = "Helm removes a bundled one; otherwise delete it after the last node, unless something else uses it"
             yield step(Section.AFTER, ref, "", text, remedy)
@@ -120,7 +117,7 @@ def changes(documents: Sequence[Document], speakers: Component, *, by_helm: bool
                 if change := _metric_change(series):
                     name = at(rule, "alert", at(rule, "record", ""))
                     yield step(Section.AFTER, ref, f"rule {name}", f"{series} {change}", f"see {METRICS_PAGE}")
-    if speakers.bgp_mode in {FRR, FRR_K8S} and any(one.get("kind") == "BGPPeer" for one in documents):
+    if speakers.bgp_mode in {FRR, FRR_K8S} and _has_peers(documents):
         keep = "" if by_helm else f"set METALLB_BGP_TYPE={speakers.bgp_mode} on the speakers to keep their names and labels; "
         text = "BGP and BFD metrics move from FRR's exporter to the speaker's metrics port"
         yield step(Section.AFTER, speakers.ref, "", text, f"{keep}see {METRICS_PAGE}")

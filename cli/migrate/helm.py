@@ -25,23 +25,36 @@ RELEASE_NAME: Final = "meta.helm.sh/release-name"
 FLUX_NAMESPACE: Final = "helm.toolkit.fluxcd.io/namespace"
 HELM_FLAGS: Final = {"--kubeconfig": "--kubeconfig", "--context": "--kube-context", "--server": "--kube-apiserver"}
 """Helm's names for the flags of kubectl and lbctl."""
-FRR_BY_DEFAULT, FRR_K8S_BY_DEFAULT = (0, 13, 10), (0, 16, 0)
+FRR_BY_DEFAULT: Final = (0, 13, 10)
+FRR_K8S_BY_DEFAULT: Final = (0, 16, 0)
 """The versions in which MetalLB's chart changed its default BGP mode."""
 
 
 def releases(documents: Sequence[Document]) -> list[Release]:
     """Return the releases among the documents, or else the one that the labels of the speakers reveal."""
-    found = find(documents)
-    for document in () if any(one.tool is not Tool.UNKNOWN for one in found) else documents:
-        labels, annotations = metadata_map(document.value, "labels"), metadata_map(document.value, "annotations")
-        for part in components([document.value]) if labels.get("app.kubernetes.io/managed-by") == "Helm" else ():
-            if part.name == "speaker" and not part.ours:
-                tool = Tool.FLUX if FLUX_NAMESPACE in labels else Tool.HELM if RELEASE_NAME in annotations else Tool.TEMPLATE
-                name = annotations.get(RELEASE_NAME) or labels.get("app.kubernetes.io/instance", "")
-                found.append(
-                    Release(document, tool, name, part.ref.namespace, "metallb", unread=[f"the values of release {name}"])
-                )
-    return found
+    declared = find(documents)
+    if any(release.tool is not Tool.UNKNOWN for release in declared):
+        return declared
+    revealed = [release for document in documents for release in _from_labels(document)]
+    return declared + revealed
+
+
+def _from_labels(document: Document) -> Iterator[Release]:
+    """Yield the release of MetalLB's speaker DaemonSet, if its labels say that a chart rendered it."""
+    labels = metadata_map(document.value, "labels")
+    annotations = metadata_map(document.value, "annotations")
+    if labels.get("app.kubernetes.io/managed-by") != "Helm":
+        return
+    if FLUX_NAMESPACE in labels:
+        tool = Tool.FLUX
+    elif RELEASE_NAME in annotations:
+        tool = Tool.HELM
+    else:
+        tool = Tool.TEMPLATE
+    name = annotations.get(RELEASE_NAME) or labels.get("app.kubernetes.io/instance", "")
+    for component in components([document.value]):
+        if component.name == "speaker" and not component.ours:
+            yield Release(document, tool, name, component.ref.namespace, "metallb", unread=[f"the values of release {name}"])
 
 
 def speakers_of(release: Release, stated: Version | None) -> Component:
@@ -65,27 +78,17 @@ def speakers_of(release: Release, stated: Version | None) -> Component:
 
 def prerequisites(release: Release, speakers: Component) -> Iterator[Step]:
     """Yield what the deployment tool needs, so that changing the chart deletes nothing."""
-    ref, strategy = reference(release.source.value), "spec.upgrade.chartNameChangeStrategy"
+    ref = reference(release.source.value)
     if "bitnami" in release.chart:
         text = "uses Bitnami's chart, whose values and object names differ; only MetalLB's own chart has an upgrade path"
-        yield step(
-            Section.PREREQUISITE,
-            ref,
-            "",
-            text,
-            "compare the output of helm template for both charts before you upgrade",
-            name="bitnami",
-        )
-    if release.tool is Tool.FLUX and not release.subchart and at(release.source.value, strategy, "") != "InPlaceUpdate":
+        remedy = "compare the output of helm template for both charts before you upgrade"
+        yield step(Section.PREREQUISITE, ref, "", text, remedy, name="bitnami")
+    strategy = "spec.upgrade.chartNameChangeStrategy"
+    updates_in_place = at(release.source.value, strategy, "") == "InPlaceUpdate"
+    if release.tool is Tool.FLUX and not release.subchart and not updates_in_place:
         text = "Flux uninstalls a release when its chart's name changes, which deletes the CRDs and all pools"
-        yield step(
-            Section.PREREQUISITE,
-            ref,
-            strategy,
-            text,
-            f"set it to InPlaceUpdate in the HelmRelease; for older Flux see {GUIDE}#flux",
-            name="flux-chart-name",
-        )
+        remedy = f"set it to InPlaceUpdate in the HelmRelease; for older Flux see {GUIDE}#flux"
+        yield step(Section.PREREQUISITE, ref, strategy, text, remedy, name="flux-chart-name")
     if _renders_offline(release) and speakers.bgp_mode == FRR_K8S:
         text = "pruning deletes the CRDs of a bundled frr-k8s, and with them every FRRConfiguration"
         remedy = "in Argo CD annotate them argocd.argoproj.io/sync-options=Prune=false, then set migration.confirm: true"
@@ -151,7 +154,9 @@ def upgrade(
         # Without --wait, which fails the release while a node is down.
         common = ["--namespace", namespace]
         common += (f"{HELM_FLAGS[flag]}={value}" for flag, value in connection.items())
-        sets = [word for key, value in values.items() for word in ("--set", f"{key}={_text(value)}")]
+        sets = []
+        for key, value in values.items():
+            sets += ["--set", f"{key}={_text(value)}"]
         command = ["helm", "upgrade", name, *_chart_arguments(release), "--reuse-values", *sets, *common]
         rollback = ["helm", "rollback", name, *common]
     notes = list(_notes(release, repository))

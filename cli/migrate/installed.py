@@ -60,13 +60,13 @@ class Component:
 
 def parse_version(text: str) -> Version | None:
     """Return the version of an image tag or a chart. A range such as 0.14.x stands for its newest release."""
-    found = VERSION.fullmatch(text)
-    if found is None:
+    parts = VERSION.fullmatch(text)
+    if parts is None:
         return None
-    minor = int(found["minor"])
-    if found["range"] or not found["patch"]:
+    minor = int(parts["minor"])
+    if parts["range"] or not parts["patch"]:
         return 0, minor, LAST_PATCH.get(minor, 0)
-    return 0, minor, int(found["patch"])
+    return 0, minor, int(parts["patch"])
 
 
 def format_version(version: Version) -> str:
@@ -76,46 +76,59 @@ def format_version(version: Version) -> str:
 
 def containers(document: Any) -> list[Mapping[str, Any]]:
     """Return the containers of a DaemonSet or Deployment."""
-    return (
-        objects_at(document, "spec.template.spec.containers") if reference(document).kind in {"DaemonSet", "Deployment"} else []
-    )
+    if reference(document).kind not in {"DaemonSet", "Deployment"}:
+        return []
+    return objects_at(document, "spec.template.spec.containers")
 
 
 def components(documents: Sequence[Mapping[str, Any]]) -> Iterator[Component]:
     """Yield MetalLB's components among the DaemonSets and Deployments."""
     for document in documents:
         for container in containers(document):
-            # frr-k8s, ingress-nginx and many others also call their container "controller".
-            image = at(container, "image", "")
-            metallb = ("metallb" in image or "METALLB_" in str(container.get("env"))) and FRR_K8S not in image
-            if container.get("name") in COMPONENTS and metallb:
-                environment = {str(entry.get("name")): str(entry.get("value", "")) for entry in objects_at(container, "env")}
-                tag = image.partition("@")[0].rpartition(":")[2]
-                yield Component(
-                    ref=reference(document),
-                    name=at(container, "name", ""),
-                    image=image,
-                    version=parse_version(tag),
-                    bgp_mode=environment.get("METALLB_BGP_TYPE") or NATIVE,
-                    flags=_flags([str(one) for one in at(container, "args", list[Any]())]),
-                    environment=environment,
-                    nodes={
-                        name: value
-                        for name, value in at(document, "spec.template.spec.nodeSelector", dict[str, str]()).items()
-                        if name != LINUX
-                    },
-                    has_node_affinity=bool(at(document, "spec.template.spec.affinity.nodeAffinity", dict[str, Any]())),
-                    limits=at(container, "resources.limits", dict[str, Any]()),
-                )
+            if container.get("name") in COMPONENTS and _is_metallb(container):
+                yield _component(document, container)
+
+
+def _is_metallb(container: Mapping[str, Any]) -> bool:
+    """frr-k8s, ingress-nginx and many others also call their container "controller"."""
+    image = at(container, "image", "")
+    if FRR_K8S in image:
+        return False
+    return "metallb" in image or "METALLB_" in str(container.get("env"))
+
+
+def _component(document: Mapping[str, Any], container: Mapping[str, Any]) -> Component:
+    image = at(container, "image", "")
+    without_digest, _, _ = image.partition("@")
+    _, _, tag = without_digest.rpartition(":")
+    environment = {str(entry.get("name")): str(entry.get("value", "")) for entry in objects_at(container, "env")}
+    arguments = [str(argument) for argument in at(container, "args", list[Any]())]
+    node_selector = at(document, "spec.template.spec.nodeSelector", dict[str, str]())
+    return Component(
+        ref=reference(document),
+        name=at(container, "name", ""),
+        image=image,
+        version=parse_version(tag),
+        bgp_mode=environment.get("METALLB_BGP_TYPE") or NATIVE,
+        flags=_flags(arguments),
+        environment=environment,
+        nodes={name: value for name, value in node_selector.items() if name != LINUX},
+        has_node_affinity=bool(at(document, "spec.template.spec.affinity.nodeAffinity", dict[str, Any]())),
+        limits=at(container, "resources.limits", dict[str, Any]()),
+    )
 
 
 def _flags(arguments: Sequence[str]) -> tuple[str, ...]:
     """Return the non-standard flags. A flag's value may be the next argument."""
-    found: list[str] = []
-    for one in arguments:
-        if one.startswith("-"):
-            found.append(one)
-        elif found and "=" not in found[-1]:
-            found[-1] += f"={one}"
-    custom = (flag for flag in found if flag not in STOCK_ARGUMENTS)
-    return tuple(flag for flag in custom if flag.lstrip("-").partition("=")[0] not in STANDARD_FLAGS)
+    flags: list[str] = []
+    for argument in arguments:
+        if argument.startswith("-"):
+            flags.append(argument)
+        elif flags and "=" not in flags[-1]:
+            flags[-1] += f"={argument}"
+    return tuple(flag for flag in flags if not _is_standard(flag))
+
+
+def _is_standard(flag: str) -> bool:
+    name, _, _ = flag.lstrip("-").partition("=")
+    return flag in STOCK_ARGUMENTS or name in STANDARD_FLAGS

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from bootstrap.flags import is_on
 from cli.documents.trees import at, objects_at, reference
-from cli.migrate.reading import FieldReader, reader_for
+from cli.migrate.reading import FieldReader
 from cli.migrate.writing import Document, ResourceWriter, without_ends
 
 GLOBAL: Final = "global"
@@ -76,6 +76,7 @@ def write(documents: Sequence[Document], writer: ResourceWriter) -> Iterable[Fie
     by_bgp = False
     by_arp = False
     interface = ""
+    has_pools = any(_pools(document) is not None for document in documents)
     for environment in announcers:
         by_bgp |= _peers(environment, writer)
         by_arp |= environment.get("vip_arp", "") == "true"
@@ -84,46 +85,58 @@ def write(documents: Sequence[Document], writer: ResourceWriter) -> Iterable[Fie
         if interface and own_interface not in {"", interface}:
             environment.warn("", f"announces on {own_interface}, but {interface} was converted", "add it to spec.interfaces")
         interface = interface or own_interface
-        if not any(map(_pools, documents)):
+        if not has_pools:
             text = "kube-vip's pools are not in these files, so its mode and interface were not converted"
             environment.warn("", text, "also pass the ConfigMap kubevip, or create a pool and an advertisement")
         yield environment
     for document in documents:
-        if (pools := _pools(document)) is not None:
-            if not announcers:
-                text = "kube-vip's mode is not in these files, so layer 2 is assumed"
-                pools.warn("", text, "also pass its DaemonSet or Pod", "assumed")
-            for scope in sorted({key.partition("-")[2] for key in pools.value if key.startswith(("cidr-", "range-"))}):
-                own = pools.get(f"interface-{scope}", "") or pools.get(f"interface-{GLOBAL}", "") or interface
-                if name := _pool(pools, scope, writer):
-                    announced = {"ipAddressPools": [name]}
-                    if by_bgp:
-                        writer.add("BGPAdvertisement", name, announced)
-                    if by_arp or not by_bgp:
-                        writer.add("L2Advertisement", name, announced | {"interfaces": [own] if own else []})
-            yield pools
+        pools = _pools(document)
+        if pools is None:
+            continue
+        if not announcers:
+            text = "kube-vip's mode is not in these files, so layer 2 is assumed"
+            pools.warn("", text, "also pass its DaemonSet or Pod", "assumed")
+        _advertised_pools(pools, writer, interface, by_bgp=by_bgp, by_layer2=by_arp or not by_bgp)
+        yield pools
+
+
+def _advertised_pools(pools: FieldReader, writer: ResourceWriter, interface: str, *, by_bgp: bool, by_layer2: bool) -> None:
+    """Write a pool and its advertisements for each scope. `interface` applies where the ConfigMap names none."""
+    scopes = {key.partition("-")[2] for key in pools.value if key.startswith(("cidr-", "range-"))}
+    for scope in sorted(scopes):
+        own_interface = pools.get(f"interface-{scope}", "") or pools.get(f"interface-{GLOBAL}", "") or interface
+        name = _pool(pools, scope, writer)
+        if not name:
+            continue
+        if by_bgp:
+            writer.add("BGPAdvertisement", name, {"ipAddressPools": [name]})
+        if by_layer2:
+            interfaces = [own_interface] if own_interface else []
+            writer.add("L2Advertisement", name, {"ipAddressPools": [name], "interfaces": interfaces})
 
 
 def _pools(document: Document) -> FieldReader | None:
-    found = reader_for(document)
+    ref = reference(document)
     data = document.get("data")
-    if found.ref.kind != "ConfigMap" or found.ref.name not in SETTINGS or not isinstance(data, Mapping):
+    if ref.kind != "ConfigMap" or ref.name not in SETTINGS or not isinstance(data, Mapping):
         return None
-    return FieldReader(found.ref, data, "data")
+    return FieldReader(ref, data, "data")
 
 
 def _pool(pools: FieldReader, scope: str, writer: ResourceWriter) -> str:
-    whole = pools.get("skip-end-ips-in-cidr", "false") != "true"
-    networks = [one for one in pools.get(f"cidr-{scope}", "").split(",") if one.strip()]
-    ranges = [one for one in pools.get(f"range-{scope}", "").split(",") if one.strip()]
-    if any(one.strip().startswith(DHCP) for one in (*networks, *ranges)):
+    with_ends = pools.get("skip-end-ips-in-cidr", "false") != "true"
+    networks = [entry for entry in pools.get(f"cidr-{scope}", "").split(",") if entry.strip()]
+    ranges = [entry for entry in pools.get(f"range-{scope}", "").split(",") if entry.strip()]
+    if any(entry.strip().startswith(DHCP) for entry in (*networks, *ranges)):
         pools.warn(f"cidr-{scope}", "DHCP is not supported", "reserve a range for a pool in the DHCP server")
         return ""
     if pools.get(f"allow-share-{scope}", "false") == "true":
         text = "IP sharing must be enabled on each Service"
         pools.warn(f"allow-share-{scope}", text, "annotate them with one key: metallb.io/allow-shared-ip: KEY")
-    addresses = [*(one if whole else without_ends(one) for one in networks), *ranges]
-    return writer.pool(scope, addresses, serviceAllocation={} if scope == GLOBAL else {"namespaces": [scope]})
+    if not with_ends:
+        networks = [without_ends(network) for network in networks]
+    allocation = {} if scope == GLOBAL else {"namespaces": [scope]}
+    return writer.pool(scope, [*networks, *ranges], serviceAllocation=allocation)
 
 
 def _containers(document: Document) -> list[Mapping[str, Any]]:
@@ -165,7 +178,8 @@ def _control_plane_advice(environment: Mapping[str, str]) -> str:
     except ValueError:
         ip = "IP"
     port = _number(environment.get("port", ""))
-    flags = f" --api-port={port}" if isinstance(port, int) and port != 6443 else ""
+    custom_port = isinstance(port, int) and port != 6443
+    flags = f" --api-port={port}" if custom_port else ""
     return (
         f"keep it with svc_enable=false, or replace it with the experimental `metallb-py api-ip {ip}{flags} --print-manifest`"
     )
@@ -207,4 +221,5 @@ def _peers(environment: FieldReader, writer: ResourceWriter) -> bool:
 
 def _number(text: str) -> int | str:
     """Parse a number; return anything else unchanged, for validation to report."""
-    return int(text) if text.isascii() and text.isdigit() else text
+    is_number = text.isascii() and text.isdigit()
+    return int(text) if is_number else text

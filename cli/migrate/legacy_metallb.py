@@ -70,7 +70,9 @@ def settings(document: Document) -> FieldReader | None:
 
 
 def _is_old(value: Any) -> bool:
-    return isinstance(value, Mapping) and any(name in value for name in SECTIONS)
+    if not isinstance(value, Mapping):
+        return False
+    return any(name in value for name in SECTIONS)
 
 
 def can_convert(document: Document) -> bool:
@@ -85,15 +87,14 @@ def _group(document: Document) -> str:
 def write(documents: Sequence[Document], writer: ResourceWriter) -> Iterable[FieldReader]:
     """Write the equivalent resources; yield the readers, whose notes the caller reports."""
     for document in documents:
-        if (found := settings(document)) is not None:
-            _convert_config(found, writer)
-            yield found
+        config = settings(document)
+        if config is not None:
+            _convert_config(config, writer)
+            yield config
     for old in by_kind(documents, "AddressPool"):
         spec = old.inner("spec")
-        renamed = {ours: ours for ours in POOL.values()}
-        _pool(
-            spec, old.ref.name, writer, spec.fields(renamed), "bgpAdvertisements", {one: one for one in ADVERTISEMENT.values()}
-        )
+        pool_fields = spec.fields(_unchanged(POOL.values()))
+        _pool(spec, old.ref.name, writer, pool_fields, "bgpAdvertisements", _unchanged(ADVERTISEMENT.values()))
         yield old
     for document in documents:
         kind = document.get("kind")
@@ -105,32 +106,35 @@ def write(documents: Sequence[Document], writer: ResourceWriter) -> Iterable[Fie
             yield kept
 
 
+def _unchanged(names: Iterable[str]) -> dict[str, str]:
+    """Return the renaming of fields that already have our names."""
+    return {name: name for name in names}
+
+
 def _copy(document: Document, writer: ResourceWriter) -> None:
     """Add a resource of a current kind without its server-set fields; a BGPPeer is converted to the current version."""
-    if (
-        document.get("apiVersion") == convert.OLD
-        and document.get("kind") == "BGPPeer"
-        and isinstance(document.get("spec"), Mapping)
-    ):
+    is_old_peer = document.get("apiVersion") == convert.OLD and document.get("kind") == "BGPPeer"
+    if is_old_peer and isinstance(document.get("spec"), Mapping):
         document = convert.convert(document, convert.NEW)
-    ref, metadata = reference(document), document.get("metadata") or {}
-    copied = {name: metadata[name] for name in ("labels", "annotations") if metadata.get(name)}
-    about = {"name": ref.name, "namespace": ref.namespace or writer.namespace, **copied}
-    writer.documents.append({**{name: document[name] for name in document if name != "status"}, "metadata": about})
+    ref = reference(document)
+    old_metadata = document.get("metadata") or {}
+    copied = {name: old_metadata[name] for name in ("labels", "annotations") if old_metadata.get(name)}
+    resource = {name: value for name, value in document.items() if name != "status"}
+    resource["metadata"] = {"name": ref.name, "namespace": ref.namespace or writer.namespace, **copied}
+    writer.documents.append(resource)
 
 
 def _convert_config(old: FieldReader, writer: ResourceWriter) -> None:
     for pool in old.each("address-pools"):
         _pool(pool, pool.get("name", ""), writer, pool.fields(POOL), "bgp-advertisements", ADVERTISEMENT)
     for number, peer in enumerate(old.each("peers"), start=1):
-        nodes = [_selector(one) for one in peer.each("node-selectors")]
+        nodes = [_selector(selector) for selector in peer.each("node-selectors")]
         writer.add("BGPPeer", f"peer-{number}", {**peer.fields(PEER), "nodeSelectors": nodes})
     for profile in old.each("bfd-profiles"):
         writer.add("BFDProfile", profile.get("name", ""), profile.fields(PROFILE))
     if names := old.get("bgp-communities", dict[str, Any]()):
-        writer.add(
-            "Community", "communities", {"communities": [{"name": str(name), "value": str(one)} for name, one in names.items()]}
-        )
+        aliases = [{"name": str(name), "value": str(value)} for name, value in names.items()]
+        writer.add("Community", "communities", {"communities": aliases})
 
 
 def _pool(
@@ -140,10 +144,10 @@ def _pool(
     written = writer.pool(name, pool.strings("addresses"), **more)
     if written != name:
         pool.warn("name", f"the pool was renamed to {written}", f"update Services that request pool {name}", "renamed")
-    copied = [one.fields(names) for one in pool.each(advertisements)]
+    copied = [advertisement.fields(names) for advertisement in pool.each(advertisements)]
     if protocol == "bgp":
-        for one in copied or [{}]:
-            writer.add("BGPAdvertisement", written, {"ipAddressPools": [written], **one})
+        for fields in copied or [{}]:
+            writer.add("BGPAdvertisement", written, {"ipAddressPools": [written], **fields})
     elif protocol == "layer2":
         if copied:
             pool.skip(advertisements, "has no effect in a layer 2 pool")
@@ -154,6 +158,7 @@ def _pool(
 
 
 def _selector(old: FieldReader) -> Mapping[str, Any]:
-    expressions = [one.fields({name: name for name in ("key", "operator", "values")}) for one in old.each("match-expressions")]
-    found = {"matchLabels": old.get("match-labels", dict[str, Any]()), "matchExpressions": expressions}
-    return {name: value for name, value in found.items() if value}
+    names = _unchanged(("key", "operator", "values"))
+    expressions = [expression.fields(names) for expression in old.each("match-expressions")]
+    terms = {"matchLabels": old.get("match-labels", dict[str, Any]()), "matchExpressions": expressions}
+    return {name: value for name, value in terms.items() if value}

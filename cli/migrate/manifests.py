@@ -66,7 +66,8 @@ def quotas(objects: Iterable[Object], namespaces: Sequence[str]) -> Iterator[Ste
     for entry in ranges:
         if entry.get("type") == "Container":
             defaulted.update(at(entry, "default", dict[str, Any]()), at(entry, "max", dict[str, Any]()))
-    for quota in (document for document in local if document.get("kind") == "ResourceQuota"):
+    local_quotas = [document for document in local if document.get("kind") == "ResourceQuota"]
+    for quota in local_quotas:
         for resource in sorted({"cpu", "memory"} - defaulted):
             if f"limits.{resource}" in at(quota, "spec.hard", dict[str, Any]()):
                 text = f"requires limits.{resource}, which manifests/ does not set, so no new Pod would be created"

@@ -55,11 +55,14 @@ def _pool(pool: FieldReader, writer: ResourceWriter) -> None:
         allocation["priority"] = priority + 1
     elif priority:
         spec.skip("priority", "has no equivalent for a pool without namespaces")
-    closed = spec.get("disable", False) or not (allocation or metadata_map(pool.value, "annotations").get(DEFAULT) == "true")
+    is_default = metadata_map(pool.value, "annotations").get(DEFAULT) == "true"
+    automatic = bool(allocation) or is_default
+    closed = spec.get("disable", False) or not automatic
     name = writer.pool(
         pool.ref.name, spec.strings("address"), autoAssign=False if closed else None, serviceAllocation=allocation
     )
-    protocol, interface = spec.get("protocol", "bgp"), spec.get("interface", "")
+    protocol = spec.get("protocol", "bgp")
+    interface = spec.get("interface", "")
     advertisement: dict[str, Any] = {"ipAddressPools": [name]}
     if protocol == "bgp":
         writer.add("BGPAdvertisement", name, advertisement)
@@ -76,9 +79,11 @@ def _pool(pool: FieldReader, writer: ResourceWriter) -> None:
 
 def _peer(peer: FieldReader, ours: dict[str, Any], writer: ResourceWriter) -> None:
     spec = peer.inner("spec")
-    conf, hops = spec.inner("conf"), spec.inner("ebgpMultihop")
-    hops.multihop("multihopTtl")
-    timers, transport = spec.inner("timers").inner("config"), spec.inner("transport")
+    conf = spec.inner("conf")
+    hops = spec.inner("ebgpMultihop")
+    hops.multihop("multihopTtl")  # Only for its note about a limit; `enabled` decides.
+    timers = spec.inner("timers").inner("config")
+    transport = spec.inner("transport")
     port = transport.get("remotePort", PORT)
     session = {
         **ours,
@@ -113,5 +118,7 @@ def _has_other_family(spec: FieldReader, address: str) -> bool:
 
 def _seconds(timers: FieldReader, name: str) -> str:
     """Return seconds as a duration; OpenELB may write a fraction."""
-    text = timers.get(name, "").partition(".")[0]
-    return seconds(int(text)) if text.isascii() and text.isdigit() else text
+    text, _, _ = timers.get(name, "").partition(".")
+    if text.isascii() and text.isdigit():
+        return seconds(int(text))
+    return text

@@ -69,31 +69,35 @@ class Plan:
 def plan(documents: Sequence[Document], *, everything: bool, stated: Stated = NOTHING_STATED) -> Plan | None:
     """Return the plan; None if nothing concerns MetalLB. With `everything`, what is not among the documents does not exist."""
     releases = helm.releases(documents)
-    pending = [release for release in releases if not release.migrated and release.tool is not Tool.UNKNOWN]
+    of_known_tools = [release for release in releases if release.tool is not Tool.UNKNOWN]
+    pending = [release for release in of_known_tools if not release.migrated]
     documents = [document for document in documents if is_well_formed(document.value)]
     objects = [document.value for document in documents]
-    units = list(compile_units(documents, ReferencePolicy.CHECK if everything else ReferencePolicy.WARN))
+    references = ReferencePolicy.CHECK if everything else ReferencePolicy.WARN
+    units = list(compile_units(documents, references))
     compared = list(_speakers(objects, releases, pending, stated))
 
-    found = list(_deployment_steps(objects, releases, stated.namespace, by_helm=bool(pending)))
+    steps = list(_deployment_steps(objects, releases, stated.namespace, by_helm=bool(pending)))
     for unit in units:
-        found += _configuration_steps(objects, unit)
+        steps += _configuration_steps(objects, unit)
     losses: list[Step] = []
     for speakers, release in compared:
-        found += _comparison_steps(objects, units, speakers, release)
+        steps += _comparison_steps(objects, units, speakers, release)
         losses += frr.losses(objects, speakers, by_helm=bool(pending))
-    found += losses
+    steps += losses
 
     is_installed = releases or any(_operator(objects)) or any(components(objects))
     is_configured = any(map(is_configuration, objects))
-    concerns_files = found and not everything
+    concerns_files = steps and not everything
     if not (is_installed or is_configured or concerns_files):
         return None
     switches = [helm.CONFIRM] if losses else []
-    certain = {entry.name for entry in found if entry.section is Section.PREREQUISITE}
-    switches += (row.helm_switch for row in differences.DIFFERENCES if row.helm_switch and row.name in certain)
-    steps = list(dict.fromkeys(_accept(found, stated.accepted, pending)))
-    steps.sort(key=lambda entry: list(Section).index(entry.section))
+    certain = {entry.name for entry in steps if entry.section is Section.PREREQUISITE}
+    switchable = [row for row in differences.DIFFERENCES if row.helm_switch]
+    switches += (row.helm_switch for row in switchable if row.name in certain)
+    steps = list(dict.fromkeys(_accept(steps, stated.accepted, pending)))
+    section_order = list(Section)
+    steps.sort(key=lambda entry: section_order.index(entry.section))
     with_frr_k8s = [(speakers, release) for speakers, release in compared if frr.has_frr_k8s_sessions(objects, speakers)]
     return Plan(steps, [speakers for speakers, _ in compared], pending, switches, with_frr_k8s)
 
@@ -103,18 +107,21 @@ def _speakers(
 ) -> Iterator[tuple[Component, Release | None]]:
     """Yield the MetalLB speakers to compare with, each with its Helm release. A repository can describe several clusters."""
     workloads = list(components(objects))
-    running = [workload for workload in workloads if workload.name == "speaker" and not workload.ours]
-    migrated = any(workload.ours for workload in workloads) or any(release.migrated for release in releases)
-    found: list[tuple[Component, Release | None]] = []
+    theirs = [workload for workload in workloads if not workload.ours]
+    running = [workload for workload in theirs if workload.name == "speaker"]
+    runs_ours = any(workload.ours for workload in workloads)
+    uses_our_chart = any(release.migrated for release in releases)
+    migrated = runs_ours or uses_our_chart
+    pairs: list[tuple[Component, Release | None]] = []
     if running and pending:
-        found += product(running, pending)
+        pairs += product(running, pending)
     elif running:
-        found += ((speakers, None) for speakers in running)
+        pairs += ((speakers, None) for speakers in running)
     elif pending:
-        found += ((helm.speakers_of(release, stated.version), release) for release in pending)
+        pairs += ((helm.speakers_of(release, stated.version), release) for release in pending)
     elif not migrated:
-        found.append((Component(NO_OBJECT_REF, "speaker"), None))
-    for speakers, release in found:
+        pairs.append((Component(NO_OBJECT_REF, "speaker"), None))
+    for speakers, release in pairs:
         version = stated.version or speakers.version
         bgp_mode = stated.bgp_mode or speakers.bgp_mode
         yield replace(speakers, version=version, bgp_mode=bgp_mode), release
@@ -167,10 +174,14 @@ def _comparison_steps(
 
 def _accept(steps: Iterable[Step], accepted: frozenset[str], pending: Sequence[Release]) -> Iterator[Step]:
     """Move the prerequisites that the user has accepted, by name or in the Helm values, to their own section."""
-    if pending and all(at(release.values, helm.CONFIRM, default=False) for release in pending):
+    all_confirm = all(at(release.values, helm.CONFIRM, default=False) for release in pending)
+    if pending and all_confirm:
         accepted = accepted.union(helm.CONFIRMED_STEPS)
     for entry in steps:
-        yield replace(entry, section=Section.ACCEPTED) if entry.acceptable and entry.name in accepted else entry
+        if entry.acceptable and entry.name in accepted:
+            yield replace(entry, section=Section.ACCEPTED)
+        else:
+            yield entry
 
 
 def _of_problem(problem: Problem) -> Step:
@@ -183,19 +194,26 @@ def _of_problem(problem: Problem) -> Step:
 
 
 def _legacy(documents: Iterable[Object]) -> Iterator[Step]:
-    for one in documents:
-        if one.get("kind") == "AddressPool" or (one.get("kind") == "ConfigMap" and legacy_metallb.settings(one)):
+    for document in documents:
+        kind = document.get("kind")
+        is_legacy_config_map = kind == "ConfigMap" and legacy_metallb.settings(document) is not None
+        if kind == "AddressPool" or is_legacy_config_map:
             text = "metallb-py does not read this legacy format, so Services that depend on it would lose their IPs"
-            yield step(Section.PREREQUISITE, reference(one), "", text, "replace it with the output of lbctl migrate convert")
+            remedy = "replace it with the output of lbctl migrate convert"
+            yield step(Section.PREREQUISITE, reference(document), "", text, remedy)
 
 
 def _operator(documents: Iterable[Object]) -> Iterator[Step]:
     """Yield the signs of MetalLB's operator: its resource and what that owns, its Subscription, and its Deployments."""
     for document in documents:
         ref = reference(document)
-        kinds = {ref.kind, *(at(owner, "kind", "") for owner in objects_at(document, "metadata.ownerReferences"))}
-        name = {"Subscription": at(document, "spec.name", ""), "Deployment": ref.name}.get(ref.kind, "")
-        if "MetalLB" in kinds or name.startswith("metallb-operator"):
+        owner_kinds = {at(owner, "kind", "") for owner in objects_at(document, "metadata.ownerReferences")}
+        name = ""
+        if ref.kind == "Subscription":
+            name = at(document, "spec.name", "")
+        elif ref.kind == "Deployment":
+            name = ref.name
+        if ref.kind == "MetalLB" or "MetalLB" in owner_kinds or name.startswith("metallb-operator"):
             text = "belongs to MetalLB's operator, which would put MetalLB's speaker and controller back"
             remedy = f"remove the operator first, but keep the CRDs and MetalLB's Pods: {GUIDE}#the-metallb-operator"
             yield step(Section.PREREQUISITE, ref, "", text, remedy)
@@ -203,64 +221,66 @@ def _operator(documents: Iterable[Object]) -> Iterator[Step]:
 
 def _namespaces(documents: Iterable[Object], releases: Sequence[Release], default: str) -> Iterator[Step]:
     """Yield the resources that the new daemons would not see."""
-    watched = namespaces(releases) or [default if releases else DEFAULT_NAMESPACE]
-    for ref in map(reference, filter(is_configuration, documents)):
-        if ref.namespace not in {"", *watched}:
-            text = f"{'the Helm release' if releases else 'manifests/'} reads only namespace {', '.join(watched)}"
-            text += ", so this resource would be ignored"
-            section = Section.UNKNOWN if placeholders.describe(ref.namespace) else Section.PREREQUISITE
-            remedy = f"install metallb-py in {ref.namespace}, or move the resource"
-            if releases and not namespaces(releases):
-                remedy = f"pass --namespace {ref.namespace} if the release is installed there"
-            yield step(section, ref, "metadata.namespace", text, remedy, name="namespace")
+    declared = namespaces(releases)
+    assumed = default if releases else DEFAULT_NAMESPACE
+    watched = declared or [assumed]
+    installer = "the Helm release" if releases else "manifests/"
+    text = f"{installer} reads only namespace {', '.join(watched)}, so this resource would be ignored"
+    for document in documents:
+        ref = reference(document)
+        if not is_configuration(document) or ref.namespace in {"", *watched}:
+            continue
+        section = Section.UNKNOWN if placeholders.describe(ref.namespace) else Section.PREREQUISITE
+        remedy = f"install metallb-py in {ref.namespace}, or move the resource"
+        if releases and not declared:
+            remedy = f"pass --namespace {ref.namespace} if the release is installed there"
+        yield step(section, ref, "metadata.namespace", text, remedy, name="namespace")
 
 
 def _rejected(
     documents: Iterable[Object], compiled: Compiled, speakers: Component, context: ValidationContext
 ) -> Iterator[Step]:
     """Yield the objects that MetalLB rejects, according to its ConfigurationStates or else to its known rules."""
-    states = [one for one in documents if one.get("kind") == "ConfigurationState"]
+    states = [document for document in documents if document.get("kind") == "ConfigurationState"]
     for state in states:
         if at(state, "status.result", "") == "Invalid":
             text = f"MetalLB rejects the configuration and runs with a stale one: {at(state, 'status.errorSummary', '')}"
-            yield step(
-                Section.PREREQUISITE, reference(state), "status", text, "fix it first: metallb-py would apply the valid part"
-            )
+            remedy = "fix it first: metallb-py would apply the valid part"
+            yield step(Section.PREREQUISITE, reference(state), "status", text, remedy)
     if speakers.bgp_mode and not states:
-        for ref, path, text in find_rejections(compiled, speakers.bgp_mode, context):
-            yield step(
-                Section.PREREQUISITE,
-                ref,
-                path,
-                f"{text}, and ignores all configuration changes",
-                "remove it until all nodes are migrated",
-            )
+        for ref, path, rejection in find_rejections(compiled, speakers.bgp_mode, context):
+            text = f"{rejection}, and ignores all configuration changes"
+            yield step(Section.PREREQUISITE, ref, path, text, "remove it until all nodes are migrated")
 
 
 def _limit_ranges(documents: Iterable[Object], watched: Sequence[str]) -> Iterator[Step]:
     """Yield the limits that Kubernetes would give to containers without their own. `default` defaults to `max`."""
-    for one in documents:
-        ref = reference(one)
-        for index, entry in enumerate(objects_at(one, "spec.limits") if ref.kind == "LimitRange" else ()):
-            for name in ("default", "max") if ref.namespace in watched and entry.get("type") == "Container" else ():
-                found = at(entry, name, dict[str, Any]())
-                for finding in limits.too_small(found, limits.REQUESTED["speaker"], f"spec.limits[{index}].{name}"):
+    for document in documents:
+        ref = reference(document)
+        if ref.kind != "LimitRange" or ref.namespace not in watched:
+            continue
+        for index, entry in enumerate(objects_at(document, "spec.limits")):
+            if entry.get("type") != "Container":
+                continue
+            for name in ("default", "max"):
+                amounts = at(entry, name, dict[str, Any]())
+                for finding in limits.too_small(amounts, limits.REQUESTED["speaker"], f"spec.limits[{index}].{name}"):
                     yield Step(Section.PREREQUISITE, Problem.of(ref, finding), "limit-range")
 
 
 def _interfaces(documents: Iterable[Object], compiled: Compiled) -> Iterator[Step]:
-    failed = [one for one in documents if one.get("kind") == "Event" and one.get("reason") == "announceFailed"]
-    for event in failed:
-        ref = ObjectRef("Service", *(at(event, f"involvedObject.{name}", "") for name in ("namespace", "name")))
+    events = [document for document in documents if document.get("kind") == "Event"]
+    failures = [event for event in events if event.get("reason") == "announceFailed"]
+    for event in failures:
+        ref = ObjectRef("Service", at(event, "involvedObject.namespace", ""), at(event, "involvedObject.name", ""))
         text = f"MetalLB cannot announce it: {at(event, 'message', '')}"
-        yield step(
-            Section.PREREQUISITE, ref, "", text, "list existing interfaces in its L2Advertisement", name="announce-failed"
-        )
-    for ref, one in compiled.valid.items():
-        if not isinstance(one, L2Advertisement) or not one.spec.interfaces:
+        remedy = "list existing interfaces in its L2Advertisement"
+        yield step(Section.PREREQUISITE, ref, "", text, remedy, name="announce-failed")
+    for ref, resource in compiled.valid.items():
+        if not isinstance(resource, L2Advertisement) or not resource.spec.interfaces:
             continue
-        named = ", ".join(one.spec.interfaces)
-        if any(PATTERN & set(interface) for interface in one.spec.interfaces):
+        named = ", ".join(resource.spec.interfaces)
+        if any(PATTERN & set(interface) for interface in resource.spec.interfaces):
             text = f"{named}: MetalLB does not support patterns, and announces nothing on these interfaces"
             yield step(Section.DURING, ref, "spec.interfaces", text, "use exact names until all nodes are migrated")
         text = f"announces on {named} only; while MetalLB speakers run, an IP can go to a node without such an interface"
@@ -272,18 +292,24 @@ def _nodes(documents: Iterable[Object], compiled: Compiled) -> Iterator[Step]:
     for document in documents:
         if document.get("kind") == "Node":
             ref = reference(document)
-            entries = [(at(one, "type", ""), at(one, "address", "")) for one in objects_at(document, "status.addresses")]
+            listed = objects_at(document, "status.addresses")
+            entries = [(at(entry, "type", ""), at(entry, "address", "")) for entry in listed]
             addresses[NodeName(ref.name)] = node_addresses.read(entries)
-            taints = {
-                at(one, "key", "") for one in objects_at(document, "spec.taints") if one.get("effect") != "PreferNoSchedule"
-            }
-            if untolerated := sorted(taints - TOLERATED_TAINTS):
-                text = f"has the taint {', '.join(untolerated)}; metallb-py's speakers run there too, and may announce"
-                remedy = f"lbctl maintenance start {ref.name}, if it must not announce"
-                yield step(Section.AFTER, ref, "spec.taints", text, remedy)
-    own = node_addresses.owners(addresses.items())
+            yield from _taints(document)
+    node_by_address = node_addresses.owners(addresses.items())
     for pool in compiled.config.pools.values():
-        for address, node in own.items():
-            if any(address in one for one in pool.ranges):
+        for address, node in node_by_address.items():
+            if any(address in ip_range for ip_range in pool.ranges):
                 text = f"contains {address}, an IP of node {node}, which is no longer assigned to Services"
                 yield step(Section.AFTER, ObjectRef("IPAddressPool", "", pool.name), "spec.addresses", text, "remove it")
+
+
+def _taints(node: Object) -> Iterator[Step]:
+    """Yield the taints that keep MetalLB's speaker off a node, but not ours."""
+    taints = objects_at(node, "spec.taints")
+    repelling = {at(taint, "key", "") for taint in taints if taint.get("effect") != "PreferNoSchedule"}
+    if untolerated := sorted(repelling - TOLERATED_TAINTS):
+        ref = reference(node)
+        text = f"has the taint {', '.join(untolerated)}; metallb-py's speakers run there too, and may announce"
+        remedy = f"lbctl maintenance start {ref.name}, if it must not announce"
+        yield step(Section.AFTER, ref, "spec.taints", text, remedy)

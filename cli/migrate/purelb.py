@@ -28,7 +28,7 @@ def write(documents: Sequence[Document], writer: ResourceWriter) -> Iterable[Fie
     for agent in by_kind(documents, "LBNodeAgent"):
         local = agent.inner("spec").inner("local")
         local.ignore("extlbint", "sendgarp")  # Gratuitous ARP is always sent, and IPs are not added to an interface.
-        interfaces += [one for one in local.interfaces("localint") if one != DEFAULT]
+        interfaces += [name for name in local.interfaces("localint") if name != DEFAULT]
         yield agent
     for group in by_kind(documents, "ServiceGroup"):
         _pool(group, interfaces, writer)
@@ -39,18 +39,22 @@ def _pool(group: FieldReader, interfaces: list[str], writer: ResourceWriter) -> 
     spec = group.inner("spec")
     for elsewhere in {"netbox", "external"} & spec.value.keys():
         spec.warn(elsewhere, "external IPAM is not supported", "create an IPAddressPool with a dedicated range")
-    namespaces, name = spec.strings("namespaces"), group.ref.name
+    namespaces = spec.strings("namespaces")
+    name = group.ref.name
     for where in {"local", "remote"} & spec.value.keys():
         pool = spec.inner(where)
         ranges = [pool] if "pool" in pool.value else []  # The format from before dual-stack.
         for field in RANGES:
-            ranges += [pool.inner(field)] if field.endswith("pool") else pool.each(field)
+            if field.endswith("pools"):
+                ranges += pool.each(field)
+            else:
+                ranges.append(pool.inner(field))
         lengths = set()
         addresses = []
-        for one in ranges:
-            one.ignore("subnet")
-            addresses += one.strings("pool")
-            lengths.add(one.get("aggregation", DEFAULT).removeprefix("/"))
+        for ip_range in ranges:
+            ip_range.ignore("subnet")
+            addresses += ip_range.strings("pool")
+            lengths.add(ip_range.get("aggregation", DEFAULT).removeprefix("/"))
         by_name = name != DEFAULT and not namespaces
         allocation = {"namespaces": namespaces} if namespaces else {}
         written = writer.pool(name, addresses, autoAssign=False if by_name else None, serviceAllocation=allocation)
@@ -65,7 +69,7 @@ def _announced(
         writer.add("L2Advertisement", name, advertisement | {"interfaces": interfaces})
         return
     if routes := lengths - {DEFAULT, "32", "128"}:
-        lengths_named = " and ".join(f"/{one}" for one in sorted(routes))
+        lengths_named = " and ".join(f"/{length}" for length in sorted(routes))
         pool.warn(
             "aggregation",
             f"each IP is advertised as a host route, not as {lengths_named}",

@@ -49,7 +49,8 @@ class FieldReader:
             value = str(value)
         if isinstance(value, type(default)):
             return value
-        wanted, got = (JSON_NAMES.get(type(one), "text") for one in (default, value))
+        wanted = JSON_NAMES.get(type(default), "text")
+        got = JSON_NAMES.get(type(value), "text")
         self.warn(name, f"expected {wanted}, got {got}", f"change it to {wanted}", "type")
         return default
 
@@ -59,10 +60,10 @@ class FieldReader:
 
     def each(self, name: str) -> Iterator[FieldReader]:
         """Yield the mappings in a list."""
-        for index, one in enumerate(self.get(name, list[Any]())):
+        for index, element in enumerate(self.get(name, list[Any]())):
             path = f"{self._path(name)}[{index}]"
-            if isinstance(one, Mapping):
-                yield self._nested(one, path)
+            if isinstance(element, Mapping):
+                yield self._nested(element, path)
             else:
                 self.notes.append(Problem(self.ref, path, "type", "must be an object", "use a YAML mapping"))
 
@@ -70,13 +71,15 @@ class FieldReader:
         """Return the strings in a list. A single string counts as a list."""
         value = self.value.get(name)
         self._read.add(name)
-        return [str(one) for one in (value if isinstance(value, list) else [value]) if one is not None]
+        elements = value if isinstance(value, list) else [value]
+        return [str(element) for element in elements if element is not None]
 
     def interfaces(self, name: str) -> list[str]:
         """Convert interface regular expressions to patterns. If one cannot be converted, return none (all interfaces)."""
-        found = []
+        patterns = []
         for expression in self.strings(name):
-            pattern = re.sub(r"(\[0-9\]|\\d|\.)[*+]$", "*", expression.removeprefix("^").removesuffix("$"))
+            unanchored = expression.removeprefix("^").removesuffix("$")
+            pattern = re.sub(r"(\[0-9\]|\\d|\.)[*+]$", "*", unanchored)  # Any digits or characters at the end become *.
             if not PATTERN.fullmatch(pattern):
                 self.warn(
                     name,
@@ -84,8 +87,8 @@ class FieldReader:
                     "list them, or use a pattern such as eth*",
                 )
                 return []
-            found.append(pattern)
-        return found
+            patterns.append(pattern)
+        return patterns
 
     def fields(self, names: Mapping[str, str]) -> dict[str, Any]:
         """Return the fields that only need renaming. `names` maps foreign names to ours."""
@@ -117,8 +120,8 @@ class FieldReader:
         for name in self.value:
             if name not in self._read:
                 self.skip(name)
-        for one in self._inside.values():
-            one.finish()
+        for nested in self._inside.values():
+            nested.finish()
         return self.notes
 
     def _nested(self, value: Mapping[str, Any], path: str) -> FieldReader:
@@ -130,11 +133,11 @@ class FieldReader:
 
 def reader_for(document: Mapping[str, Any]) -> FieldReader:
     """Return a reader for a whole object, ignoring its metadata and status."""
-    found = FieldReader(reference(document), document)
-    found.ignore(*ENVELOPE_FIELDS)
-    return found
+    reader = FieldReader(reference(document), document)
+    reader.ignore(*ENVELOPE_FIELDS)
+    return reader
 
 
 def by_kind(documents: Sequence[Mapping[str, Any]], kind: str) -> list[FieldReader]:
     """Return a reader for each object of a kind."""
-    return [reader_for(one) for one in documents if one.get("kind") == kind]
+    return [reader_for(document) for document in documents if document.get("kind") == kind]

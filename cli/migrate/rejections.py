@@ -45,42 +45,45 @@ def find_rejections(compiled: Compiled, bgp_mode: str, context: ValidationContex
 
 
 def _native(compiled: Compiled) -> Iterator[Rejection]:
-    pools = {ref.name: one for ref, one in compiled.valid.items() if isinstance(one, IPAddressPool)}
-    labels = {name: one.metadata.labels or {} for name, one in pools.items()}
-    with_ipv6 = {name for name, one in pools.items() if any(":" in entry for entry in one.spec.addresses)}
-    for ref, one in compiled.valid.items():
-        match one:
+    pools = {ref.name: resource for ref, resource in compiled.valid.items() if isinstance(resource, IPAddressPool)}
+    labels = {}
+    with_ipv6 = set()
+    for name, pool in pools.items():
+        labels[name] = pool.metadata.labels or {}
+        if any(":" in entry for entry in pool.spec.addresses):
+            with_ipv6.add(name)
+    for ref, resource in compiled.valid.items():
+        match resource:
             case BGPPeer():
                 for name, field in FRR_ONLY_FIELDS.items():
-                    if getattr(one.spec, name) not in UNSET:
+                    if getattr(resource.spec, name) not in UNSET:
                         yield ref, f"spec.{field}", "MetalLB's native mode rejects it"
             case BFDProfile():
                 yield ref, "", "MetalLB's native mode rejects every BFDProfile"
             case BGPAdvertisement():
-                if theirs := sorted(selected_pools(one, labels) & with_ipv6):
-                    yield ref, "spec.ipAddressPools", f"MetalLB's native mode rejects IPv6 addresses, as in {', '.join(theirs)}"
-                if any(text.startswith(LARGE) for text in one.spec.communities):
+                if ipv6_pools := sorted(selected_pools(resource, labels) & with_ipv6):
+                    yield (
+                        ref,
+                        "spec.ipAddressPools",
+                        f"MetalLB's native mode rejects IPv6 addresses, as in {', '.join(ipv6_pools)}",
+                    )
+                if any(text.startswith(LARGE) for text in resource.spec.communities):
                     yield ref, "spec.communities", "MetalLB's native mode rejects large communities"
             case Community():
-                if any(alias.value.startswith(LARGE) for alias in one.spec.communities):
+                if any(alias.value.startswith(LARGE) for alias in resource.spec.communities):
                     yield ref, "spec.communities", "MetalLB's native mode rejects large communities"
 
 
 def _frr(compiled: Compiled, context: ValidationContext) -> Iterator[Rejection]:
-    peers = [(ref, one.spec) for ref, one in compiled.valid.items() if isinstance(one, BGPPeer)]
-    for (first, one), (second, other) in combinations(peers, 2):
-        here, there = context.matching_nodes(one.node_selectors), context.matching_nodes(other.node_selectors)
-        if here is not None and there is not None and not here & there:
+    peers = [(ref, resource.spec) for ref, resource in compiled.valid.items() if isinstance(resource, BGPPeer)]
+    for (first_ref, first), (second_ref, second) in combinations(peers, 2):
+        first_nodes = context.matching_nodes(first.node_selectors)
+        second_nodes = context.matching_nodes(second.node_selectors)
+        on_different_nodes = first_nodes is not None and second_nodes is not None and not first_nodes & second_nodes
+        if on_different_nodes:
             continue
-        if one.router_id != other.router_id:
-            yield (
-                second,
-                "spec.routerID",
-                f"MetalLB's FRR mode rejects a value that differs from BGPPeer {first.name} on the same node",
-            )
-        if one.vrf == other.vrf and one.my_asn != other.my_asn:
-            yield (
-                second,
-                "spec.myASN",
-                f"MetalLB's FRR mode rejects a value that differs from BGPPeer {first.name} on the same node",
-            )
+        message = f"MetalLB's FRR mode rejects a value that differs from BGPPeer {first_ref.name} on the same node"
+        if first.router_id != second.router_id:
+            yield second_ref, "spec.routerID", message
+        if first.vrf == second.vrf and first.my_asn != second.my_asn:
+            yield second_ref, "spec.myASN", message

@@ -16,7 +16,9 @@ from cli.migrate.writing import Document
 from config.problem import Problem, Severity
 from config.rules import DIFFERENT_PODS
 
-ADDRESSES, POOL, SHARED = "metallb.io/loadBalancerIPs", "metallb.io/address-pool", "metallb.io/allow-shared-ip"
+ADDRESSES: Final = "metallb.io/loadBalancerIPs"
+POOL: Final = "metallb.io/address-pool"
+SHARED: Final = "metallb.io/allow-shared-ip"
 EQUIVALENTS: Final[Mapping[str, str]] = {
     "lbipam.cilium.io/ips": ADDRESSES,
     "io.cilium/lb-ipam-ips": ADDRESSES,
@@ -52,7 +54,9 @@ def read(documents: Sequence[Document]) -> Iterable[FieldReader]:
         for theirs, value in metadata_map(document, "annotations").items():
             _annotation(service, theirs, value)
         spec = document.get("spec")
-        wanted = str(spec.get("loadBalancerClass") or "") if isinstance(spec, Mapping) else ""
+        wanted = ""
+        if isinstance(spec, Mapping):
+            wanted = str(spec.get("loadBalancerClass") or "")
         if wanted.startswith(CLASSES):
             remedy = f"start controller and speakers with --lb-class={wanted}, or recreate the Service without it"
             service.notes.append(_note(service, "spec.loadBalancerClass", f"{wanted} belongs to another load balancer", remedy))
@@ -66,7 +70,8 @@ def _annotation(service: FieldReader, theirs: str, value: str) -> None:
     if ours == ADDRESSES and DHCP_REQUESTS.intersection(value.split(",")):
         service.warn(path, "DHCP is not supported", f"reserve the IP in the DHCP server, and request it with {ours}")
     elif ours:
-        text = "true" if ours == DIFFERENT_PODS and value in GO_TRUE else value
+        switched_on = ours == DIFFERENT_PODS and value in GO_TRUE  # We accept only one spelling.
+        text = "true" if switched_on else value
         words = ("-n", service.ref.namespace or "default", service.ref.name, f"{ours}={text}")
         service.notes.append(_note(service, path, f"corresponds to {ours}", f"kubectl annotate service {shlex.join(words)}"))
     elif theirs == "kube-vip.io/egress" and value in GO_TRUE:

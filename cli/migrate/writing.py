@@ -28,11 +28,13 @@ class ResourceWriter:
 
     def add(self, kind: str, name: str, spec: Mapping[str, Any]) -> str:
         """Add an object; return its name, which differs from the wanted one if that is invalid or taken."""
-        wanted = INVALID_NAME_CHARACTERS.sub("-", name.lower()).strip("-.")[:NAME_MAX] or kind.lower()
+        valid = INVALID_NAME_CHARACTERS.sub("-", name.lower()).strip("-.")
+        wanted = valid[:NAME_MAX] or kind.lower()
         free = wanted
         number = 2
         while (kind, free) in self._taken:
-            free, number = f"{wanted}-{number}", number + 1
+            free = f"{wanted}-{number}"
+            number += 1
         self._taken.add((kind, free))
         self.documents.append(
             {
@@ -46,7 +48,7 @@ class ResourceWriter:
 
     def pool(self, name: str, addresses: Iterable[str], **more: Any) -> str:
         """Add an IPAddressPool; `more` are further fields of its spec."""
-        return self.add("IPAddressPool", name, {"addresses": [address_range(one) for one in addresses], **more})
+        return self.add("IPAddressPool", name, {"addresses": [address_range(entry) for entry in addresses], **more})
 
 
 def _is_set(value: Any) -> bool:
