@@ -31,16 +31,20 @@ def main(argv: Sequence[str] | None = None) -> int:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes again at exit.
         return 128 + 13  # SIGPIPE, which Windows lacks.
     except KeyboardInterrupt:
-        message, status = "interrupted", 128 + signal.SIGINT
+        message = "interrupted"
+        status = 128 + signal.SIGINT
     except (CommandError, CredentialsError, KubeError, OSError) as error:
-        message, status = str(error) or type(error).__name__, EXIT_ERROR
+        message = str(error) or type(error).__name__
+        status = EXIT_ERROR
     except Exception as error:
         if os.environ.get("LBCTL_DEBUG"):
             raise
-        message, status = _unexpected(error), EXIT_ERROR
+        message = _unexpected(error)
+        status = EXIT_ERROR
     else:
         return status
-    print(sanitize(f"{' '.join(['lbctl', *arguments[:1]])}: {message}", MESSAGE_MAX), file=sys.stderr)
+    command = " ".join(["lbctl", *arguments[:1]])
+    print(sanitize(f"{command}: {message}", MESSAGE_MAX), file=sys.stderr)
     return status
 
 
@@ -54,7 +58,9 @@ def _dispatch(arguments: list[str], *, own_process: bool) -> int:
     if "_ARGCOMPLETE" in os.environ:
         import argcomplete  # noqa: PLC0415 - only when a shell asks
 
-        argcomplete.autocomplete(build_parser(os.environ.get("COMP_LINE", "").split()[1:2]))
+        words = os.environ.get("COMP_LINE", "").split()
+        subcommand = words[1:2]
+        argcomplete.autocomplete(build_parser(subcommand))
     if arguments in ([], ["-h"], ["--help"], ["help"]):
         build_parser(()).print_help(sys.stdout if arguments else sys.stderr)
         return EXIT_OK if arguments else EXIT_ERROR
@@ -62,7 +68,8 @@ def _dispatch(arguments: list[str], *, own_process: bool) -> int:
         arguments = [*arguments[1:], "--help"]
     name = arguments[0]
     if name not in SUBCOMMANDS | HIDDEN and not name.startswith("-"):
-        guess = "".join(f"did you mean {one!r}? " for one in difflib.get_close_matches(name, SUBCOMMANDS, 1))
+        similar = difflib.get_close_matches(name, SUBCOMMANDS, 1)
+        guess = f"did you mean {similar[0]!r}? " if similar else ""
         print(f"lbctl: unknown subcommand {name!r}; {guess}run `lbctl --help` for usage", file=sys.stderr)
         return EXIT_ERROR
     with importing() if own_process else nullcontext():  # It changes the state of the whole process.

@@ -41,45 +41,53 @@ def command(name: str, arguments: Sequence[str], environment: Mapping[str, str],
 
     Without -P, Python would prefer a cli.py or config.py in the current directory to our packages.
     """
+    first = arguments[0] if arguments else ""
+    rest = list(arguments)
     if name in MODULES:
-        program, rest = name, list(arguments)
-    elif arguments and arguments[0] in MODULES:
-        program, rest = arguments[0], list(arguments[1:])
-    elif arguments and arguments[0] in {"python", "python3"}:
+        program = name
+    elif first in MODULES:
+        program = rest.pop(0)
+    elif first in {"python", "python3"}:
         return [python, *arguments[1:]]
     elif "--version" in arguments or "-version" in arguments:
         return [python, "-P", "-m", "bootstrap.version"]
-    elif arguments and arguments[0].startswith("-") and arguments[0] not in {"-h", "--help"}:
-        on_a_node = environment.get("METALLB_NODE_NAME") or any(one.startswith("--node-name") for one in arguments)
-        program, rest = "speaker" if on_a_node else "controller", list(arguments)
+    elif first.startswith("-") and first not in {"-h", "--help"}:
+        has_node_flag = any(argument.startswith("--node-name") for argument in arguments)
+        on_a_node = environment.get("METALLB_NODE_NAME") or has_node_flag
+        program = "speaker" if on_a_node else "controller"
         if not environment.get("KUBERNETES_SERVICE_HOST") and not _has_known_flag(program, rest):
             return None
     else:
         return None
     if program == "bgp" and "--version" in rest:
         return [python, "-P", "-m", "bootstrap.version"]
-    module, *usual = MODULES[program]
-    return [python, "-P", "-m", module, *(rest or usual)]
+    module, *defaults = MODULES[program]
+    return [python, "-P", "-m", module, *(rest or defaults)]
 
 
 def _has_known_flag(daemon: str, arguments: Sequence[str]) -> bool:
     """Whether the daemon knows one of the flags. It ignores unknown ones, so a guess like `-V` would start it."""
     if sys.flags.no_site:
         importlib.import_module("site").main()
-    known = {flag.name for flag in importlib.import_module(f"{daemon}.settings").FLAGS if flag.name}
-    return any(one.startswith("-") and one.lstrip("-").partition("=")[0] in known for one in arguments)
+    settings = importlib.import_module(f"{daemon}.settings")
+    known = {flag.name for flag in settings.FLAGS if flag.name}
+    given = {argument.lstrip("-").partition("=")[0] for argument in arguments if argument.startswith("-")}
+    return not known.isdisjoint(given)
 
 
 def main() -> None:
     """Exec the program; exit with status 2 if there is none."""
-    found = command(os.path.basename(sys.argv[0]), sys.argv[1:], os.environ, sys.executable)  # noqa: PTH119 - pathlib takes longer than all the rest
-    if found is None:
-        asked = sys.argv[1:2] in (["-h"], ["--help"])
-        (sys.stdout if asked else sys.stderr).write(USAGE)
-        sys.exit(0 if asked else 2)
-    if found[1:3] == ["-P", "-m"] and DAEMONS.intersection(found[3:4]):
+    name = os.path.basename(sys.argv[0])  # noqa: PTH119 - pathlib takes longer than all the rest
+    words = command(name, sys.argv[1:], os.environ, sys.executable)
+    if words is None:
+        asked_for_help = sys.argv[1:2] in (["-h"], ["--help"])
+        stream = sys.stdout if asked_for_help else sys.stderr
+        stream.write(USAGE)
+        sys.exit(0 if asked_for_help else 2)
+    runs_daemon = words[1:3] == ["-P", "-m"] and DAEMONS.intersection(words[3:4])
+    if runs_daemon:
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
-    os.execv(found[0], found)  # noqa: S606 - no shell is wanted
+    os.execv(words[0], words)  # noqa: S606 - no shell is wanted
 
 
 if __name__ == "__main__":

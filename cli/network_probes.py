@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from cli.analysis.checks import CheckResult
+from cli.analysis.findings import Finding
 from cli.analysis.probes import Probe, ProbeResult, accepted, evaluate, plan, uncontested
 from cli.analysis.service_causes import Cause, Label
 from cli.facts import api, probe_client
@@ -25,38 +26,53 @@ class Probed:
     @property
     def causes(self) -> list[Cause]:
         """The findings of one Service's probes. Except for a conflict, they are warnings while another port of the IP works."""
-        labelled = (
-            (Label.WARNING if any(map(one.names, self.accepted)) else Label.BROKEN, one) for one in self.result.findings
-        )
-        failures = [(Label.CONFLICT if one.code == "LB071" else label, one) for label, one in labelled]
-        return failures + [(Label.WARNING, warning) for warning in self.result.warnings]
+        failures = [(self._label(finding), finding) for finding in self.result.findings]
+        warnings = [(Label.WARNING, warning) for warning in self.result.warnings]
+        return failures + warnings
+
+    def _label(self, finding: Finding) -> Label:
+        if finding.code == "LB071":
+            return Label.CONFLICT
+        another_port_works = any(finding.names(address) for address in self.accepted)
+        return Label.WARNING if another_port_works else Label.BROKEN
 
 
 async def run(client: KubeClient, facts: Facts, only: str | None = None) -> Probed:
     """Probe the IPs of all Services, or `only` those of one."""
-    found = await probe_client.connect(client, facts)
-    if isinstance(found, str):
-        return Probed(evaluate(facts, (), [found]))
-    facts, senders = found
+    connected = await probe_client.connect(client, facts)
+    if isinstance(connected, str):
+        return Probed(evaluate(facts, (), [connected]))
+    facts, senders = connected
     wanted = plan(facts, sorted(senders.keys() - facts.silent), only)
 
     async def on(node: str, probes: Sequence[Probe]) -> list[tuple[str, Probe, ProbeResult]] | str:
-        replies = await probe_client.probe(node, senders[node], [(one.address, one.port) for one in probes])
-        return replies if isinstance(replies, str) else [(node, *pair) for pair in zip(probes, replies, strict=True)]
+        targets = [(probe.address, probe.port) for probe in probes]
+        replies = await probe_client.probe(node, senders[node], targets)
+        if isinstance(replies, str):
+            return replies
+        return [(node, probe, reply) for probe, reply in zip(probes, replies, strict=True)]
 
-    results = await asyncio.gather(*(on(node, probes) for node, probes in wanted.probes.items()))
-    probed = [one for some in results if not isinstance(some, str) for one in some]
-    left_out = [*wanted.left_out, *(one for one in results if isinstance(one, str))]
+    by_node = await asyncio.gather(*(on(node, probes) for node, probes in wanted.probes.items()))
+    probed: list[tuple[str, Probe, ProbeResult]] = []
+    left_out = list(wanted.left_out)
+    for results_or_failure in by_node:
+        if isinstance(results_or_failure, str):
+            left_out.append(results_or_failure)
+        else:
+            probed += results_or_failure
     later = facts
-    if evaluate(facts, probed).findings:
+    if evaluate(facts, probed).findings:  # An IP that moves during its probe looks broken.
         later = await api.read(client, lb_namespace=facts.lb_namespace, namespace=facts.partial.name)
     return conclude(facts, later, probed, left_out)
 
 
 def conclude(facts: Facts, later: Facts, probed: Sequence[tuple[str, Probe, ProbeResult]], left_out: Sequence[str]) -> Probed:
     """Evaluate the probes of the IPs that have not moved, according to the facts read after them. Pure."""
-    changed = set() if later.layer2 is None else set(later.layer2) ^ set(facts.layer2 or ())
-    moved = {announcement.service for announcement in changed} & {probe.service for _, probe, _ in probed}
+    changed = set()
+    if later.layer2 is not None:
+        changed = set(later.layer2) ^ set(facts.layer2 or ())
+    changed_services = {announcement.service for announcement in changed}
+    moved = changed_services & {probe.service for _, probe, _ in probed}
     probed = [(node, probe, result) for node, probe, result in probed if probe.service not in moved]
     left_out = [*left_out, *(f"{service}: its IP moved during the probe" for service in sorted(moved))]
     return Probed(evaluate(facts, probed, left_out), uncontested(probed), accepted(probed))

@@ -13,7 +13,9 @@ from kube.access import CredentialsError, Overrides
 from kube.auth import Credentials
 from kube.errors import KubeError
 
-EXIT_OK, EXIT_PROBLEM, EXIT_ERROR = 0, 1, 2
+EXIT_OK: Final = 0
+EXIT_PROBLEM: Final = 1
+EXIT_ERROR: Final = 2
 """The exit statuses of all subcommands: OK, problem found, unknown or error."""
 DEFAULT_NAMESPACE: Final = "metallb-system"
 FORMATS: Final = ("text", "wide", "json", "yaml")
@@ -106,9 +108,10 @@ def complete_names(argument: argparse.Action, plural: str, extra: Iterable[str] 
 
     def completer(parsed_args: argparse.Namespace, **_: object) -> list[str]:
         try:
-            return [*asyncio.run(asyncio.wait_for(_names(plural, parsed_args), COMPLETION_TIMEOUT_S)), *extra]
+            names = asyncio.run(asyncio.wait_for(_names(plural, parsed_args), COMPLETION_TIMEOUT_S))
         except (CredentialsError, KubeError, TimeoutError):
-            return list(extra)
+            names = []
+        return [*names, *extra]
 
     vars(argument)["completer"] = completer  # argcomplete looks for this attribute.
 
@@ -117,14 +120,16 @@ async def _names(plural: str, options: argparse.Namespace) -> list[str]:
     from kube import resources  # noqa: PLC0415 - --help and `lbctl check` need no HTTP client
     from kube.client import KubeClient  # noqa: PLC0415
 
-    found = credentials(options)
-    client = await KubeClient.connect(found, user_agent="lbctl")
+    login = credentials(options)
+    client = await KubeClient.connect(login, user_agent="lbctl")
     try:
         if plural == "services":
-            listing = await client.list_all(resources.SERVICES, namespace=options.namespace or found.namespace() or "default")
-            return [f"svc/{one.metadata.name}" for one in listing.items if one.spec.type == "LoadBalancer"]
+            namespace = options.namespace or login.namespace() or "default"
+            services = await client.list_all(resources.SERVICES, namespace=namespace)
+            return [f"svc/{service.metadata.name}" for service in services.items if service.spec.type == "LoadBalancer"]
         resource = resources.NODES.raw() if plural == "nodes" else resources.NAMESPACES.raw()
-        return [one.metadata.name for one in (await client.list_all(resource)).items]
+        listing = await client.list_all(resource)
+        return [raw.metadata.name for raw in listing.items]
     finally:
         await client.close()
 
@@ -133,9 +138,12 @@ def overrides(options: argparse.Namespace) -> Overrides:
     """Return the command line's overrides of the kubeconfig."""
     files = {"certificate_authority", "client_certificate", "client_key"}
 
-    def given(names: Mapping[str, str]) -> dict[str, Any]:
-        values = {name: getattr(options, name) for name in names}
-        return {names[n]: str(Path(v).absolute()) if n in files else v for n, v in values.items() if v}
+    def given(flags: Mapping[str, str]) -> dict[str, Any]:
+        fields = {}
+        for attribute, field in flags.items():
+            if value := getattr(options, attribute):
+                fields[field] = str(Path(value).absolute()) if attribute in files else value
+        return fields
 
     return Overrides(options.context, options.cluster, options.user, given(_CLUSTER_FLAGS), given(_USER_FLAGS))
 

@@ -29,7 +29,8 @@ PASSED: Final = CheckResult("processes", "the API server reaches the webhook", (
 
 async def run(client: KubeClient, facts: Facts) -> CheckResult:
     """Return the result of the check. It is skipped for a user who may not create pools."""
-    serving = [pod for pod in facts.daemons_of("controller") if pod.ready and pod.argument("webhook-mode") != "disabled"]
+    ready = [pod for pod in facts.daemons_of("controller") if pod.ready]
+    serving = [pod for pod in ready if pod.argument("webhook-mode") != "disabled"]
     if not serving:
         return _skipped("no ready controller serves it")
     try:

@@ -89,4 +89,4 @@ class Observation:
     @property
     def outcomes(self) -> frozenset[Outcome]:
         """The outcomes of all ports together."""
-        return frozenset(one for some in self.ports.values() for one in some)
+        return frozenset(outcome for of_port in self.ports.values() for outcome in of_port)

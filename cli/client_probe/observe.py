@@ -47,7 +47,9 @@ def observe(address: IPAddress, wanted: Mapping[int, int], timeout_s: float) -> 
         return replace(connect(address, wanted, timeout_s), route=route)
     neighbor = _neighbor(address, route)
     seen = connect(address, wanted, timeout_s)
-    seen = replace(seen, route=route, neighbor=neighbor if neighbor.mac else _neighbor(address, route))
+    if not neighbor.mac:
+        neighbor = _neighbor(address, route)  # The connections may have resolved it.
+    seen = replace(seen, route=route, neighbor=neighbor)
     replies = _replies(address, route, timeout_s / 2)
     if isinstance(replies, str):
         return replace(seen, skipped=(*seen.skipped, f"who answers ARP or NDP: {replies}"))
@@ -60,7 +62,8 @@ def connect(address: IPAddress, wanted: Mapping[int, int], timeout_s: float) -> 
     errors: dict[int, IcmpError] = {}
 
     def attempt(index: int, port: int) -> None:
-        time.sleep(index * START_GAP_S if index < PARALLEL_MAX else 0)
+        if index < PARALLEL_MAX:  # The later ones wait for a free thread anyway.
+            time.sleep(index * START_GAP_S)
         if {Outcome.SILENT, Outcome.STALLED}.isdisjoint(outcomes[port]):
             outcome, error = _connect_once(address, port, timeout_s)
             outcomes[port].append(outcome)
@@ -70,12 +73,15 @@ def connect(address: IPAddress, wanted: Mapping[int, int], timeout_s: float) -> 
     in_turn = [port for turn in range(CONNECTIONS_MAX) for port in outcomes if turn < wanted[port]]
     with ThreadPoolExecutor(PARALLEL_MAX) as pool:
         list(pool.map(attempt, range(CONNECTIONS_MAX), in_turn))
-    skipped = (f"{len(wanted) - PORTS_MAX} more TCP ports: choose them with --port",) if len(wanted) > PORTS_MAX else ()
+    skipped: tuple[str, ...] = ()
+    if len(wanted) > PORTS_MAX:
+        skipped = (f"{len(wanted) - PORTS_MAX} more TCP ports: choose them with --port",)
     return Observation(address, ports={port: tuple(outcomes[port]) for port in outcomes}, skipped=skipped, icmp_errors=errors)
 
 
 def _connect_once(address: IPAddress, port: int, timeout_s: float) -> tuple[Outcome, IcmpError | None]:
-    with socket.socket(socket.AF_INET if address.version == 4 else socket.AF_INET6) as connection:
+    family = socket.AF_INET if address.version == 4 else socket.AF_INET6
+    with socket.socket(family) as connection:
         if sys.platform == "linux":
             connection.setsockopt(*_RECVERR[address.version], 1)
         connection.settimeout(timeout_s)
@@ -85,8 +91,10 @@ def _connect_once(address: IPAddress, port: int, timeout_s: float) -> tuple[Outc
             return Outcome.SILENT, None
         except OSError as error:
             outcome = Outcome.REFUSED if isinstance(error, ConnectionError) else Outcome.UNREACHABLE
-            return outcome, _icmp_error(connection, address.version) if sys.platform == "linux" else None
-        return _close(connection, timeout_s) if sys.platform == "linux" else Outcome.ACCEPTED, None
+            icmp_error = _icmp_error(connection, address.version) if sys.platform == "linux" else None
+            return outcome, icmp_error
+        outcome = _close(connection, timeout_s) if sys.platform == "linux" else Outcome.ACCEPTED
+        return outcome, None
 
 
 def _close(connection: socket.socket, timeout_s: float) -> Outcome:
@@ -130,25 +138,30 @@ def _ip(*words: str) -> list[dict[str, Any]]:
 
 def _route(address: IPAddress) -> Route:
     try:
-        found = _ip("route", "get", str(address))[0]
+        chosen = _ip("route", "get", str(address))[0]
     except subprocess.CalledProcessError as error:
         if b"RTNETLINK answers" not in error.stderr:
             raise
         return Route(Path.NONE)
-    interface, source = found["dev"], found.get("prefsrc", "")
-    gateway = found.get("gateway") or found.get("via", {}).get("host", "")
+    interface = chosen["dev"]
+    source = chosen.get("prefsrc", "")
+    gateway = chosen.get("gateway") or chosen.get("via", {}).get("host", "")
     entry = _ip("route", "get", "fibmatch", str(address))[0]
-    if found.get("type") == "local":
+    if chosen.get("type") == "local":
         return Route(Path.LOCAL, entry["dev"], source)
-    if not source or found.get("type") == "broadcast":
+    if not source or chosen.get("type") == "broadcast":
         return Route(Path.NONE)
     tunnel = "NOARP" in _ip("link", "show", "dev", interface)[0]["flags"]
-    return Route(Path.ROUTED if gateway or tunnel else Path.ON_LINK, interface, source, gateway, entry["dst"])
+    routed = gateway or tunnel
+    return Route(Path.ROUTED if routed else Path.ON_LINK, interface, source, gateway, entry["dst"])
 
 
 def _neighbor(address: IPAddress, route: Route) -> Neighbor:
     entries = _ip("neighbour", "show", "to", str(address), "dev", route.interface)
-    return next((Neighbor(one.get("lladdr", ""), " ".join(one.get("state", ()))) for one in entries), Neighbor())
+    if not entries:
+        return Neighbor()
+    entry = entries[0]
+    return Neighbor(entry.get("lladdr", ""), " ".join(entry.get("state", ())))
 
 
 def _replies(address: IPAddress, route: Route, timeout_s: float) -> tuple[str, ...] | str:

@@ -18,18 +18,25 @@ from config.text import join_limited
 
 def find(number: int, seen: Observation, target: Target) -> list[Finding]:
     """Return the causes. A failure that the cluster reports settles the matter, while a warning is only a candidate."""
-    outcomes, port = set(seen.ports[number]), target.ports.get(number, Port())
+    outcomes = set(seen.ports[number])
+    port = target.ports.get(number, Port())
     if outcomes == {Outcome.ACCEPTED}:
         return []
-    if (target.ports or target.other_ports) and number not in target.ports:
+    ports_known = target.ports or target.other_ports
+    if ports_known and number not in target.ports:
         text = f"{number} is not a TCP port of {' or '.join(target.services)}"
         return [Finding("LB072", text, "Use a port from spec.ports, or add this one.")]
     if outcomes == {Outcome.SILENT} and seen.route is not None and not _admits(port, seen.route.source):
         ranges = join_limited(port.source_ranges, 5)
         return [Finding("LB103", f"{seen.route.source} is not in spec.loadBalancerSourceRanges ({ranges})")]
     known = target.causes_of(_symptom(number, seen, target), f"{number}/TCP")
-    certain = [finding for finding in known if finding in target.findings or finding.port]
+    certain = [finding for finding in known if _is_certain(finding, target)]
     return certain or [*known, *_from_evidence(number, seen, target)]
+
+
+def _is_certain(finding: Finding, target: Target) -> bool:
+    """Return whether the cluster reports a failure, or a warning about this very port."""
+    return finding in target.findings or bool(finding.port)
 
 
 def _symptom(number: int, seen: Observation, target: Target) -> Symptom:
@@ -71,7 +78,9 @@ def _from_evidence(number: int, seen: Observation, target: Target) -> Iterator[F
 
 def _sent_by_node(error: IcmpError | None, target: Target) -> bool:
     """Once kube-proxy has translated a packet, the node's errors about it come from the external IP."""
-    return error is not None and (error.sender == str(target.address) or error.sender in target.nodes_by_ip)
+    if error is None:
+        return False
+    return error.sender == str(target.address) or error.sender in target.nodes_by_ip
 
 
 def _icmp_cause(number: int, error: IcmpError, seen: Observation, target: Target) -> Finding:
@@ -86,7 +95,8 @@ def _icmp_cause(number: int, error: IcmpError, seen: Observation, target: Target
         if rejected:
             advice = "Let the nodes' firewall, such as firewalld, forward traffic to the Pods. If it does, check the NetworkPolicies and that the Service has endpoints."
         node = target.nodes_by_ip.get(error.sender)
-        return Finding(code, f"{f'node {node}' if node else target.entry} {report}", advice)
+        sender = f"node {node}" if node else target.entry
+        return Finding(code, f"{sender} {report}", advice)
     if rejected:
         return Finding(code, f"the firewall at {error.sender} {report}", "Allow this machine's traffic to the IP there.")
     return _no_route(f"the router at {error.sender} {report}", target)
@@ -124,6 +134,8 @@ def _admits(port: Port, source: str) -> bool:
     """kube-proxy applies only the ranges of the client's own family."""
     with suppress(ValueError):
         client = ip_address(source)
-        ranges = [net for one in port.source_ranges if (net := ip_network(one.strip(), strict=False)).version == client.version]
-        return not ranges or any(client in one for one in ranges)
+        ranges = [ip_network(text.strip(), strict=False) for text in port.source_ranges]
+        of_family = [network for network in ranges if network.version == client.version]
+        if of_family:
+            return any(client in network for network in of_family)
     return True

@@ -28,13 +28,13 @@ def replies(address: IPAddress, route: Route, timeout_s: float) -> tuple[str, ..
     Raises:
         OSError: no packet socket can be opened.
     """
-    found: set[str] = set()
+    macs: set[str] = set()
 
     def record(frame: Any) -> None:
         if ARP in frame and frame[ARP].op == ARP_REPLY and frame[ARP].psrc == str(address):
-            found.add(frame[ARP].hwsrc)
+            macs.add(frame[ARP].hwsrc)
         elif ICMPv6ND_NA in frame and ip_address(frame[ICMPv6ND_NA].tgt) == address:
-            found.add(frame[ICMPv6NDOptDstLLAddr].lladdr if ICMPv6NDOptDstLLAddr in frame else frame.src)
+            macs.add(frame[ICMPv6NDOptDstLLAddr].lladdr if ICMPv6NDOptDstLLAddr in frame else frame.src)
 
     try:
         request = _request(address, route)
@@ -44,7 +44,7 @@ def replies(address: IPAddress, route: Route, timeout_s: float) -> tuple[str, ..
                 link.sniff(timeout=timeout_s / REQUESTS, prn=record, store=False)
     except Scapy_Exception as error:
         raise OSError(str(error)) from error
-    return tuple(sorted(found))
+    return tuple(sorted(macs))
 
 
 def _request(address: IPAddress, route: Route) -> Any:

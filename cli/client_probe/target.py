@@ -14,7 +14,7 @@ from cli.analysis.findings import Finding
 from cli.facts.model import Facts
 from config.codes import Symptom
 from config.model import IPAddress
-from kube.objects import Service
+from kube.objects import Service, ServicePort
 
 MISS_CHANCE: Final = 0.001
 """How often a probe may overlook a single dead endpoint."""
@@ -63,20 +63,34 @@ class Target:
     @property
     def entry(self) -> str:
         """Where its traffic enters the cluster, for messages."""
-        return f"node {self.owner}" if self.owner and not self.routers else "the announcing node"
+        if self.owner and not self.routers:
+            return f"node {self.owner}"
+        return "the announcing node"
 
     def causes_of(self, symptom: Symptom, port: str = "") -> list[Finding]:
         """Return what the cluster reports that can explain a symptom: the most basic failure first, and warnings last."""
         reported = (*reversed(self.findings), *self.warnings)
-        return [finding for finding in reported if finding.explains(symptom) and finding.port in {"", port}]
+        explaining = [finding for finding in reported if finding.explains(symptom)]
+        return [finding for finding in explaining if finding.port in {"", port}]
 
 
 def target(address: IPAddress, explained: Sequence[Explanation], facts: Facts) -> Target:
     """Return the target for an IP, given the explanations of the Services to probe there."""
-    views = [view for one in explained if (view := facts.service(one.service)) is not None]
-    ports = [(view, port) for view in views for port in view.spec.ports or ()]
+    ports: list[tuple[Service, ServicePort]] = []
+    for explanation in explained:
+        view = facts.service(explanation.service)
+        if view is not None and view.spec.ports:
+            ports += [(view, port) for port in view.spec.ports]
     by_mac = {mac: node for node in facts.speakers for mac in interfaces.macs(node, facts)}
-    siblings = {ip for one in explained for ip in one.addresses} - {str(address)}
+    node_names = set()
+    by_ip = {}
+    for node in facts.nodes or ():
+        node_names.add(node.metadata.name)
+        for entry in node.status.addresses or ():
+            by_ip[entry.address] = node.metadata.name
+    findings = [finding for explanation in explained for finding in explanation.findings]
+    warnings = [warning for explanation in explained for warning in explanation.warnings]
+    siblings = {ip for explanation in explained for ip in explanation.addresses} - {str(address)}
     routers = {peer: nodes for explanation in explained for peer, nodes in explanation.routers.items()}
 
     def port_of(view: Service) -> Port:
@@ -94,15 +108,15 @@ def target(address: IPAddress, explained: Sequence[Explanation], facts: Facts) -
 
     return Target(
         address,
-        services=tuple(one.service for one in explained),
+        services=tuple(explanation.service for explanation in explained),
         ports={port.port: port_of(view) for view, port in ports if port.protocol == "TCP"},
         other_ports=tuple(f"{port.port}/{port.protocol}" for _, port in ports if port.protocol != "TCP"),
-        owner=next((one.announced_by for one in explained if one.announced_by), None),
+        owner=next((explanation.announced_by for explanation in explained if explanation.announced_by), None),
         routers=routers,
         node_subnets=tuple(map(str, reachability.subnets(facts))),
         nodes_by_mac=by_mac,
-        nodes_by_ip={own.address: one.metadata.name for one in facts.nodes or () for own in one.status.addresses or ()},
-        all_macs_known=bool(facts.nodes) and {one.metadata.name for one in facts.nodes or ()} <= set(by_mac.values()),
-        findings=tuple(filter(applies, (found for one in explained for found in one.findings))),
-        warnings=tuple(filter(applies, (found for one in explained for found in one.warnings))),
+        nodes_by_ip=by_ip,
+        all_macs_known=bool(node_names) and node_names <= set(by_mac.values()),
+        findings=tuple(filter(applies, findings)),
+        warnings=tuple(filter(applies, warnings)),
     )

@@ -36,20 +36,24 @@ def judge(seen: Observation, target: Target) -> Verdict:
         return Verdict("FAIL", f"{lead}: {findings[0].text}", findings, warnings, skipped)
     if seen.outcomes - {Outcome.ACCEPTED}:
         return Verdict("WARN", "this node's own connections time out, but a client's may work", (), warnings, skipped)
-    passed = [f"{who(seen.replies[0], target)} answers {seen.protocol}"] if seen.replies else []
-    if count := sum(map(len, seen.ports.values())):
-        ports = join_limited(list(map(str, seen.ports)), 5)
+    passed = []
+    if seen.replies:
+        passed.append(f"{who(seen.replies[0], target)} answers {seen.protocol}")
+    count = sum(len(outcomes) for outcomes in seen.ports.values())
+    if count:
+        ports = join_limited([str(port) for port in seen.ports], 5)
         passed.append(f"all {count} connections from this machine to TCP port {ports} are accepted")
     if not passed:
         return Verdict("UNKNOWN", "too little could be checked", skipped=skipped)
-    return Verdict("WARN" if skipped or warnings else "OK", ", and ".join(passed), (), warnings, skipped)
+    flawless = not skipped and not warnings
+    return Verdict("OK" if flawless else "WARN", ", and ".join(passed), (), warnings, skipped)
 
 
 def _causes(seen: Observation, target: Target) -> Iterator[Finding]:
     for step in (_route, _resolution, _stale_entry):
-        found = list(step(seen, target))
-        yield from found
-        if not all(finding.advisory for finding in found):
+        findings = list(step(seen, target))
+        yield from findings
+        if not all(finding.advisory for finding in findings):
             return
     # A firewall or loadBalancerSourceRanges need not admit the nodes.
     innocent = _on_node(seen, target) and seen.outcomes == {Outcome.SILENT} and not target.findings
@@ -63,7 +67,8 @@ def may_have_moved(seen: Observation, before: Target, after: Target) -> bool:
     """Return whether the IP changed nodes during a probe. Two replies suggest that too, unless one is known to be foreign."""
     replies = set(seen.replies or ())
     foreign = before.all_macs_known and not replies <= before.nodes_by_mac.keys()
-    return (before.owner, before.routers) != (after.owner, after.routers) or (len(replies) > 1 and not foreign)
+    announcers_changed = before.owner != after.owner or before.routers != after.routers
+    return announcers_changed or (len(replies) > 1 and not foreign)
 
 
 def after_move(first: Observation, seen: Observation, target: Target) -> Verdict:
@@ -80,13 +85,17 @@ def who(mac: str, target: Target) -> str:
     """Return whose MAC address this is, as far as the cluster tells."""
     node = target.nodes_by_mac.get(mac)
     if node is None:
-        return f"{'a foreign' if target.all_macs_known else 'an unidentified'} host ({mac})"
-    return f"{'the announcing node' if node == target.owner else 'node'} {node} ({mac})"
+        kind = "a foreign" if target.all_macs_known else "an unidentified"
+        return f"{kind} host ({mac})"
+    role = "the announcing node" if node == target.owner else "node"
+    return f"{role} {node} ({mac})"
 
 
 def _on_node(seen: Observation, target: Target) -> bool:
     """Return whether this machine is a node. In IPVS mode, a node connects from the external IP itself."""
-    return seen.route is not None and (seen.route.source in target.nodes_by_ip or seen.route.interface == "kube-ipvs0")
+    if seen.route is None:
+        return False
+    return seen.route.source in target.nodes_by_ip or seen.route.interface == "kube-ipvs0"
 
 
 def _knows_owner(target: Target) -> bool:
@@ -121,8 +130,10 @@ def _not_checked(seen: Observation, target: Target) -> Iterator[str]:
 def _route(seen: Observation, target: Target) -> Iterator[Finding]:
     if seen.path is Path.NONE:
         yield Finding("LB100", f"this machine has no unicast route to {seen.address}")
+    if seen.route is None or seen.path is not Path.LOCAL:
+        return
     failing = seen.outcomes - {Outcome.ACCEPTED}
-    if seen.route is not None and seen.path is Path.LOCAL and target.services and failing and not _on_node(seen, target):
+    if target.services and failing and not _on_node(seen, target):
         text = f"this machine has {seen.address} on {seen.route.interface}, so it connects to itself"
         yield Finding("LB071", text, "Remove the IP from this machine or from the pool.")
         yield from target.findings
@@ -132,15 +143,17 @@ def _resolution(seen: Observation, target: Target) -> Iterator[Finding]:
     """Judge who answers ARP or NDP. Without requests of our own, the kernel's failure to resolve the IP counts."""
     if seen.neighbor is None or seen.route is None:
         return
-    unresolved = seen.replies is None and seen.ports and seen.neighbor.state in {"FAILED", "INCOMPLETE"}
-    if (seen.replies == () or unresolved) and not _on_node(seen, target):
+    kernel_failed = seen.replies is None and seen.ports and seen.neighbor.state in {"FAILED", "INCOMPLETE"}
+    nobody_answers = seen.replies == () or kernel_failed
+    if nobody_answers and not _on_node(seen, target):
         yield from _nobody(seen, seen.route, target)
     elif seen.replies:
         yield from _wrong_host(seen, target)
 
 
 def _wrong_host(seen: Observation, target: Target) -> Iterator[Finding]:
-    hosts = {target.nodes_by_mac.get(mac, mac): who(mac, target) for mac in seen.replies or ()}
+    replies = seen.replies or ()
+    hosts = {target.nodes_by_mac.get(mac, mac): who(mac, target) for mac in replies}  # A node's MAC addresses count once.
     if len(hosts) > 1:
         text = f"{len(hosts)} hosts answer {seen.protocol} for {seen.address}: {join_limited(list(hosts.values()), 4)}"
         innocent = "If these are interfaces of one node, nothing is wrong."
@@ -152,8 +165,11 @@ def _wrong_host(seen: Observation, target: Target) -> Iterator[Finding]:
         if failures and target.owner is None and str(seen.address) not in target.nodes_by_ip:
             yield replace(failures[0], text=f"{failures[0].text}; {min(hosts.values())} answers {seen.protocol} for the IP")
         return
-    finding, known = Finding("LB071", text), target.causes_of(Symptom.WRONG_HOST)
-    if hosts.keys().isdisjoint(target.nodes_by_mac.values()) and set(known).isdisjoint(target.findings):
+    finding = Finding("LB071", text)
+    known = target.causes_of(Symptom.WRONG_HOST)
+    no_known_node = hosts.keys().isdisjoint(target.nodes_by_mac.values())
+    no_reported_failure = set(known).isdisjoint(target.findings)
+    if no_known_node and no_reported_failure:
         works = seen.outcomes <= {Outcome.ACCEPTED}
         finding = replace(finding, advice=f"{innocent} Otherwise: {finding.remedy}", advisory=works)
     yield from (replace(cause, advisory=finding.advisory) for cause in (finding, *known))
@@ -163,7 +179,8 @@ def _nobody(seen: Observation, route: Route, target: Target) -> Iterator[Finding
     text = f"nobody answers {seen.protocol} for {seen.address}"
     known = target.causes_of(Symptom.UNRESOLVED)
     yield from (replace(finding, text=f"{text}: {finding.text}", advisory=False) for finding in known)
-    if not set(known).isdisjoint(target.findings):
+    cluster_reports_failure = any(finding in target.findings for finding in known)
+    if cluster_reports_failure:
         return
     if route.prefix and target.node_subnets and route.prefix not in target.node_subnets:
         cause = f"this machine's route {route.prefix} leads to {route.interface}, and is not a subnet of the nodes"
@@ -182,8 +199,9 @@ def _nobody(seen: Observation, route: Route, target: Target) -> Iterator[Finding
 
 
 def _stale_entry(seen: Observation, target: Target) -> Iterator[Finding]:
-    if seen.neighbor is None or seen.route is None or not (mac := seen.neighbor.mac):
+    if seen.neighbor is None or seen.route is None or not seen.neighbor.mac:
         return
+    mac = seen.neighbor.mac
     if seen.replies and mac not in seen.replies:
         truth = f"{who(seen.replies[0], target)} answers {seen.protocol}"
     elif seen.replies is None and _knows_owner(target) and target.nodes_by_mac.get(mac) != target.owner:

@@ -43,7 +43,8 @@ class DashboardServer(ThreadingHTTPServer):
         self._lock = threading.Lock()
         self._view: View | None = None
         self._revision = 0
-        self._read_at = self._due_at = 0.0
+        self._read_at = 0.0
+        self._due_at = 0.0
         self._error = ""
 
     @property
@@ -55,8 +56,11 @@ class DashboardServer(ThreadingHTTPServer):
         """Show facts that were just read; the next are expected in `next_in_s`."""
         new = view(facts)
         with self._lock:
-            self._revision += new != self._view
-            self._view, self._read_at, self._error = new, time.time(), ""
+            if new != self._view:
+                self._revision += 1
+            self._view = new
+            self._read_at = time.time()
+            self._error = ""
             self._due_at = self._read_at + next_in_s
 
     def fail(self, error: str) -> None:
@@ -68,14 +72,21 @@ class DashboardServer(ThreadingHTTPServer):
         """Return a file's media type and content. Browsers poll `revision`, and reload when its first word changes."""
         now = time.time()
         with self._lock:
-            stale = self._error or ("the cluster is not responding" if now > self._due_at + OVERDUE_S else "")
-            current, revision, read_at = self._view, f"{self._revision}{'-stale' if stale else ''}", self._read_at
-        freshness = Freshness(revision, time.strftime("%H:%M:%S", time.localtime(read_at)), round(now - read_at), stale)
+            stale = self._error
+            if not stale and now > self._due_at + OVERDUE_S:
+                stale = "the cluster is not responding"
+            revision = f"{self._revision}-stale" if stale else str(self._revision)
+            current = self._view
+            read_at = self._read_at
+        clock_time = time.strftime("%H:%M:%S", time.localtime(read_at))
+        freshness = Freshness(revision, clock_time, round(now - read_at), stale)
         if name == "revision":
             return "text/plain", f"{revision} {freshness.at} {freshness.age_s}"
         if name in ASSETS:
             return ASSETS[name], asset(name)
-        return ("text/html", page(current, freshness)) if not name and current is not None else None
+        if name or current is None:
+            return None
+        return "text/html", page(current, freshness)
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -90,14 +101,25 @@ class _Handler(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         """Serve one of the files."""
-        host = self.headers.get("Host", "").rpartition(":")[0] or self.headers.get("Host", "")
-        path = self.path.split("/")
-        token, name = path[1:] if len(path) == 3 else ("", "?")
-        allowed = host in HOSTS and hmac.compare_digest(token.encode(), self.server.token.encode())
-        if not allowed or (found := self.server.file(name)) is None:
+        file = self._requested_file()
+        if file is None:
             self._send(HTTPStatus.NOT_FOUND, "text/plain", "not found; open the full URL that lbctl printed\n")
         else:
-            self._send(HTTPStatus.OK, *found)
+            kind, text = file
+            self._send(HTTPStatus.OK, kind, text)
+
+    def _requested_file(self) -> tuple[str, str] | None:
+        """Return the file at /TOKEN/NAME; None if there is none, or the host name or the token is wrong."""
+        host_header = self.headers.get("Host", "")
+        without_port, _, _ = host_header.rpartition(":")
+        host = without_port or host_header
+        parts = self.path.split("/")
+        if host not in HOSTS or len(parts) != 3:
+            return None
+        _, token, name = parts
+        if not hmac.compare_digest(token.encode(), self.server.token.encode()):
+            return None
+        return self.server.file(name)
 
     def _send(self, status: HTTPStatus, kind: str, text: str) -> None:
         body = text.encode("utf-8", "replace")
