@@ -73,7 +73,7 @@ def not_checked(facts: Facts) -> list[str]:
     silent = sorted(_turned_on(facts) - _reports(facts).keys())
     nodes: dict[str, list[str]] = defaultdict(list)
     for node, one in _reports(facts).items():
-        nodes[one.get("untested", "the speaker is too old to probe the network")].append(node)
+        nodes[one.get("untested", "the speaker is too old to probe the network") or one.get("presumed", "")].append(node)
     found = [f"no report from {join_limited(silent, NODES_SHOWN)}"] if silent else []
     found += (f"{join_limited(names, NODES_SHOWN)}: {why}" for why, names in nodes.items() if why)
     return [] if _findings(facts) else found
@@ -88,6 +88,9 @@ def service_notes(key: str, ips: Collection[str], announcers: Collection[str], f
     for node, one in _reports(facts).items():
         if node not in announcers:
             continue
+        divides = any(ip in facts.speakers[node].get("direct_server_return", {}).get("shares", {}) for ip in ips)
+        if divides and one.get("presumed"):
+            yield f"{node}: {one['presumed']}"
         avoided = ", ".join(f"{name}, which {why}" for name, why in one["avoided"].items())
         if key in one["steered"]:
             yield f"{node} avoids the endpoints on {avoided}"

@@ -8,11 +8,12 @@ from typing import Final
 
 IP_ETHERTYPE: Final = {4: 0x0800, 6: 0x86DD}
 DONT_FRAGMENT: Final = 0x4000
+DEFAULT_TTL: Final = 64
 FOREIGN: Final = {4: ip_address("203.0.113.254"), 6: ip_address("2001:db8:ffff::fe")}
 """Stands for a remote client. These addresses are reserved for documentation (RFC 5737, RFC 3849)."""
 
 
-def packet(ends: bytes, protocol: int, payload: bytes, *, ttl: int = 64, flags: int = 0) -> bytes:
+def packet(ends: bytes, protocol: int, payload: bytes, *, ttl: int = DEFAULT_TTL, flags: int = 0) -> bytes:
     """Return what follows the MAC addresses in a frame: the EtherType, an IPv4 or IPv6 header, and the payload."""
     if len(ends) == 32:
         return struct.pack("!HB3xHBB", IP_ETHERTYPE[6], 0x60, len(payload), protocol, ttl) + ends + payload

@@ -41,9 +41,9 @@ class Flow(msgspec.Struct, frozen=True):
     target_port: int
 
 
-def syn_frame(flow: Flow, sequence: int) -> bytes:
+def syn_frame(flow: Flow, sequence: int, ttl: int = ip.DEFAULT_TTL) -> bytes:
     """Return the SYN frame."""
-    return _frame(flow, sequence, _SYN)
+    return _frame(flow, sequence, _SYN, ttl)
 
 
 def rst_frame(flow: Flow, sequence: int) -> bytes:
@@ -61,8 +61,9 @@ def _segment(flow: Flow, sequence: int, flags: int) -> bytes:
     return ip.with_checksum(segment, 16, ip.pseudo_header(flow.source.packed + flow.target.packed, _TCP, segment))
 
 
-def _frame(flow: Flow, sequence: int, flags: int) -> bytes:
-    packet = ip.packet(flow.source.packed + flow.target.packed, _TCP, _segment(flow, sequence, flags), flags=ip.DONT_FRAGMENT)
+def _frame(flow: Flow, sequence: int, flags: int, ttl: int = ip.DEFAULT_TTL) -> bytes:
+    ends = flow.source.packed + flow.target.packed
+    packet = ip.packet(ends, _TCP, _segment(flow, sequence, flags), ttl=ttl, flags=ip.DONT_FRAGMENT)
     return (flow.target_mac + flow.source_mac + packet).ljust(60, b"\0")
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import closing
 from typing import Any, Final, TypeAlias
 
@@ -22,6 +22,7 @@ from speaker.health.prober import PERIOD_S, ROUND_S, Prober
 from speaker.health.probes import Notify
 from speaker.health.proxy_client import ProxyClient
 from speaker.health.report import KubeProxyState
+from speaker.health.traces import Reach, TraceResults
 from speaker.health.verdicts import Verdicts
 from speaker.inputs.observe import Observer
 from speaker.inputs.stores import is_not_ready
@@ -33,7 +34,7 @@ QUIET_INTERVALS: Final = 5
 RETRY_S: Final = 10.0
 
 
-ProxyListener: TypeAlias = Callable[[Result, bool], Awaitable[None]]
+ProxyListener: TypeAlias = Callable[[Result, bool], None]
 """Gets the result of each check of kube-proxy before it is published, and whether the node may still be booting."""
 
 
@@ -52,6 +53,8 @@ class HealthChecker:
         self.proxy_known = asyncio.Event()
         self.carrier_known = asyncio.Event()
         self.proxy_listeners: list[ProxyListener] = []
+        self.reach_listeners: list[Callable[[Reach], None]] = []
+        """They get the result of the traces after each round of probes. Without a listener, traces are not watched."""
         self._exchange = exchange
         self._observer = observer
         self._links = links
@@ -61,6 +64,7 @@ class HealthChecker:
         self._local = local.LocalChecks()
         self._proxy = ProxyCheck(self._loop.time())
         self._prober = Prober()
+        self._traces = TraceResults()
         self._probed: set[str] = set()
         self._suspected = asyncio.Event()
         self._damper = Damper()
@@ -119,7 +123,7 @@ class HealthChecker:
             elsewhere = any(one.proxy is KubeProxyState.SYNCED for one in self._exchange.others())
             self._proxy.polled(result, self._loop.time(), endpoints=self._observer.endpoint_changes, works_elsewhere=elsewhere)
             for listener in self.proxy_listeners:
-                await listener(result, self._proxy.state is KubeProxyState.STARTING)
+                listener(result, self._proxy.state is KubeProxyState.STARTING)
             self._exchange.update(proxy=self._proxy.state)
             if self._proxy.failing != was_failing:
                 self._publish()
@@ -173,6 +177,15 @@ class HealthChecker:
             else:
                 probes.append(effect)
         sockets.send(probes)
+        if self.reach_listeners:
+            self._watch_traces(sockets, self._groups.values())
+
+    def _watch_traces(self, sockets: DataPathSockets, groups: Collection[targets.ProbeGroup]) -> None:
+        world = self._observer.world
+        for watched in sockets.watch(groups):
+            self._traces.record(watched, groups, world)
+        for listener in self.reach_listeners:
+            listener(self._traces.reach(world))
 
     def _received(self, sender: NodeName, message: Message) -> None:
         world = self._observer.world

@@ -27,6 +27,7 @@ from speaker.health.probe_sockets import DataPathSockets
 from speaker.health.proxy_client import ProxyClient
 from speaker.health.report import PEERS_DOWN_MAX
 from speaker.health.restart import StandIns
+from speaker.health.traces import Reach
 from speaker.inputs.observe import Observer
 from speaker.layer2.host.links import LinkWatch
 from speaker.layer2.ownership import SpeakerSource
@@ -117,6 +118,11 @@ class HealthMonitor:
         if self._checks is not None:
             self._checks.proxy_listeners.append(listener)
         return self._checks is not None
+
+    def follow_reach(self, listener: Callable[[Reach], None]) -> None:
+        """Tell a listener whether the packets of new flows reach nftables, if data path probes are made."""
+        if self._checks is not None:
+            self._checks.reach_listeners.append(listener)
 
     def has_proxy(self) -> bool:
         """Return whether a Service proxy is known to run on this node."""

@@ -14,10 +14,10 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from config.model import InterfaceName
-from metallb_kernel.packets import arp, bpf, ndp, sockets, syn
+from metallb_kernel.packets import arp, bpf, ndp, sockets, syn, trace
 from metallb_kernel.packets.ip import IP_ETHERTYPE
 from speaker.decide.world import Link
-from speaker.health.probes import LATE_ROUNDS, Replies, Resolve, Syn
+from speaker.health.probes import LATE_ROUNDS, Replies, Resolve, Syn, Trace, Watched
 from speaker.health.targets import ProbeGroup
 
 _TCP_OFFSET: Final = {4: 34, 6: 54}
@@ -31,11 +31,14 @@ class DataPathSockets(Protocol):
 
     all_answered: asyncio.Event
 
-    def send(self, probes: Sequence[Syn | Resolve]) -> None:
+    def send(self, probes: Sequence[Syn | Resolve | Trace]) -> None:
         """Begin a round."""
 
     def collect(self) -> Replies:
         """End a round."""
+
+    def watch(self, groups: Collection[ProbeGroup]) -> list[Watched]:
+        """Watch for traces on the interfaces of these groups; return what was seen since the last call."""
 
     def keep(self, groups: Collection[ProbeGroup]) -> None:
         """Close the sockets that these groups do not need."""
@@ -56,7 +59,7 @@ class ProbeSockets:
         if not any(port.is_waiting for port in self._ports.values()):
             self.all_answered.set()
 
-    def send(self, probes: Sequence[Syn | Resolve]) -> None:
+    def send(self, probes: Sequence[Syn | Resolve | Trace]) -> None:
         """Begin a round.
 
         Raises:
@@ -64,13 +67,24 @@ class ProbeSockets:
         """
         self.all_answered.clear()
         for probe in probes:
-            key = probe.group.link, probe.group.source.version
-            if key not in self._ports:
-                self._ports[key] = _Port(*key, self._on_reply)
-            if isinstance(probe, Syn):
-                self._ports[key].connect(probe)
-            else:
-                self._ports[key].resolve(probe)
+            port = self._port(probe.group)
+            match probe:
+                case Syn():
+                    port.connect(probe)
+                case Resolve():
+                    port.resolve(probe)
+                case Trace():
+                    port.send_trace(probe)
+
+    def _port(self, group: ProbeGroup) -> _Port:
+        key = group.link, group.source.version
+        if key not in self._ports:
+            self._ports[key] = _Port(*key, self._on_reply)
+        return self._ports[key]
+
+    def watch(self, groups: Collection[ProbeGroup]) -> list[Watched]:
+        """Watch for traces on the interfaces of these groups; return what was seen since the last call."""
+        return [self._port(group).watch() for group in groups]
 
     def keep(self, groups: Collection[ProbeGroup]) -> None:
         """Close the sockets that these groups do not need."""
@@ -110,6 +124,7 @@ class _Port:
         self._answered: dict[Syn, bytes] = {}
         self._asked: dict[bytes, Resolve] = {}
         self._received: str | None = None
+        self._watching: tuple[socket.socket, socket.socket] | None = None
         with ExitStack() as stack:
             acknowledges = bpf.LOAD_WORD, _TCP_OFFSET[version] + 8, self._sequence + 1
             if version == 4:
@@ -125,7 +140,10 @@ class _Port:
             loop.add_reader(self._tcp, self._read_tcp)
             stack.callback(loop.remove_reader, self._tcp)
             stack.callback(lambda: self._release(list(self._pending)))
-            self.close = stack.pop_all().close
+            self._opened = stack.pop_all()
+
+    def close(self) -> None:
+        self._opened.close()
 
     @property
     def is_waiting(self) -> bool:
@@ -164,6 +182,25 @@ class _Port:
         else:
             frame = ndp.solicitation(self._link.mac, IPv6Address(source), IPv6Address(target))
         _send(self._neighbors, (probe.mac or frame[:6]) + frame[6:])
+
+    def send_trace(self, probe: Trace) -> None:
+        flow = syn.Flow(self._link.mac, probe.mac, probe.group.source, probe.address, trace.SOURCE_PORT, probe.port)
+        _send(self._tcp, trace.frame(flow, probe.protocol))
+
+    def watch(self) -> Watched:
+        """Linux gives a frame to taps, then to the tc and nftables hooks, and then to the sockets for its EtherType."""
+        if self._watching is None:
+            unicast = bpf.LOAD_WORD, bpf.PACKET_TYPE, socket.PACKET_HOST
+            program = bpf.restrict_to_link(bpf.matching(*trace.signature(self._version), unicast), self._link.index)
+            after_hooks = self._opened.enter_context(sockets.listen(self._link.name, IP_ETHERTYPE[self._version], program))
+            before_hooks = self._opened.enter_context(sockets.tap(self._link.name, program))
+            self._watching = before_hooks, after_hooks
+        before_hooks, after_hooks = self._watching
+        return Watched(self._link, self._read_traces(before_hooks), self._read_traces(after_hooks))
+
+    def _read_traces(self, source: socket.socket) -> list[trace.Sighting]:
+        sightings = (trace.read(frame, self._version) for frame in sockets.waiting(source, _FRAMES_MAX))
+        return [sighting for sighting in sightings if sighting is not None]
 
     def _read_tcp(self) -> None:
         at = _TCP_OFFSET[self._version] + 2

@@ -11,6 +11,7 @@ from speaker.health.datapath import Path, State
 from speaker.health.messages import ProbeFailed, ProbePassed, ProbeRequest
 from speaker.health.probes import Effect, Replies
 from speaker.health.targets import ProbeGroup, serves
+from speaker.health.traces import TraceSender
 
 ROUND_S: Final = 1.0
 PERIOD_S: Final = 4.0
@@ -24,6 +25,7 @@ class Prober:
         self._paths: dict[tuple[str, NodeName], Path] = {}
         self._macs: dict[IPAddress, bytes] = {}
         self._groups: Mapping[str, ProbeGroup] = {}
+        self._traces = TraceSender()
         self._even = True
         self.calm = False
         """Whether no path is urgent, so that the current round may end when all is answered."""
@@ -61,6 +63,8 @@ class Prober:
                 self.calm &= not path.is_urgent
             elif group is None or node in group.peers or node not in world.cluster.nodes or path.state is not State.FAILING:
                 del self._paths[scope, node]  # A failing path waits for a speaker that has crashed, and forgotten its verdict.
+        if not self._even:
+            effects += self._traces.traces(world, groups.values(), self._macs)
         return effects
 
     def receive(self, sender: NodeName, message: ProbeRequest | ProbePassed) -> None:

@@ -6,6 +6,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from config.model import InterfaceName, IPAddress, NodeName, ServiceKey
+from metallb_kernel.packets.trace import Sighting
+from speaker.decide.world import Link
 from speaker.health.messages import ProbeMessage
 from speaker.health.targets import ProbeGroup
 
@@ -35,6 +37,17 @@ class Resolve:
 
 
 @dataclass(frozen=True, slots=True)
+class Trace:
+    """Send a trace for a Service to a node's MAC address. No reply is expected: see traces.py."""
+
+    group: ProbeGroup
+    mac: bytes
+    address: IPAddress
+    protocol: int
+    port: int
+
+
+@dataclass(frozen=True, slots=True)
 class Notify:
     """Send a message to a node's speaker."""
 
@@ -42,7 +55,7 @@ class Notify:
     message: ProbeMessage
 
 
-Effect = Syn | Resolve | Notify
+Effect = Syn | Resolve | Trace | Notify
 
 
 @dataclass(slots=True)
@@ -55,3 +68,12 @@ class Replies:
     answered: dict[Syn, bytes] = field(default_factory=dict)
     macs: dict[IPAddress, bytes] = field(default_factory=dict)
     receiving: set[InterfaceName] = field(default_factory=set)
+
+
+@dataclass(frozen=True, slots=True)
+class Watched:
+    """The traces that have `arrived` on an interface, and those that have `passed` its tc and nftables hooks."""
+
+    link: Link
+    arrived: list[Sighting]
+    passed: list[Sighting]

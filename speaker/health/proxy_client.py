@@ -15,7 +15,6 @@ from speaker.health import kube_proxy
 from speaker.health.kube_proxy import Result
 
 HEALTHZ_PORT: Final = 10256
-METRICS_PORT: Final = 10249
 HEALTHZ_TIMEOUT_S: Final = 2.0
 
 HttpGet: TypeAlias = Callable[[str, int, str], Awaitable[Response | Result]]
@@ -57,19 +56,6 @@ class ProxyClient:
     async def get_service_health(self, address: IPAddress, port: int) -> Response | Result:
         """Return the response on a Service's healthCheckNodePort, at one of the node's addresses."""
         return await self._get(str(address), port, "/healthz")
-
-    async def is_kube_proxy(self) -> bool:
-        """Return whether kube-proxy itself runs here.
-
-        Cilium may answer on its health port, as do versions without `nodeEligible`.
-        """
-        health = await self._get_locally(HEALTHZ_PORT, "/healthz")
-        if isinstance(health, Result):
-            return False
-        if b'"nodeEligible"' in health.body:
-            return True
-        mode = await self._get_locally(METRICS_PORT, "/proxyMode")
-        return isinstance(mode, Response) and mode.body.strip() in {b"iptables", b"ipvs", b"nftables"}
 
     async def _get_locally(self, port: int, path: str) -> Response | Result:
         """k3s and RKE2 listen on ::1 if the node's first IP is IPv6."""

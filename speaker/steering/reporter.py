@@ -29,6 +29,8 @@ class Reporter:
     def __init__(self, me: NodeName, recorder: EventRecorder, metrics: SteeringMetrics) -> None:
         self.untested = ""
         """Why this node steers on a link that no probe has tested; empty if it does not."""
+        self.presumed = ""
+        """Why it is not known that packets reach this node's rules; empty if it is."""
         self._me = me
         self._recorder = recorder
         self._metrics = metrics
@@ -108,6 +110,7 @@ class Reporter:
         return {
             "problem": self._problem,
             "untested": self.untested,
+            "presumed": self.presumed,
             "avoided": self._avoided,
             "steered": sorted(self._redirects.steered),
             "skipped": self._redirects.skipped,

@@ -281,6 +281,7 @@ class Steering:
                 quietly=kernel.proxy_starting and cannot_keep == kernel.proxy_problem,
             )
         self._reporter.untested = probed.untested
+        self._reporter.presumed = kernel.presumption
         reports = bool(self._avoider.avoided) and world.me in heapq.nsmallest(REPORTERS, (world.me, *self._hosts.members))
         self._reporter.avoided_nodes(self._avoider.avoided, kernel.redirects_loaded, with_event=reports)
         self._reporter.forwarded_connections(forwarder.placement.forwarded())

@@ -47,6 +47,7 @@ class SteeringSubsystem:
             "steering-flows": kernel.deleting.run,
             "steering-probes": self.steering.probes.run,
         }
+        health.follow_reach(kernel.traced)
         # Steering works only beside kube-proxy. Node health polls that anyway, unless it is turned off.
         health_polls_proxy = health.follow_proxy(kernel.proxy_polled)
         if not health_polls_proxy:

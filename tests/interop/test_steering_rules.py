@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import socket
 import struct
 import subprocess
@@ -27,6 +26,7 @@ from metallb_kernel.netfilter.ruleset import Ruleset
 from metallb_kernel.netfilter.table import Table
 from speaker.decide.buckets import ALL
 from speaker.health import proxy_client
+from speaker.health.kube_proxy import Result
 from speaker.steering.avoidance import avoid_rules
 from speaker.steering.forwarding import forward_rules
 from speaker.steering.forwarding.routes import Policy, UdpBypass
@@ -375,26 +375,15 @@ async def test_the_check_names_a_firewall_on_loopback_a_second_speaker_and_a_mis
 
 
 @pytest.mark.usefixtures("bare")
-@pytest.mark.parametrize(
-    ("host", "fields", "mode", "works"),
-    [("::1", {"nodeEligible": True}, None, True), ("127.0.0.1", {}, None, False), ("127.0.0.1", {}, b"iptables", True)],
-    ids=["k3s on IPv6", "Cilium", "kube-proxy 1.27"],
-)
-async def test_only_kube_proxy_itself_counts_as_kube_proxy(host: str, fields: dict, mode: bytes | None, *, works: bool) -> None:
-    async def serve(port: int, body: bytes) -> asyncio.Server:
-        async def reply(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            await reader.readuntil(b"\r\n\r\n")
-            writer.write(b"HTTP/1.0 200 OK\r\n\r\n" + body)
-            writer.close()
+async def test_kube_proxy_may_listen_only_on_the_ipv6_loopback_address() -> None:
+    async def reply(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b'HTTP/1.0 200 OK\r\n\r\n{"lastUpdated": "2026-01-01T00:00:00Z"}')
+        writer.close()
 
-        return await asyncio.start_server(reply, host, port)
-
-    assert await support.proxy_obstacle(LINUX, proxy_client.ProxyClient()) == support.NO_KUBE_PROXY
-    health = json.dumps({"lastUpdated": "2026-01-01T00:00:00Z", **fields}).encode()
-    async with await serve(proxy_client.HEALTHZ_PORT, health), await serve(proxy_client.METRICS_PORT if mode else 0, mode):
-        assert (await support.proxy_obstacle(LINUX, proxy_client.ProxyClient()) == "") == works
-        ip("link", "add", support.CALICO_EBPF_LINK, "type", "veth")
-        assert "Calico" in await support.proxy_obstacle(LINUX, proxy_client.ProxyClient())
+    assert await proxy_client.ProxyClient().get_healthz() is Result.REFUSED
+    async with await asyncio.start_server(reply, "::1", proxy_client.HEALTHZ_PORT):
+        assert await proxy_client.ProxyClient().get_healthz() is Result.SYNCED
 
 
 def add_set_as_nft_1_1_does(node: str) -> None:

@@ -7,6 +7,7 @@ import pytest
 
 from metallb_kernel.netlink.routing import ReturnRoute
 from speaker.decide.health import Steers
+from speaker.steering.loading.kernel import BYPASSED
 from speaker.steering.probe.frames import Kind
 from speaker.steering.probe.path import PERIOD_S
 from tests.marks import system
@@ -166,3 +167,20 @@ def test_with_probes_turned_off_none_is_sent_and_the_speakers_steer_without_proo
         assert "turned off" in speaker_on(controls.node("n1")).steering.report()["untested"]
 
     simulate(script, networks=1, flags=["--disable-steering-probes"])
+
+
+def test_a_node_does_not_steer_while_a_proxy_takes_packets_before_nftables():
+    async def script(controls, observer):
+        assert not any(speaker.steering.report()["presumed"] for speaker in controls.speakers().values())
+        controls.node("n2").quirks.takes_in_tc = True
+        await asyncio.sleep(15)
+        assert observer.problems() == {"n2": BYPASSED}
+        assert observer.serving("n1") == {"n1", "n3"}
+
+        await controls.silence(controls.node("n1"), 1.5)
+        controls.node("n2").quirks.takes_in_tc = False
+        await asyncio.sleep(40)
+        assert not observer.owners.moves
+        assert observer.serving("n1") == ALL
+
+    simulate(script, networks=1)

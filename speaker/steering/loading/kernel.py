@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
+from typing import Final
 
 from config.model import IPAddress
 from metallb_kernel.host import HostKernel
@@ -14,6 +15,7 @@ from metallb_kernel.netfilter.ruleset import Ruleset
 from metallb_kernel.timer import wait_until
 from speaker.health.kube_proxy import DOWN_S, Result
 from speaker.health.proxy_client import ProxyClient
+from speaker.health.traces import Reach
 from speaker.steering.avoidance import avoid_rules
 from speaker.steering.avoidance.endpoints import Redirects
 from speaker.steering.forwarding import forward_rules
@@ -23,6 +25,10 @@ from speaker.steering.loading import support
 from speaker.steering.loading.job import LONGEST_RETRY_S, Job
 from speaker.steering.loading.loader import TICK_S, Loader
 
+NO_KUBE_PROXY: Final = "kube-proxy does not answer on port 10256 of localhost; an eBPF proxy bypasses nftables"
+BYPASSED: Final = "packets for Services are translated or dropped before they reach nftables, as by an eBPF proxy"
+UNSEEN: Final = "no probe has shown yet that packets for Services reach nftables; that takes a Service, node health and a second node in the subnet"
+
 
 class Kernel:
     """Each `problem` is empty while that part works. `changed` is called after anything here has changed."""
@@ -30,7 +36,6 @@ class Kernel:
     def __init__(self, forwarder: Forwarder, changed: Callable[[], None], host: HostKernel, proxy: ProxyClient) -> None:
         self.checked = asyncio.Event()
         self.forwarding_problem = self.avoidance_problem = "it is starting"
-        self.proxy_problem = support.NO_KUBE_PROXY
         self.proxy_starting = True
         self.redirects_loaded = Redirects()
         self.avoidance_error = ""
@@ -47,6 +52,8 @@ class Kernel:
         self._doomed: AbstractSet[tuple[Frontend, IPAddress]] = frozenset()
         self._deleted = self._doomed
         self.deleting = Job("delete the flows to avoided endpoints", self._delete_flows, changed)
+        self._reach = Reach.UNSEEN
+        self._has_proxy = False
         self._proxy_seen_at = float("-inf")
         self._proxy_known = asyncio.Event()
         self._avoidance_checked = asyncio.Event()
@@ -58,17 +65,32 @@ class Kernel:
         self._redirects, self._doomed, self._deleted = redirects, doomed, self._deleted & doomed
         self._avoid_wake.set()
 
-    async def proxy_polled(self, result: Result, starting: bool) -> None:  # noqa: FBT001 - a callback
+    @property
+    def proxy_problem(self) -> str:
+        """Why the Service proxy leaves no room for the rules. While no trace has arrived, one that answers is presumed to."""
+        if self._reach is Reach.BYPASSED:
+            return BYPASSED
+        return "" if self._has_proxy else NO_KUBE_PROXY
+
+    @property
+    def presumption(self) -> str:
+        """Why it is only presumed that the rules get the packets; empty if that has been seen."""
+        return UNSEEN if self._reach is Reach.UNSEEN else ""
+
+    def traced(self, reach: Reach) -> None:
+        """Take note of whether the packets of new flows reach nftables."""
+        if reach is not self._reach:
+            self._reach = reach
+            self._changed()
+
+    def proxy_polled(self, result: Result, starting: bool) -> None:  # noqa: FBT001 - a callback
         """Take note of a health check of the Service proxy. kube-proxy's rules keep working while it restarts."""
-        if result in {Result.SYNCED, Result.NOT_SYNCED, Result.STALE}:
-            problem = await support.proxy_obstacle(self._host, self._proxy)
-            if not problem:
-                self._proxy_seen_at = self._now()
-        elif result is Result.TIMEOUT and (self.proxy_starting or not self.proxy_problem):
-            problem = ""  # It is only slow, as on a booting node. That node can win an IP, and must then pass its packets on.
-        else:
-            problem = support.NO_KUBE_PROXY
-        self.proxy_problem = problem if self._now() - self._proxy_seen_at >= DOWN_S else ""
+        answers = result in {Result.SYNCED, Result.NOT_SYNCED, Result.STALE}
+        if answers:
+            self._proxy_seen_at = self._now()
+        # On a booting node it may only be slow. That node can win an IP, and must then pass its packets on.
+        is_slow = result is Result.TIMEOUT and (self.proxy_starting or self._has_proxy)
+        self._has_proxy = is_slow or self._now() - self._proxy_seen_at < DOWN_S
         self.proxy_starting = starting
         self._proxy_known.set()
         self._changed()
@@ -76,7 +98,7 @@ class Kernel:
     async def poll_proxy(self) -> None:
         """Make those checks, for a speaker without node health."""
         while True:
-            await self.proxy_polled(await self._proxy.get_healthz(), starting=False)
+            self.proxy_polled(await self._proxy.get_healthz(), starting=False)
             await asyncio.sleep(CENSUS_S)
 
     async def stop(self, *, replaced: bool) -> None:

@@ -6,25 +6,15 @@ from ipaddress import ip_address
 from typing import Final
 
 from config.model import InterfaceName
-from metallb_kernel.host import Conntrack, HostKernel, NftTable
+from metallb_kernel.host import Conntrack, NftTable
 from metallb_kernel.netfilter.flows import Frontend
 from metallb_kernel.netfilter.program import ProgramError
 from metallb_kernel.netfilter.ruleset import Ruleset
-from speaker.health.proxy_client import ProxyClient
 from speaker.steering.avoidance import avoid_rules
 from speaker.steering.forwarding import forward_rules
 from speaker.steering.forwarding.routes import Device, Policy, Route
 
-CALICO_EBPF_LINK: Final = "bpfin.cali"
-NO_KUBE_PROXY: Final = "kube-proxy does not answer on port 10256 of localhost; an eBPF proxy bypasses nftables"
 _IP: Final = ip_address("192.0.2.255")
-
-
-async def proxy_obstacle(host: HostKernel, proxy: ProxyClient) -> str:
-    """Return why Service traffic may not pass through netfilter, or an empty string."""
-    if any(name == CALICO_EBPF_LINK for _, name in host.interfaces()):
-        return "Calico's eBPF data plane bypasses nftables"
-    return "" if await proxy.is_kube_proxy() else NO_KUBE_PROXY
 
 
 async def forwarding_obstacle(table: NftTable, conntrack: Conntrack) -> str:

@@ -47,6 +47,8 @@ class Quirks:
     ignores_arp_on: str = ""
     """An interface that has the sysctl arp_ignore."""
     nft_fails: bool = False
+    takes_in_tc: bool = False
+    """Whether a tc program takes the traces for Services before nftables, as an eBPF proxy does. Clients are not affected."""
     conntrack_dump_s: float = 0
     """How much longer a dump of conntrack takes."""
     health_check: Callable[[IPAddress], Response | Result] | None = None
@@ -70,6 +72,8 @@ class Node(Host):
         """The speaker's nftables tables, by family."""
         self.conntrack: dict[Packet, Tracked] = {}
         self.conntrack_dumps = 0
+        self.trace_watchers: list[Callable[[Network, Packet], None]] = []
+        """The packet sockets that wait for traces."""
         self.quirks = Quirks()
         self.speaker: SpeakerContainer | None = None
         """The last one that was started."""
@@ -106,4 +110,5 @@ class Node(Host):
             process.kill()
         self._processes.clear()
         self.tables.clear()
+        self.trace_watchers.clear()
         self.conntrack.clear()

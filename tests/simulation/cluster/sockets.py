@@ -11,14 +11,16 @@ from typing import Final
 
 from config.model import IPAddress
 from metallb_kernel.netfilter.flows import Flow
+from metallb_kernel.packets import trace
 from metallb_kernel.packets.sockets import Protocol
 from speaker.decide.world import Link
-from speaker.health.probes import Replies, Resolve, Syn
+from speaker.health.probes import Replies, Resolve, Syn, Trace, Watched
+from speaker.health.targets import ProbeGroup
 from speaker.steering.probe import frames as steering_frames
-from tests.simulation.cluster.nftables import Packet
+from tests.simulation.cluster.nftables import ACCEPT, Packet
 from tests.simulation.cluster.node import Node
 from tests.simulation.cluster.packet_path import Loss, PacketPath
-from tests.simulation.cluster.plan import FIRST, SECOND
+from tests.simulation.cluster.plan import FIRST, SECOND, Network
 from tests.simulation.cluster.switch import Switch
 from tests.simulation.cluster.world import Process, World
 
@@ -129,9 +131,16 @@ class DataPathProbes:
         self.all_answered = asyncio.Event()
         self._place = place
         self._replies = Replies()
+        self._watched: dict[Network, Watched] = {}
+        place.node.trace_watchers.append(self._trace_arrives)
+        place.process.at_exit.append(self.close)
 
-    def send(self, probes: Sequence[Syn | Resolve]) -> None:
+    def send(self, probes: Sequence[Syn | Resolve | Trace]) -> None:
         self.all_answered.clear()
+        for probe in probes:
+            if isinstance(probe, Trace):
+                self._send_trace(probe)
+        probes = [probe for probe in probes if not isinstance(probe, Trace)]
         answered = [self._connect(probe) if isinstance(probe, Syn) else self._resolve(probe) for probe in probes]
         only_syns = all(isinstance(probe, Syn) for probe in probes)
         if answered and all(answered) and only_syns:
@@ -158,6 +167,38 @@ class DataPathProbes:
             self._replies.receiving.add(network.interface)
         return False
 
+    def _send_trace(self, probe: Trace) -> None:
+        switch = self._place.switch
+        node, network = switch.port_of(probe.mac)
+        if not switch.passes(self._place.node, node, network):
+            return
+        is_tcp = probe.protocol == trace.TCP
+        flow = Flow("tcp" if is_tcp else "udp", "", probe.group.source, trace.SOURCE_PORT, probe.address, probe.port)
+        packet = Packet(flow).reset("syn" if is_tcp else "")
+        packet.ttl = 1
+        packet.mac = probe.mac
+        for watcher in node.trace_watchers:
+            watcher(network, packet)
+
+    def _trace_arrives(self, network: Network, packet: Packet) -> None:
+        """It passes a tap, the tc hook and the forwarding rules, and then reaches the socket for its EtherType."""
+        watched = self._watched.get(network)
+        if watched is None:
+            return
+        node = self._place.node
+        sighting = trace.Sighting(packet.flow.client, packet.flow.address, translated=False)
+        watched.arrived.append(sighting)
+        if node.quirks.takes_in_tc:
+            return
+        table = node.tables.get("netdev")
+        if table is None or table.run(network.interface, packet) is ACCEPT:
+            watched.passed.append(sighting)
+
+    def watch(self, groups: Collection[ProbeGroup]) -> list[Watched]:
+        seen = list(self._watched.values())
+        self._watched = {NETWORKS[group.link.name]: Watched(group.link, [], []) for group in groups}
+        return seen
+
     def collect(self) -> Replies:
         replies = self._replies
         self._replies = Replies()
@@ -167,7 +208,7 @@ class DataPathProbes:
         pass
 
     def close(self) -> None:
-        pass
+        self._watched = {}
 
 
 class HostPings:

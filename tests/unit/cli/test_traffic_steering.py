@@ -16,6 +16,7 @@ from tests.unit.cli.faults import cluster_with
 IP = "192.0.2.10"
 IDLE = {"problem": "", "untested": "", "avoided": {}, "steered": [], "skipped": {}, "forwarded": {}}
 WORKS, FAILS, SILENT, OFF, UNTESTED = "works", "fails", "silent", "off", "untested"
+PRESUMED = "presumed"
 
 
 def facts(**reports: dict[str, Any] | None) -> Facts:
@@ -41,6 +42,7 @@ def test_doctor_names_the_nodes_on_which_it_does_not_work() -> None:
         ([WORKS, SILENT], "UNKNOWN", "no report from n2"),
         ([SILENT, SILENT], "UNKNOWN", "no report from n1, n2"),
         ([WORKS, UNTESTED], "UNKNOWN", "n2: steering probes are turned off"),
+        ([WORKS, PRESUMED], "UNKNOWN", "n2: no probe has arrived"),
         ([WORKS, OFF], "WARN", "on n2: the speaker runs without --traffic-steering"),
         ([FAILS, SILENT], "WARN", "on n1: no NET_ADMIN"),
     ],
@@ -52,6 +54,7 @@ def test_doctor_needs_evidence_for_ok(speakers: list[str], status: str, said: st
         WORKS: {},
         FAILS: {"problem": "no NET_ADMIN"},
         OFF: None,
+        PRESUMED: {"presumed": "no probe has arrived"},
         UNTESTED: {"untested": "steering probes are turned off"},
     }
     statuses = facts(**{node: reports[one] for node, one in nodes.items() if one != SILENT}).statuses
@@ -60,6 +63,14 @@ def test_doctor_needs_evidence_for_ok(speakers: list[str], status: str, said: st
     )
     assert result.status == status
     assert [said in text for text in (*result.left_out, *(one.text for one in result.warnings))] == [True] * bool(said)
+
+
+def test_explain_doubts_shares_while_no_packet_has_been_seen_to_reach_the_rules() -> None:
+    unproven = facts(n1={"presumed": "no probe has arrived"})
+    assert list(steering.service_notes("default/web", [IP], ["n1"], unproven)) == []
+    dividing = unproven.speakers["n1"] | {"direct_server_return": {"shares": {IP: {"n1": 0.5, "n2": 0.5}}}}
+    notes = steering.service_notes("default/web", [IP], ["n1"], Facts().with_statuses([dividing], ()))
+    assert list(notes) == ["n1: no probe has arrived"]
 
 
 @pytest.mark.parametrize(

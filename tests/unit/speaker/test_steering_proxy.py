@@ -25,5 +25,5 @@ async def test_a_kube_proxy_that_is_slow_at_boot_does_not_turn_steering_off(poll
     kernel, check = Kernel(Forwarder(a_world("a"), Plan()), lambda: None, LINUX, ProxyClient()), ProxyCheck(0)
     for now, result in polls.items():
         check.polled(result, now, endpoints=0, works_elsewhere=True)
-        await kernel.proxy_polled(result, check.state is KubeProxyState.STARTING)
+        kernel.proxy_polled(result, check.state is KubeProxyState.STARTING)
     assert (not kernel.proxy_problem) is steers

@@ -1,0 +1,114 @@
+"""Finds out whether the packets of new flows reach nftables on a node, as traffic steering needs. Pure.
+
+An eBPF proxy translates them earlier, in the interface's tc hook. So with its data path probes, each speaker sends a trace
+(metallb_kernel/packets/trace.py) for a Service to the next node. That node watches for it before the tc hook, and after the hook of
+its forwarding rules. A trace that is lost on the network is seen in neither place, and proves nothing.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Collection, Iterator, Mapping
+from enum import Enum, auto
+from typing import Final
+
+from config.model import IPAddress, NodeName
+from metallb_kernel.packets.trace import TCP, UDP
+from speaker.decide import election
+from speaker.decide.world import World
+from speaker.health.datapath import SCAN
+from speaker.health.probes import Trace, Watched
+from speaker.health.targets import ProbeGroup
+
+REMEMBERED: Final = 8
+"""How many of the last traces count."""
+TAKEN_MIN: Final = 2
+"""A single trace may just have been between the two hooks when the speaker looked."""
+
+
+class Reach(Enum):
+    """Whether the packets of new flows reach nftables on this node."""
+
+    UNSEEN = auto()
+    SEEN = auto()
+    BYPASSED = auto()
+    IRRELEVANT = auto()
+    """The node announces nothing, or has no other node to steer to."""
+
+
+def has_steering(node: NodeName, world: World) -> bool:
+    """Return whether a node's speaker has traffic steering turned on, whether or not it works."""
+    health = world.cluster.health.get(node)
+    return health is not None and health.evidence is not None
+
+
+class TraceSender:
+    """Chooses the Services in turn."""
+
+    def __init__(self) -> None:
+        self._cursors: Counter[str] = Counter()
+
+    def traces(self, world: World, groups: Collection[ProbeGroup], macs: Mapping[IPAddress, bytes]) -> Iterator[Trace]:
+        """Yield a trace for each node that this speaker probes, if that node needs it."""
+        for group in groups:
+            steering = [group.peers[node] for node in group.successors() if has_steering(node, world)]
+            receivers = [macs[address] for address in steering if address in macs]
+            if not receivers:
+                continue
+            if frontend := self._next_frontend(group, world):
+                yield from (Trace(group, mac, *frontend) for mac in receivers)
+
+    def _next_frontend(self, group: ProbeGroup, world: World) -> tuple[IPAddress, int, int] | None:
+        """Return an IP, a protocol and a port. TCP is preferred, because firewalls may drop the wrong checksum of UDP."""
+        services = tuple(world.services.values())
+        start = self._cursors[group.scope]
+        end = start + min(SCAN, len(services))
+        by_udp = None
+        self._cursors[group.scope] = end
+        for position in range(start, end):
+            service = services[position % len(services)]
+            address = group.address_of(service)
+            if address is None:
+                continue
+            if service.probe_port:
+                self._cursors[group.scope] = position + 1
+                return address, TCP, service.probe_port
+            if service.udp_ports and by_udp is None:
+                self._cursors[group.scope] = position + 1
+                by_udp = address, UDP, service.udp_ports[0]
+        return by_udp
+
+
+class TraceResults:
+    """What has become of the traces that were sent to this node. The last result stays while none arrives."""
+
+    def __init__(self) -> None:
+        self._taken: deque[bool] = deque(maxlen=REMEMBERED)
+        self._reach = Reach.UNSEEN
+
+    def record(self, watched: Watched, groups: Collection[ProbeGroup], world: World) -> None:
+        """Take note of what was seen on one interface. Only other nodes count, or any client could turn steering off."""
+        senders = {address for group in groups for address in group.peers.values()}
+        # The rules are on a bridge's ports. kube-proxy may translate between those and the bridge itself, where traces are watched.
+        is_bridge = any(link.bridge == watched.link.index for link in world.links)
+        for sighting in watched.arrived:
+            if sighting.source not in senders:
+                continue
+            is_intact = is_bridge or not sighting.translated
+            self._add(taken=not (is_intact and sighting in watched.passed))
+
+    def _add(self, *, taken: bool) -> None:
+        self._taken.append(taken)
+        taken_count = sum(self._taken)
+        if taken_count >= TAKEN_MIN:
+            self._reach = Reach.BYPASSED
+        elif not taken_count:
+            self._reach = Reach.SEEN
+
+    def reach(self, world: World) -> Reach:
+        """Return the result."""
+        candidates = election.cluster_index(world.cluster).candidates
+        is_irrelevant = world.me not in candidates or len(world.cluster.nodes) == 1
+        if self._reach is Reach.UNSEEN and is_irrelevant:
+            return Reach.IRRELEVANT
+        return self._reach
