@@ -9,6 +9,7 @@ What it does, in this order:
   leaves no process behind.
 * It enters the network namespace and bind-mounts the volumes. If a mount path does not exist, its nearest existing parent is
   covered by a tmpfs of symlinks to the original entries, so the host's directories are never written.
+* With `booted_at`, a time namespace gives the program the uptime of its node.
 * Directories in `hide` appear empty except for `keep`, as does any parent of `keep` that the user may not enter (a checkout in
   /root). Containers therefore cannot see each other's files, whatever their user.
 * With `read_only`, only writable volumes, `scratch`, /dev/shm and /proc can be written.
@@ -31,6 +32,7 @@ AT_FDCWD: Final = -100
 AT_RECURSIVE: Final = 0x8000
 SYS_MOUNT_SETATTR: Final = 442
 MOUNT_ATTR_RDONLY: Final = 1
+CLONE_NEWTIME: Final = 0x00000080
 CLONE_NEWNS: Final = 0x00020000
 CLONE_NEWPID: Final = 0x20000000
 CLONE_NEWNET: Final = 0x40000000
@@ -112,6 +114,7 @@ class Spec(TypedDict):
     hide: list[str]
     keep: list[str]  # Directories that can be seen wherever they are.
     read_only: bool
+    booted_at: float | None  # When its node was powered on, by CLOCK_BOOTTIME; None: with the host.
     pid_file: str
 
 
@@ -235,6 +238,12 @@ def _set_up_mounts(spec: Spec) -> None:
         _mount("sysfs", "/sys", "sysfs", 0)
 
 
+def _set_boot_time(booted_at: float) -> None:
+    """Let the uptime of child processes count from then. A kernel without time namespaces leaves them the host's."""
+    if _libc.unshare(CLONE_NEWTIME) == 0:
+        Path("/proc/self/timens_offsets").write_text(f"boottime {-int(booted_at)} 0", encoding="ascii")
+
+
 def _drop_capabilities(keep: list[str]) -> None:
     for number, name in enumerate(CAPABILITIES):
         if name not in keep:
@@ -270,6 +279,8 @@ def main(spec_file: str) -> int:
     try:
         if spec["network"] is not None:
             _enter_network(spec["network"])
+        if spec["booted_at"] is not None:
+            _set_boot_time(spec["booted_at"])
         _check(_libc.unshare(CLONE_NEWPID), "unshare")
         child = os.fork()
         if child == 0:

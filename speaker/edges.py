@@ -6,8 +6,10 @@ router discovery for unnumbered BGP peers, and the check of an L2Advertisement's
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Protocol
 
 from prometheus_client import CollectorRegistry
@@ -62,9 +64,10 @@ class Edges:
     gossip: MakeSockets
     http_server: MakeHttpServer
 
-    # Netlink, nftables, conntrack and sysctls.
+    # Netlink, nftables, conntrack, sysctls and the time since the boot.
     links: LinkSource
     kernel: HostKernel
+    uptime_s: Callable[[], float]
 
     # Packet sockets.
     packet_socket: OpenSocket
@@ -89,6 +92,7 @@ def linux_edges(settings: Settings, api: KubeClient) -> Edges:
         http_server=TelemetryServer,
         links=LinkReader(),
         kernel=LINUX,
+        uptime_s=partial(time.clock_gettime, time.CLOCK_BOOTTIME),
         packet_socket=PacketSocket,
         request_tap=SocketTap,
         data_path_probes=ProbeSockets,

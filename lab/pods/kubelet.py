@@ -19,6 +19,7 @@ import os
 import shutil
 import signal
 import sys
+import time
 from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -69,6 +70,8 @@ class Kubelet:
     def __init__(self, node: Node, config: KubeletConfig, client: LabClient) -> None:
         self.node = node
         self.powered = True
+        self._booted_at: float | None = None
+        """Until its first power cut, a node has the host's uptime."""
         self._config = config
         self._client = client
         self._volumes = Volumes(client, config.ca)
@@ -155,6 +158,8 @@ class Kubelet:
 
     def power_on(self) -> None:
         """Let the node run again; the next sync_pods() starts its Pods."""
+        if not self.powered:
+            self._booted_at = time.clock_gettime(time.CLOCK_BOOTTIME)
         self.powered = True
 
     async def report(self) -> None:
@@ -299,6 +304,7 @@ class Kubelet:
             hide=(self._config.state,),
             keep=(REPO_ROOT, Path(sys.prefix), Path(sys.base_prefix), state.directory),
             read_only=security.read_only_root_filesystem and command.as_written,
+            booted_at=self._booted_at,
         )
 
     async def _keep_running(self, state: PodState, container: Container, program: processes.Program) -> None:

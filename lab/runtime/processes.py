@@ -43,6 +43,7 @@ class Program:
     hide: Sequence[Path] = ()
     keep: Sequence[Path] = ()
     read_only: bool = False
+    booted_at: float | None = None
 
 
 class Running:
@@ -116,6 +117,7 @@ async def start(program: Program) -> Running:
         hide=[str(path) for path in program.hide],
         keep=[str(path) for path in program.keep],
         read_only=program.read_only,
+        booted_at=program.booted_at,
         pid_file=str(pid_file),
     )
     spec_file = program.scratch / "container.json"

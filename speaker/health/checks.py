@@ -13,6 +13,7 @@ from metallb_kernel.timer import Timer, wait_until
 from speaker.decide.health import Check, Fault, parse_network
 from speaker.decide.world import Link
 from speaker.health import gateways, local, report, status, targets
+from speaker.health.boot import BootWait
 from speaker.health.damping import Damper
 from speaker.health.exchange import HealthExchange
 from speaker.health.kube_proxy import ProxyCheck, Result
@@ -49,6 +50,7 @@ class HealthChecker:
         dirty: asyncio.Event,
         proxy: ProxyClient,
         open_sockets: Callable[[], DataPathSockets],
+        uptime_s: float,
     ) -> None:
         self.proxy_known = asyncio.Event()
         self.carrier_known = asyncio.Event()
@@ -63,6 +65,7 @@ class HealthChecker:
         self._loop = asyncio.get_running_loop()
         self._local = local.LocalChecks()
         self._proxy = ProxyCheck(self._loop.time())
+        self._boot = BootWait(self._loop.time(), uptime_s)
         self._prober = Prober()
         self._traces = TraceResults()
         self._probed: set[str] = set()
@@ -87,6 +90,7 @@ class HealthChecker:
         seen = world.cluster, ready, world.links, [addresses.get(link.name) for link in world.links if link.subnets]
         if seen != self._seen:
             self._seen, self._groups = seen, None
+            self._boot.follow(world)
             self._local_faults = self._local.failing(world, ready=ready)
             dead = (one.network for one in self._local_faults if one.check is Check.NO_CARRIER and not one.advertisement)
             self._exchange.membership.set_dead_networks(map(parse_network, dead))
@@ -125,7 +129,10 @@ class HealthChecker:
             for listener in self.proxy_listeners:
                 listener(result, self._proxy.state is KubeProxyState.STARTING)
             self._exchange.update(proxy=self._proxy.state)
-            if self._proxy.failing != was_failing:
+            ends_boot = self._proxy.state is KubeProxyState.SYNCED and self._boot.wake_at() is not None
+            if ends_boot:
+                self._boot.end()
+            if ends_boot or self._proxy.failing != was_failing:
                 self._publish()
             self.proxy_known.set()
             await asyncio.sleep(began + self._proxy.interval_s - self._loop.time())
@@ -198,6 +205,7 @@ class HealthChecker:
                 self._publish()
             case ProbePassed(node=world.me):
                 self._verdicts.passed(message.fault)
+                self._boot.probe_passed(message.fault)
                 self._publish()
             case ProbePassed() | ProbeRequest():
                 self._prober.receive(sender, message)
@@ -207,7 +215,7 @@ class HealthChecker:
     def _publish(self) -> None:
         now = self._loop.time()
         proxy = [Fault(Check.KUBE_PROXY_FAILING)] if self._proxy.failing else []
-        failing = self._local_faults.union(self._verdicts.failing(now), proxy, self._gateways.failing)
+        failing = self._local_faults.union(self._verdicts.failing(now), proxy, self._gateways.failing, self._boot.failing(now))
         others = list(self._exchange.others())
         everywhere = {fault for fault in failing if others and all(fault in one.faults for one in others)}
         membership = self._exchange.membership
@@ -215,5 +223,5 @@ class HealthChecker:
         self._exchange.update(faults=self._damper.update(failing, now, everywhere, carrier_delay_s=delay_s, cut_off=cut_off))
         if self._seen and not self._damper.is_undecided(now):
             self.carrier_known.set()
-        at = min((one for one in (self._damper.wake_at(now), self._verdicts.wake_at()) if one is not None), default=None)
-        self._timer.set(at)
+        wake_times = self._damper.wake_at(now), self._verdicts.wake_at(), self._boot.wake_at()
+        self._timer.set(min((at for at in wake_times if at is not None), default=None))

@@ -19,8 +19,8 @@ STABLE_S: Final = 120.0
 """A fault that returns within this time after its hold-down doubles the next one."""
 COMMON_RECOVERY_S: Final = 10.0
 """How long the first node that recovers from a common fault waits for the others."""
-_UNDAMPED: Final = frozenset({Check.NO_INTERFACE, Check.NODE_DRAINING})
-"""These follow the configuration, and do not flap."""
+_UNDAMPED: Final = frozenset({Check.NO_INTERFACE, Check.NODE_DRAINING, Check.KUBE_PROXY_STARTING})
+"""These follow the configuration or end for good, and do not flap."""
 
 
 @dataclass(slots=True)
@@ -99,7 +99,7 @@ class CommonFaults:
         """Return `health`, in which a common fault lasts until all have recovered, or for COMMON_RECOVERY_S after the first."""
         counts = Counter(fault for one in health.values() for fault in one.faults)
         for fault, count in counts.items():
-            if count == len(health) > 1 and fault.check not in _UNDAMPED | {Check.KUBE_PROXY_STARTING}:
+            if count == len(health) > 1 and fault.check not in _UNDAMPED:
                 self._nodes[fault] = frozenset(health)
                 self._ends_at.pop(fault, None)
             elif fault in self._nodes:

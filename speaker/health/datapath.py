@@ -251,10 +251,13 @@ class Path:
         return ProbeFailed(fault, self._canary, failing, self._misses, until_passed=True, narrowed=narrowed)
 
     def _good_news(self, group: ProbeGroup, *, forwards: bool) -> Iterator[Notify]:
-        """Tell the node if it has a verdict that this round disproves, and the speakers that asked for a second opinion."""
+        """Tell the node what this round disproves if it waits for that, and the speakers that asked for a second opinion."""
         for check, disproved in (Check.UNREACHABLE, self._reachability.answered), (Check.NOT_FORWARDING, forwards):
             asking = [node for node, (request, _) in self._requests.items() if request.fault.check is check]
-            for node in [self._node] * ((self._node, check) in group.accused) + asking if disproved else ():
+            is_awaited = check is Check.NOT_FORWARDING and self._node in group.starting
+            if is_awaited or (self._node, check) in group.accused:
+                asking.insert(0, self._node)
+            for node in asking if disproved else ():
                 self._requests.pop(node, None)
                 yield Notify(node, ProbePassed(Fault(check, group.scope), self._node))
         self._requests = {node: (request, left) for node, (request, left) in self._requests.items() if left}

@@ -23,6 +23,8 @@ class Result(Enum):
     """The result of one request."""
 
     SYNCED = auto()
+    BOTH_SYNCED = auto()
+    """The response lists both IP families, as it can since Kubernetes 1.33."""
     NOT_SYNCED = auto()
     STALE = auto()
     REFUSED = auto()
@@ -47,7 +49,10 @@ def parse(status: int, content: bytes) -> Result:
     if status == 503 and body.node_eligible:
         return Result.STALE
     never = body.last_updated.startswith("0001-") or (body.healthy is not None and not body.status)
-    return Result.NOT_SYNCED if never else Result.SYNCED
+    if never:
+        return Result.NOT_SYNCED
+    has_both_families = isinstance(body.status, dict) and len(body.status) > 1
+    return Result.BOTH_SYNCED if has_both_families else Result.SYNCED
 
 
 class ProxyCheck:
@@ -65,6 +70,9 @@ class ProxyCheck:
 
     def polled(self, result: Result, now: float, *, endpoints: int, works_elsewhere: bool) -> None:
         """Record a result. `endpoints` counts endpoint changes: a hung kube-proxy does harm only after one."""
+        if result is Result.BOTH_SYNCED:
+            self._starting_until = now
+            result = Result.SYNCED
         self.seen |= result in {Result.SYNCED, Result.STALE, Result.TIMEOUT}
         self._has_synced |= result is Result.SYNCED
         self.seen &= self._has_synced or result is not Result.NOT_SYNCED  # It was only slow to start.

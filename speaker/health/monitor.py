@@ -73,10 +73,11 @@ class HealthMonitor:
         proxy: ProxyClient,
         open_probe_sockets: Callable[[], DataPathSockets],
         open_socket: OpenSocket,
+        uptime_s: float,
     ) -> None:
         """Check, probe and stand in, and exchange the results through memberlist."""
         self.source = self._exchange = HealthExchange(self._observer.world.me, membership, dirty)
-        self._checks = HealthChecker(self._exchange, self._observer, links, dirty, proxy, open_probe_sockets)
+        self._checks = HealthChecker(self._exchange, self._observer, links, dirty, proxy, open_probe_sockets, uptime_s)
         self.stand_ins = StandIns(self._exchange, hosts, plan, self._observer, self._metrics, open_socket)
         self.stand_ins.enabled = stand_in
         # Joining with a fault that is about to end, or without one that is about to begin, would move this node's IPs.

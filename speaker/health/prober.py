@@ -58,9 +58,10 @@ class Prober:
             group, path.is_observer = groups.get(scope), (scope, node) in observed
             if group is not None and node in group.peers and (path.is_observer or path.is_helping):
                 effects += path.settle(group, world, replies, node_of)
-                if path.is_urgent or (path.is_observer and not self._even):
+                is_awaited = node in group.starting and not path.passes
+                if is_awaited or path.is_urgent or (path.is_observer and not self._even):
                     effects += path.probe(group, world, self._macs)
-                self.calm &= not path.is_urgent
+                self.calm &= not (is_awaited or path.is_urgent)
             elif group is None or node in group.peers or node not in world.cluster.nodes or path.state is not State.FAILING:
                 del self._paths[scope, node]  # A failing path waits for a speaker that has crashed, and forgotten its verdict.
         if not self._even:

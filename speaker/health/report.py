@@ -96,11 +96,15 @@ def cluster_health(members: Collection[NodeName], reports: Mapping[NodeName, Rep
     if len(live) < len(members):
         return IGNORED
     uses_kube_proxy = any(one.proxy is KubeProxyState.SYNCED for one in live.values())
+    starting = Fault(Check.KUBE_PROXY_STARTING)
 
     def health_of(report: Report) -> NodeHealth:
-        starting = (Fault(Check.KUBE_PROXY_STARTING),) if uses_kube_proxy and report.proxy is KubeProxyState.STARTING else ()
+        faults = report.faults
+        is_late = uses_kube_proxy and report.proxy is KubeProxyState.STARTING
+        if is_late and starting not in faults:  # A node that has just booted says so itself.
+            faults += (starting,)
         return NodeHealth(
-            report.faults + starting,
+            faults,
             tuple(map(unpack, report.addresses)),
             report.bgp,
             peers_down=report.peers_down,

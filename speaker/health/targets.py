@@ -12,6 +12,7 @@ from speaker.decide import election
 from speaker.decide.health import OFF_LINK, Check, Fault, parse_network
 from speaker.decide.penalties import has_pool
 from speaker.decide.world import Link, Service, TrafficPolicy, World
+from speaker.health.boot import STARTING
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -31,6 +32,8 @@ class ProbeGroup:
     accused: frozenset[tuple[NodeName, Check]] = frozenset()
     macs: Mapping[IPAddress, bytes] = field(default_factory=dict)
     """The MAC addresses that peers have published. If several interfaces answer ARP, that one is probed."""
+    starting: frozenset[NodeName] = frozenset()
+    """The peers that wait to hear that a probe has passed: see boot.py."""
 
     def successors(self) -> Iterator[NodeName]:
         """Yield the next node, and the one after it if that node may be unable to probe."""
@@ -105,9 +108,9 @@ def groups(world: World, own: Mapping[InterfaceAddress, Link]) -> Mapping[str, P
         faults = [(node, one) for node in peers for one in others[node].faults if _is_about(one, scope, except_in)]
         accused = frozenset((node, one.check) for node, one in faults if not one.recovering)
         macs = {peer: mac for node, peer in peers.items() if (mac := others[node].macs.get(peer.packed))}
-        found[scope] = ProbeGroup(
-            scope, own[address], address.ip, peers, frozenset(node for node, _ in faults), except_in, accused, macs
-        )
+        faulty = frozenset(node for node, _ in faults)
+        starting = frozenset(node for node in peers if STARTING in others[node].faults)
+        found[scope] = ProbeGroup(scope, own[address], address.ip, peers, faulty, except_in, accused, macs, starting)
     return found
 
 

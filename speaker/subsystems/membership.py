@@ -116,6 +116,7 @@ class MembershipSubsystem:
                 proxy=context.edges.kube_proxy,
                 open_probe_sockets=context.edges.data_path_probes,
                 open_socket=context.edges.packet_socket,
+                uptime_s=context.edges.uptime_s(),
             )
         elif settings.pod_name:
             # Without memberlist, health is derived from the Pods and Nodes in the API server.

@@ -85,7 +85,7 @@ class Kernel:
 
     def proxy_polled(self, result: Result, starting: bool) -> None:  # noqa: FBT001 - a callback
         """Take note of a health check of the Service proxy. kube-proxy's rules keep working while it restarts."""
-        answers = result in {Result.SYNCED, Result.NOT_SYNCED, Result.STALE}
+        answers = result in {Result.SYNCED, Result.BOTH_SYNCED, Result.NOT_SYNCED, Result.STALE}
         if answers:
             self._proxy_seen_at = self._now()
         # On a booting node it may only be slow. That node can win an IP, and must then pass its packets on.

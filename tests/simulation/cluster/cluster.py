@@ -150,6 +150,8 @@ class Cluster:
         self.switch.changed()
 
     def boot(self, node: Node, kube_proxy_late_s: float = 0) -> None:
+        if not node.powered:
+            node.booted_at = self.world.now
         node.powered = True
         health_port = self.layout.proxy_health_port
         node.kube_proxy = KubeProxy(

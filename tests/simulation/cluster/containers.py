@@ -86,6 +86,7 @@ class SpeakerContainer:
             http_server=self._http_server,
             links=netfilter.Links(place.world, node),
             kernel=node.quirks.kernel or netfilter.host_kernel(place.world, node),
+            uptime_s=lambda: place.world.now - node.booted_at,
             packet_socket=partial(sockets.NeighborSocket, place),
             request_tap=sockets.EmptyTap,
             data_path_probes=partial(sockets.DataPathProbes, place),

@@ -67,6 +67,8 @@ class Node(Host):
         super().__init__(name, networks)
         self.number = int(name.removeprefix("n"))
         self.boots = 0
+        self.booted_at = -math.inf
+        """A story begins on hosts that have run for long."""
         self.without_carrier: list[Network] = []
         self.tables: dict[str, Table] = {}
         """The speaker's nftables tables, by family."""

@@ -1,5 +1,4 @@
-about: Without kube-proxy's health port, a booted node announces an IP before kube-proxy has started.
-fails_with: 'layer 2 request fails: kube-proxy has no rules for it'
+about: Without kube-proxy's health port, a booted node takes its IP only when a probe through it has passed.
 seed: 71
 layout:
   nodes: 3

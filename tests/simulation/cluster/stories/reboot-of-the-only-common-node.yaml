@@ -1,5 +1,4 @@
-about: The only node with Pods of both Services on a shared IP reboots. The other node keeps the IP for a while after its return.
-fails_with: 'layer 2 request fails: the node has no endpoint'
+about: The only node with Pods of both Services on a shared IP reboots. It takes the IP back as soon as kube-proxy has synced both IP families.
 seed: 64
 layout:
   nodes: 3

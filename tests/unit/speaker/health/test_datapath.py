@@ -327,3 +327,19 @@ def test_a_verdict_ends_with_its_pool_and_a_narrow_one_with_its_service():
         verdicts.failed(report, 0, accepted=True)
         verdicts.forget_obsolete(world, scopes(world, [address_of("a")]))
         assert (not verdicts.failing(1000)) == ends
+
+
+def test_a_booted_node_is_probed_in_every_round_and_told_when_a_probe_passes():
+    service = replace(a_service(), probe_port=80)
+    world = with_health(a_world("a b", service, me="a"), b=Fault(Check.KUBE_PROXY_STARTING))
+    own_groups = groups(world, {address_of("a"): LINK})
+    prober = Prober()
+    prober.round(world, own_groups, Replies(macs={address_of("b").ip: b"b"}), {})
+    for _ in range(12):
+        syns = [
+            effect
+            for effect in prober.round(world, own_groups, Replies(macs={address_of("b").ip: b"b"}), {})
+            if isinstance(effect, Syn)
+        ]
+        assert syns
+    assert Notify("b", ProbePassed(NOT_FORWARDING, "b")) in prober.round(world, own_groups, Replies({syns[0]: b"b"}), {})

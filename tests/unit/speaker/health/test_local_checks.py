@@ -134,6 +134,7 @@ def test_common_fault_ends_on_recovery_or_timeout():
     ("code", "body", "result"),
     [
         (200, '{"lastUpdated": "2026-01-01", "healthy": true, "status": {"IPv4": {}}}', Result.SYNCED),
+        (200, '{"lastUpdated": "2026-01-01", "healthy": true, "status": {"IPv4": {}, "IPv6": {}}}', Result.BOTH_SYNCED),
         (200, '{"lastUpdated": "2026-01-01", "healthy": true}', Result.NOT_SYNCED),
         (200, '{"lastUpdated": "0001-01-01 00:00:00 +0000 UTC"}', Result.NOT_SYNCED),
         (200, '{"lastUpdated": "2026-01-01", "currentTime": "2026-01-01"}', Result.SYNCED),  # Before 1.33, synced or not.
@@ -171,6 +172,7 @@ def test_a_booting_kube_proxy_gets_time_for_its_second_ip_family():
     assert polled([Result.NOT_SYNCED, Result.SYNCED]) == (KubeProxyState.STARTING, False)
     assert polled([Result.NOT_SYNCED, *[Result.SYNCED] * 4]) == (KubeProxyState.SYNCED, False)
     assert polled([Result.NOT_SYNCED, Result.SYNCED], elsewhere=False) == (KubeProxyState.SYNCED, False)
+    assert polled([Result.NOT_SYNCED, Result.BOTH_SYNCED]) == (KubeProxyState.SYNCED, False)
     assert polled([Result.SYNCED]) == (KubeProxyState.SYNCED, False)
 
 

@@ -66,3 +66,9 @@ def test_a_restart_does_not_heal_a_node():
 def test_messages_of_other_kinds_are_ignored():
     assert messages.decode(messages.encode("a", messages.ProbeFailed(FAULT))) == ("a", messages.ProbeFailed(FAULT))
     assert messages.decode(b'{"kind": "lb.metallb-py.io/v1"}') is None
+
+
+def test_a_booting_node_has_its_fault_only_once():
+    faults = (Fault(Check.KUBE_PROXY_STARTING),)
+    reports = {"a": Report(faults, proxy=KubeProxyState.STARTING), "b": Report(proxy=KubeProxyState.SYNCED)}
+    assert cluster_health("ab", reports)["a"].faults == faults
