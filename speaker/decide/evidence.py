@@ -35,10 +35,10 @@ class Evidence(msgspec.Struct, frozen=True, array_like=True):
     loaded: tuple[int, ...] = ()
     """Those of `proven` for which the node has since loaded its rules. Only then may it get a share."""
     unplugged: tuple[int, ...] = ()
-    """Those of `proven` whose link has no carrier, although memberlist's link has."""
+    """Those of `proven` whose link is dead, although memberlist's link works."""
 
     def is_unplugged(self, subnets: Iterable[Network]) -> bool:
-        """Return whether the node has no carrier in one of these subnets."""
+        """Return whether the node's link in one of these subnets is dead."""
         return any(subnet_id(subnet) in self.unplugged for subnet in subnets)
 
 

@@ -206,6 +206,11 @@ class Membership:
     def _is_forming(self) -> bool:
         return self.view.all_ours and not self._peers.announcing
 
+    def heard_at(self) -> float:
+        """Return when a packet last came from another speaker. With a profile that does not record it, contact is presumed."""
+        heard_at = None if self._agent is None else self._agent.heard_at
+        return float("inf") if heard_at is None else heard_at
+
     def is_cut_off(self, now: float) -> bool:
         """Return whether this speaker seems to have no contact with the others."""
         heard_at = None if self._agent is None or not self.view.others else self._agent.heard_at

@@ -75,7 +75,7 @@ class Steering:
         self._forwarder = Forwarder(observer.world, plan)
         self._avoider = Avoider(observer, self._own_node)
         self.kernel = Kernel(self._forwarder, self._step_unless_deferred, host, proxy)
-        self.probes = Probes(observer.world, self._probed, host, open_port, enabled=probing)
+        self.probes = Probes(observer.world, self._probed, host, open_port, membership.heard_at, enabled=probing)
         self._complete = self._ready = False
         self._started = False
         """Whether the first rules are loaded, also those that waited for a probe."""

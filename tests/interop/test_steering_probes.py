@@ -58,7 +58,9 @@ async def world_of(net, me, *, addresses):
 async def probed(net, addresses=NODES):
     """Yield each node's probes once they have a verdict, and a function that has one node forward all connections to another."""
     worlds = {node: await world_of(net, node, addresses=addresses) for node in NODES}
-    probes = {node: Probes(world, lambda: None, LINUX, port_on_its_node, enabled=True) for node, world in worlds.items()}
+    probes = {
+        node: Probes(world, lambda: None, LINUX, port_on_its_node, lambda: 0, enabled=True) for node, world in worlds.items()
+    }
 
     async def served_by(announcer, holder):
         neighbors = Neighbors(worlds[announcer])

@@ -194,7 +194,7 @@ def _choose_holders(nodes: list[NodeName], address: IPAddress, inputs: Inputs) -
     candidates.require(lambda node: _is_on_segment(node, address, inputs), _ELSEWHERE)
     candidates.require(lambda node: node not in without_sharers, _LACKS_SHARERS)
     candidates.require(lambda node: unadvertised(node) < len(services), "it is excluded or not selected")
-    candidates.prefer(unplugged, "its interface to a router has no carrier")
+    candidates.prefer(unplugged, "its interface to a router has no carrier, or passes nothing")
     candidates.prefer(lambda node: not _reaches_router(node, inputs), "it has no BGP session with the router")
     candidates.prefer(lambda node: health[node].penalty(address), "it is unhealthy")
     candidates.prefer(unadvertised, _LACKS_SHARERS)

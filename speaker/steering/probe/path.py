@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import StrEnum
+from math import inf
 from typing import Final
 
 from speaker.decide.world import Link
@@ -23,6 +24,8 @@ DISCOVERIES: Final = 3
 DROPPED_MAX, UNANSWERED_MAX = 8, 14
 BENEFIT: Final = 3
 """A link that has passed needs this many times as many failures, because a false alarm would then break connections."""
+SILENT_ATTEMPTS: Final = 3
+"""After this many attempts, a link is `silent`. That counts only if BGP has noticed a failure there too."""
 
 
 class Verdict(StrEnum):
@@ -53,6 +56,7 @@ class Path:
         self.due_at = self._sent_at = now
         self._probing, self._expected = probing, False
         self._number = self._answered_number = 0
+        self._unanswered_in_contact = 0
         self._discoveries = DISCOVERIES
         self._last_heard: Frame | None = None
         self._begin_test()
@@ -84,6 +88,11 @@ class Path:
         return not self.sends or self._resting or self._attempts > FAST_ATTEMPTS
 
     @property
+    def silent(self) -> bool:
+        """Whether no peer answers here, while memberlist still hears them."""
+        return self._unanswered_in_contact >= SILENT_ATTEMPTS
+
+    @property
     def _resting(self) -> bool:
         return not (self._testing or self._discoveries)
 
@@ -103,8 +112,20 @@ class Path:
         if self._testing:
             self.due_at = min(self.due_at, self._sent_at + SLOW_S)
 
-    def attempt(self, me: int, peers: Sequence[int], now: float, *, expected: bool) -> Frame:
-        """Ask the peers that have answered, and then the next of `peers`. `expected` says that those are known to listen here."""
+    def doubt(self, now: float) -> None:
+        """Make the next attempt at once."""
+        self.due_at = min(self.due_at, now)
+
+    def attempt(self, me: int, peers: Sequence[int], now: float, *, expected: bool, heard_at: float = -inf) -> Frame:
+        """Ask the peers that have answered, and then the next of `peers`.
+
+        `expected` says that those are known to listen here. `heard_at` is when memberlist last heard any other node. News of a
+        node that is cut off altogether would reach the others only when it is outdated.
+        """
+        if not expected:
+            self._unanswered_in_contact = 0
+        elif self._unanswered and heard_at > self._sent_at:
+            self._unanswered_in_contact += 1
         routine, last = self._resting, self._last_heard
         if routine:
             self._begin_test()
@@ -164,6 +185,7 @@ class Path:
     def _answered(self, frame: Frame) -> bool:
         """Record that a peer is there; return whether to send it a probe."""
         self._unanswered = 0
+        self._unanswered_in_contact = 0
         if self._discoveries and self._answered_number < frame.number <= self._number:
             self._discoveries, self._answered_number = self._discoveries - 1, frame.number
         self._testing &= self._probing

@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from config.model import NodeName
+from config.model import NodeName, PeerName
 from metallb_kernel.host import HostKernel
 from metallb_kernel.netlink.routing import ReturnRoute
 from metallb_kernel.packets.ip import FOREIGN
@@ -35,11 +35,18 @@ class Probes:
     """Keep run() running, and call follow(). `changed` is called when there are new `results`.
 
     `settled` is set when the first tests are over, after about a second at most. They need no memberlist, so a speaker that
-    restarts has its evidence before it joins.
+    restarts has its evidence before it joins. `heard_at` returns when memberlist last heard another node.
     """
 
     def __init__(
-        self, world: World, changed: Callable[[], None], host: HostKernel, open_port: OpenPort, *, enabled: bool
+        self,
+        world: World,
+        changed: Callable[[], None],
+        host: HostKernel,
+        open_port: OpenPort,
+        heard_at: Callable[[], float],
+        *,
+        enabled: bool,
     ) -> None:
         self.results = Results()
         self.settled = asyncio.Event()
@@ -47,6 +54,7 @@ class Probes:
         self._changed = changed
         self._host = host
         self._open_port = open_port
+        self._heard_at = heard_at
         self._enabled = enabled
         self._now = asyncio.get_running_loop().time
         self._wake, self._started = asyncio.Event(), asyncio.Event()
@@ -59,6 +67,7 @@ class Probes:
         self._paths: dict[Key, Path] = {}
         self._ports: dict[Key, ProbePort] = {}
         self._tapped: dict[Key, list[Link]] = {}
+        self._failed_peers: Mapping[Key, set[PeerName]] = {}
         self._route_failures: Counter[int] = Counter()
         self._routes_due_at = 0.0
         self._logged = ""
@@ -83,6 +92,7 @@ class Probes:
             while True:
                 self._wake.clear()
                 self._sync()
+                self._follow_sessions()
                 active = {key: self._paths[key] for key in self._targets if self._paths[key].sends}
                 for key, path in active.items():
                     if path.due_at <= self._now():
@@ -130,6 +140,15 @@ class Probes:
             path.set_arp_flux(now, possible=self._enabled and path.version == 4 and self._may_have_arp_flux(target.link))
             self._open(key)
 
+    def _follow_sessions(self) -> None:
+        """Test a link when a BGP session there fails. The next routine test may be a minute away."""
+        before = self._failed_peers
+        routed = {key: target for key, target in self._targets.items() if target.routed}
+        self._failed_peers = {key: targets.failed_peers(target.link, self._world) for key, target in routed.items()}
+        for key, peers in self._failed_peers.items():
+            if peers.difference(before.get(key, ())):
+                self._paths[key].doubt(self._now())
+
     def _may_have_arp_flux(self, link: Link) -> bool:
         """Only a node that announces an IP learns which of its interfaces share a segment, so any may."""
         others = (other for other in self._world.links if other.carrier and interfaces.unusable_reason(other) is None)
@@ -161,7 +180,7 @@ class Probes:
         me, target = self._world.me, self._targets[key]
         witnesses = list(targets.witnesses(target, self._world))
         peers = [self._ids[peer] for peer in sorted(witnesses or target.nodes, key=lambda node: (node < me, node))]
-        frame = self._paths[key].attempt(self._ids[me], peers, self._now(), expected=bool(witnesses))
+        frame = self._paths[key].attempt(self._ids[me], peers, self._now(), expected=bool(witnesses), heard_at=self._heard_at())
         if port := self._open(key):
             port.send(frames.encode(frame))
 
@@ -169,10 +188,10 @@ class Probes:
         frame, path, me = frames.decode(data), self._paths[key], self._ids.get(self._world.me)
         if frame is None or me is None or frame.version != path.version or frame.sender not in self._names:
             return
-        before = path.verdict, path.due_at, path.macs.get(frame.sender), path.exact_macs.get(frame.sender)
+        before = path.verdict, path.silent, path.due_at, path.macs.get(frame.sender), path.exact_macs.get(frame.sender)
         if reply := path.received(me, frame):
             self._ports[key].send(frames.encode(reply))
-        if before != (path.verdict, path.due_at, path.macs.get(frame.sender), path.exact_macs.get(frame.sender)):
+        if before != (path.verdict, path.silent, path.due_at, path.macs.get(frame.sender), path.exact_macs.get(frame.sender)):
             self._wake.set()
 
     async def _check_routes(self) -> None:
@@ -203,7 +222,8 @@ class Probes:
         found = summarize(self._targets, self._paths, self._names, awaited)
         unrouted = tuple(sorted(version for version, count in self._route_failures.items() if count >= UNRESOLVED_MAX))
         untested_why = found.untested if self._enabled else "steering probes are turned off"
-        unplugged = targets.unplugged_subnets(self._world).intersection(found.evidence.proven)
+        silent = {name for (name, _), path in self._paths.items() if path.silent}
+        unplugged = targets.unplugged_subnets(self._world, silent).intersection(found.evidence.proven)
         evidence = replace(found.evidence, unrouted=unrouted, unplugged=tuple(sorted(unplugged)))
         found = replace(found, evidence=evidence, untested=untested_why)
         if found != self.results:

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from typing import TypeAlias
 
-from config.model import AddressRange, InterfaceName, NodeName, PoolName
+from config.model import AddressRange, InterfaceName, NodeName, PeerName, PoolName
+from speaker.bgp.advertising.eligibility import peers_of_node
 from speaker.decide import election
 from speaker.decide.evidence import subnet_id
-from speaker.decide.health import Check, Rules
+from speaker.decide.health import Check, Rules, peer_id
 from speaker.decide.world import Link, Node, World
 from speaker.layer2 import arrival
 from speaker.steering.bgp import segment
@@ -79,12 +80,30 @@ def _possible_neighbors(link: Link, world: World) -> set[NodeName]:
     return possible - {world.me}
 
 
-def unplugged_subnets(world: World) -> set[int]:
-    """Return the subnet_id()s of the links without carrier. News about the Node's own network would arrive only when outdated."""
+def failed_peers(link: Link, world: World) -> set[PeerName]:
+    """Return the routers on a link with which this node has no BGP session."""
+    health = world.cluster.health.get(world.me)
+    if health is None:
+        return set()
+    names = set()
+    for peer in peers_of_node(world.cluster, world.me):
+        is_on_link = peer.interface == link.name if peer.address is None else link.has_neighbor(peer.address)
+        if is_on_link and peer_id(peer.name) in health.peers_down:
+            names.add(peer.name)
+    return names
+
+
+def unplugged_subnets(world: World, silent: Container[InterfaceName] = ()) -> set[int]:
+    """Return the subnet_id()s of the links that are dead. News about the Node's own network would arrive only when outdated.
+
+    A link with carrier is dead if it has lost a BGP session and is `silent` to steering probes. Either alone has harmless causes,
+    such as a router's restart or a new speaker, and the node would lose its connections on that link.
+    """
     node = world.cluster.nodes.get(world.me, Node(world.me))
     subnet_ids: set[int] = set()
     for link in world.links:
-        if not link.carrier and not any(map(link.has_neighbor, node.addresses)):
+        is_dead = not link.carrier or (link.name in silent and failed_peers(link, world))
+        if is_dead and not any(map(link.has_neighbor, node.addresses)):
             subnet_ids.update(map(subnet_id, link.subnets))
     return subnet_ids
 

@@ -176,6 +176,23 @@ def test_unplugged_node_gets_packets_until_its_session_fails(health, forwards):
     assert bool(neighbors.policy(IP, holders, shared=True, udp=True)) == forwards
 
 
+@pytest.mark.parametrize(
+    ("peer", "health", "silent", "unplugged"),
+    [
+        pytest.param(PEER, NO_SESSION, True, True, id="dead"),
+        pytest.param(replace_dataclass(PEER, address=None, interface=UPLINK.name), NO_SESSION, True, True, id="unnumbered"),
+        pytest.param(PEER, NO_SESSION, False, False, id="the session has yet to open"),
+        pytest.param(PEER, HEALTHY, True, False, id="the other speakers are paused"),
+        pytest.param(
+            replace_dataclass(PEER, address=ip_address("10.0.2.1")), NO_SESSION, True, False, id="another link's session"
+        ),
+    ],
+)
+def test_link_with_carrier_is_unplugged_if_both_bgp_and_the_probes_fail(peer, health, silent, unplugged):
+    snapshot = world(config=replace(CONFIG, peers=(peer,)), a=health)
+    assert bool(targets.unplugged_subnets(snapshot, {UPLINK.name} if silent else ())) == unplugged
+
+
 def test_full_ring_keeps_this_node_and_drops_guesses_first():
     holders = Holders("me", {"me": ALL})
     for node in "abcdef":

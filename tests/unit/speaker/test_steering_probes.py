@@ -145,3 +145,18 @@ def test_all_peers_know_the_mac_address_of_a_node_for_as_long_as_it_may_have_arp
         segment.path.set_arp_flux(segment.now, possible=possible)
         segment.run(1)
         assert segment.paths[19].exact_macs == known
+
+
+@pytest.mark.parametrize("in_contact", [True, False])
+def test_a_link_is_silent_within_moments_of_a_doubt_unless_the_node_is_cut_off(*, in_contact: bool) -> None:
+    segment = Segment()
+    segment.run(5)
+    path = segment.path
+    path.doubt(5)
+    while path.due_at < 5.5:
+        path.attempt(1, [2], path.due_at, expected=True, heard_at=path.due_at if in_contact else 4)
+    assert path.silent == in_contact
+    assert path.proven
+
+    segment.run(1)
+    assert not path.silent

@@ -1,5 +1,4 @@
-about: With direct server return, traffic is still forwarded to a node whose second uplink is dead.
-fails_with: 'BGP request fails: forwarded to a silent node'
+about: With direct server return, a node loses its share when its second uplink dies but keeps its carrier.
 seed: 1184
 layout:
   nodes: 3
