@@ -233,7 +233,7 @@ class Cluster:
     def wait_for_steering(self):
         def is_proven():
             reports = [status["steering"] for status in self.statuses()]
-            assert [report["problem"] or report["untested"] for report in reports] == [""] * 3
+            assert [report["problem"] or report["untested"] or report["presumed"] for report in reports] == [""] * 3
 
         eventually(is_proven, "the steering probes to pass")
 
