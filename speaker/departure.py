@@ -21,7 +21,7 @@ class Departure(StrEnum):
     """Why a speaker stops, which decides what it leaves behind.
 
     cause         layer 2 IPs                        routes      forwarding rules
-    POD_DELETED   stay, if a peer stands in          retained    stay with the IPs or routes
+    POD_DELETED   stay, if a peer stands in          retained    stay, except in an uninstall
     POD_STAYS     move, if another node is as good   withdrawn   stay
     NODE_LEAVES   move                               withdrawn   removed
     NO_POD        move                               retained    stay with the routes

@@ -34,7 +34,6 @@ from speaker.admission.runner import Admission
 from speaker.bgp.announcer import Announcer
 from speaker.decide import election
 from speaker.decide.backlog import Backlog
-from speaker.decide.health import NodeHealth
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.reason import Reason
 from speaker.decide.serving import serves
@@ -73,7 +72,7 @@ class _Batch:
     successors: dict[IPAddress, NodeName] = field(default_factory=dict)
     """The new owner of each IP that another node has won."""
     slow_handovers: set[IPAddress] = field(default_factory=set)
-    """The IPs whose new owner first waits for its kube-proxy, so that this node must answer for longer."""
+    """The IPs that still work through this node, so that it can wait longer for their new owner."""
     sticky_decisions: list[Decision] = field(default_factory=list)
     """The decisions, changed or not, of "sticky" elections, in which an IP stays on its current node."""
 
@@ -270,7 +269,7 @@ class Reconciler:
             self._plan_handover(before, after, batch)
 
     def _plan_handover(self, before: Decision, after: Decision | None, batch: _Batch) -> None:
-        """Record in the batch which node takes over the Service's IPs, and whether it will be slow.
+        """Record in the batch which node takes over the Service's IPs, and whether it may be slow.
 
         In such a handover, this node answers for an IP until the new owner has announced it.
         """
@@ -284,20 +283,9 @@ class Reconciler:
         for address in before.addresses:
             if address in after.addresses:
                 batch.successors[address] = after.winner
-        if self._winner_waits_for_proxy(after.winner, after):
+        # The winner may wait for its kube-proxy, or its speaker may have crashed. While this node serves, there is time.
+        if any(serves(world.me, address, world) for address in after.addresses):
             batch.slow_handovers.update(after.addresses)
-
-    def _winner_waits_for_proxy(self, winner: NodeName, decision: Decision) -> bool:
-        """Return whether the winner will wait for its kube-proxy before it takes over from this node."""
-        world = self.world
-        service = world.services.get(decision.service)
-        if service is None or not service.proxy_port:
-            return False  # kube-proxy cannot be asked about it.
-        winner_health = world.cluster.health.get(winner, NodeHealth())
-        if winner_health.stand_in is not None:
-            return False  # Its speaker is restarting, and another one answers on its behalf.
-        # The winner waits only as long as the IP still works through this node.
-        return serves(world.me, decision.addresses[0], world)
 
     def _apply(self, batch: _Batch, speakers: Speakers) -> None:
         failures = self._observer.failures

@@ -88,7 +88,8 @@ class Speaker:
                 task.cancel()
         # The rules stay in the kernel while the node may get traffic, and the next speaker takes them over.
         keeps_rules = keeps_ips or departure is Departure.POD_STAYS
-        await self.steering.stop(replaced=keeps_rules or self._retains_shared_routes(departure))
+        is_rollout = departure is Departure.POD_DELETED and self.membership.has_other_pods()
+        await self.steering.stop(replaced=keeps_rules or is_rollout or self._retains_shared_routes(departure))
         await self.layer2.return_paths.stop(replaced=keeps_rules)
 
     def reflectors(self) -> Mapping[str, Reflector[Any]]:

@@ -74,7 +74,7 @@ class Hosts:
         self.watch.keep(needed, self._now())
 
     def expect(self, speakers: Mapping[NodeName, IPAddress]) -> None:
-        """After the first join, watch the hosts of those speakers that Kubernetes takes for ready, but that are no members."""
+        """After the first join, watch those of these hosts that are no members. Kubernetes takes their Nodes for ready."""
         missing = sorted(speakers.keys() - self.members.keys())
         if not self._enabled or len(missing) > 1 + len(self.members):  # Then the fault is probably here.
             return

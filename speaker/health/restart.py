@@ -120,7 +120,9 @@ class StandIns:
             missing = own_subnets - {address.network for address in health[node].addresses}
             return len(missing), len(health[node].faults), node < world.me, node
 
-        return sorted(self._hosts.members.keys() & health.keys(), key=preference)[:PEERS_ASKED]
+        busy = {node_health.stand_in for node_health in health.values()}
+        free = [node for node in self._hosts.members if node in health and not health[node].is_away and node not in busy]
+        return sorted(free, key=preference)[:PEERS_ASKED]
 
     async def _ask(self, peer: NodeName, request: StandInRequest) -> bool:
         """Return whether a peer has published its acceptance for so long that even a member that was silent meanwhile knows it."""
@@ -227,6 +229,8 @@ class StandIns:
         while self._proxy is proxy and loop.time() < self._ends_at:
             if not self._exchange.speakers.health or not self._stands_in(self._exchange.me, proxy.node):
                 return "the other speakers cannot follow the hold"
+            if self._observer.stores.is_node_draining(proxy.node) and not self._returned:
+                return "the node shuts down"
             if membership.is_cut_off(loop.time()) or not membership.speakers.carrier:
                 excused_at = loop.time()
             # A firewall may drop probes on the service networks, so those count only once they have replied.

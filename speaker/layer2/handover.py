@@ -27,7 +27,7 @@ EARLY_ANNOUNCEMENT_S = 1.0
 
 
 class Begin(msgspec.Struct, frozen=True):
-    """Event: start handing these IPs over to their successors. Those of the `patient` IPs may wait for their kube-proxy."""
+    """Event: start handing these IPs over to their successors. The `patient` IPs still work here, so they can wait longer."""
 
     to: Mapping[IPAddress, NodeName]
     patient: AbstractSet[IPAddress] = frozenset()

@@ -13,6 +13,7 @@ import msgspec
 from config.model import IPAddress, NodeName
 from kube import resources
 from kube.informer import Reflector
+from kube.objects import ObjectKey
 from kube.store import Store
 from speaker.decide.world import World
 from speaker.failover.hosts import Hosts
@@ -24,7 +25,7 @@ from speaker.gossip.own_address import own_address
 from speaker.gossip.sticky import StickyTable
 from speaker.health import blocked_port
 from speaker.health.monitor import HealthMonitor
-from speaker.inputs.stores import internal_ips, other_speakers, pod_fingerprint, ready_speakers
+from speaker.inputs.stores import internal_ips, is_not_ready, other_speakers, pod_fingerprint, ready_speakers
 from speaker.layer2.ownership import SpeakerSource
 from speaker.reporting import node_events
 from speaker.subsystems.api import ApiSubsystem
@@ -174,7 +175,23 @@ class MembershipSubsystem:
     async def _watch_lost_hosts(self, memberlist: Membership, hosts: Hosts) -> None:
         """A speaker learns nothing from memberlist about a node that died before it started."""
         await memberlist.joined.wait()
-        hosts.expect(ready_speakers(self._pods, self._context.me))
+        stores = self._api.stores
+        expected: dict[NodeName, IPAddress] = {}
+        for node in sorted(self._nodes_with_pods()):
+            view = stores.nodes.get(ObjectKey(node))
+            addresses = internal_ips(stores.nodes, node)
+            if view is not None and addresses and not is_not_ready(view):
+                expected[node] = addresses[0]
+        hosts.expect(expected)
+
+    def _nodes_with_pods(self) -> set[NodeName]:
+        """Return the other nodes that have a speaker Pod which is not being deleted."""
+        pods = [pod for pod in self._pods.snapshot().values() if not pod.metadata.deletion_timestamp]
+        return {NodeName(pod.spec.node_name) for pod in pods} - {self._context.me, NodeName("")}
+
+    def has_other_pods(self) -> bool:
+        """Return whether other speakers go on running. In an uninstall none does."""
+        return bool(self._nodes_with_pods())
 
     def _key_rotation_tasks(self, memberlist: Membership) -> Tasks:
         """Return the task that follows changes of the encryption key, if the key comes from a file."""

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from config.eligibility import selecting
 from config.model import IPAddress, NodeName, PoolName
@@ -104,7 +105,9 @@ def _obstacle(address: IPAddress, inputs: Inputs) -> str:
         return f"it needs an Ethernet interface to the router that has an IPv{address.version} subnet and is in no VRF"
     if conflict := _policy_conflict(address, inputs):
         return conflict
-    if not _covers_segment(health.evidence.proven, address, inputs):
+    # A speaker that starts while a link is down cannot probe it. It still needs rules, because routers keep its routes.
+    with_carrier = replace(inputs, links=tuple(link for link in inputs.links if link.carrier))
+    if not _covers_segment(health.evidence.proven, address, with_carrier):
         return NO_PROBE_PASSED
     return ""
 

@@ -16,6 +16,8 @@ from speaker.steering.forwarding.moves import Holders
 
 CENSUS_S: Final = 2.0
 """How often nodes that drain count and report. They drain at least this long."""
+REPEAT_S: Final = 0.5
+"""How often a question is repeated. It may be lost, or reach a node just before its speaker starts."""
 RELOAD_S: Final = 10.0
 """How long a speaker that has joined may take to replace the rules of its predecessor."""
 
@@ -101,7 +103,8 @@ class Census:
         """What was asked since the rules last had nothing to wait for."""
         self._unsent: dict[NodeName, set[IPAddress]] = defaultdict(set)
         self._surveyed: set[NodeName] = set()
-        """The nodes whose unsent question is a survey."""
+        """Those of `asking` that are asked only because all are."""
+        self.repeat_at = 0.0
         self._handing_over: Container[IPAddress] = ()
         self._counts: dict[IPAddress, Counter[int]] = {}
         self._running: Container[NodeName] = ()
@@ -126,7 +129,7 @@ class Census:
             return
         if not survey:
             self._surveyed.discard(node)
-        elif node not in self._unsent:
+        elif node not in self.asking:
             self._surveyed.add(node)
         _, awaited = self.asking.setdefault(node, (until, set()))
         awaited.update(new)
@@ -143,15 +146,19 @@ class Census:
         return {other: held - self._asked[other] for other in answer.others}
 
     def flush(self, members: Container[NodeName], now: float) -> None:
-        """Send the new questions, and stop waiting for those that are answered or overdue, or whose node has left."""
-        self._query(self._unsent, joining=True)
-        self._unsent.clear()
-        self._surveyed.clear()
+        """Stop waiting for the questions that are answered or overdue, or whose node has left, and send the others when due."""
         self.asking = {
             node: (until, waiting)
             for node, (until, waiting) in self.asking.items()
             if waiting and until > now and node in members
         }
+        due = dict(self._unsent)
+        if now >= self.repeat_at:
+            self.repeat_at = now + REPEAT_S
+            due |= {node: waiting for node, (_, waiting) in self.asking.items()}
+        self._query(due, joining=True)
+        self._unsent.clear()
+        self._surveyed &= self.asking.keys()
         if not self.asking:
             self._asked.clear()
         self._counts = {ip: counts for ip, counts in self._counts.items() if ip in self._holders}
@@ -159,7 +166,7 @@ class Census:
     def stay_for_absent_speakers(self, running: Container[NodeName], now: float) -> None:
         """Keep this node in the rings that have a node whose speaker is not `running`.
 
-        That node's rules stay as they are, so they may still reach a third node through this one.
+        That node's rules stay as they are, so they still send packets here that must be passed on.
         """
         self._running = running
         for holders in self._holders.values():
@@ -168,8 +175,7 @@ class Census:
                 continue
             for ring in holders.rings:
                 others = set(ring) - {self._me}
-                relays = self._me in ring[1:] and len(others) > 1
-                if relays and any(node not in running for node in others):
+                if self._me in ring[1:] and any(node not in running for node in others):
                     own.needed_until = now + RELOAD_S
 
     def take(self, loaded: Callable[[IPAddress], bool], now: float) -> None:
@@ -241,7 +247,7 @@ class Census:
             loaded = {} if joining else {ip: self._holders[ip].buckets_of(self._me) for ip in about[node]}
             buckets = {str(ip): f"{mask:x}" for ip, mask in loaded.items() if mask != ALL}
             addresses = tuple(sorted(map(str, about[node])))
-            self.outbox.append((node, Query(self._me, addresses, joining, buckets, survey=node in self._surveyed)))
+            self.outbox.append((node, Query(self._me, addresses, joining, buckets, survey=joining and node in self._surveyed)))
 
     def _has_news(self, address: IPAddress) -> bool:
         """Return whether this node has connections that drain, or has just lost the last."""

@@ -275,7 +275,7 @@ class Forwarder:
         draining = [drain for holders in self.placement.holders.values() for drain in holders.draining.values()]
         times = [
             *self.holds.until.values(),
-            *(until for until, _ in self.census.asking.values()),
+            *(min(until, self.census.repeat_at) for until, _ in self.census.asking.values()),
             *(drain.fault_at + (ROUTER_GRACE_S if drain.overdue else FORWARD_TO_LOST_S) for drain in draining if drain.fault),
         ]
         if (comeback_at := self._comebacks.wake_at()) is not None:

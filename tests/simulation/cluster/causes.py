@@ -16,7 +16,7 @@ from tests.simulation.cluster.clients import Clients, Connection
 from tests.simulation.cluster.cluster import Cluster, Service
 from tests.simulation.cluster.containers import SpeakerContainer
 from tests.simulation.cluster.node import Node
-from tests.simulation.cluster.plan import SECOND
+from tests.simulation.cluster.plan import FIRST, SECOND, Network
 from tests.simulation.cluster.pods import Pod
 
 FOLLOW_S: Final = 2.5
@@ -251,13 +251,19 @@ class Causes:
     def _restarts_in_place(self, node: Node, service: Service) -> bool:
         speaker = self._last_speaker[node]
         away_s = self._world.now - self._speaker_seen_at[node]
+        is_shared = len(self._cluster.services_on(service.ip.host)) > 1
         if service.pool.router is not None:
             was_stopped = speaker.terminated and not speaker.pod.deleted
-            return not was_stopped and away_s < RESTART_MAX_S
+            is_known = not is_shared or self._has_free_stand_in(FIRST)  # Otherwise the others advertise for their Services.
+            return is_known and not was_stopped and away_s < RESTART_MAX_S
         if not speaker.terminated:
             return away_s < CRASH_MAX_S
-        can_stand_in = any(_has_speaker(other) and service.pool.network in other.networks for other in self._nodes)
-        return can_stand_in and away_s < RESTART_MAX_S
+        return self._has_free_stand_in(service.pool.network) and away_s < RESTART_MAX_S
+
+    def _has_free_stand_in(self, network: Network) -> bool:
+        """A speaker stands in for one node at a time."""
+        nodes = [node for node in self._nodes if node.powered and network in node.networks]
+        return 2 * sum(map(_has_speaker, nodes)) >= len(nodes)
 
     # Faults of nodes and of the network.
 
@@ -275,7 +281,8 @@ class Causes:
                 yield Cause.DEAD_WITHOUT_SESSION, node
             if router is not None and self._has_frozen_routes(service, node):
                 yield Cause.FROZEN_ROUTES, node
-            has_crashed = node.powered and not _has_speaker(node) and not self._last_speaker[node].terminated
+            has_stopped = self._last_speaker[node].terminated and not _speaker_is_stalled(node)
+            has_crashed = node.powered and not _has_speaker(node) and not has_stopped
             may_stand_in = any(other.speaker.terminated or other.speaker.pod.deleted for other in self._nodes)
             if has_crashed and (self._carried[node] or may_stand_in):
                 yield Cause.CRASHED_SPEAKER, node
