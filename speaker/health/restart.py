@@ -15,7 +15,7 @@ from memberlist import effects
 from memberlist.effects import Member, MemberEvent
 from metallb_kernel.packets.sockets import OpenSocket
 from speaker.decide import interfaces
-from speaker.decide.health import Check, Rules, Stopping, agreed_rules
+from speaker.decide.health import Check, Fault, Rules, Stopping, agreed_rules
 from speaker.decide.penalties import has_pool
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.promises import ANSWER_S, REPLACEMENT_S
@@ -229,8 +229,7 @@ class StandIns:
         while self._proxy is proxy and loop.time() < self._ends_at:
             if not self._exchange.speakers.health or not self._stands_in(self._exchange.me, proxy.node):
                 return "the other speakers cannot follow the hold"
-            if self._observer.stores.is_node_draining(proxy.node) and not self._returned:
-                return "the node shuts down"
+            self._follow_shutdown(proxy.node)
             if membership.is_cut_off(loop.time()) or not membership.speakers.carrier:
                 excused_at = loop.time()
             # A firewall may drop probes on the service networks, so those count only once they have replied.
@@ -241,6 +240,15 @@ class StandIns:
             proxy.end_overdue_handovers()
             await asyncio.sleep(POLL_S)
         return "the speaker is back" if self._returned else "the speaker did not return"
+
+    def _follow_shutdown(self, node: NodeName) -> None:
+        """Publish the fault that the node's own speaker would, once its Node shuts down."""
+        own = self._exchange.reports[self._exchange.me]
+        if own is None or own.stands_in_for is None or not self._observer.stores.is_node_draining(node):
+            return
+        _, last = own.stands_in_for
+        faults = tuple(sorted({*last.faults, Fault(Check.NODE_DRAINING)}))
+        self._exchange.update(stands_in_for=(node, replace(last, faults=faults)))
 
     def _end(self, cause: str) -> None:
         if self._proxy is not None:

@@ -202,15 +202,15 @@ class Forwarder:
         for address, mask in masks.items():
             if self.placement.is_unshared(address):  # No node can tell which of its connections are old.
                 continue
-            if (found := self.placement.track(address)) is None or self._fault(node, address):
+            if (rings := self.placement.track(address)) is None or self._fault(node, address):
                 continue
-            found.remove(node, now, ALL & ~mask)
-            found.add(node, mask, now)
-            if drain := found.draining.get(node):
+            rings.remove(node, now, ALL & ~mask)
+            rings.add(node, mask, now)
+            if drain := rings.draining.get(node):
                 drain.heard_at = now
                 drain.confirmed = True
                 drain.connections = message.connections.get(str(address))
-                self._drop_unconfirmed(address, found, now)
+                self._drop_unconfirmed(address, rings, now)
         for absent_node, absent_masks in message.absent_masks.items():
             self._add_absent(absent_node, absent_masks, now)
 
@@ -298,9 +298,9 @@ class Forwarder:
 
     def take_orphaned(self) -> set[IPAddress]:
         """Return, once, the IPs for which this node will get the packets of a failed node's connections."""
-        found = self._orphaned - self.holds.until.keys()  # Their announcement comes first.
-        self._orphaned -= found
-        return found
+        orphaned = self._orphaned - self.holds.until.keys()  # Their announcement comes first.
+        self._orphaned -= orphaned
+        return orphaned
 
     # Rings
 
@@ -443,8 +443,10 @@ class Forwarder:
         bypass = self._udp_bypass(address, holders, without_rules)
         udp = self._me in holders.draining or bypass.nodes != others or bool(bypass.by_ports)
         shared = self.placement.holders_have_rules(address)
-        found = self.neighbors.policy(address, holders, shared=shared, udp=udp, bypass=bypass)
-        return replace(found, returning=False) if found and without_rules else found
+        in_rings = holders.nodes() if holders.draining else ()
+        absent = frozenset(node for node in in_rings if node != self._me and node not in self._hosts.members)
+        policy = self.neighbors.policy(address, holders, shared=shared, udp=udp, bypass=bypass, absent=absent)
+        return replace(policy, returning=False) if policy and without_rules else policy
 
     def _udp_bypass(self, address: IPAddress, holders: Holders, without_rules: frozenset[NodeName]) -> UdpBypass:
         """UDP has no SYN, so new flows go round the ring too, and a node `without_rules` would keep them."""

@@ -100,25 +100,36 @@ class Neighbors:
         return health.steers is not Steers.NO and not unproven
 
     def policy(
-        self, address: IPAddress, holders: Holders, *, shared: bool, udp: bool, bypass: UdpBypass = NO_BYPASS
+        self,
+        address: IPAddress,
+        holders: Holders,
+        *,
+        shared: bool,
+        udp: bool,
+        bypass: UdpBypass = NO_BYPASS,
+        absent: frozenset[NodeName] = frozenset(),
     ) -> Policy | None:
         """Return what to do with an IP's packets; None if there is nowhere to pass them. IPs that are alike get one object."""
-        links, version = self.links(address), address.version
-        flags = (version, shared, udp, holders.by_client, holders.joining, bypass)
+        links = self.links(address)
+        version = address.version
+        flags = (version, shared, udp, holders.by_client, holders.joining, bypass, absent)
         key = (flags, tuple(link.index for link in links), *holders.rings.items())
         if key in self._policies:
             return self._policies[key]
         if len(self._policies) >= POLICIES_MAX:
             self._policies.clear()
-        world, found = self._world, []
+
+        world = self._world
+        by_device = []
         for link in links:
             on_link = partial(self._on_link, link, version)
-            if some := routes.routes(world.me, holders.rings, on_link, holders.joining, shared=shared, bypass=bypass):
-                found.append((routes.device(link, world.links), some))
+            some = routes.routes(world.me, holders.rings, on_link, holders.joining, shared=shared, bypass=bypass, absent=absent)
+            if some:
+                by_device.append((routes.device(link, world.links), some))
         by_bucket = shared or len(holders.rings) > 1  # The shares still drain after direct server return is turned off.
         reports = world.cluster.health.values() if by_bucket else ()
         nodes = frozenset(own.ip for health in reports for own in health.addresses if own.version == version)
-        self._policies[key] = Policy(tuple(found), by_bucket, holders.by_client, udp, nodes) if found else None
+        self._policies[key] = Policy(tuple(by_device), by_bucket, holders.by_client, udp, nodes) if by_device else None
         return self._policies[key]
 
     def gap(self, plan: Plan) -> str:

@@ -122,33 +122,52 @@ def routes(
     *,
     shared: bool = False,
     bypass: UdpBypass = NO_BYPASS,
+    absent: AbstractSet[NodeName] = frozenset(),
 ) -> tuple[Route, ...]:
-    """Return the routes on one link, leaving out the nodes that are not on it.
+    """Return the routes on one link, leaving out the nodes that are not on it. The `absent` nodes have no speaker.
 
     The holder of a `joining` bucket may have no rules yet, so a packet that goes round passes it by. It does get those of its share
     while the IP is `shared`, because all nodes then have rules.
     """
 
-    def following(nodes: Ring, without: AbstractSet[NodeName] = frozenset()) -> tuple[Hop | None, int]:
-        others = [node for node in nodes if node != me and node not in without and on_link(node)]
-        first = min(others, key=lambda node: (node < me, node), default=None)  # By name, on which all views agree.
-        return None if first is None else on_link(first), len(others) + 1
+    def following(nodes: Ring, holder: NodeName, bypassed: AbstractSet[NodeName] = frozenset()) -> tuple[Hop | None, int]:
+        # The holder may drain other buckets, but is never passed by in its own.
+        others = [node for node in nodes if node != me and on_link(node) and (node == holder or node not in bypassed)]
+        next_node = _next_in_ring(me, others, holder, absent)
+        return None if next_node is None else on_link(next_node), len(others) + 1
 
-    found: dict[Route, int] = defaultdict(int)
-    parts = [
-        (ring, some) for ring, buckets in sorted(rings.items()) for some in (buckets & joining, buckets & ~joining) if some
-    ]
-    for ring, buckets in parts:
-        proven = ring[1:] if buckets & joining else ring
-        route = Route(0, on_link(ring[0]) if ring[0] != me and (shared or me not in ring or ring[0] in proven) else None, None)
-        if me in ring:
-            holder = {ring[0]}  # It may drain other buckets, but is never passed by in its own.
-            udp_ring = following(proven, bypass.nodes - holder)
-            port_rings = tuple(PortRing(ports, *following(proven, nodes - holder)) for ports, nodes in bypass.by_ports)
-            route = Route(0, route.holder, *following(proven), *udp_ring, port_rings)
-        if route.holder or route.next or (me in ring[1:] and on_link(ring[0])):
-            found[route] |= buckets
-    return tuple(replace(route, buckets=buckets) for route, buckets in found.items())
+    def route_of(ring: Ring, *, is_joining: bool) -> Route:
+        holder = ring[0]
+        passes_to_holder = holder != me and (shared or me not in ring or not is_joining)
+        to_holder = on_link(holder) if passes_to_holder else None
+        if me not in ring:
+            return Route(0, to_holder, None)
+        proven = ring[1:] if is_joining else ring
+        port_rings = tuple(PortRing(ports, *following(proven, holder, nodes)) for ports, nodes in bypass.by_ports)
+        return Route(0, to_holder, *following(proven, holder), *following(proven, holder, bypass.nodes), port_rings)
+
+    buckets_by_route: dict[Route, int] = defaultdict(int)
+    for ring, buckets in sorted(rings.items()):
+        for part in filter(None, (buckets & joining, buckets & ~joining)):
+            route = route_of(ring, is_joining=bool(part & joining))
+            drains_here = me in ring[1:] and on_link(ring[0])
+            if route.holder or route.next or drains_here:
+                buckets_by_route[route] |= part
+    return tuple(replace(route, buckets=buckets) for route, buckets in buckets_by_route.items())
+
+
+def _next_in_ring(me: NodeName, others: Iterable[NodeName], holder: NodeName, absent: AbstractSet[NodeName]) -> NodeName | None:
+    """Return the node that follows this one in the order of the names, on which all views agree.
+
+    A node without a speaker has outdated rules or none, so it comes after all other nodes that drain.
+    """
+    in_order = sorted(others, key=lambda node: (node < me, node))
+    running = [node for node in in_order if node not in absent]
+    absent_draining = [node for node in in_order if node in absent and node != holder]
+    ends_lap = not running or running[0] == holder
+    if ends_lap and absent_draining:
+        return absent_draining[0]
+    return next(iter(running or in_order), None)
 
 
 def runners_up(world: World, addresses: Iterable[IPAddress], lost: AbstractSet[NodeName]) -> Mapping[IPAddress, list[NodeName]]:

@@ -25,7 +25,8 @@ from tests.simulation.virtual_time import Gate, VirtualLoop
 
 BOOTED_AT: Final = 1000.0
 """The daemons take the time 0 for "never"."""
-SETTLE_S: Final = 120.0
+SETTLE_S: Final = 180.0
+"""It exceeds the longest image pull of a generated story."""
 WARM_UP_S: Final = 5.0
 """The clients open their first connections meanwhile."""
 QUIET_S: Final = 2.0
