@@ -16,41 +16,67 @@ from speaker.return_path import paths
 
 async def find(world: World, host: HostKernel) -> list[dict[str, object]]:
     """Describe such L2Advertisements without a gateway for /status. It needs no capability, and sends nothing."""
-    found: list[dict[str, object]] = []
+    asymmetric: list[dict[str, object]] = []
     advertisements = paths.own_advertisements(world)
     for version, client in FOREIGN.items():
-        if (route := await host.routing.look_up(client)) is None:
+        route_to_client = await host.routing.look_up(client)
+        if route_to_client is None:
             continue
-        routed: dict[tuple[Link, ...], bool] = {}
+        outgoing_index, _ = route_to_client
+        has_user_route: dict[tuple[Link, ...], bool] = {}  # Each answer costs a dump of all routes.
         for advertisement in advertisements:
             has_gateway = any(ip.version == version for ip in advertisement.gateways)
-            for span in () if has_gateway else paths.ranges_of(advertisement, version, world):
+            if has_gateway:
+                continue
+            for span in paths.ranges_of(advertisement, version, world):
                 links = paths.expected_links(advertisement, span.first, world)
-                if not links or any(link.index == route[0] for link in links):
+                is_symmetric = any(link.index == outgoing_index for link in links)
+                if not links or is_symmetric:
                     continue
-                if links not in routed:
-                    routed[links] = await _routed_by_the_user(links, span.first, world, host)
-                if not routed[links]:
-                    leaves_by = dict(host.interfaces()).get(route[0], "")
-                    found.append(paths.describe(advertisement, span, interface=links[0].name, leaves_by=leaves_by))
-    return found
+                if links not in has_user_route:
+                    has_user_route[links] = await _routed_by_the_user(links, span.first, world, host)
+                if not has_user_route[links]:
+                    interface_names = dict(host.interfaces())
+                    leaves_by = interface_names.get(outgoing_index, "")
+                    asymmetric.append(paths.describe(advertisement, span, interface=links[0].name, leaves_by=leaves_by))
+    return asymmetric
 
 
 async def _routed_by_the_user(links: tuple[Link, ...], address: IPAddress, world: World, host: HostKernel) -> bool:
-    """Return whether a static route or policy routing sends a Pod's replies to some client subnet through these interfaces.
-
-    A rule on the VLAN's source IPs does not, because a reply gets the external IP only after routing.
-    """
-    vlan = [ip_network(address), *(subnet for link in links for subnet in link.subnets if subnet.version == address.version)]
-    nodes = _node_ips(world)
-    lookups = [rule async for rule in host.routing.rules() if (rule.version, rule.action) == (address.version, Action.LOOKUP)]
-    tables = {rule.target for rule in lookups if rule.source is None or not any(map(rule.source.overlaps, vlan))}
-    found = False
-    async for route in host.routes_through({link.index for link in links}, address.version):
-        if route.network.prefixlen < route.network.max_prefixlen and route.gateway not in nodes:
+    """Return whether a static route or policy routing sends a Pod's replies to some client subnet through these interfaces."""
+    node_ips = _node_ips(world)
+    policy_tables = await _tables_for_replies(links, address, host)
+    indexes = {link.index for link in links}
+    is_routed = False
+    async for route in host.routes_through(indexes, address.version):
+        is_host_route = route.network.prefixlen == route.network.max_prefixlen
+        leads_to_node = route.gateway in node_ips  # Such as a CNI's route to the Pods of another node.
+        if is_host_route or leads_to_node:
+            continue
+        if route.table == gateways.RT_TABLE_MAIN:
             # A second default route in the main table is never used.
-            found |= route.network.prefixlen > 0 if route.table == gateways.RT_TABLE_MAIN else route.table in tables
-    return found
+            is_routed |= route.network.prefixlen > 0
+        else:
+            is_routed |= route.table in policy_tables
+    return is_routed
+
+
+async def _tables_for_replies(links: tuple[Link, ...], address: IPAddress, host: HostKernel) -> set[int]:
+    """Return the tables to which a routing rule may send a Pod's replies.
+
+    A rule on the VLAN's source IPs does not count, because a reply gets the external IP only after routing.
+    """
+    vlan_networks = [ip_network(address)]
+    for link in links:
+        vlan_networks += [subnet for subnet in link.subnets if subnet.version == address.version]
+    tables: set[int] = set()
+    async for rule in host.routing.rules():
+        if rule.version != address.version or rule.action != Action.LOOKUP:
+            continue
+        matches_vlan_source = rule.source is not None and any(map(rule.source.overlaps, vlan_networks))
+        if not matches_vlan_source:
+            tables.add(rule.target)
+    return tables
 
 
 async def drops_requests_for_other_nodes(path: paths.Path, world: World, host: HostKernel) -> bool:
@@ -58,14 +84,22 @@ async def drops_requests_for_other_nodes(path: paths.Path, world: World, host: H
 
     The kernel's lookup of such a client resembles that of the Pod, so it jumps over the path's table too.
     """
-    if path.gateway.version != 4 or rp_filter(path.link.name, host.read_sysctl) != 1:
+    is_strict = path.gateway.version == 4 and rp_filter(path.link.name, host.read_sysctl) == 1
+    if not is_strict:
         return False
-    if (default := await host.routing.look_up(FOREIGN[4])) and default[0] == path.link.index:
-        return False
+    route_to_client = await host.routing.look_up(FOREIGN[4])
+    if route_to_client is not None:
+        outgoing_index, _ = route_to_client
+        if outgoing_index == path.link.index:
+            return False
     next_hops = {route.gateway async for route in host.routes_through({path.link.index}, 4)}
     return not next_hops.isdisjoint(_node_ips(world))
 
 
 def _node_ips(world: World) -> set[IPAddress]:
-    published = {own.ip for health in world.cluster.health.values() for own in health.addresses}
-    return published.union(*(node.addresses for node in world.cluster.nodes.values()))
+    node_ips: set[IPAddress] = set()
+    for health in world.cluster.health.values():
+        node_ips.update(published.ip for published in health.addresses)
+    for node in world.cluster.nodes.values():
+        node_ips.update(node.addresses)
+    return node_ips

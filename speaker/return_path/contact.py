@@ -13,8 +13,10 @@ from typing import Final
 
 from speaker.decide.health import GatewayState
 
-DOUBTFUL_MISSES, SILENT_MISSES = 2, 4
+DOUBTFUL_MISSES: Final = 2
+SILENT_MISSES: Final = 4
 UNKNOWN_ROUNDS: Final = 4
+"""For how many rounds an answer, or a miss, says something about the gateway."""
 LOST_ROUNDS: Final = 20
 """Longer than the others wait for a killed speaker, which may have been the only one to ask."""
 CONFIRMED_PERIOD: Final = 10
@@ -25,11 +27,13 @@ class Sign(Enum):
     """A frame that has arrived in a round."""
 
     REPLY = auto()
+    """The gateway's answer to a request."""
     BROADCAST = auto()
     """From the gateway."""
     CONFIRMED = auto()
     """Another speaker's request, which says that the gateway answers."""
     UNCONFIRMED = auto()
+    """Another speaker's request, which says that its previous one got no answer."""
 
 
 class Contact:
@@ -39,18 +43,25 @@ class Contact:
         self.misses = 1
         """The unanswered requests in a row."""
         self._period = period
+        # These three count rounds. They start as if each had last happened long ago.
         self._since_request = CONFIRMED_PERIOD
-        self._since_answer = self._since_doubt = UNKNOWN_ROUNDS
+        self._since_answer = UNKNOWN_ROUNDS
+        self._since_doubt = UNKNOWN_ROUNDS
         self._hears_others = False
+        """Whether confirmations of other speakers reach this node. Only then does their absence mean anything."""
 
     @property
     def state(self) -> GatewayState:
         """What follows from the rounds so far."""
+        if self.misses >= SILENT_MISSES:
+            return GatewayState.SILENT
         if self.misses >= DOUBTFUL_MISSES:
-            return GatewayState.SILENT if self.misses >= SILENT_MISSES else GatewayState.DOUBTFUL
+            return GatewayState.DOUBTFUL
         if self._since_answer < UNKNOWN_ROUNDS:
             return GatewayState.ANSWERS
-        return GatewayState.LOST if self._hears_others and self._since_answer >= LOST_ROUNDS else GatewayState.UNKNOWN
+        if self._hears_others and self._since_answer >= LOST_ROUNDS:
+            return GatewayState.LOST
+        return GatewayState.UNKNOWN
 
     def round(self, signs: Container[Sign], *, can_ask: bool) -> bool:
         """Take the signs since the last round; return whether to send a request now."""
@@ -59,13 +70,31 @@ class Contact:
         self._since_answer += 1
         self._since_doubt += 1
         self._hears_others |= Sign.CONFIRMED in signs
-        if (Sign.REPLY if asked else Sign.CONFIRMED) in signs:
-            self.misses = self._since_answer = 0
-        elif asked or Sign.UNCONFIRMED in signs:
-            self.misses, self._since_doubt = self.misses + 1, 0
-        elif self._since_doubt >= UNKNOWN_ROUNDS and (Sign.BROADCAST in signs or Sign.REPLY in signs):
-            self.misses, self._hears_others = 0, False  # A switch may keep the other speakers' requests from this node.
-        period = CONFIRMED_PERIOD if Sign.CONFIRMED in signs and Sign.UNCONFIRMED not in signs else self._period
-        if can_ask and (self.misses or self._since_request >= period):
+        self._count_misses(signs, asked=asked)
+        sends_request = can_ask and self._is_request_due(signs)
+        if sends_request:
             self._since_request = 0
-        return self._since_request == 0
+        return sends_request
+
+    def _count_misses(self, signs: Container[Sign], *, asked: bool) -> None:
+        # A node that has asked trusts only its own reply: the gateway may answer others, and be out of its reach.
+        proof = Sign.REPLY if asked else Sign.CONFIRMED
+        heard_gateway = Sign.BROADCAST in signs or Sign.REPLY in signs
+        doubt_is_old = self._since_doubt >= UNKNOWN_ROUNDS
+        if proof in signs:
+            self.misses = 0
+            self._since_answer = 0
+        elif asked or Sign.UNCONFIRMED in signs:
+            self.misses += 1
+            self._since_doubt = 0
+        elif heard_gateway and doubt_is_old:
+            # The gateway is alive, and nobody says otherwise. That is no answer, but it ends the doubt.
+            self.misses = 0
+            self._hears_others = False  # A switch may keep the other speakers' requests from this node.
+
+    def _is_request_due(self, signs: Container[Sign]) -> bool:
+        if self.misses:
+            return True
+        others_confirm = Sign.CONFIRMED in signs and Sign.UNCONFIRMED not in signs
+        period = CONFIRMED_PERIOD if others_confirm else self._period
+        return self._since_request >= period

@@ -21,7 +21,8 @@ from speaker.return_path.paths import Path
 
 # The padding of a speaker's ARP request has this tag, and then the gateway's MAC address if that has answered.
 _TAG: Final = b"mlb1"
-_TAG_OFFSET, _MAC = 42, slice(46, 52)
+_TAG_OFFSET: Final = 42
+_MAC: Final = slice(46, 52)
 _PERIOD: Final = {4: 1, 6: 3}
 """With IPv6 every node can ask, so none depends on the requests of another."""
 _FRAMES_MAX: Final = 1024
@@ -37,14 +38,18 @@ class Gateway:
         ethertype = arp.ETHERTYPE_ARP if path.gateway.version == 4 else ndp.ETHERTYPE_IPV6
         with ExitStack() as stack:
             for sign, fields in _filters(path.gateway).items():
-                program = bpf.restrict_to_link(bpf.matching(*fields), path.link.index)
-                self._sockets[sign] = stack.enter_context(sockets.listen(path.link.name, ethertype, program))
+                matches_sign = bpf.matching(*fields)
+                program = bpf.restrict_to_link(matches_sign, path.link.index)
+                listener = sockets.listen(path.link.name, ethertype, program)
+                self._sockets[sign] = stack.enter_context(listener)
             self.close = stack.pop_all().close
 
     async def refresh(self, path: Path, find_sender: Callable[[Path], IPAddress | None]) -> None:
         """Run a round, unless the user has set the gateway's MAC address."""
-        frames = {sign: list(sockets.waiting(source, _FRAMES_MAX)) for sign, source in self._sockets.items()}
-        reported = [frame[_MAC] for frame in frames.pop(Sign.CONFIRMED, ()) if len(frame) >= _MAC.stop]
+        frames = {sign: list(sockets.waiting(listener, _FRAMES_MAX)) for sign, listener in self._sockets.items()}
+        requests_of_others = frames.pop(Sign.CONFIRMED, ())
+        reported_macs = [frame[_MAC] for frame in requests_of_others if len(frame) >= _MAC.stop]
+        answered_macs = [reported for reported in reported_macs if any(reported)]  # The others are all zeros.
         signs = {sign for sign, arrived in frames.items() if arrived}
         state, mac = await self.entry.read()
         if state == NUD_PERMANENT:
@@ -52,22 +57,29 @@ class Gateway:
             return
         if state == NUD_NOARP:  # The previous speaker has pinned it.
             await self.entry.set_state(NUD_STALE)
-        if not (signs and mac):  # Otherwise the kernel has it from the gateway itself.
-            mac = next(filter(any, reversed(reported)), mac)
+        learned_from_gateway = bool(signs and mac)
+        if answered_macs and not learned_from_gateway:
+            mac = answered_macs[-1]
         if mac and _is_unnumbered(path) and self.contact.state is not GatewayState.SILENT:
             await self.entry.replace(mac, NUD_REACHABLE)
         else:
             await self.entry.use()
-        signs |= {Sign.CONFIRMED if any(other) else Sign.UNCONFIRMED for other in reported}
+        if answered_macs:
+            signs.add(Sign.CONFIRMED)
+        if len(answered_macs) < len(reported_macs):
+            signs.add(Sign.UNCONFIRMED)
         sender = find_sender(path)  # Only now, because an external IP may have moved meanwhile.
-        if self.contact.round(signs, can_ask=sender is not None) and sender is not None:
+        sends_request = self.contact.round(signs, can_ask=sender is not None)
+        if sends_request and sender is not None:
             self._ask(path, sender, mac)
 
     def _ask(self, path: Path, sender: IPAddress, mac: bytes) -> None:
         """Send an ARP request or Neighbor Solicitation. An error is one more way to lose it."""
         if isinstance(sender, IPv4Address):
             request = arp.request(path.link.mac, sender, IPv4Address(path.gateway))
-            frame = (request[:_TAG_OFFSET] + _TAG + (b"" if self.contact.misses else mac)).ljust(len(request), b"\0")
+            answered_mac = b"" if self.contact.misses else mac
+            tagged = request[:_TAG_OFFSET] + _TAG + answered_mac
+            frame = tagged.ljust(len(request), b"\0")
         else:
             frame = ndp.solicitation(path.link.mac, sender, IPv6Address(path.gateway))
         with suppress(OSError):
@@ -78,7 +90,11 @@ def _filters(gateway: IPAddress) -> dict[Sign, list[tuple[int, int, int]]]:
     """Each kind of frame has a socket of its own, so that a flood of broadcasts cannot crowd out a reply."""
 
     def has(offset: int, data: bytes) -> list[tuple[int, int, int]]:
-        return [(bpf.LOAD_WORD, offset + at, int.from_bytes(data[at : at + 4])) for at in range(0, len(data), 4)]
+        fields = []
+        for start in range(0, len(data), 4):
+            word = int.from_bytes(data[start : start + 4])
+            fields.append((bpf.LOAD_WORD, offset + start, word))
+        return fields
 
     if gateway.version == 6:
         icmp = bpf.LOAD_BYTE, bpf.NEXT_HEADER_OFFSET, ndp.ICMPV6
@@ -96,16 +112,24 @@ async def pin(path: Path) -> None:
     """Keep the entry from expiring while no speaker runs."""
     entry = Neighbor(*path.next_hop)
     with suppress(OSError):
-        if _is_unnumbered(path) and (await entry.read())[0] != NUD_PERMANENT:
+        if _is_unnumbered(path) and not await _is_set_by_user(entry):
             await entry.set_state(NUD_NOARP)
 
 
 async def forget(entry: Neighbor) -> None:
     """Delete the entry, unless the user has set it."""
     with suppress(OSError):
-        if (await entry.read())[0] != NUD_PERMANENT:
+        if not await _is_set_by_user(entry):
             await entry.delete()
 
 
+async def _is_set_by_user(entry: Neighbor) -> bool:
+    state, _ = await entry.read()
+    return state == NUD_PERMANENT
+
+
 def _is_unnumbered(path: Path) -> bool:
-    return path.gateway.version == 4 and not any(path.gateway in subnet for subnet in path.link.subnets)
+    """Return whether the node lacks an IPv4 address in the gateway's subnet."""
+    if path.gateway.version != 4:
+        return False
+    return not any(path.gateway in subnet for subnet in path.link.subnets)

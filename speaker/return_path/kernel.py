@@ -40,31 +40,48 @@ class Kernel:
     async def read_rules(self, paths: Sequence[Path]) -> bool:
         """Begin a round for these paths; return whether there is anything to add, keep or remove."""
         if paths or self._paths or self._inheriting:
-            first, every = self._numbers.priority, [rule async for rule in self._routing.rules()]
-            priorities = {*range(first, first + 4), first + rules.LAST_RESORT}
-            self._present = {rule for rule in every if rule.by_kernel and rule.priority in priorities}
-            self._present |= precedence.repeated(every, self._numbers)
-            self._foreign = [rule for rule in every if rule not in self._present]
-            self._inheriting &= bool(paths or self._present)
+            all_rules = [rule async for rule in self._routing.rules()]
+            self._present = self._own_rules(all_rules)
+            self._foreign = [rule for rule in all_rules if rule not in self._present]
+            if not paths and not self._present:
+                self._inheriting = False
             self._host = await self._read_host(paths)
-        return bool(paths or self._paths) or self._inheriting
+        return bool(paths or self._paths or self._inheriting)
+
+    def _own_rules(self, all_rules: Sequence[Rule]) -> set[Rule]:
+        """Return the rules that a speaker has added."""
+        first = self._numbers.priority
+        # A path's rules take three priorities, and the reminder the fourth.
+        priorities = {*range(first, first + 4), first + rules.LAST_RESORT}
+        own = {rule for rule in all_rules if rule.by_kernel and rule.priority in priorities}
+        own |= precedence.repeated(all_rules, self._numbers)
+        return own
 
     async def _read_host(self, paths: Sequence[Path]) -> rules.Host:
         versions: set[int] = {path.gateway.version for path in paths}
-        unrouted = frozenset([version for version in versions if await self._routing.look_up(FOREIGN[version]) is None])
+        unrouted = {version for version in versions if await self._routing.look_up(FOREIGN[version]) is None}
 
         def is_filtered(link: Link) -> bool:
-            passes_loose_check = 4 not in unrouted and any(subnet.version == 4 for subnet in link.subnets)
-            return rp_filter(link.name, self._read_sysctl) not in ({0, 2} if passes_loose_check else {0})
+            has_ipv4_address = any(subnet.version == 4 for subnet in link.subnets)
+            passes_loose_check = 4 not in unrouted and has_ipv4_address
+            harmless_modes = {0, 2} if passes_loose_check else {0}  # 0 is off, and 2 is loose.
+            return rp_filter(link.name, self._read_sysctl) not in harmless_modes
 
-        filtered = frozenset(path for path in paths if path.gateway.version == 4 and is_filtered(path.link))
-        lookups = [
-            rule for rule in self._foreign if filtered and rule.mask and (rule.version, rule.action) == (4, Action.LOOKUP)
-        ]
-        proxies = [rule for rule in lookups if await self._routing.look_up(FOREIGN[4], rule.mark) == _LOCAL_ROUTE]
+        ipv4_paths = [path for path in paths if path.gateway.version == 4]
+        filtered = frozenset(path for path in ipv4_paths if is_filtered(path.link))
+        proxies = await self._proxy_rules() if filtered else ()
         layout = marks.for_packets(paths, self._numbers, self._foreign)
         repeat_at = {version: precedence.first_priority(version, self._numbers, self._foreign) for version in versions}
-        return rules.Host(self._numbers, layout, filtered, tuple(proxies), unrouted, repeat_at)
+        return rules.Host(self._numbers, layout, filtered, proxies, frozenset(unrouted), repeat_at)
+
+    async def _proxy_rules(self) -> tuple[Rule, ...]:
+        """Return the rules of transparent proxies: with their mark, a packet to any address is delivered locally."""
+        proxies = []
+        for rule in self._foreign:
+            routes_by_mark = rule.mask and rule.version == 4 and rule.action == Action.LOOKUP
+            if routes_by_mark and await self._routing.look_up(FOREIGN[4], rule.mark) == _LOCAL_ROUTE:
+                proxies.append(rule)
+        return tuple(proxies)
 
     def collision(self, path: Path) -> str:
         """Return why a path must stay off; empty if it need not."""
@@ -76,31 +93,36 @@ class Kernel:
         for rule in rules.routing(path, self._host):
             if rule not in self._present:
                 await self._routing.add(rule)
-        await self._routing.add(rules.routes(path, self._numbers)[0])  # A reverse path filter needs it for the gateway's NDP.
-        settings = (IPV4_SETTINGS / name / "src_valid_mark" for name in ("all", path.link.name))
-        if path in self._host.filtered and not any(map(self._read_sysctl, settings)):
+        to_gateway, *_ = rules.routes(path, self._numbers)
+        await self._routing.add(to_gateway)  # A reverse path filter needs it for the gateway's NDP.
+        if path in self._host.filtered and not self._has_src_valid_mark(path.link.name):
             await self._routing.add(self._reminder(path.link.name))
             self._routing.set_src_valid_mark(path.link.name, on=True)
 
+    def _has_src_valid_mark(self, interface: str) -> bool:
+        return any(self._read_sysctl(IPV4_SETTINGS / name / "src_valid_mark") for name in ("all", interface))
+
     async def keep_only(self, paths: Sequence[Path]) -> None:
         """Mark the connections of these paths, and remove what none of them needs."""
-        if (marking := rules.marking(paths, self._host)) != self._marking or not self.table.renew():
+        marking = rules.marking(paths, self._host)
+        if marking != self._marking or not self.table.renew():
             await self.table.check(marking)
             await self.table.load(marking)
             self._marking = marking
         if self._inheriting or self._paths != set(paths):
             await self._remove_other_routes(paths)
         await self._remove_other_rules(paths)
-        self._paths, self._inheriting = set(paths), False
+        self._paths = set(paths)
+        self._inheriting = False
 
     async def set_routes(self, path: Path, *, gateway_answers: bool) -> None:
         """Add a path's routes, or delete the one through a silent gateway: remote clients are then routed as without a path."""
-        routes = rules.routes(path, self._numbers)
+        _, *to_local_clients, through_gateway = rules.routes(path, self._numbers)
         if gateway_answers:
-            for route in routes[1:]:
+            for route in (*to_local_clients, through_gateway):
                 await self._routing.add(route)
         else:
-            await self._routing.delete(routes[-1])
+            await self._routing.delete(through_gateway)
 
     def _reminder(self, interface: str) -> Rule:
         """Return the rule without effect which records that src_valid_mark was off."""
@@ -109,11 +131,15 @@ class Kernel:
     async def _remove_other_routes(self, paths: Sequence[Path]) -> None:
         wanted = {route for path in paths for route in rules.routes(path, self._numbers)}
         tables = range(self._numbers.table, self._numbers.table + PATHS_MAX)
-        stale = [route for table in tables async for route in self._routing.routes(table) if route not in wanted]
+        stale = []
+        for table in tables:
+            stale += [route async for route in self._routing.routes(table) if route not in wanted]
         for route in stale:
             await self._routing.delete(route)
-        used = {(route.link, route.gateway) for route in stale if route.gateway} | {path.next_hop for path in self._paths}
-        for next_hop in used - {path.next_hop for path in paths}:
+        old_next_hops = {(route.link, route.gateway) for route in stale if route.gateway}
+        old_next_hops |= {path.next_hop for path in self._paths}
+        wanted_next_hops = {path.next_hop for path in paths}
+        for next_hop in old_next_hops - wanted_next_hops:
             await gateway.forget(Neighbor(*next_hop))
 
     async def _remove_other_rules(self, paths: Sequence[Path]) -> None:

@@ -38,23 +38,43 @@ class Path(msgspec.Struct, frozen=True):
 
 def paths(world: World, before: Collection[Path] = ()) -> list[Path]:
     """Return this node's paths. One from `before` outlasts the node's selection, because connections may still drain here."""
-    selected = election.cluster_index(world.cluster).selected_nodes
-    known = {name for path in before for name in path.advertisements}
-    found: dict[tuple[Link, IPAddress], Path] = {}
-    for advert in sorted(world.cluster.config.l2_advertisements, key=lambda advert: world.me not in selected[advert.name]):
-        for gateway in advert.gateways if world.me in selected[advert.name] or advert.name in known else ():
-            ranges = tuple(ranges_of(advert, gateway.version, world))
-            for link in _links(advert, gateway, ranges, world) if ranges else ():
-                if path := found.get((link, gateway.ip)) or _new_path(link, gateway, found.values()):
-                    names = (*path.advertisements, advert.name)
-                    found[link, gateway.ip] = replace(path, ranges=path.ranges + ranges, advertisements=names)
-    return list(found.values())
+    selected_nodes = election.cluster_index(world.cluster).selected_nodes
+    advertisements = world.cluster.config.l2_advertisements
+    names_before = {name for path in before for name in path.advertisements}
+    selecting = own_advertisements(world)
+    not_selecting = [advertisement for advertisement in advertisements if world.me not in selected_nodes[advertisement.name]]
+    draining = [advertisement for advertisement in not_selecting if advertisement.name in names_before]
+    by_next_hop: dict[tuple[Link, IPAddress], Path] = {}
+    for advertisement in selecting + draining:  # In this order, because the numbers may run out.
+        for gateway in advertisement.gateways:
+            _add_paths(by_next_hop, advertisement, gateway, world)
+    return list(by_next_hop.values())
+
+
+def _add_paths(
+    by_next_hop: dict[tuple[Link, IPAddress], Path], advertisement: L2Advertisement, gateway: InterfaceAddress, world: World
+) -> None:
+    """Add an advertisement's ranges to the path through a gateway, on each interface that may lead to it."""
+    ranges = tuple(ranges_of(advertisement, gateway.version, world))
+    if not ranges:
+        return
+    for link in _links(advertisement, gateway, ranges, world):
+        path = by_next_hop.get((link, gateway.ip))
+        if path is None:
+            path = _new_path(link, gateway, by_next_hop.values())
+        if path is not None:
+            names = (*path.advertisements, advertisement.name)
+            by_next_hop[link, gateway.ip] = replace(path, ranges=path.ranges + ranges, advertisements=names)
 
 
 def own_advertisements(world: World) -> list[L2Advertisement]:
     """Return the L2Advertisements that select this node."""
-    selected = election.cluster_index(world.cluster).selected_nodes
-    return [advert for advert in world.cluster.config.l2_advertisements if world.me in selected[advert.name]]
+    selected_nodes = election.cluster_index(world.cluster).selected_nodes
+    return [
+        advertisement
+        for advertisement in world.cluster.config.l2_advertisements
+        if world.me in selected_nodes[advertisement.name]
+    ]
 
 
 def ranges_of(advertisement: L2Advertisement, version: int, world: World) -> Iterator[AddressRange]:
@@ -66,8 +86,9 @@ def ranges_of(advertisement: L2Advertisement, version: int, world: World) -> Ite
 
 def expected_links(advertisement: L2Advertisement, address: IPAddress, world: World) -> tuple[Link, ...]:
     """Return those of an advertisement's interfaces that may be in the VLAN of an address."""
-    names = interfaces.select(world.links, advertisement.interfaces or None, address.version).usable
-    return arrival.links_for(address, (link for link in world.links if link.name in names))
+    selection = interfaces.select(world.links, advertisement.interfaces or None, address.version)
+    usable_links = (link for link in world.links if link.name in selection.usable)
+    return arrival.links_for(address, usable_links)
 
 
 def describe(advertisement: L2Advertisement, span: AddressRange, **fields: str) -> dict[str, object]:
@@ -79,15 +100,34 @@ def _links(
     advertisement: L2Advertisement, gateway: InterfaceAddress, ranges: tuple[AddressRange, ...], world: World
 ) -> list[Link]:
     """If no subnet identifies the interface, one without an address is likelier than one in another subnet."""
-    links = expected_links(advertisement, ranges[0].first if gateway.ip.is_link_local else gateway.ip, world)
-    return [link for link in links if all(subnet.version != gateway.version for subnet in link.subnets)] or list(links)
+    # A link-local gateway says nothing about its VLAN, but the pool does.
+    address_in_vlan = ranges[0].first if gateway.ip.is_link_local else gateway.ip
+    links = expected_links(advertisement, address_in_vlan, world)
+    unnumbered = [link for link in links if not _subnets_of(link, gateway.version)]
+    return unnumbered or list(links)
 
 
-def _new_path(link: Link, gateway: InterfaceAddress, others: Collection[Path]) -> Path | None:
-    """The number follows from the interface's name, so that open connections keep it through restarts and other changes."""
-    taken, first = {path.number for path in others if path.gateway.version == gateway.version}, crc32(link.name.encode())
-    free = (number for step in range(PATHS_MAX) if (number := (first + step) % PATHS_MAX) not in taken)
-    subnets = tuple(subnet for subnet in link.subnets if subnet.version == gateway.version)
+def _subnets_of(link: Link, version: int) -> tuple[Network, ...]:
+    return tuple(subnet for subnet in link.subnets if subnet.version == version)
+
+
+def _new_path(link: Link, gateway: InterfaceAddress, existing: Collection[Path]) -> Path | None:
+    """Return a path without ranges; None if all numbers are taken."""
+    taken = {path.number for path in existing if path.gateway.version == gateway.version}
+    number = _free_number(link, taken)
+    if number is None:
+        return None
+    subnets = _subnets_of(link, gateway.version)
     if not any(gateway.ip in subnet for subnet in subnets):
         subnets += (gateway.network,)
-    return next((Path(link, gateway.ip, subnets, number) for number in free), None)
+    return Path(link, gateway.ip, subnets, number)
+
+
+def _free_number(link: Link, taken: Collection[int]) -> int | None:
+    """The number follows from the interface's name, so that open connections keep it through restarts and other changes."""
+    preferred = crc32(link.name.encode())
+    for step in range(PATHS_MAX):
+        number = (preferred + step) % PATHS_MAX
+        if number not in taken:
+            return number
+    return None

@@ -18,18 +18,25 @@ LABEL: Final = "metallb-py"
 
 def first_priority(version: int, numbers: ReturnPathNumbers, foreign: Collection[Rule]) -> int | None:
     """Return the first of three free priorities ahead of such rules. A priority that the user has chosen is not overruled."""
+    chosen_by_user = numbers.priority != DEFAULT_PRIORITY
     rules = [rule for rule in foreign if rule.version == version]
-    rivals = [rule.priority for rule in rules if rule.source and rule.action == Action.LOOKUP]
-    if numbers.priority != DEFAULT_PRIORITY or not rivals or min(rivals) > numbers.priority:
+    source_rules = [rule for rule in rules if rule.source and rule.action == Action.LOOKUP]
+    first_rival = min((rule.priority for rule in source_rules), default=None)
+    if chosen_by_user or first_rival is None or first_rival > numbers.priority:
         return None
     taken = {rule.priority for rule in rules}
-    return next((first for first in range(min(rivals) - 3, 0, -1) if taken.isdisjoint(range(first, first + 3))), None)
+    nearest_first = range(first_rival - 3, 0, -1)
+    free = (first for first in nearest_first if taken.isdisjoint(range(first, first + 3)))
+    return next(free, None)
 
 
-def repeated(every: Collection[Rule], numbers: ReturnPathNumbers) -> set[Rule]:
+def repeated(all_rules: Collection[Rule], numbers: ReturnPathNumbers) -> set[Rule]:
     """Return those of a node's rules that a speaker has repeated."""
-    labels = {rule for rule in every if (rule.action, rule.incoming) == (Action.NOP, LABEL)}
+    labels = {rule for rule in all_rules if rule.action == Action.NOP and rule.incoming == LABEL}
     tables = range(numbers.table, numbers.table + PATHS_MAX)
+    # Ahead of each label are a jump to it, and the lookups that this skips.
     jumps = {(label.priority - 2, Action.GOTO, label.priority) for label in labels}
-    ours = jumps | {(label.priority - 1, Action.LOOKUP, table) for label in labels for table in tables}
-    return labels | {rule for rule in every if rule.by_kernel and (rule.priority, rule.action, rule.target) in ours}
+    lookups = {(label.priority - 1, Action.LOOKUP, table) for label in labels for table in tables}
+    expected = jumps | lookups
+    like_ours = {rule for rule in all_rules if (rule.priority, rule.action, rule.target) in expected}
+    return labels | {rule for rule in like_ours if rule.by_kernel}

@@ -64,12 +64,21 @@ def marking(paths: Collection[Path], host: Host) -> Ruleset:
 
 
 def _marking(path: Path, host: Host) -> Iterator[tuple[str, str]]:
-    mask, mark, connections = host.marks.mask, host.marks.of(path), for_connections(host.numbers)
-    came_in, family = f'iifname "{path.link.name}"', "ip" if path.gateway.version == 4 else "ip6"
-    ranges = ", ".join(sorted({f"{span.first}-{span.last}" if span.size > 1 else str(span.first) for span in path.ranges}))
-    to_pool = f"{family} daddr {{ {ranges} }}"
-    ours, mark_connection = (render("ct", connections.mask, connections.of(path)) for render in (_has, _set))
-    marked, mark_packet, unmark = _has("meta", mask, mark), _set("meta", mask, mark), _set("meta", mask, 0)
+    """Yield each rule of a path with its chain."""
+    came_in = f'iifname "{path.link.name}"'
+    family = "ip" if path.gateway.version == 4 else "ip6"
+    to_pool = f"{family} daddr {{ {_pool_elements(path)} }}"
+
+    connection_marks = for_connections(host.numbers)
+    ours = _has("ct", connection_marks.mask, connection_marks.of(path))
+    mark_connection = _set("ct", connection_marks.mask, connection_marks.of(path))
+
+    mask = host.marks.mask
+    mark = host.marks.of(path)
+    marked = _has("meta", mask, mark)
+    mark_packet = _set("meta", mask, mark)
+    mark_hairpin = _set("meta", mask, mark | host.marks.hairpin)
+    unmark = _set("meta", mask, 0)
 
     # A packet that has a mark this early may be matched by all 32 bits, as on its way to Cilium's proxy.
     yield "before-filters", f"{came_in} {to_pool} meta mark 0 {mark_packet}"
@@ -79,15 +88,28 @@ def _marking(path: Path, host: Host) -> Iterator[tuple[str, str]]:
     yield "arriving", f"{came_in} {to_pool} ct direction reply {marked} {unmark}"
     for proxy, alias in _aliases(path, host):
         proxied = _has("meta", proxy.mask, proxy.mark)
-        yield "after-filters", f"{came_in} {proxied} {_set('meta', proxy.mask | mask, alias)} accept"
-        yield "delivered", f"{came_in} {_has('meta', mask, alias)} {_set('meta', mask, proxy.mark)} accept"
-    yield "after-filters", f"{ours} ct direction reply {came_in} {_set('meta', mask, mark | host.marks.hairpin)} accept"
+        set_alias = _set("meta", proxy.mask | mask, alias)
+        has_alias = _has("meta", mask, alias)
+        restore_proxy_mark = _set("meta", mask, proxy.mark)
+        yield "after-filters", f"{came_in} {proxied} {set_alias} accept"
+        yield "delivered", f"{came_in} {has_alias} {restore_proxy_mark} accept"
+    yield "after-filters", f"{ours} ct direction reply {came_in} {mark_hairpin} accept"
     yield "after-filters", f"{ours} ct direction reply {mark_packet} accept"
     yield "after-filters", f"{ours} {came_in} {mark_packet} accept"
     yield "from-node", f"{ours} ct direction reply {mark_packet} accept"
     yield "delivered", f"{ours} {unmark}"
     # Another program may have saved the packet's whole mark over the connection's.
-    yield "routed", f"{_has('meta', host.marks.path_mask, mark)} ct original {to_pool} {mark_connection} {unmark}"
+    marked_for_path = _has("meta", host.marks.path_mask, mark)
+    yield "routed", f"{marked_for_path} ct original {to_pool} {mark_connection} {unmark}"
+
+
+def _pool_elements(path: Path) -> str:
+    """Return a path's ranges as the elements of an nftables set."""
+    elements = set()
+    for span in path.ranges:
+        element = f"{span.first}-{span.last}" if span.size > 1 else str(span.first)
+        elements.add(element)
+    return ", ".join(sorted(elements))
 
 
 def _has(owner: str, mask: int, value: int) -> str:
@@ -103,34 +125,48 @@ def _aliases(path: Path, host: Host) -> list[tuple[Rule, int]]:
 
     With src_valid_mark, the proxy's own rule would make the client look like a local address, and the packet like a forgery.
     """
-    spare = (number * host.marks.hairpin for number in range(31, 0, -1))
-    free = (mark for mark in spare if not any(proxy.matches(mark) for proxy in host.proxies))
-    return list(zip(host.proxies, free, strict=False)) if path in host.filtered else []
+    if path not in host.filtered:
+        return []
+
+    def is_free(mark: int) -> bool:
+        return not any(proxy.matches(mark) for proxy in host.proxies)
+
+    # The marks without the flag bit belong to no path.
+    spare_marks = (number * host.marks.hairpin for number in range(31, 0, -1))
+    free_marks = filter(is_free, spare_marks)
+    return list(zip(host.proxies, free_marks, strict=False))
 
 
 def routing(path: Path, host: Host) -> list[Rule]:
     """Return the routing rules, in the order in which to add them. Requests jump over the path's table, and are routed as before."""
-    version, name, marks = path.gateway.version, path.link.name, host.marks
-    first, table = host.numbers.priority, host.numbers.table + path.number
+    version = path.gateway.version
+    interface = path.link.name
+    marks = host.marks
+    first = host.numbers.priority
+    table = host.numbers.table + path.number
 
     def reply_rules(priority: int, label: str = "") -> Iterator[Rule]:
-        yield Rule(version, priority + 2, Action.NOP, incoming=label)
-        yield Rule(version, priority, Action.GOTO, priority + 2, marks.of(path), marks.mask, name)
+        jump_target = priority + 2
+        yield Rule(version, jump_target, Action.NOP, incoming=label)
+        yield Rule(version, priority, Action.GOTO, jump_target, marks.of(path), marks.mask, interface)
         yield Rule(version, priority + 1, Action.LOOKUP, table, marks.of(path), marks.path_mask)
 
-    found = [
-        *reply_rules(first),
-        *(Rule(version, first, Action.LOOKUP, proxy.target, alias, marks.mask, name) for proxy, alias in _aliases(path, host)),
-    ]
-    if earlier := host.repeat_at.get(version):
-        found += reply_rules(earlier, LABEL)
+    rules = list(reply_rules(first))
+    for proxy, alias in _aliases(path, host):
+        rules.append(Rule(version, first, Action.LOOKUP, proxy.target, alias, marks.mask, interface))
+    earlier_priority = host.repeat_at.get(version)
+    if earlier_priority:
+        rules += reply_rules(earlier_priority, LABEL)
     if version in host.unrouted:  # The kernel sends "fragmentation needed" only if it finds a route without the mark.
-        found.append(Rule(version, first + LAST_RESORT, Action.LOOKUP, table, incoming="lo", ip_protocol=_ICMP[version]))
-    return found
+        rules.append(Rule(version, first + LAST_RESORT, Action.LOOKUP, table, incoming="lo", ip_protocol=_ICMP[version]))
+    return rules
 
 
 def routes(path: Path, numbers: ReturnPathNumbers) -> list[Route]:
     """Return the route to the gateway itself, those to clients in the VLAN, and last the one through the gateway."""
-    table, index = numbers.table + path.number, path.link.index
-    default = Route(table, ip_network(OFF_LINK[path.gateway.version]), index, path.gateway)
-    return [*(Route(table, subnet, index) for subnet in (ip_network(path.gateway), *path.subnets)), default]
+    table = numbers.table + path.number
+    index = path.link.index
+    to_gateway = Route(table, ip_network(path.gateway), index)
+    to_local_clients = [Route(table, subnet, index) for subnet in path.subnets]
+    through_gateway = Route(table, ip_network(OFF_LINK[path.gateway.version]), index, path.gateway)
+    return [to_gateway, *to_local_clients, through_gateway]

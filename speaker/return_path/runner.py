@@ -74,50 +74,77 @@ class ReturnPaths:
         finally:
             self.settled.set()
             while self._gateways:
-                self._gateways.popitem()[1].close()
+                _, router = self._gateways.popitem()
+                router.close()
 
     async def _run_rounds(self) -> None:
-        seen = seen_filters = None
-        for number in count():
+        last_inputs = None
+        last_filters = None
+        for round_number in count():
             world = self._world()
-            if changed := seen != (inputs := (world.cluster.config, world.cluster.nodes.get(world.me), world.links)):
-                seen, self._paths = inputs, paths.paths(world, self._paths)
+            inputs = (world.cluster.config, world.cluster.nodes.get(world.me), world.links)
+            inputs_changed = inputs != last_inputs
+            if inputs_changed:
+                self._paths = paths.paths(world, self._paths)
+                last_inputs = inputs
             error = await _error_of(self._apply, self._paths)
             await self._follow_gateways()
             self._report(world, error)
             self._publish(dict(self._states(world)))
-            if error or self._all_resolved or number >= SETTLE_ROUNDS:
+            if error or self._all_resolved or round_number >= SETTLE_ROUNDS:
                 self.settled.set()
             filters = [rp_filter(path.link.name, self._host.read_sysctl) for path in self._paths]
-            if changed or filters != seen_filters or number % ASYMMETRY_ROUNDS == 0:
-                seen_filters = filters
+            if inputs_changed or filters != last_filters or round_number % ASYMMETRY_ROUNDS == 0:
+                last_filters = filters
                 with suppress(OSError):
-                    self._asymmetric = await asymmetry.find(world, self._host)
-                    self._too_strict = {
-                        path for path in self._paths if await asymmetry.drops_requests_for_other_nodes(path, world, self._host)
-                    }
+                    await self._check_routing(world)
             await asyncio.sleep(RETRY_S if error else INTERVAL_S)
+
+    async def _check_routing(self, world: World) -> None:
+        """Find where the node's own routes and filters make clients fail."""
+        self._asymmetric = await asymmetry.find(world, self._host)
+        too_strict = set()
+        for path in self._paths:
+            if await asymmetry.drops_requests_for_other_nodes(path, world, self._host):
+                too_strict.add(path)
+        self._too_strict = too_strict
 
     async def _apply(self, wanted: list[Path]) -> None:
         """Update the rules. Only an error that concerns all paths is raised."""
-        self._errors, kernel = {}, self._kernel
-        if await kernel.read_rules(wanted):
-            self._errors = {path: kernel.collision(path) or await _error_of(kernel.add_rules, path) for path in wanted}
-            if NOT_PERMITTED not in self._errors.values():
-                await kernel.keep_only([path for path in wanted if not kernel.collision(path)])
+        self._errors = {}
+        has_work = await self._kernel.read_rules(wanted)
+        if not has_work:
+            return
+        self._errors = {path: await self._add_rules(path) for path in wanted}
+        if NOT_PERMITTED in self._errors.values():
+            return
+        without_collision = [path for path in wanted if not self._kernel.collision(path)]
+        await self._kernel.keep_only(without_collision)
+
+    async def _add_rules(self, path: Path) -> str:
+        """Add a path's routing rules; return why that failed, or an empty string."""
+        collision = self._kernel.collision(path)
+        if collision:
+            return collision
+        return await _error_of(self._kernel.add_rules, path)
 
     async def _follow_gateways(self) -> None:
-        for key in self._gateways.keys() - set(map(_key, self._paths)):
+        wanted_keys = {_key(path) for path in self._paths}
+        for key in self._gateways.keys() - wanted_keys:
             self._gateways.pop(key).close()
-        ready, self._all_resolved = [path for path, error in self._errors.items() if not error], True
+        ready = [path for path, error in self._errors.items() if not error]
+        self._all_resolved = True  # Until _follow_gateway() finds one that is not.
         errors = await asyncio.gather(*(_error_of(self._follow_gateway, path) for path in ready))
         self._errors.update(zip(ready, errors, strict=True))
 
     async def _follow_gateway(self, path: Path) -> None:
-        if (router := self._gateways.get(_key(path))) is None:
-            router = self._gateways[_key(path)] = gateway.Gateway(path)
+        router = self._gateways.get(_key(path))
+        if router is None:
+            router = gateway.Gateway(path)
+            self._gateways[_key(path)] = router
         await router.refresh(path, self._sender)
-        if not (resolved := await router.entry.is_resolved()):
+        resolved = await router.entry.is_resolved()
+        if not resolved:
             await asyncio.sleep(REPLY_S)
             resolved = await router.entry.is_resolved()
         self._all_resolved &= resolved
@@ -128,9 +155,11 @@ class ReturnPaths:
         """Return the IP from which to ask for a gateway. Some routers answer only their own subnet."""
         if path.gateway.version == 6:
             return ip_address(path.link.link_local) if path.link.link_local else None
-        for allowed in ([subnet for subnet in path.subnets if path.gateway in subnet], path.ranges):
+        gateway_subnets = [subnet for subnet in path.subnets if path.gateway in subnet]
+        for allowed in (gateway_subnets, path.ranges):
             for ip in self._own_ips(path.link.name):
-                if ip != path.gateway and any(ip in block for block in allowed):
+                is_allowed = any(ip in block for block in allowed)
+                if is_allowed and ip != path.gateway:
                     return ip
         return None
 
@@ -138,43 +167,57 @@ class ReturnPaths:
         if self._kernel.collision(path):
             return GatewayState.SILENT
         router = self._gateways.get(_key(path))
-        return GatewayState.DOUBTFUL if router is None or self._errors.get(path) else router.contact.state
+        if router is None or self._errors.get(path):
+            return GatewayState.DOUBTFUL
+        return router.contact.state
 
     def _own_paths(self, advertisement: str, address: IPAddress) -> list[Path]:
         return [path for path in self._paths if path.gateway == address and advertisement in path.advertisements]
 
-    def _combined_state(self, own: list[Path]) -> GatewayState:
+    def _combined_state(self, own_paths: list[Path]) -> GatewayState:
         """Of several interfaces, one with an answer is enough."""
-        states = set(map(self._state, own))
+        states = set(map(self._state, own_paths))
         return GatewayState.ANSWERS if GatewayState.ANSWERS in states else min(states)
 
     def _states(self, world: World) -> Iterator[tuple[Fault, GatewayState]]:
         for advertisement in paths.own_advertisements(world):
-            for router in advertisement.gateways:
-                if own := self._own_paths(advertisement.name, router.ip):
-                    yield Fault(Check.UNREACHABLE, OFF_LINK[router.version], advertisement.name), self._combined_state(own)
+            for address in advertisement.gateways:
+                own_paths = self._own_paths(advertisement.name, address.ip)
+                if own_paths:
+                    fault = Fault(Check.UNREACHABLE, OFF_LINK[address.version], advertisement.name)
+                    yield fault, self._combined_state(own_paths)
 
     def _report(self, world: World, error: str) -> None:
-        before, self._warned, self._failing = self._warned, set(), []
+        warned_before = self._warned
+        self._warned = set()
+        self._failing = []
         for advertisement in paths.own_advertisements(world):
-            for ip in (each.ip for each in advertisement.gateways):
+            for address in advertisement.gateways:
+                ip = address.ip
                 problem = error or self._problem(advertisement.name, ip)
-                for span in paths.ranges_of(advertisement, ip.version, world) if problem else ():
+                if not problem:
+                    continue
+                for span in paths.ranges_of(advertisement, ip.version, world):
                     self._failing.append(paths.describe(advertisement, span, gateway=str(ip), problem=problem))
                     self._warned.add((advertisement.name, f'node "{world.me}" does not reply through {ip}: {problem}'))
-        for name, text in sorted(self._warned - before):
+        for name, text in sorted(self._warned - warned_before):
             self._warn(name, text)
 
     def _problem(self, advertisement: str, address: IPAddress) -> str:
-        own = self._own_paths(advertisement, address)
-        if not own:
+        own_paths = self._own_paths(advertisement, address)
+        if not own_paths:
             return f"it has no usable interface for the L2Advertisement, or more than {PATHS_MAX} gateways"
-        if errors := [error for path in own if (error := self._errors.get(path))]:
-            return errors[0]
-        if self._combined_state(own) is GatewayState.SILENT:
-            return f"the gateway does not answer on {', '.join(path.link.name for path in own)}"
-        if strict := [path.link.name for path in own if path in self._too_strict]:
-            return f"rp_filter=1 drops the requests for Pods that are routed through {strict[0]} too; set rp_filter=2 on it"
+        for path in own_paths:
+            error = self._errors.get(path)
+            if error:
+                return error
+        if self._combined_state(own_paths) is GatewayState.SILENT:
+            interfaces = ", ".join(path.link.name for path in own_paths)
+            return f"the gateway does not answer on {interfaces}"
+        for path in own_paths:
+            if path in self._too_strict:
+                name = path.link.name
+                return f"rp_filter=1 drops the requests for Pods that are routed through {name} too; set rp_filter=2 on it"
         return ""
 
     async def stop(self, *, replaced: bool) -> None:
@@ -190,23 +233,23 @@ class ReturnPaths:
     def report(self) -> Mapping[str, Any]:
         """Return the state for /status."""
         return {
-            "paths": [
-                {
-                    "interface": path.link.name,
-                    "gateway": str(path.gateway),
-                    "subnets": list(map(str, path.subnets)),
-                    "ranges": [
-                        {"first": str(span.first), "last": str(span.last)} for span in path.ranges if not self._errors.get(path)
-                    ],
-                }
-                for path in self._paths
-            ],
+            "paths": [self._describe(path) for path in self._paths],
             "problems": self._failing,
             "asymmetric": self._asymmetric,
         }
 
+    def _describe(self, path: Path) -> dict[str, object]:
+        ranges_in_effect = () if self._errors.get(path) else path.ranges
+        return {
+            "interface": path.link.name,
+            "gateway": str(path.gateway),
+            "subnets": [str(subnet) for subnet in path.subnets],
+            "ranges": [{"first": str(span.first), "last": str(span.last)} for span in ranges_in_effect],
+        }
+
 
 def _key(path: Path) -> object:
+    """Identifies a Gateway. An interface that was created anew needs new sockets."""
     return path.next_hop, path.link.incarnation
 
 
@@ -214,5 +257,7 @@ async def _error_of(step: Callable[[T], Awaitable[None]], subject: T) -> str:
     try:
         await step(subject)
     except OSError as error:
-        return NOT_PERMITTED if error.errno == errno.EPERM else str(error).removeprefix(f"[Errno {error.errno}] ")
+        if error.errno == errno.EPERM:
+            return NOT_PERMITTED
+        return str(error).removeprefix(f"[Errno {error.errno}] ")
     return ""
