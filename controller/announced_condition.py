@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import sys
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -38,6 +37,7 @@ from controller.speaker_state import PodView, pod_view, speakers_of
 from kube import objects
 from kube.client import KubeClient, PatchKind
 from kube.errors import Forbidden, NotFound
+from kube.interning import interned
 from kube.objects import SERVICE_NAME_LABEL, ObjectKey, timestamp
 from kube.resources import ENDPOINT_SLICES, NODES, PODS, SERVICE_BGP_STATUSES, SERVICE_L2_STATUSES, SERVICES
 from kube.status_verb import StatusUpdater
@@ -71,10 +71,17 @@ class Report(msgspec.Struct, frozen=True):
 def report(document: objects.RawObject) -> Report:
     """Reduce a status object to the fields that are cached."""
     labels = document.metadata.labels or {}
-    service = ServiceKey(f"{labels.get(LABEL_SERVICE_NAMESPACE, '')}/{labels.get(LABEL_SERVICE_NAME, '')}")
-    peers = tuple(map(sys.intern, (document.document.get("status") or {}).get("peers") or ()))
+    namespace = labels.get(LABEL_SERVICE_NAMESPACE, "")
+    name = labels.get(LABEL_SERVICE_NAME, "")
+    status = document.document.get("status") or {}
+    peers = status.get("peers") or ()
     return Report(
-        ObjectKey(document.key), document.uid, document.version, service, sys.intern(labels.get(LABEL_NODE, "")), peers
+        key=ObjectKey(document.key),
+        uid=document.uid,
+        version=document.version,
+        service=ServiceKey(f"{namespace}/{name}"),
+        node=interned(labels.get(LABEL_NODE, "")),
+        peers=tuple(interned(peer) for peer in peers),
     )
 
 
@@ -99,6 +106,7 @@ class AnnouncedConditions:
         self._leads = leads
         self._lb_class = lb_class
         self._written: dict[ServiceKey, tuple[str, AnnouncedCondition | None]] = {}
+        """The Service's version after our last write, and the condition that we wrote."""
         client.on_restore.append(self._written.clear)
         self._unannounced_since: dict[ServiceKey, float] = {}
         """Since when each Service with an IP has been unannounced."""
@@ -106,9 +114,12 @@ class AnnouncedConditions:
         """When to recheck each of them."""
         self._claims_by_service: defaultdict[ServiceKey, dict[ObjectKey, tuple[Claim, ...]]] = defaultdict(dict)
         self._service_of: dict[ObjectKey, ServiceKey] = {}
-        self._any_report_seen = self._any_state_seen = False
-        """Whether any speaker has ever made a report, or had a ConfigurationState."""
-        self._any_speaker_running = self._any_node_eligible = True
+        self._any_report_seen = False
+        """Whether any speaker has ever made a report."""
+        self._any_state_seen = False
+        """Whether any speaker has ever had a ConfigurationState."""
+        self._any_speaker_running = True
+        self._any_node_eligible = True
         self._labels: tuple[float, Mapping[str, Mapping[str, str]]] | None = None
         """The labels of all nodes and when they were listed; fetched on demand."""
         self._worker: Worker[ServiceKey] = Worker(client, self._sync, PACE, log=log, failure_event="announced_not_written")
@@ -116,8 +127,9 @@ class AnnouncedConditions:
         self._reports: dict[str, Store[Report]] = {}
         self._watches: list[OptionalWatch[Report]] = []
         for resource, protocol in PROTOCOLS:
-            store = self._reports[protocol] = Store[Report]()
-            store.follow(lambda one: (one.service, one.node, one.peers), partial(self._on_report, protocol))
+            store = Store[Report]()
+            self._reports[protocol] = store
+            store.follow(lambda cached: (cached.service, cached.node, cached.peers), partial(self._on_report, protocol))
             self._watches.append(
                 OptionalWatch(
                     client,
@@ -125,7 +137,7 @@ class AnnouncedConditions:
                     store,
                     namespace=configuration.namespace,
                     dirty=asyncio.Event(),
-                    fingerprint=lambda one: one.service,
+                    fingerprint=lambda cached: cached.service,
                     others_synced=lambda: not stores.unsynced,
                     consequence="Services get no Announced condition",
                     log=log,
@@ -142,12 +154,14 @@ class AnnouncedConditions:
             self._pods,
             namespace=configuration.namespace,
             dirty=asyncio.Event(),
-            fingerprint=lambda one: (one.node, one.running),
+            fingerprint=lambda pod: (pod.node, pod.running),
             others_synced=lambda: not stores.unsynced,
             consequence="the Announced condition does not notice a crashed speaker on a healthy node",
             log=log,
         )
-        stores.services.follow(lambda one: (one.recorded.addresses, one.announced, one.load_balancer), self._enqueue)
+        stores.services.follow(
+            lambda service: (service.recorded.addresses, service.announced, service.load_balancer), self._enqueue
+        )
 
     def tasks(self) -> Iterator[tuple[str, Callable[[], Awaitable[None]]]]:
         """Yield the name and coroutine function of each task."""
@@ -159,22 +173,26 @@ class AnnouncedConditions:
 
     def _on_report(self, protocol: str, key: ObjectKey) -> None:
         """Handle a new, changed or deleted report of a speaker."""
-        one = self._reports[protocol].get(key)
-        if (before := self._service_of.pop(key, None)) is not None:
-            self._claims_by_service[before].pop(key, None)
-            if not self._claims_by_service[before]:
-                del self._claims_by_service[before]
-            self._enqueue(before)
-        if one is not None:
-            self._any_report_seen = True
-            self._service_of[key] = one.service
-            self._claims_by_service[one.service][key] = (
-                tuple(Claim(one.node, peer) for peer in one.peers) if protocol == "BGP" else (Claim(one.node),)
-            )
-            self._enqueue(one.service)
+        service_before = self._service_of.pop(key, None)
+        if service_before is not None:
+            self._claims_by_service[service_before].pop(key, None)
+            if not self._claims_by_service[service_before]:
+                del self._claims_by_service[service_before]
+            self._enqueue(service_before)
+        latest = self._reports[protocol].get(key)
+        if latest is None:
+            return
+        self._any_report_seen = True
+        self._service_of[key] = latest.service
+        self._claims_by_service[latest.service][key] = _claims_in(latest, protocol)
+        self._enqueue(latest.service)
 
     def _enqueue(self, key: str) -> None:
         self._worker.request(ServiceKey(key))
+
+    def _enqueue_all(self) -> None:
+        for key in self._stores.services.snapshot():
+            self._enqueue(key)
 
     async def _recheck(self) -> None:
         """Recheck unannounced Services periodically, and all Services when leadership or _can_decide() changes."""
@@ -182,60 +200,77 @@ class AnnouncedConditions:
         while True:
             self._refresh_cluster_facts()
             self._refresh_speakers()
-            before, active = active, self._leads() and self._can_decide()
-            now = asyncio.get_running_loop().time()
-            for one in [key for key, at in self._due.items() if at <= now]:
-                if one in self._unannounced_since:
-                    self._due[one] = now + RECHECK_S
-                    self._enqueue(one)
-                else:
-                    del self._due[one]
-            if active != before:
-                for key in self._stores.services.snapshot():
-                    self._enqueue(key)
+            was_active = active
+            active = self._leads() and self._can_decide()
+            self._enqueue_due()
+            if active != was_active:
+                self._enqueue_all()
             await asyncio.sleep(STEP_S)
+
+    def _enqueue_due(self) -> None:
+        now = asyncio.get_running_loop().time()
+        due_services = [key for key, due_at in self._due.items() if due_at <= now]
+        for key in due_services:
+            if key in self._unannounced_since:
+                self._due[key] = now + RECHECK_S
+                self._enqueue(key)
+            else:
+                del self._due[key]
 
     def _refresh_cluster_facts(self) -> None:
         """Update whether any speaker is running, and whether any node is eligible."""
-        has_states = any(one.node for one in self._stores.node_stores.states.snapshot().values())
+        has_states = any(state.node for state in self._stores.node_stores.states.snapshot().values())
         self._any_state_seen |= has_states
         # MetalLB's speakers have ConfigurationStates only since 0.15.3.
         self._any_speaker_running = has_states or bool(self._service_of) or not self._any_state_seen
         nodes = self._stores.node_stores.nodes.snapshot().values()
         honour = self._honour_exclude_label()
-        excluded = (node_obstacle(has_exclude_label=one.excluded, honour_exclude_label=honour) for one in nodes)
+        excluded = (node_obstacle(has_exclude_label=node.excluded, honour_exclude_label=honour) for node in nodes)
         self._any_node_eligible = not nodes or not all(excluded)
 
     def _honour_exclude_label(self) -> bool:
-        return not any(one.ignores_exclude_label for one in self._pods.snapshot().values())
+        return not any(pod.ignores_exclude_label for pod in self._pods.snapshot().values())
 
     def _refresh_speakers(self) -> None:
         """Update the state of the speakers, and recheck the Services of the nodes where it changed."""
-        node_stores, old = self._stores.node_stores, self._state
+        node_stores = self._stores.node_stores
         if not (node_stores.nodes.synced and node_stores.states.synced and self._pods.synced):
             return
-        pods = [(one.node, one.running) for one in self._pods.snapshot().values()]
-        new = self._state = speakers_of(node_stores.nodes.snapshot().values(), node_stores.states.snapshot().values(), pods)
-        self._rollout = any(one.in_rollout and one.node not in new.unreachable for one in self._pods.snapshot().values())
+        nodes = node_stores.nodes.snapshot().values()
+        states = node_stores.states.snapshot().values()
+        pods = self._pods.snapshot().values()
+        old = self._state
+        new = speakers_of(nodes, states, [(pod.node, pod.running) for pod in pods])
+        self._state = new
+        nodes_in_rollout = {pod.node for pod in pods if pod.in_rollout}
+        self._rollout = bool(nodes_in_rollout - new.unreachable)
         if self._rollout:
             self._rollout_seen_at = asyncio.get_running_loop().time()
         if old is None:
-            for key in self._stores.services.snapshot():
-                self._enqueue(key)
+            self._enqueue_all()
         elif new != old:
-            nodes = {*old.nodes, *new.nodes, *old.stopped, *new.stopped, *old.sessions, *new.sessions}
-            changed = {n for n in nodes if (old.why_down(n), old.sessions.get(n)) != (new.why_down(n), new.sessions.get(n))}
+            changed_nodes = _changed_nodes(old, new)
             for service in self._claims_by_service:
-                if any(claim.node in changed for claim in self._claims(service)):
+                if any(claim.node in changed_nodes for claim in self._claims(service)):
                     self._enqueue(service)
 
     def _claims(self, service: ServiceKey) -> Iterator[Claim]:
-        return (claim for claims in self._claims_by_service.get(service, {}).values() for claim in claims)
+        for claims in self._claims_by_service.get(service, {}).values():
+            yield from claims
 
     def _can_decide(self) -> bool:
         """Return whether a missing report proves anything: all reports are synced, and a speaker has been seen."""
-        seen = all(one.granted for one in self._watches) and all(one.synced for one in self._reports.values())
-        return seen and (self._any_report_seen or self._any_state_seen)
+        all_granted = all(watch.granted for watch in self._watches)
+        all_synced = all(store.synced for store in self._reports.values())
+        any_speaker_seen = self._any_report_seen or self._any_state_seen
+        return all_granted and all_synced and any_speaker_seen
+
+    def _reports_forbidden(self) -> bool:
+        """Return whether RBAC has refused to list one kind of report."""
+        for store, watch in zip(self._reports.values(), self._watches, strict=True):
+            if store.synced and not watch.granted:
+                return True
+        return False
 
     async def _sync(self, key: ServiceKey) -> None:
         """Write the condition of a Service if it must change."""
@@ -245,14 +280,17 @@ class AnnouncedConditions:
             self._written.pop(key, None)
             return
         current = service.announced
-        if key in self._written and is_later(self._written[key][0], service.version):
-            current = self._written[key][1]  # The watch does not show our last write yet.
+        if key in self._written:
+            written_version, written_condition = self._written[key]
+            if is_later(written_version, service.version):
+                current = written_condition  # The watch does not show our last write yet.
         desired = await self._desired(service, current)
         if desired == current:
             return
         with suppress(NotFound):  # Deleted; the watch will report it.
             detailed = await self._in_detail(service, desired)
-            self._written[key] = await self._write(service, current, desired), desired
+            version = await self._write(service, current, desired)
+            self._written[key] = (version, desired)
             if detailed is not None and detailed.announced is False:
                 about = reference(key, service.uid, service.version)
                 self._recorder.emit(about, "Warning", "notAnnounced", note(service, detailed))
@@ -264,52 +302,63 @@ class AnnouncedConditions:
             return None
         if self._state is None:
             return current
+        config = self._configuration.compiled.config
         evidence = evaluate(self._claims(service.key), self._state)
         # A Service taken over from MetalLB is written to only if something is wrong with it.
         untouched = current is None and service.recorded.condition is None
-        if evidence.confirmed or (evidence.unverified and untouched):
+        presumed_announced = untouched and bool(evidence.unverified)
+        if evidence.confirmed or presumed_announced:
             self._unannounced_since.pop(service.key, None)
-            return (
-                None
-                if untouched
-                else condition_for(service, Facts(evidence=evidence, config=self._configuration.compiled.config))
-            )
+            if untouched:
+                return None
+            return condition_for(service, Facts(evidence=evidence, config=config))
         if not self._can_decide():
-            refused = any(
-                one.synced and not watch.granted for one, watch in zip(self._reports.values(), self._watches, strict=True)
-            )
-            return None if refused else current
+            return None if self._reports_forbidden() else current
+
         now = asyncio.get_running_loop().time()
-        pool = self._configuration.compiled.config.pool_of(service.recorded.addresses)
-        grace_s = GRACE_S + (CONFLICT_DETECTION_S if pool is not None and pool.conflict_detection else 0)
-        if now - self._unannounced_since.setdefault(service.key, now) < grace_s:
-            self._due[service.key] = self._unannounced_since[service.key] + grace_s
+        grace_s = self._grace_s(service)
+        unannounced_since = self._unannounced_since.setdefault(service.key, now)
+        if now - unannounced_since < grace_s:
+            self._due[service.key] = unannounced_since + grace_s
             return current
         if evidence.unverified or evidence.session_down:
-            return condition_for(service, Facts(evidence=evidence, config=self._configuration.compiled.config))
-        rollout_ends = self._unannounced_since[service.key] + ROLLOUT_S
+            return condition_for(service, Facts(evidence=evidence, config=config))
+
         # No Pod shows the rollout before the new one is created, nor between its readiness and its status objects.
         was_announced = current is not None and current.announced is not False
-        lost_in_rollout = was_announced and self._rollout_seen_at >= self._unannounced_since[service.key] - GRACE_S
-        if rollout := (self._rollout or lost_in_rollout) and now < rollout_ends:
+        lost_in_rollout = was_announced and self._rollout_seen_at >= unannounced_since - GRACE_S
+        rollout_ends = unannounced_since + ROLLOUT_S
+        rollout_explains_it = self._rollout or lost_in_rollout
+        rollout = rollout_explains_it and now < rollout_ends
+        if rollout:
             self._due[service.key] = rollout_ends
         facts = Facts(
             rollout=rollout,
             evidence=evidence,
-            config=self._configuration.compiled.config,
+            config=config,
             advertisements_synced=self._stores.validated_synced,
             any_speaker_running=self._any_speaker_running,
             any_node_eligible=self._any_node_eligible,
-            ready=None if (found := await self._endpoints(service.key)) is None else bool(found),
+            ready=await self._has_endpoints(service.key),
             sharer_announced=service.sharing.different_pods and self._is_sharer_announced(service, self._state),
         )
         return condition_for(service, facts)
 
+    def _grace_s(self, service: Service) -> float:
+        """Return how long a Service may be unannounced before that is reported."""
+        pool = self._configuration.compiled.config.pool_of(service.recorded.addresses)
+        if pool is not None and pool.conflict_detection:
+            return GRACE_S + CONFLICT_DETECTION_S
+        return GRACE_S
+
     def _is_sharer_announced(self, service: Service, speakers: Speakers) -> bool:
         addresses = set(service.recorded.addresses)
-        others = (other for other in self._stores.services.snapshot().values() if other.sharing.key == service.sharing.key)
-        sharers = (other for other in others if not addresses.isdisjoint(other.recorded.addresses))
-        return any(evaluate(self._claims(sharer.key), speakers).confirmed for sharer in sharers)
+        for candidate in self._stores.services.snapshot().values():
+            has_same_key = candidate.sharing.key == service.sharing.key
+            is_sharer = has_same_key and not addresses.isdisjoint(candidate.recorded.addresses)
+            if is_sharer and evaluate(self._claims(candidate.key), speakers).confirmed:
+                return True
+        return False
 
     def _is_ours(self, service: Service) -> bool:
         return service.load_balancer and serves(self._lb_class, service.load_balancer_class)
@@ -323,7 +372,20 @@ class AnnouncedConditions:
             )
         except Forbidden:
             return None
-        return [one for each in slices for one in each.endpoints or () if one.is_ready or one.conditions.serving]
+        endpoints: list[objects.Endpoint] = []
+        for endpoint_slice in slices:
+            endpoints += endpoint_slice.endpoints or ()
+        return [endpoint for endpoint in endpoints if endpoint.is_ready or endpoint.conditions.serving]
+
+    async def _has_endpoints(self, key: ServiceKey) -> bool | None:
+        endpoints = await self._endpoints(key)
+        return None if endpoints is None else bool(endpoints)
+
+    async def _serving_nodes(self, key: ServiceKey) -> frozenset[str] | None:
+        endpoints = await self._endpoints(key)
+        if endpoints is None:
+            return None
+        return frozenset(endpoint.node_name for endpoint in endpoints if endpoint.node_name)
 
     async def _in_detail(self, service: Service, desired: AnnouncedCondition | None) -> AnnouncedCondition | None:
         """Return the condition for the Event, with per-node reasons if the nodes differ."""
@@ -335,15 +397,15 @@ class AnnouncedConditions:
             labels = await self._labels_of_nodes()
         except Forbidden:
             return desired
-        found = await self._endpoints(service.key) if view.spec.external_traffic_policy == "Local" else None
-        serving = None if found is None else frozenset(one.node_name for one in found if one.node_name)
-        views = self._stores.node_stores.nodes.snapshot().values()
+        is_local = view.spec.external_traffic_policy == "Local"
+        serving = await self._serving_nodes(service.key) if is_local else None
+        node_views = self._stores.node_stores.nodes.snapshot().values()
         nodes = Nodes(
-            labels,
-            serving,
-            self._honour_exclude_label(),
-            frozenset(one.key for one in views if one.network_unavailable),
-            node_addresses.owners((NodeName(one.key), one.addresses) for one in views),
+            labels=labels,
+            serving=serving,
+            honour_exclude_label=self._honour_exclude_label(),
+            network_unavailable=frozenset(node.key for node in node_views if node.network_unavailable),
+            owners=node_addresses.owners((NodeName(node.key), node.addresses) for node in node_views),
         )
         reasons = refusals(service, self._configuration.compiled.config, nodes)
         return replace(desired, message=f"not announced: {reasons}") if reasons else desired
@@ -351,36 +413,66 @@ class AnnouncedConditions:
     async def _labels_of_nodes(self) -> Mapping[str, Mapping[str, str]]:
         """Return the labels of all nodes. Cached briefly: too large to watch, and too costly to list per Service."""
         now = asyncio.get_running_loop().time()
-        if self._labels is None or now - self._labels[0] > RECHECK_S:
-            listing = await self._client.list_all(NODES)
-            self._labels = now, {one.metadata.name: one.metadata.labels or {} for one in listing.items}
-        return self._labels[1]
+        if self._labels is not None:
+            listed_at, labels = self._labels
+            if now - listed_at <= RECHECK_S:
+                return labels
+        listing = await self._client.list_all(NODES)
+        labels = {}
+        for node in listing.items:
+            labels[node.metadata.name] = node.metadata.labels or {}
+        self._labels = (now, labels)
+        return labels
 
     async def _write(self, service: Service, current: AnnouncedCondition | None, desired: AnnouncedCondition | None) -> str:
         """Write or remove our condition and keep those of others; return the Service's new version."""
         namespace, _, name = service.key.partition("/")
-        transitioned = current is None or desired is None or current.announced != desired.announced
-        one = {
-            "type": observe.ANNOUNCED,
-            **({} if desired is None else condition(desired, timestamp() if transitioned else "")),
-        }
+        ours = {"type": observe.ANNOUNCED}
+        if desired is None:
+            ours["$patch"] = "delete"
+        else:
+            transitioned = current is None or current.announced != desired.announced
+            transition_time = timestamp() if transitioned else ""
+            ours |= condition(desired, transition_time)
 
         def replacement(document: Mapping[str, Any]) -> Mapping[str, Any]:
             status = dict(document.get("status", {}))
-            conditions = {each.get("type"): each for each in status.get("conditions") or []}
-            before = conditions.pop(observe.ANNOUNCED, {})
-            status["conditions"] = [*conditions.values(), *([] if desired is None else [{**before, **one}])]
+            conditions = status.get("conditions") or []
+            by_type = {entry.get("type"): entry for entry in conditions}
+            ours_before = by_type.pop(observe.ANNOUNCED, {})
+            if desired is not None:
+                by_type[observe.ANNOUNCED] = {**ours_before, **ours}
+            status["conditions"] = list(by_type.values())
             return {**document, "status": status}
 
-        patch = {"status": {"conditions": [one if desired is not None else {**one, "$patch": "delete"}]}}
-        return await self._updater.write(name, namespace, {"metadata": {"uid": service.uid}, **patch}, replacement)
+        patch = {"metadata": {"uid": service.uid}, "status": {"conditions": [ours]}}
+        return await self._updater.write(name, namespace, patch, replacement)
+
+
+def _claims_in(cached: Report, protocol: str) -> tuple[Claim, ...]:
+    if protocol == "BGP":
+        return tuple(Claim(cached.node, peer) for peer in cached.peers)
+    return (Claim(cached.node),)
+
+
+def _changed_nodes(old: Speakers, new: Speakers) -> set[str]:
+    """Return the nodes whose reports may now prove something else."""
+    changed = set()
+    for node in {*old.nodes, *new.nodes, *old.stopped, *new.stopped, *old.sessions, *new.sessions}:
+        speaker_changed = old.why_down(node) != new.why_down(node)
+        sessions_changed = old.sessions.get(node) != new.sessions.get(node)
+        if speaker_changed or sessions_changed:
+            changed.add(node)
+    return changed
 
 
 def condition(desired: AnnouncedCondition, transition_time: str) -> dict[str, str]:
     """Return the condition as JSON; `transition_time` is empty unless its status changes."""
-    detailed = {
+    fields = {
         "status": "Unknown" if desired.announced is None else str(desired.announced),
         "reason": desired.reason,
         "message": desired.message,
     }
-    return {**detailed, "lastTransitionTime": transition_time} if transition_time else detailed
+    if transition_time:
+        fields["lastTransitionTime"] = transition_time
+    return fields

@@ -89,7 +89,7 @@ class StatusWriter:
 
     def pending(self) -> Mapping[str, Mapping[str, Any]]:
         """Services not written yet, for /status."""
-        return {str(key): one for key, one in sorted(self._worker.pending().items())}
+        return {str(key): progress for key, progress in sorted(self._worker.pending().items())}
 
     async def _write(self, key: ServiceKey) -> bool:
         """Write a Service; return whether that reverted another client's write."""
@@ -123,7 +123,8 @@ class StatusWriter:
         namespace, _, name = key.partition("/")
         writer = ""
         with suppress(KubeError):
-            writer = ingress_manager((await self._client.get(SERVICES.raw(), name, namespace)).document)
+            service = await self._client.get(SERVICES.raw(), name, namespace)
+            writer = ingress_manager(service.document)
         write = self._source.next_write(key)  # The plan, or the leadership, may have changed meanwhile.
         if write is None or not write.reverts:
             return write
@@ -139,13 +140,15 @@ class StatusWriter:
         if self._source.is_unresolved(key):
             namespace, _, name = key.partition("/")
             with suppress(NotFound):  # Deleted; the watch will report it.
-                self._source.reread(await self._client.get(observe.REDUCED_SERVICES, name, namespace))
+                fresh = await self._client.get(observe.REDUCED_SERVICES, name, namespace)
+                self._source.reread(fresh)
 
     async def _can_retry(self, write: Write) -> bool:
         """Read the Service again; return whether the write may be repeated at once."""
         namespace, _, name = write.service.partition("/")
         try:
-            return self._source.reread(await self._client.get(observe.REDUCED_SERVICES, name, namespace))
+            fresh = await self._client.get(observe.REDUCED_SERVICES, name, namespace)
+            return self._source.reread(fresh)
         except KubeError:
             return False
 
@@ -178,11 +181,13 @@ def status_patch(write: Write, now: str) -> dict[str, Any]:
     """
     metadata: dict[str, Any] = {"resourceVersion": write.version}
     patch: dict[str, Any] = {"metadata": metadata}
-    before, after = write.before, write.after
+    before = write.before
+    after = write.after
     if after.pool != before.pool:
         metadata["annotations"] = {observe.ALLOCATED_FROM_POOL: after.pool}
     if after.transfer_state != before.transfer_state:
-        metadata.setdefault("annotations", {})[HANDOVER] = None if after.transfer_state is None else str(after.transfer_state)
+        transfer_state = None if after.transfer_state is None else str(after.transfer_state)
+        metadata.setdefault("annotations", {})[HANDOVER] = transfer_state
     status: dict[str, Any] = {}
     if (after.addresses, after.plain) != (before.addresses, before.plain):
         status["loadBalancer"] = {"ingress": ingress(after.addresses) or None}
@@ -190,8 +195,13 @@ def status_patch(write: Write, now: str) -> dict[str, Any]:
         status["conditions"] = [{"type": observe.ADDRESS_ASSIGNED, "$patch": "delete"}]
     elif after.condition is not None and after.condition != before.condition:
         transitioned = before.condition is None or before.condition.assigned != after.condition.assigned
-        status["conditions"] = [condition(after.condition) | ({"lastTransitionTime": now} if transitioned else {})]
-    return patch | ({"status": status} if status else {})
+        ours = condition(after.condition)
+        if transitioned:
+            ours["lastTransitionTime"] = now
+        status["conditions"] = [ours]
+    if status:
+        patch["status"] = status
+    return patch
 
 
 def condition(verdict: AssignedCondition) -> dict[str, str]:
@@ -206,12 +216,11 @@ def condition(verdict: AssignedCondition) -> dict[str, str]:
 
 def replacement(write: Write, document: Mapping[str, Any], now: str) -> dict[str, Any]:
     """Return the server's Service with the write applied, for a full update."""
-    metadata, status = dict(document.get("metadata", {})), dict(document.get("status", {}))
-    annotations = {
-        key: value
-        for key, value in (metadata.get("annotations") or {}).items()
-        if key not in {observe.ALLOCATED_FROM_POOL, HANDOVER}
-    }
+    metadata = dict(document.get("metadata", {}))
+    status = dict(document.get("status", {}))
+    annotations = dict(metadata.get("annotations") or {})
+    annotations.pop(observe.ALLOCATED_FROM_POOL, None)
+    annotations.pop(HANDOVER, None)
     if write.after.pool is not None:
         annotations[observe.ALLOCATED_FROM_POOL] = write.after.pool
     if write.after.transfer_state is not None:
@@ -219,16 +228,23 @@ def replacement(write: Write, document: Mapping[str, Any], now: str) -> dict[str
     metadata["annotations"] = annotations
     addresses = ingress(write.after.addresses)
     status["loadBalancer"] = {"ingress": addresses} if addresses else {}
-    conditions: list[dict[str, Any]] = status.get("conditions") or []
-    others = [one for one in conditions if one.get("type") != observe.ADDRESS_ASSIGNED]
-    if write.after.condition is not None:
-        mine = next((one for one in conditions if one.get("type") == observe.ADDRESS_ASSIGNED), {})
-        after = condition(write.after.condition)
-        since = mine.get("lastTransitionTime", now) if mine.get("status") == after["status"] else now
-        others.append(after | {"lastTransitionTime": since})
-    if others or "conditions" in status:
-        status["conditions"] = others
+    conditions = _with_our_condition(status.get("conditions") or [], write.after.condition, now)
+    if conditions or "conditions" in status:
+        status["conditions"] = conditions
     return {**document, "metadata": metadata, "status": status}
+
+
+def _with_our_condition(conditions: list[dict[str, Any]], desired: AssignedCondition | None, now: str) -> list[dict[str, Any]]:
+    """Return a Service's conditions with AddressAssigned replaced, or removed if none is desired."""
+    foreign = [entry for entry in conditions if entry.get("type") != observe.ADDRESS_ASSIGNED]
+    if desired is None:
+        return foreign
+    ours = (entry for entry in conditions if entry.get("type") == observe.ADDRESS_ASSIGNED)
+    before = next(ours, {})
+    after = condition(desired)
+    same_status = before.get("status") == after["status"]
+    after["lastTransitionTime"] = before.get("lastTransitionTime", now) if same_status else now
+    return [*foreign, after]
 
 
 def ingress(addresses: tuple[IPAddress, ...]) -> list[dict[str, str]]:

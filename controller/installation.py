@@ -13,14 +13,22 @@ from kube.resources import IP_ADDRESS_POOLS, NAMESPACES
 
 
 def is_arriving(stores: Stores) -> bool:
-    """Return whether more pools may follow: there is none, one is new to every controller, or the last leader waited for one."""
+    """Return whether more pools may follow, as during an install or a restore."""
     pools = stores.pools.snapshot().values()
-    conditions = (one.recorded.condition for one in stores.services.snapshot().values())
-    return (
-        not pools
-        or any(observe.pool_status(one) is None for one in pools)
-        or any(one is not None and one.reason == condition_reason(Reason.AWAITS_POOL) for one in conditions)
-    )
+    if not pools:
+        return True
+    # A controller writes a status to each pool that it sees, so a pool without one has only just been created.
+    has_new_pool = any(observe.pool_status(pool) is None for pool in pools)
+    return has_new_pool or _last_leader_awaited_pool(stores)
+
+
+def _last_leader_awaited_pool(stores: Stores) -> bool:
+    """Return whether the condition of a Service says that it keeps its IPs for a pool that may yet appear."""
+    for service in stores.services.snapshot().values():
+        condition = service.recorded.condition
+        if condition is not None and condition.reason == condition_reason(Reason.AWAITS_POOL):
+            return True
+    return False
 
 
 async def is_intact(client: KubeClient, namespace: str) -> bool | None:
@@ -30,9 +38,9 @@ async def is_intact(client: KubeClient, namespace: str) -> bool | None:
     """
     try:
         await client.list_all(IP_ADDRESS_POOLS, namespace=namespace, field_selector=MATCH_NOTHING)
-        found = await client.list_all(NAMESPACES, field_selector=f"metadata.name={namespace}")
+        namespaces = await client.list_all(NAMESPACES, field_selector=f"metadata.name={namespace}")
     except (NotFound, Forbidden, Unauthorized):
         return False
     except KubeError:
         return None
-    return any(not one.metadata.deletion_timestamp for one in found.items)
+    return any(not listed.metadata.deletion_timestamp for listed in namespaces.items)

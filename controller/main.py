@@ -31,7 +31,8 @@ def main(arguments: Sequence[str]) -> int:
                 PROGRAM,
                 FlagError("--namespace (or METALLB_NAMESPACE) is required when no service account provides a namespace"),
             )
-        tasks.run(run(replace(chosen, namespace=namespace), credentials))
+        chosen = replace(chosen, namespace=namespace)
+        tasks.run(run(chosen, credentials))
     except (CredentialsError, TlsError, OSError) as error:
         log.get_logger(PROGRAM).error("controller_cannot_start", error=str(error))
         return 1

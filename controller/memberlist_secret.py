@@ -34,9 +34,10 @@ def ensure_task(
     """Return the task that creates the Secret as soon as the API server allows it, and again after a deletion."""
     existed = False
 
-    async def make(secret: str) -> None:
+    async def create_if_missing(secret: str) -> None:
         nonlocal existed
-        existed_before, existed = existed, await _exists(client, namespace, name)
+        existed_before = existed
+        existed = await _exists(client, namespace, name)
         if existed or existed_before:  # Wait one more check: whoever deleted it may be replacing it, or uninstalling.
             return
         owners = await _owners(client, namespace, deployment, log)
@@ -44,7 +45,7 @@ def ensure_task(
             await client.create(SECRETS, body(namespace, name, new_key(), owners), namespace=namespace)
             log.info("memberlist_secret_created", object=secret)
 
-    worker: Worker[str] = Worker(client, make, PACE, log=log, failure_event="memberlist_secret_not_created")
+    worker: Worker[str] = Worker(client, create_if_missing, PACE, log=log, failure_event="memberlist_secret_not_created")
 
     async def run() -> None:
         async with asyncio.TaskGroup() as group:
@@ -58,7 +59,8 @@ def ensure_task(
 
 def new_key() -> str:
     """Return 16 random bytes as unpadded base64 text, the form that speakers expect."""
-    return base64.b64encode(secrets.token_bytes(KEY_BYTES)).decode("ascii").rstrip("=")
+    key = secrets.token_bytes(KEY_BYTES)
+    return base64.b64encode(key).decode("ascii").rstrip("=")
 
 
 def body(namespace: str, name: str, key: str, owners: list[dict[str, Any]]) -> dict[str, Any]:

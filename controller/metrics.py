@@ -59,7 +59,8 @@ class WebhookCounters(msgspec.Struct):
     def count(self, kind: str, operation: str, answer: WebhookResult) -> None:
         """Count a request. An unknown operation is recorded as empty, so that clients cannot create time series."""
         known = operation in OPERATIONS or answer is WebhookResult.CONVERTED
-        self.results[kind, operation if known else "", answer] += 1
+        operation_label = operation if known else ""
+        self.results[kind, operation_label, answer] += 1
 
 
 class Gauges(msgspec.Struct, frozen=True, kw_only=True):
@@ -98,40 +99,41 @@ class Metrics(Collector):
             yield from self._webhook_results(self._webhooks)
 
     def _client(self) -> Iterator[Metric]:
-        counters, now = self._counters, self._gauges()
+        counters = self._counters
+        snapshot = self._gauges()
         yield CounterMetricFamily("metallb_k8s_client_updates", "Number of objects reconciled.", counters.updates)
         yield CounterMetricFamily("metallb_k8s_client_update_errors", "Number of failed updates.", counters.update_errors)
         yield GaugeMetricFamily(
             "metallb_k8s_client_config_loaded_bool",
             "1 once a configuration has been loaded.",
-            int(counters.config_loaded or now.stands_by),
+            int(counters.config_loaded or snapshot.stands_by),
         )
         yield GaugeMetricFamily(
             "metallb_k8s_client_config_stale_bool",
             "1 while a configuration resource is invalid and not in effect.",
-            int(counters.config_stale and now.leads),
+            int(counters.config_stale and snapshot.leads),
         )
         yield CounterMetricFamily("metallb_controller_status_writes", "Number of Service status updates.", counters.writes)
 
     def _state(self) -> Iterator[Metric]:
-        now = self._gauges()
+        snapshot = self._gauges()
         gauges = (
-            ("leads_bool", "1 while this replica is the leader.", int(now.leads)),
+            ("leads_bool", "1 while this replica is the leader.", int(snapshot.leads)),
             (
                 "pending_writes",
                 "Service status updates that are queued or being retried.",
-                now.pending_writes,
+                snapshot.pending_writes,
             ),
-            ("waiting_services", "Services waiting for an external IP.", now.waiting),
-            ("kept_services", "Deleted Services whose IPs are retained.", now.retained),
+            ("waiting_services", "Services waiting for an external IP.", snapshot.waiting),
+            ("kept_services", "Deleted Services whose IPs are retained.", snapshot.retained),
         )
         for name, text, value in gauges:
             yield GaugeMetricFamily(f"metallb_controller_{name}", text, value)
         failures = CounterMetricFamily(
             "metallb_controller_write_failures", "Number of failed API writes; they are retried.", labels=("object",)
         )
-        for sort, count in now.failures.items():
-            failures.add_metric([sort], count)
+        for object_type, count in snapshot.failures.items():
+            failures.add_metric([object_type], count)
         yield failures
 
     def _webhook_results(self, counters: WebhookCounters) -> Iterator[Metric]:
@@ -162,13 +164,14 @@ class Metrics(Collector):
             )
         }
         for pool in ledger.pools:
-            four, six = ledger.usage(pool, 4), ledger.usage(pool, 6)
-            families["addresses_total"].add_metric([pool], min(four.usable + six.usable, INT64_MAX))
-            families["addresses_in_use_total"].add_metric([pool], four.in_use + six.in_use)
-            families["ipv4_addresses_total"].add_metric([pool], min(four.usable, INT64_MAX))
-            families["ipv4_addresses_in_use_total"].add_metric([pool], four.in_use)
-            families["ipv6_addresses_total"].add_metric([pool], min(six.usable, INT64_MAX))
-            families["ipv6_addresses_in_use_total"].add_metric([pool], six.in_use)
+            ipv4 = ledger.usage(pool, 4)
+            ipv6 = ledger.usage(pool, 6)
+            families["addresses_total"].add_metric([pool], min(ipv4.usable + ipv6.usable, INT64_MAX))
+            families["addresses_in_use_total"].add_metric([pool], ipv4.in_use + ipv6.in_use)
+            families["ipv4_addresses_total"].add_metric([pool], min(ipv4.usable, INT64_MAX))
+            families["ipv4_addresses_in_use_total"].add_metric([pool], ipv4.in_use)
+            families["ipv6_addresses_total"].add_metric([pool], min(ipv6.usable, INT64_MAX))
+            families["ipv6_addresses_in_use_total"].add_metric([pool], ipv6.in_use)
         yield from families.values()
         held = GaugeMetricFamily(
             "metallb_controller_service_address", "1 for each IP assigned to a Service.", labels=("service", "ip")

@@ -75,22 +75,28 @@ class StateView(msgspec.Struct, frozen=True):
 
 def node_view(node: objects.Node) -> NodeView:
     """Reduce a Node to the fields that are cached."""
-    addresses = node_addresses.read((one.type, one.address) for one in node.status.addresses or ())
-    unreachable = any(one.type == "Ready" and one.status == "Unknown" for one in node.status.conditions or ())
+    entries = node.status.addresses or ()
+    addresses = node_addresses.read((entry.type, entry.address) for entry in entries)
+    conditions = node.status.conditions or ()
+    unreachable = any(condition.type == "Ready" and condition.status == "Unknown" for condition in conditions)
     excluded = EXCLUDE_LABEL in (node.metadata.labels or {})
     return NodeView(node.key, node.uid, node.version, addresses, excluded, unreachable, node.network_unavailable)
 
 
 def state_view(state: objects.RawObject) -> StateView:
     """Reduce a ConfigurationState to the fields that are cached."""
-    labels, annotations = state.metadata.labels or {}, state.metadata.annotations or {}
-    reported = networks.read(annotations.get(networks.NETWORKS, ""))
-    conflicts = ip_conflicts.read(annotations.get(ip_conflicts.TAKEN_ADDRESSES, ""))
-    node = NodeName(labels.get(LABEL_NODE_NAME, ""))
-    gateways = networks.read_ips(annotations.get(networks.GATEWAYS, ""))
-    api_ips = networks.read_ips(annotations.get(networks.API_IPS, ""))
+    labels = state.metadata.labels or {}
+    annotations = state.metadata.annotations or {}
     return StateView(
-        state.key, state.uid, state.version, node, reported, conflicts, bgp_sessions.read(annotations), gateways, api_ips
+        key=state.key,
+        uid=state.uid,
+        version=state.version,
+        node=NodeName(labels.get(LABEL_NODE_NAME, "")),
+        networks=networks.read(annotations.get(networks.NETWORKS, "")),
+        conflicts=ip_conflicts.read(annotations.get(ip_conflicts.TAKEN_ADDRESSES, "")),
+        sessions=bgp_sessions.read(annotations),
+        gateways=networks.read_ips(annotations.get(networks.GATEWAYS, "")),
+        api_ips=networks.read_ips(annotations.get(networks.API_IPS, "")),
     )
 
 
@@ -125,32 +131,48 @@ class NodeStores(msgspec.Struct):
 
     def take_facts(self, *, announcements_known: bool, resync: bool) -> Nodes | None:
         """Return the facts about the nodes if they changed, or if `resync`; otherwise None."""
-        changed = self.nodes.take_changed(), self.states.take_changed(), announcements_known != self._announcements_known
-        if not any(changed) and not resync:
+        changed_nodes = self.nodes.take_changed()
+        changed_states = self.states.take_changed()
+        changed = changed_nodes or changed_states or announcements_known != self._announcements_known
+        if not changed and not resync:
             return None
         self._announcements_known = announcements_known
-        nodes = self.nodes.snapshot()
+        self._remember_reports()
+        self._forget_deleted_nodes()
+
+        owners = node_addresses.owners((NodeName(view.key), view.addresses) for view in self.nodes.snapshot().values())
+        reports = self._networks.values()
+        all_reported = bool(reports) and None not in reports
+        subnets: set[tuple[InterfaceName, Network]] = set()
+        for reported in reports:
+            subnets.update(reported or ())
+        conflicts: set[IPAddress] = set()
+        for state in self.states.snapshot().values():
+            conflicts |= state.conflicts
+        return Nodes(
+            addresses=frozenset(owners),
+            networks=frozenset(subnets),
+            networks_complete=announcements_known and all_reported,
+            conflicts=frozenset(conflicts),
+            gateways=frozenset[IPAddress]().union(*self._gateways.values()),
+            api_ips=self._api_ips,
+        )
+
+    def _remember_reports(self) -> None:
         for state in self.states.snapshot().values():
             if state.node:
                 self._networks[state.node] = state.networks
                 self._gateways[state.node] = state.gateways or self._gateways.get(state.node, frozenset())
                 self._api_ips |= state.api_ips
-        for gone in [name for name in self._networks if nodes and ObjectKey(name) not in nodes]:
-            del self._networks[gone], self._gateways[gone]
-        own = node_addresses.owners((NodeName(view.key), view.addresses) for view in nodes.values())
-        reported = self._networks.values()
-        conflicts = frozenset[IPAddress]().union(*(state.conflicts for state in self.states.snapshot().values()))
-        everything = frozenset[tuple[InterfaceName, Network]]().union(*(one for one in reported if one))
-        networks_complete = announcements_known and bool(reported) and None not in reported
-        gateways = frozenset[IPAddress]().union(*self._gateways.values())
-        return Nodes(
-            frozenset(own),
-            everything,
-            networks_complete=networks_complete,
-            conflicts=conflicts,
-            gateways=gateways,
-            api_ips=self._api_ips,
-        )
+
+    def _forget_deleted_nodes(self) -> None:
+        nodes = self.nodes.snapshot()
+        if not nodes:  # RBAC may forbid watching them.
+            return
+        deleted = [name for name in self._networks if ObjectKey(name) not in nodes]
+        for name in deleted:
+            del self._networks[name]
+            del self._gateways[name]
 
 
 class OptionalWatch(Generic[T]):
@@ -220,7 +242,7 @@ class OptionalWatch(Generic[T]):
         With list permission only, the informer would relist forever. A starting API server briefly denies every request, so a
         denial counts only once the other kinds have synced.
         """
-        counts = self._others_synced()
+        denial_counts = self._others_synced()
         try:
             await self._client.list(self._resource, namespace=self._namespace, field_selector=MATCH_NOTHING)
             async with self._client.open_watch(
@@ -228,7 +250,7 @@ class OptionalWatch(Generic[T]):
             ):
                 return True
         except (Forbidden, NotFound) as error:
-            if counts and not self._store.synced:
+            if denial_counts and not self._store.synced:
                 grant = f"grant the controller list and watch on {self._resource.plural}"
                 self._log.warning(
                     "not_allowed_to_watch",

@@ -103,8 +103,9 @@ class Stores(msgspec.Struct, frozen=True):
             "Namespace": self.namespaces,
             "Node": self.node_stores.nodes,
             "ConfigurationState": self.node_stores.states,
-            **({"Gateway": self.gateways.store} if self.gateways.enabled else {}),
         }
+        if self.gateways.enabled:
+            kinds["Gateway"] = self.gateways.store
         return [kind for kind, store in kinds.items() if not store.synced]
 
     @property
@@ -117,25 +118,28 @@ class Stores(msgspec.Struct, frozen=True):
         stores = {"IPAddressPool": self.pools, "L2Advertisement": self.l2_advertisements}
         if self.validated_synced:
             stores |= self.validated
-        return [configuration_document(kind, raw) for kind, store in stores.items() for raw in store.snapshot().values()]
+        documents: list[Mapping[str, Any]] = []
+        for kind, store in stores.items():
+            documents += [configuration_document(kind, raw) for raw in store.snapshot().values()]
+        return documents
 
     def configuration_refs(self) -> set[ObjectRef]:
         """Return the objects that an advertisement can refer to."""
         stores = {"IPAddressPool": self.pools, "BGPPeer": self.validated["BGPPeer"]}
-        return {
-            ObjectRef(kind, raw.metadata.namespace, raw.metadata.name)
-            for kind, store in stores.items()
-            for raw in store.snapshot().values()
-        }
+        refs: set[ObjectRef] = set()
+        for kind, store in stores.items():
+            refs.update(ObjectRef(kind, raw.metadata.namespace, raw.metadata.name) for raw in store.snapshot().values())
+        return refs
 
     def service(self, key: str) -> Service | None:
         """Return a Service with its Gateway's request applied; None if it was deleted."""
-        found = self.services.get(ObjectKey(key))
-        return None if found is None else self.gateways.with_request(found)
+        cached = self.services.get(ObjectKey(key))
+        return None if cached is None else self.gateways.with_request(cached)
 
     def changed_gateway_requests(self, changed: Iterable[str], *, resync: bool) -> frozenset[str]:
         """Return the Services whose Gateway request may have changed, given the `changed` Services."""
-        return self.gateways.update({ServiceKey(key): self.services.get(ObjectKey(key)) for key in changed}, resync=resync)
+        services = {ServiceKey(key): self.services.get(ObjectKey(key)) for key in changed}
+        return self.gateways.update(services, resync=resync)
 
     def pool(self, namespace: str, name: PoolName) -> objects.RawObject | None:
         """Return the raw IPAddressPool."""
@@ -144,7 +148,8 @@ class Stores(msgspec.Struct, frozen=True):
     def configuration_object(self, ref: ObjectRef) -> objects.RawObject | None:
         """Return a raw configuration object."""
         stores = {"IPAddressPool": self.pools, "L2Advertisement": self.l2_advertisements, **self.validated}
-        return stores[ref.kind].get(ObjectKey(f"{ref.namespace}/{ref.name}" if ref.namespace else ref.name))
+        key = f"{ref.namespace}/{ref.name}" if ref.namespace else ref.name
+        return stores[ref.kind].get(ObjectKey(key))
 
 
 def service_fingerprint(service: Service) -> object:
@@ -154,15 +159,20 @@ def service_fingerprint(service: Service) -> object:
 
 def service(document: objects.Service) -> Service:
     """Reduce a Service to what the planner reads."""
-    spec, meta = document.spec, document.metadata
+    spec = document.spec
+    meta = document.metadata
     annotations = meta.annotations or {}
     wanted, problem = _wanted_addresses(spec.load_balancer_ip, _annotation(annotations, LOAD_BALANCER_IPS))
     pool, pool_problem = _wanted_pool(_annotation(annotations, ADDRESS_POOL))
-    if len(wanted) == 1 and is_host_part(wanted[0]) and pool is None and not pool_problem:
+    wants_bare_host_part = len(wanted) == 1 and is_host_part(wanted[0])
+    if wants_bare_host_part and pool is None and not pool_problem:
         problem = f"the requested host part {wanted[0]} needs a pool; add the annotation {PREFIX}{ADDRESS_POOL}"
         wanted = ()
     keep_for_s, retention_problem = _keep_for(annotations.get(KEEP_ADDRESS_FOR))
-    ports = interned(frozenset((port.protocol, port.port) for port in spec.ports or ()))
+    legacy_pool, _ = _wanted_pool(annotations.get(f"{DEPRECATED_PREFIX}ip-allocated-from-pool", ""))
+    service_ports = spec.ports or ()
+    ports = interned(frozenset((port.protocol, port.port) for port in service_ports))
+    first_family = spec.ip_families[0] if spec.ip_families else ""
     return Service(
         key=ServiceKey(f"{meta.namespace}/{meta.name}"),
         uid=meta.uid,
@@ -173,7 +183,7 @@ def service(document: objects.Service) -> Service:
         load_balancer_class=spec.load_balancer_class,
         cluster_ips=_addresses(spec.cluster_ips or (spec.cluster_ip,)),
         policy=_policy(spec.ip_family_policy),
-        primary=6 if (spec.ip_families or ("",))[0] == "IPv6" else 4,
+        primary=6 if first_family == "IPv6" else 4,
         wanted_addresses=wanted,
         wanted_pool=pool,
         request_problem=problem or pool_problem,
@@ -183,7 +193,7 @@ def service(document: objects.Service) -> Service:
         keep_for_s=keep_for_s,
         retention_problem=retention_problem,
         deprecated_annotations=tuple(sorted(key for key in annotations if key in DEPRECATED)),
-        legacy_pool=_wanted_pool(annotations.get(f"{DEPRECATED_PREFIX}ip-allocated-from-pool", ""))[0],
+        legacy_pool=legacy_pool,
         unknown_annotations=_unknown(annotations),
         gateway=gateway_of(meta),
         transfer_request=read_request(annotations, meta.namespace),
@@ -211,8 +221,10 @@ def _annotation(annotations: Mapping[str, str], name: str) -> str:
 
 def _wanted_pool(text: str) -> tuple[PoolName | None, str]:
     """Return the requested pool, and the problem with the request."""
+    if not text:
+        return None, ""
     try:
-        return (PoolName(parse_name(text, "use the name of an IPAddressPool")) if text else None), ""
+        return PoolName(parse_name(text, "use the name of an IPAddressPool")), ""
     except TextError as problem:
         return None, f"annotation {PREFIX}{ADDRESS_POOL}: {problem.message}; {problem.remedy}"
 
@@ -233,13 +245,15 @@ def _keep_for(text: str | None) -> tuple[float | None, str]:
 
 def _sharing(document: objects.Service, ports: frozenset[Port]) -> Sharing:
     """Return how the Service shares its address; equal for all Services that do not share."""
-    key = _annotation(document.metadata.annotations or {}, ALLOW_SHARED_IP)
+    annotations = document.metadata.annotations or {}
+    key = _annotation(annotations, ALLOW_SHARED_IP)
     if not key:
         return NOT_SHARED
-    spec = document.spec
-    local = spec.external_traffic_policy == "Local"
-    backend = ",".join(f"{name}={value}" for name, value in sorted((spec.selector or {}).items())) if local else ""
-    different_pods = local and (document.metadata.annotations or {}).get(DIFFERENT_PODS) == "true"
+    if document.spec.external_traffic_policy != "Local":
+        return Sharing(key=interned(key), ports=ports)
+    selector = document.spec.selector or {}
+    backend = ",".join(f"{name}={value}" for name, value in sorted(selector.items()))
+    different_pods = annotations.get(DIFFERENT_PODS) == "true"
     return Sharing(interned(key), interned(backend), ports, different_pods)
 
 
@@ -255,20 +269,21 @@ def _wanted_addresses(in_spec: str, annotation: str) -> tuple[tuple[IPAddress, .
         return (), ""
     where = "spec.loadBalancerIP" if in_spec else f"annotation {PREFIX}{LOAD_BALANCER_IPS}"
     try:
-        texts = check_length(in_spec or annotation, ADDRESSES_MAX, "use one IP, or one of each IP family")
-        wanted = tuple(parse_address(text.strip()) for text in ([in_spec] if in_spec else texts.split(",")))
+        request = check_length(in_spec or annotation, ADDRESSES_MAX, "use one IP, or one of each IP family")
+        texts = [request] if in_spec else request.split(",")  # Only the annotation may be a list.
+        wanted = tuple(parse_address(text.strip()) for text in texts)
     except TextError as problem:
         return (), f"{where}: {problem.message}; {problem.remedy}"
     if family_of(wanted) is None:
-        return (), f"{where}: {quoted(texts)} must be one IP, or one of each IP family"
+        return (), f"{where}: {quoted(request)} must be one IP, or one of each IP family"
     # Sorted as strings, as MetalLB writes them. The first one decides which node announces both.
     return tuple(sorted(wanted, key=str)), ""
 
 
 def _addresses(texts: Iterable[str]) -> tuple[IPAddress, ...]:
     """Parse IPs, skipping "None" and empty strings, the only other values that the API server allows."""
-    found = (_address(text) for text in texts)
-    return tuple(address for address in found if address is not None)
+    parsed = (_address(text) for text in texts)
+    return tuple(address for address in parsed if address is not None)
 
 
 def _address(text: str) -> IPAddress | None:
@@ -276,29 +291,47 @@ def _address(text: str) -> IPAddress | None:
         address = IPv6Address(text) if ":" in text else IPv4Address(text)
     except ValueError:
         return None
-    return address.ipv4_mapped or address if isinstance(address, IPv6Address) else address
+    if isinstance(address, IPv6Address):
+        return address.ipv4_mapped or address
+    return address
+
+
+def _condition_of_type(conditions: Iterable[objects.Condition], type_: str) -> objects.Condition | None:
+    for condition in conditions:
+        if condition.type == type_:
+            return condition
+    return None
 
 
 def _assigned(conditions: Iterable[objects.Condition]) -> AssignedCondition | None:
     """Return the AddressAssigned condition, if present."""
-    ours = next((one for one in conditions if one.type == ADDRESS_ASSIGNED), None)
-    return None if ours is None else AssignedCondition(ours.status == "True", ours.reason, ours.message)
+    ours = _condition_of_type(conditions, ADDRESS_ASSIGNED)
+    if ours is None:
+        return None
+    return AssignedCondition(ours.status == "True", ours.reason, ours.message)
 
 
 def _announced(conditions: Iterable[objects.Condition]) -> AnnouncedCondition | None:
     """Return the Announced condition, if present."""
-    ours = next((one for one in conditions if one.type == ANNOUNCED), None)
-    return (
-        None if ours is None else AnnouncedCondition({"True": True, "False": False}.get(ours.status), ours.reason, ours.message)
-    )
+    ours = _condition_of_type(conditions, ANNOUNCED)
+    if ours is None:
+        return None
+    announced = {"True": True, "False": False}.get(ours.status)
+    return AnnouncedCondition(announced, ours.reason, ours.message)
 
 
 def _recorded(status: objects.ServiceStatus, pool: str | None, transfer_state: TransferState | None) -> Recorded:
     entries = status.load_balancer.ingress or ()
     addresses = _addresses(entry.ip for entry in entries)
-    plain = len(addresses) == len(entries) and all(not entry.hostname and entry.ip_mode in PLAIN_MODES for entry in entries)
+    all_have_ips = len(addresses) == len(entries)
+    plain = all_have_ips and all(map(_is_plain, entries))
     condition = _assigned(status.conditions or ())
-    return Recorded(addresses, PoolName(pool) if pool is not None else None, plain, condition, transfer_state)
+    pool_name = None if pool is None else PoolName(pool)
+    return Recorded(addresses, pool_name, plain, condition, transfer_state)
+
+
+def _is_plain(entry: objects.LoadBalancerIngress) -> bool:
+    return not entry.hostname and entry.ip_mode in PLAIN_MODES
 
 
 def namespace_fingerprint(namespace: objects.Namespace) -> object:
@@ -307,7 +340,8 @@ def namespace_fingerprint(namespace: objects.Namespace) -> object:
 
 
 def _our_annotations(view: objects.View) -> Mapping[str, str]:
-    return {key: value for key, value in (view.metadata.annotations or {}).items() if key.startswith(PREFIXES)}
+    annotations = view.metadata.annotations or {}
+    return {key: value for key, value in annotations.items() if key.startswith(PREFIXES)}
 
 
 def quota(namespace: objects.Namespace) -> int | None:
@@ -316,7 +350,8 @@ def quota(namespace: objects.Namespace) -> int | None:
     Raises:
         TextError: the annotation cannot be read.
     """
-    text = (namespace.metadata.annotations or {}).get(MAX_ADDRESSES)
+    annotations = namespace.metadata.annotations or {}
+    text = annotations.get(MAX_ADDRESSES)
     try:
         return None if text is None else parse_uint(text)
     except TextError as problem:
@@ -331,8 +366,18 @@ def annotated_fingerprint(raw: objects.RawObject) -> object:
 def pool_status(raw: objects.RawObject) -> PoolCounters | None:
     """Return the counters in a pool's status; None if any is missing."""
     match raw.document.get("status"):
-        case {"assignedIPv4": int(a4), "assignedIPv6": int(a6), "availableIPv4": int(f4), "availableIPv6": int(f6)}:
-            return PoolCounters(assigned_ipv4=a4, assigned_ipv6=a6, available_ipv4=f4, available_ipv6=f6)
+        case {
+            "assignedIPv4": int(assigned_ipv4),
+            "assignedIPv6": int(assigned_ipv6),
+            "availableIPv4": int(available_ipv4),
+            "availableIPv6": int(available_ipv6),
+        }:
+            return PoolCounters(
+                assigned_ipv4=assigned_ipv4,
+                assigned_ipv6=assigned_ipv6,
+                available_ipv4=available_ipv4,
+                available_ipv6=available_ipv6,
+            )
         case _:
             return None
 

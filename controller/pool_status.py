@@ -31,12 +31,13 @@ INT64_MAX: Final = 2**63 - 1
 
 def counters(ledger: Ledger, pool: PoolName) -> PoolCounters:
     """Return the desired status of a pool."""
-    four, six = ledger.usage(pool, 4), ledger.usage(pool, 6)
+    ipv4 = ledger.usage(pool, 4)
+    ipv6 = ledger.usage(pool, 6)
     return PoolCounters(
-        assigned_ipv4=four.in_use,
-        assigned_ipv6=six.in_use,
-        available_ipv4=max(0, min(four.usable, INT64_MAX) - four.in_use),
-        available_ipv6=max(0, min(six.usable, INT64_MAX) - six.in_use),
+        assigned_ipv4=ipv4.in_use,
+        assigned_ipv6=ipv6.in_use,
+        available_ipv4=max(0, min(ipv4.usable, INT64_MAX) - ipv4.in_use),
+        available_ipv6=max(0, min(ipv6.usable, INT64_MAX) - ipv6.in_use),
     )
 
 
@@ -57,7 +58,8 @@ class PoolStatuses:
         stores.pools.follow(observe.pool_status, self._on_pool_changed)
 
     def _on_pool_changed(self, key: str) -> None:
-        self._worker.request(key.rpartition("/")[2])
+        _, _, name = key.rpartition("/")
+        self._worker.request(name)
 
     def enqueue(self, touched: Iterable[PoolName]) -> None:
         """Note that the counters of these pools may have changed."""
@@ -76,24 +78,29 @@ class PoolStatuses:
 
     def requests(self) -> Mapping[str, Mapping[str, Any]]:
         """Return the state of these writes, for /status."""
-        return {name: one for name, one in self._worker.pending().items() if self._needed_update(name) is not None}
+        return {name: progress for name, progress in self._worker.pending().items() if self._needed_update(name) is not None}
 
     async def _sync(self, name: str) -> None:
         """Write the counters of a pool, if its status differs."""
         wanted = self._needed_update(name)
         if wanted is not None:
             with suppress(NotFound):  # Deleted; the watch will report it.
-                self._written[name] = await self._send(name, wanted), wanted
+                version = await self._send(name, wanted)
+                self._written[name] = (version, wanted)
 
     def _needed_update(self, name: str) -> PoolCounters | None:
         """Return the counters to write for a pool; None if its status has them, or there is no such pool."""
-        ledger, pool = self._ledger(), PoolName(name)
+        ledger = self._ledger()
+        pool = PoolName(name)
         stored = self._stores.pool(self._namespace, pool)
         if pool not in ledger.pools or stored is None:
             return None
-        wanted, current = counters(ledger, pool), observe.pool_status(stored)
-        if name in self._written and is_later(self._written[name][0], stored.metadata.resource_version):
-            current = self._written[name][1]
+        wanted = counters(ledger, pool)
+        current = observe.pool_status(stored)
+        if name in self._written:
+            written_version, written_counters = self._written[name]
+            if is_later(written_version, stored.metadata.resource_version):
+                current = written_counters
         return None if wanted == current else wanted
 
     async def _send(self, name: str, value: PoolCounters) -> str:

@@ -15,17 +15,21 @@ from kube.objects import Namespace
 def in_effect(namespace: Namespace, last_valid: int | None = None) -> int | None:
     """Return how many IPs a namespace may hold; None for no limit."""
     try:
-        found = quota(namespace)
+        limit = quota(namespace)
     except TextError:
         return last_valid or 0
-    misspelled = found is None and any(MAX_ADDRESSES in one.remedy for one in problems(namespace))
-    return last_valid if misspelled else found
+    if limit is not None:
+        return limit
+    # The remedy of a misspelled annotation suggests the right name.
+    misspelled = any(MAX_ADDRESSES in problem.remedy for problem in problems(namespace))
+    return last_valid if misspelled else None
 
 
 def problems(namespace: Namespace) -> Iterator[Problem]:
     """Yield the mistakes in a Namespace's annotations: a misspelled key, or a quota that is not a number."""
     ref = ObjectRef("Namespace", "", namespace.metadata.name)
-    yield from (Problem.of(ref, one) for one in known_annotations.unknown(ref.kind, namespace.metadata.annotations or {}))
+    for finding in known_annotations.unknown(ref.kind, namespace.metadata.annotations or {}):
+        yield Problem.of(ref, finding)
     try:
         quota(namespace)
     except TextError as error:

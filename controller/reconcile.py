@@ -87,11 +87,7 @@ class Reconciler:
         self._stores.dirty.set()
         while True:
             await self._until_due()
-            if self._pool_changes is not None and self._pool_changes.needs_check(asked_at := _elapsed()):
-                intact = not self._stores.pools.kind_removed and await installation.is_intact(
-                    self._client, self.configuration.namespace
-                )
-                self._pool_changes.checked(_elapsed() if intact is None else asked_at, installed=intact)
+            await self._check_installation_if_due()
             if not self._resync and self._may_be_a_restore():
                 await self.retention_store.refresh()
             if self._speaker_wait.is_due():
@@ -103,24 +99,50 @@ class Reconciler:
             self._stores.dirty.clear()
             self.reconcile()
 
+    async def _check_installation_if_due(self) -> None:
+        """While the removal of a pool is unconfirmed, find out whether it is part of an uninstall."""
+        asked_at = _elapsed()
+        if self._pool_changes is None or not self._pool_changes.needs_check(asked_at):
+            return
+        intact: bool | None = False
+        if not self._stores.pools.kind_removed:
+            intact = await installation.is_intact(self._client, self.configuration.namespace)
+        # An answer may be as old as its request. Without one, the pause before the next check begins now.
+        checked_at = _elapsed() if intact is None else asked_at
+        self._pool_changes.checked(checked_at, installed=intact)
+
     def _may_be_a_restore(self) -> bool:
         """Return whether a LoadBalancer Service or a pool was created: a restored ConfigMap may then say which IPs to assign."""
         self._changed |= self._stores.services.take_changed()
-        for service in filter(None, map(self._stores.service, self._changed)):
+        for key in self._changed:
+            service = self._stores.service(key)
+            if service is None or not service.load_balancer:
+                continue
             known = self.planner.services.get(service.key)
-            if service.load_balancer and (known is None or known.uid != service.uid):
+            if known is None or known.uid != service.uid:
                 return True
-        return len(self._stores.pools) > len(self.planner.ledger.pools) + len(self.planner.ledger.broken_pools)
+        known_pools = len(self.planner.ledger.pools) + len(self.planner.ledger.broken_pools)
+        return len(self._stores.pools) > known_pools
 
     async def _until_due(self) -> None:
         """Wait for a change, or for the next deadline."""
-        pools_at = None if self._pool_changes is None else self._pool_changes.wake_at()
-        deadlines = ((self.planner.wake_at(), self._clock()), (pools_at, _elapsed())) if self._leads() else ()
         try:
-            async with asyncio.timeout(min((max(0.0, at - now) for at, now in deadlines if at is not None), default=None)):
+            async with asyncio.timeout(self._seconds_to_deadline()):
                 await self._stores.dirty.wait()
         except TimeoutError:
             pass
+
+    def _seconds_to_deadline(self) -> float | None:
+        if not self._leads():
+            return None
+        waits_s = []
+        planner_due_at = self.planner.wake_at()
+        if planner_due_at is not None:
+            waits_s.append(max(0.0, planner_due_at - self._clock()))
+        pools_due_at = None if self._pool_changes is None else self._pool_changes.wake_at()
+        if pools_due_at is not None:
+            waits_s.append(max(0.0, pools_due_at - _elapsed()))
+        return min(waits_s, default=None)
 
     def reconcile(self) -> None:
         """Handle everything that changed since the last pass."""
@@ -137,11 +159,11 @@ class Reconciler:
                 consequence="no IP is assigned or released until an IPAddressPool exists in this namespace",
                 remedy="create one there, or set --namespace to the namespace that has the pools",
             )
-        change, moved = self._change()
+        change, new_versions = self._change()
         self._apply(self.planner.handle(change))
         self.configuration.report_unusable(self.planner.ledger.problem_ips)
         self.retention_store.mark_applied()
-        for key, version in moved.items():
+        for key, version in new_versions.items():
             self._apply(self.planner.refresh(key, version))
         for key in change.services.keys() - self.planner.services.keys():
             self._reporter.forget(key)
@@ -155,18 +177,25 @@ class Reconciler:
     def _change(self) -> tuple[Change, Mapping[ServiceKey, str]]:
         """Return the changes in the stores, and the new versions of Services with an unconfirmed write and no relevant change."""
         before = self.configuration.compiled
-        config, quotas = self.configuration.pools(resync=self._resync), self.configuration.quotas(resync=self._resync)
+        config = self.configuration.pools(resync=self._resync)
+        quotas = self.configuration.quotas(resync=self._resync)
         if self.configuration.compiled is not before:
             self.states.report(problem for problem in self.configuration.compiled.problems if problem.object.kind in OWN_KINDS)
-        changed, self._changed = self._changed | self._stores.services.take_changed(), frozenset()
+        changed = self._changed | self._stores.services.take_changed()
+        self._changed = frozenset()
         if self._resync:
             changed |= self._stores.services.snapshot().keys() | self.planner.services.keys()
-        gateways, named = self._stores.gateways, self._stores.gateways.gateway_ips
+
+        # The IPs that Gateways request are reserved in the planner's pools, as far as the quotas allow.
+        gateways = self._stores.gateways
+        gateway_ips_before = gateways.gateway_ips
         changed |= self._stores.changed_gateway_requests(changed, resync=self._resync)
-        if config is not None or gateways.gateway_ips is not named or (quotas is not None and named):
-            config = gateways.with_reservations(
-                self.configuration.compiled.config, self.planner.quotas if quotas is None else quotas
-            )
+        gateways_changed = gateways.gateway_ips is not gateway_ips_before
+        quotas_affect_gateways = quotas is not None and bool(gateway_ips_before)
+        if config is not None or gateways_changed or quotas_affect_gateways:
+            quotas_in_effect = self.planner.quotas if quotas is None else quotas
+            config = gateways.with_reservations(self.configuration.compiled.config, quotas_in_effect)
+
         unconfirmed = {key: self._stores.service(key) for key in self.planner.unconfirmed if key not in changed}
         change = Change(
             services={ServiceKey(key): self._stores.service(key) for key in changed},
@@ -192,7 +221,8 @@ class Reconciler:
     def _apply(self, decisions: Iterable[Decision]) -> None:
         for decision in decisions:
             self.counters.updates += 1
-            service, failures = self.planner.services[decision.service], self.configuration.failures
+            service = self.planner.services[decision.service]
+            failures = self.configuration.failures
             if decision.failure is not None:
                 failures.record(f"Service {decision.service}", "allocating its IP", decision.failure)
             with failures.isolate(f"Service {decision.service}", "emitting its Events"):
@@ -212,7 +242,8 @@ class Reconciler:
         """Return the next write for a Service, based on the latest version with the same content."""
         if not self._leads():
             return None
-        seen, known = self._stores.service(key), self.planner.services.get(key)
+        seen = self._stores.service(key)
+        known = self.planner.services.get(key)
         if seen is None or known is None:
             return None
         if seen.version != known.version:
@@ -283,7 +314,7 @@ class Reconciler:
             "configuration_state": self.states.failures,
             "remembered": self.retention_store.failures,
         }
-        failures = {sort: count + self._failed_before.get(sort, 0) for sort, count in failed.items()}
+        failures = {object_type: count + self._failed_before.get(object_type, 0) for object_type, count in failed.items()}
         return Gauges(
             leads=self._leads(),
             stands_by=not self._leads() and not self._stores.unsynced,
@@ -335,6 +366,6 @@ def _elapsed() -> float:
     return asyncio.get_running_loop().time()
 
 
-def _same(one: Service, other: Service) -> bool:
+def _same(first: Service, second: Service) -> bool:
     """Return whether two Services differ only in their resourceVersion."""
-    return replace(one, version="") == replace(other, version="")
+    return replace(first, version="") == replace(second, version="")

@@ -61,17 +61,22 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_defa
     awaited: tuple[str, ...] = ()
 
 
-def encoded(one: RetentionEntry) -> str:
+def encoded(retention: RetentionEntry) -> str:
     """Encode an entry as a ConfigMap value."""
     entry = Entry(
-        addresses=tuple(map(str, one.last_addresses)),
-        keep_for_seconds=one.keep_for_s,
-        until="" if one.until is None else _timestamp(one.until),
-        previous=tuple(map(str, one.previous.addresses)) if one.previous else (),
-        previous_until=_timestamp(one.previous.until) if one.previous else "",
-        previous_request=one.previous.request if one.previous else "",
-        awaited=tuple(map(str, one.previous.awaited)) if one.previous else (),
+        addresses=tuple(map(str, retention.last_addresses)),
+        keep_for_seconds=retention.keep_for_s,
+        until="" if retention.until is None else _timestamp(retention.until),
     )
+    previous = retention.previous
+    if previous is not None:
+        entry = msgspec.structs.replace(
+            entry,
+            previous=tuple(map(str, previous.addresses)),
+            previous_until=_timestamp(previous.until),
+            previous_request=previous.request,
+            awaited=tuple(map(str, previous.awaited)),
+        )
     return msgspec.json.encode(entry).decode()
 
 
@@ -98,7 +103,9 @@ def decoded(text: str) -> RetentionEntry:
         entry.previous_request,
         tuple(map(ip_address, entry.awaited)),
     )
-    return RetentionEntry(() if addresses == previous.addresses else addresses, entry.keep_for_seconds, previous=previous)
+    if addresses == previous.addresses:  # A Service without an IP repeats its previous ones; see Entry.
+        addresses = ()
+    return RetentionEntry(addresses, entry.keep_for_seconds, previous=previous)
 
 
 def _parsed(texts: Iterable[str], field: str) -> tuple[IPAddress, ...]:
@@ -116,6 +123,21 @@ def name_of(service: ServiceKey) -> str:
 def service_of(name: str) -> ServiceKey:
     """Return the Service of a key in the ConfigMap."""
     return ServiceKey(name.replace(".", "/", 1))
+
+
+def _format_in(annotations: Mapping[str, str]) -> int:
+    """Return the format that the ConfigMap's annotation names; 0 if it is absent or no small number."""
+    text = annotations.get(FORMAT, "")
+    is_small_number = text.isdecimal() and len(text) < 4
+    return int(text) if is_small_number else 0
+
+
+def _most_needed_first(item: tuple[str, RetentionEntry]) -> tuple[bool, bool, str]:
+    """Return a sort key: deleted Services, then those that request retention, then those that only have previous IPs."""
+    name, entry = item
+    service_exists = entry.until is None
+    only_previous_ips = not entry.keep_for_s
+    return (service_exists, only_previous_ips, name)
 
 
 class RetentionStore:
@@ -198,7 +220,8 @@ class RetentionStore:
     async def _sync(self, _: str) -> None:
         """Write the differences, once the existing entries are known and part of the plan."""
         async with self._lock:
-            if (self._known or await self._first_read()) and not self.loaded:
+            readable = self._known or await self._first_read()
+            if readable and not self.loaded:
                 await self._write()
 
     async def _first_read(self) -> bool:
@@ -216,7 +239,8 @@ class RetentionStore:
                     self._log.warning("remembered_addresses_not_readable", error=error.message, remedy=remedy)
                 self._tried.set()
                 entries = self._table().entries  # Previous IPs alone are not worth an error: nobody asked for them.
-                self._pending = {key for key in self._pending if key in entries and entries[key].keep_for_s}
+                retaining = {key for key, entry in entries.items() if entry.keep_for_s}
+                self._pending &= retaining
                 if self._pending:
                     raise
                 return False
@@ -228,13 +252,15 @@ class RetentionStore:
         """Read the ConfigMap; pass other writers' entries to the planner, and enqueue removed entries to be rewritten."""
         before = self._stored
         try:
-            found = await self._client.get(CONFIG_MAPS, NAME, self._namespace)
+            config_map = await self._client.get(CONFIG_MAPS, NAME, self._namespace)
         except NotFound:
-            self._stored, self._version, self._format = {}, "", 0
+            self._stored = {}
+            self._version = ""
+            self._format = 0
         else:
-            self._stored, self._version = dict(found.data or {}), found.metadata.resource_version
-            annotation = (found.metadata.annotations or {}).get(FORMAT, "")
-            self._format = int(annotation) if annotation.isdecimal() and len(annotation) < 4 else 0
+            self._stored = dict(config_map.data or {})
+            self._version = config_map.metadata.resource_version
+            self._format = _format_in(config_map.metadata.annotations or {})
         changed = {name for name, _ in before.items() ^ self._stored.items()}
         self._unreadable -= changed
         loaded = dict(self.loaded)
@@ -255,20 +281,23 @@ class RetentionStore:
     def _differences(self, services: Iterable[ServiceKey]) -> dict[str, str | None]:
         """Return the changes for these Services, deleted Services first; entries over the size limit are deferred."""
         entries = self._table().entries
-        wanted = {name_of(key): one for key in services if (one := entries.get(key)) is not None}
+        wanted = {name_of(key): entries[key] for key in services if key in entries}
         gone = {name_of(key) for key in services if key not in entries}
-        changes: dict[str, str | None] = dict.fromkeys(gone & self._stored.keys() - self._unreadable)
-        room = MAX_BYTES - sum(len(name) + len(text) for name, text in self._stored.items() if name not in changes)
+        removable = self._stored.keys() - self._unreadable
+        changes: dict[str, str | None] = dict.fromkeys(gone & removable)
+        used_bytes = sum(len(name) + len(text) for name, text in self._stored.items() if name not in changes)
+        free_bytes = MAX_BYTES - used_bytes
         self._overflow.clear()
-        for name, one in sorted(wanted.items(), key=lambda item: (item[1].until is None, not item[1].keep_for_s, item[0])):
-            before, text = self._stored.get(name), encoded(one)
-            more = len(text) - len(before) if before is not None else len(name) + len(text)
+        for name, entry in sorted(wanted.items(), key=_most_needed_first):
+            before = self._stored.get(name)
+            text = encoded(entry)
             if text == before:
                 continue
-            if more > room:
+            growth = len(name) + len(text) if before is None else len(text) - len(before)
+            if growth > free_bytes:
                 self._overflow.add(service_of(name))
             else:
-                room -= more
+                free_bytes -= growth
                 changes[name] = text
         return changes
 
@@ -305,11 +334,11 @@ class RetentionStore:
         if self._version:
             metadata: dict[str, Any] = {"resourceVersion": self._version, "annotations": annotations}
             patch = {"metadata": metadata, "data": dict(changes)}
-            done = await self._client.patch(
+            written = await self._client.patch(
                 CONFIG_MAPS, NAME, patch, namespace=self._namespace, kind=PatchKind.MERGE, field_manager=FIELD_MANAGER
             )
         else:
             metadata = {"name": NAME, "namespace": self._namespace, "labels": {"app": "metallb"}, "annotations": annotations}
             body = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": dict(changes)}
-            done = await self._client.create(CONFIG_MAPS, body, namespace=self._namespace)
-        return done.metadata.resource_version
+            written = await self._client.create(CONFIG_MAPS, body, namespace=self._namespace)
+        return written.metadata.resource_version

@@ -117,8 +117,8 @@ async def serve(settings: Settings, client: KubeClient, stop: asyncio.Event) -> 
     webhook_counters = WebhookCounters()
 
     def gauges() -> Gauges:
-        now = leader_tasks.reconciler.gauges()  # Each term has a Reconciler of its own.
-        return replace(now, stands_by=True) if settings.webhook_mode == "onlywebhook" else now
+        snapshot = leader_tasks.reconciler.gauges()  # Each term has a Reconciler of its own.
+        return replace(snapshot, stands_by=True) if settings.webhook_mode == "onlywebhook" else snapshot
 
     registry.register(Metrics(configuration.counters, lambda: leader_tasks.reconciler.planner.ledger, gauges, webhook_counters))
     ProcessCollector(registry=registry)
@@ -200,7 +200,7 @@ def _tasks(
     if settings.webhook_mode == "onlywebhook":
         get_logger("controller").warning("no_addresses_assigned", because="--webhook-mode=onlywebhook")
         return
-    own = settings.namespace
+    namespace = settings.namespace
     usual: dict[str, Any] = {"dirty": stores.dirty, "log": get_logger("reflector"), "failures": configuration.failures}
     # Whatever can take an IP away is read consistently: the API server's watch cache may be arbitrarily stale.
     consistent: dict[str, Any] = usual | {"consistent": True}
@@ -212,7 +212,7 @@ def _tasks(
         IP_ADDRESS_POOLS,
         stores.pools,
         fingerprint=observe.annotated_fingerprint,
-        namespace=own,
+        namespace=namespace,
         follows_crd=True,
         **consistent,
     )
@@ -227,21 +227,24 @@ def _tasks(
         **consistent,
     )
     l2_advertisements = Reflector(
-        client, L2_ADVERTISEMENTS, stores.l2_advertisements, fingerprint=observe.annotated_fingerprint, namespace=own, **usual
+        client,
+        L2_ADVERTISEMENTS,
+        stores.l2_advertisements,
+        fingerprint=observe.annotated_fingerprint,
+        namespace=namespace,
+        **usual,
     )
     for kind, store in stores.validated.items():
         resource = resource_of(kind)
-        yield (
-            resource.plural,
-            Reflector(client, resource, store, fingerprint=generation_fingerprint, namespace=own, **usual).run,
-        )
+        reflector = Reflector(client, resource, store, fingerprint=generation_fingerprint, namespace=namespace, **usual)
+        yield resource.plural, reflector.run
     yield "lease", leader_tasks.leadership.run
     yield "leading", partial(leader_tasks.run, services, pools, namespaces, gateways)
     yield "services", _after_first_try(leader_tasks.leadership, services.run)
     yield "pools", _after_first_try(leader_tasks.leadership, pools.run)
     yield "l2-advertisements", l2_advertisements.run
     yield "namespaces", _after_first_try(leader_tasks.leadership, namespaces.run)
-    yield from watches(client, stores.node_stores, namespace=own, unsynced=lambda: stores.unsynced, **usual)
+    yield from watches(client, stores.node_stores, namespace=namespace, unsynced=lambda: stores.unsynced, **usual)
     if settings.gateway_addresses:
         yield "gateways", _after_first_try(leader_tasks.leadership, gateways.run)
     yield from AnnouncedConditions(

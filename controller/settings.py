@@ -164,10 +164,11 @@ def settings(arguments: Sequence[str], environment: Mapping[str, str]) -> Settin
     except TlsError as error:
         exit_with_error(PROGRAM, FlagError(str(error)))
     try:
-        lease = _terms(parsed)
+        lease = _lease_timing(parsed)
     except FlagError as error:
         exit_with_error(PROGRAM, error)
-    socket, certificates = parsed.text("status-socket"), parsed.text("metrics-cert-dir")
+    socket = parsed.text("status-socket")
+    certificates = parsed.text("metrics-cert-dir")
     return Settings(
         port=parsed.integer("port"),
         health_probe_port=parsed.integer("health-probe-port"),
@@ -206,14 +207,14 @@ def _seconds(parsed: Parsed, key: str) -> float | None:
     text = parsed.text(key)
     if not text:
         return None
-    found = _DURATION.fullmatch(text)
-    if found is None:
+    match = _DURATION.fullmatch(text)
+    if match is None:
         raise FlagError(f"--{key}: {text!r} is not a duration; use a value such as 15s, 1m or 500ms")
-    hours, minutes, seconds, milliseconds = (float(part or 0) for part in found.groups())
+    hours, minutes, seconds, milliseconds = (float(part or 0) for part in match.groups())
     return hours * 3600 + minutes * 60 + seconds + milliseconds / 1000
 
 
-def _terms(parsed: Parsed) -> LeaseTiming:
+def _lease_timing(parsed: Parsed) -> LeaseTiming:
     """Return the leader election timings.
 
     Raises:
@@ -226,12 +227,15 @@ def _terms(parsed: Parsed) -> LeaseTiming:
         )
     usual = LeaseTiming.of(int(duration_s))
     deadline_s = _seconds(parsed, "lease-renew-deadline")
-    terms = LeaseTiming(
-        usual.duration_s,
-        usual.renew_deadline_s if deadline_s is None else deadline_s,
-        min(usual.renew_s, usual.renew_deadline_s if deadline_s is None else deadline_s / 2),
-        usual.retry_s if (retry_s := _seconds(parsed, "lease-retry-period")) is None else retry_s,
-    )
-    if terms.problem():
-        raise FlagError(f"--lease-duration, --lease-renew-deadline, --lease-retry-period: {terms.problem()}")
-    return terms
+    if deadline_s is None:
+        deadline_s = usual.renew_deadline_s
+        renew_s = min(usual.renew_s, deadline_s)
+    else:
+        renew_s = min(usual.renew_s, deadline_s / 2)  # Leaves time for a second attempt.
+    retry_s = _seconds(parsed, "lease-retry-period")
+    if retry_s is None:
+        retry_s = usual.retry_s
+    timing = LeaseTiming(usual.duration_s, deadline_s, renew_s, retry_s)
+    if timing.problem():
+        raise FlagError(f"--lease-duration, --lease-renew-deadline, --lease-retry-period: {timing.problem()}")
+    return timing

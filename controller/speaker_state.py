@@ -27,23 +27,33 @@ class PodView(msgspec.Struct, frozen=True):
 
 
 def _speaker_status(pod: Mapping[str, Any]) -> Mapping[str, Any]:
-    containers = (pod.get("status") or {}).get("containerStatuses") or ()
-    return next((one for one in containers if one.get("name") == "speaker"), {})
+    pod_status = pod.get("status") or {}
+    containers: Iterable[Mapping[str, Any]] = pod_status.get("containerStatuses") or ()
+    speakers = (container for container in containers if container.get("name") == "speaker")
+    return next(speakers, {})
 
 
 def speaker_running(pod: Mapping[str, Any]) -> bool | None:
     """Return whether a Pod's speaker container runs. Readiness would not do: an unready speaker may well announce."""
     status = _speaker_status(pod)
-    return "running" in (status.get("state") or {}) if status else None
+    if not status:
+        return None
+    state = status.get("state") or {}
+    return "running" in state
 
 
 def pod_view(pod: RawObject) -> PodView:
     """Return the cached part of a Pod."""
-    spec, status = pod.document.get("spec") or {}, _speaker_status(pod.document)
-    speakers = [one for one in spec.get("containers") or () if one.get("name") == "speaker"]
-    arguments = (str(word) for one in speakers for word in one.get("args") or ())
+    spec = pod.document.get("spec") or {}
+    containers = spec.get("containers") or ()
+    speakers = [container for container in containers if container.get("name") == "speaker"]
+    arguments: list[str] = []
+    for speaker in speakers:
+        arguments += map(str, speaker.get("args") or ())
+    status = _speaker_status(pod.document)
     starting = not status.get("ready") and not status.get("restartCount")
-    in_rollout = bool(speakers) and (starting or bool(pod.metadata.deletion_timestamp))
+    terminating = bool(pod.metadata.deletion_timestamp)
+    in_rollout = bool(speakers) and (starting or terminating)
     return PodView(
         ObjectKey(pod.key),
         pod.uid,
@@ -59,9 +69,12 @@ def speakers_of(
     nodes: Collection[NodeView], states: Iterable[StateView], pods: Collection[tuple[str, bool | None]]
 ) -> Speakers:
     """Return the state of the speakers. `pods` has the node of each Pod, and whether its speaker runs."""
+    # During a rollout a node may have two Pods.
+    with_stopped_speaker = frozenset(node for node, running in pods if running is False)
+    with_running_speaker = frozenset(node for node, running in pods if running)
     return Speakers(
         nodes=frozenset(node.key for node in nodes),
         unreachable=frozenset(node.key for node in nodes if node.unreachable),
-        stopped=frozenset(node for node, running in pods if running is False) - {node for node, running in pods if running},
+        stopped=with_stopped_speaker - with_running_speaker,
         sessions={state.node: state.sessions for state in states if state.sessions is not None},
     )

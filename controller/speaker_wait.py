@@ -34,8 +34,10 @@ class SpeakerWait:
         if self._over or self._stores.unsynced:
             return False
         self._over = self._reported()
+        if self._over:
+            return False
         services = self._stores.services.snapshot().values()
-        return not self._over and any(one.load_balancer and not one.recorded.addresses for one in services)
+        return any(service.load_balancer and not service.recorded.addresses for service in services)
 
     async def wait(self) -> None:
         """If a speaker Pod is starting, wait for the first report."""
@@ -43,11 +45,11 @@ class SpeakerWait:
         with suppress(TimeoutError, KubeError):
             async with asyncio.timeout(WAIT_S):
                 pods = await self._client.list_all(PODS.raw().reduced(pod_view), namespace=self._namespace)
-                if any(one.in_rollout for one in pods.items):
+                if any(pod.in_rollout for pod in pods.items):
                     self._log.info("waiting_for_first_speaker", at_most_s=WAIT_S)
                     while not self._reported():
                         self._stores.dirty.clear()
                         await self._stores.dirty.wait()
 
     def _reported(self) -> bool:
-        return any(one.networks is not None for one in self._stores.node_stores.states.snapshot().values())
+        return any(state.networks is not None for state in self._stores.node_stores.states.snapshot().values())

@@ -67,7 +67,8 @@ def condition_for(service: Service, facts: Facts) -> AnnouncedCondition:
     """Return the Announced condition. Its reasons are those of the speakers, in CamelCase."""
     evidence = facts.evidence
     if evidence.confirmed:
-        return AnnouncedCondition(True, "Announced", f"announced by {' and '.join(sorted(evidence.protocols))}")
+        protocols = " and ".join(sorted(evidence.protocols))
+        return AnnouncedCondition(True, "Announced", f"announced by {protocols}")
     if evidence.unverified:
         return AnnouncedCondition(
             None, "SessionStateUnknown", "the speakers do not report whether their BGP sessions are established"
@@ -106,14 +107,17 @@ def _no_advertisement(service: Service, config: Config) -> str:
     pool = config.pool_of(service.recorded.addresses)
     if pool is None:
         return "its IPs are not in any IPAddressPool"
-    if any(pool.name in one.pools for some in (config.l2_advertisements, config.bgp_advertisements) for one in some):
+    advertisements: tuple[L2Advertisement | BgpAdvertisement, ...] = (*config.l2_advertisements, *config.bgp_advertisements)
+    if any(pool.name in advertisement.pools for advertisement in advertisements):
         return f'no advertisement of pool "{pool.name}" selects the Service (serviceSelectors)'
     return f'no L2Advertisement or BGPAdvertisement selects pool "{pool.name}"'
 
 
 def note(service: Service, condition: AnnouncedCondition) -> str:
     """Return the text of the Event for an unannounced Service, with the remedy."""
-    code, addresses = codes.of_reason(condition.reason), ", ".join(map(str, service.recorded.addresses))
+    addresses = ", ".join(map(str, service.recorded.addresses))
+    code = codes.of_reason(condition.reason)
+    remedy = f"{code.remedy} " if code else ""
     namespace, _, name = service.key.partition("/")
-    more = f"Run `lbctl explain svc/{name} -n {namespace}` for the reason on each node."
-    return f"{addresses}: {condition.message}. {f'{code.remedy} ' if code else ''}{more}"
+    hint = f"Run `lbctl explain svc/{name} -n {namespace}` for the reason on each node."
+    return f"{addresses}: {condition.message}. {remedy}{hint}"

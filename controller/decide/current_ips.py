@@ -47,7 +47,9 @@ def settle(service: Service, assumed: Recorded, ledger: Ledger, lb_class: str) -
     if not assumed.addresses:
         return _needs_first_address(service, ledger)
     settled = _check_current(service, assumed, ledger)
-    return settled if isinstance(settled, Decision) else _keep_one_family(service, assumed, ledger, settled)
+    if isinstance(settled, Decision):
+        return settled
+    return _keep_one_family(service, assumed, ledger, settled)
 
 
 def freeze(service: Service, assumed: Recorded, ledger: Ledger) -> Decision:
@@ -65,8 +67,8 @@ def freeze(service: Service, assumed: Recorded, ledger: Ledger) -> Decision:
 
 def wants_second_family(service: Service, decision: Decision) -> bool:
     """Return whether a Service with one address would also take one of the other family."""
-    one = decision.reason is Reason.HOLDS_ADDRESS and len(decision.recorded.addresses) == 1
-    return one and family_of(service.cluster_ips) is Family.DUAL and not service.wanted_addresses
+    holds_single_ip = decision.reason is Reason.HOLDS_ADDRESS and len(decision.recorded.addresses) == 1
+    return holds_single_ip and family_of(service.cluster_ips) is Family.DUAL and not service.wanted_addresses
 
 
 def keep(service: Service, allocation: Allocation, ledger: Ledger) -> Decision:
@@ -113,7 +115,8 @@ def address_warning(decision: Decision, ledger: Ledger) -> tuple[list[tuple[Reas
         if why is not None:
             text = f"{address} may not be reachable: {EXPLANATIONS[why]}; request another IP"
             return [(why, text)], ServiceEvent("Warning", condition_reason(why), text)
-        if (why := ledger.warning_reason(address)) is not None:
+        why = ledger.warning_reason(address)
+        if why is not None:
             return [(why, f"{address} may not be reachable: {EXPLANATIONS[why]}")], None
     return [], None
 
@@ -126,20 +129,24 @@ def _is_ours(service: Service, assumed: Recorded, ledger: Ledger, lb_class: str)
     if service.load_balancer:
         return serves(lb_class, service.load_balancer_class)
     states = (assumed, service.recorded)
-    with_address = bool(ledger.addresses_of(service.key)) or any(
-        state.pool is not None or state.condition is not None for state in states
-    )
-    return with_address or (serves(lb_class, service.load_balancer_class) and any(state.addresses for state in states))
+    if ledger.addresses_of(service.key):
+        return True
+    has_our_pool = any(state.pool is not None for state in states)
+    has_our_condition = any(state.condition is not None for state in states)
+    if has_our_pool or has_our_condition:
+        return True
+    has_addresses = any(state.addresses for state in states)
+    return has_addresses and serves(lb_class, service.load_balancer_class)
 
 
 def _ignored(service: Service, lb_class: str) -> Decision:
     """Return a decision to ignore a Service."""
-    other = f"spec.loadBalancerClass is {service.load_balancer_class!r}, but the controller's --lb-class is {lb_class!r}"
-    reason, detail = (
-        (Reason.OTHER_CLASS, other)
-        if service.load_balancer
-        else (Reason.NOT_LOAD_BALANCER, "the Service is not of type LoadBalancer")
-    )
+    if service.load_balancer:
+        reason = Reason.OTHER_CLASS
+        detail = f"spec.loadBalancerClass is {service.load_balancer_class!r}, but the controller's --lb-class is {lb_class!r}"
+    else:
+        reason = Reason.NOT_LOAD_BALANCER
+        detail = "the Service is not of type LoadBalancer"
     return Decision(service=service.key, outcome=Outcome.IGNORED, reason=reason, detail=detail, recorded=service.recorded)
 
 
@@ -156,17 +163,20 @@ def _needs_first_address(service: Service, ledger: Ledger) -> Decision | NeedsAl
 def _check_current(service: Service, assumed: Recorded, ledger: Ledger) -> Decision | NeedsAllocation:
     """Check the family of a Service's IPs; it keeps them if they are still valid, and otherwise needs new ones."""
     assumed = msgspec.structs.replace(assumed, plain=True)  # A hostname or ipMode goes even if the request is refused.
-    held, family = assumed.addresses, family_of(service.cluster_ips)
+    held = assumed.addresses
+    held_family = family_of(held)
+    family = family_of(service.cluster_ips)
     events: NeedsAllocation = ()
-    if family_of(held) is None:
+    if held_family is None:
         note = f'Failed to determine the IP family of {format_ips(held)} in the status of "{service.key}"'
         events = (ServiceEvent("Warning", "nolbIPsIPFamily", note),)
     if family is None:
         detail = f"cannot determine the IP family of cluster IPs {format_ips(service.cluster_ips)}"
         problem_event = ServiceEvent("Warning", "noclusterIPsIPFamily", f'"{service.key}": {detail}')
         return unchanged(service, assumed, ledger, Reason.UNKNOWN_FAMILY, detail, problem_event)
-    partly_dual = family is Family.DUAL and service.policy is FamilyPolicy.PREFER_DUAL
-    if family_of(held) is not family and not (partly_dual and family_of(held) is not None):
+    accepts_any_family = family is Family.DUAL and service.policy is FamilyPolicy.PREFER_DUAL
+    family_fits = held_family is family or (accepts_any_family and held_family is not None)
+    if not family_fits:
         return _release(service, ledger, events)
     return _check_against_pools(service, assumed, ledger)
 
@@ -176,8 +186,10 @@ def _keep_one_family(
 ) -> Decision | NeedsAllocation:
     """Let a Service that cannot keep its pair of IPs keep one of them, if that one is valid by itself."""
     if family_of(assumed.addresses) is Family.DUAL and not service.wanted_addresses:
-        for address in sorted(assumed.addresses, key=lambda one: one.version != service.primary):
-            kept = _check_current(service, msgspec.structs.replace(assumed, addresses=(address,)), ledger)
+        primary_first = sorted(assumed.addresses, key=lambda address: address.version != service.primary)
+        for address in primary_first:
+            single_stack = msgspec.structs.replace(assumed, addresses=(address,))
+            kept = _check_current(service, single_stack, ledger)
             if isinstance(kept, Decision):
                 return replace(kept, events=events)
     return events
@@ -186,15 +198,15 @@ def _keep_one_family(
 def _check_against_pools(service: Service, assumed: Recorded, ledger: Ledger) -> Decision | NeedsAllocation:
     """Check that a pool still allows the Service's IPs, and that they match the user's request."""
     held = assumed.addresses
-    lacking = _lacking_pool(service, assumed, ledger)
-    found: Allocation | Refusal = assign(service.key, service.labels, held, ledger, service.sharing, already_assigned=True)
-    if lacking:
+    lacking_pool = _lacking_pool(service, assumed, ledger)
+    result: Allocation | Refusal = assign(service.key, service.labels, held, ledger, service.sharing, already_assigned=True)
+    if lacking_pool:
         clash = ledger.conflict(service.key, held, service.sharing)
-        found = Refusal(Reason.ADDRESS_IN_USE, str(clash)) if clash else Allocation(held, lacking)
-    if isinstance(found, Refusal):
-        note = f'current IP of "{service.key}" not allowed by config, will try another: {found.detail}'
+        result = Refusal(Reason.ADDRESS_IN_USE, str(clash)) if clash else Allocation(held, lacking_pool)
+    if isinstance(result, Refusal):
+        note = f'current IP of "{service.key}" not allowed by config, will try another: {result.detail}'
         return _release(service, ledger, (ServiceEvent("Normal", "ClearAssignment", note),))
-    if service.wanted_pool and service.wanted_pool != found.pool:
+    if service.wanted_pool and service.wanted_pool != result.pool:
         return _release(service, ledger, ())
     if service.request_problem:
         problem_event = ServiceEvent(
@@ -205,15 +217,18 @@ def _check_against_pools(service: Service, assumed: Recorded, ledger: Ledger) ->
         return _release(service, ledger, ())
     if service.wanted_addresses and not service.wanted_host_part:
         held = service.wanted_addresses  # The same IPs, in the order in which MetalLB writes them.
-    kept = keep(service, Allocation(held, found.pool), ledger)
-    return _without_pool(kept, lacking, ledger) if lacking else kept
+    kept = keep(service, Allocation(held, result.pool), ledger)
+    return _without_pool(kept, lacking_pool, ledger) if lacking_pool else kept
 
 
 def _lacking_pool(service: Service, assumed: Recorded, ledger: Ledger) -> PoolName | None:
     """Return the pool that assigned the IPs, if no valid pool contains them and it is invalid or may yet appear."""
     pool = assumed.pool or service.legacy_pool
-    understood = all(ledger.pool_of(address) is not None for address in assumed.addresses)
-    return pool if not understood and (pool in ledger.broken_pools or ledger.doubt.awaits(pool)) else None
+    all_in_valid_pools = all(ledger.pool_of(address) is not None for address in assumed.addresses)
+    if all_in_valid_pools:
+        return None
+    may_return = pool in ledger.broken_pools or ledger.doubt.awaits(pool)
+    return pool if may_return else None
 
 
 def _without_pool(kept: Decision, pool: PoolName, ledger: Ledger) -> Decision:

@@ -97,7 +97,8 @@ def condition_for(decision: Decision, assumed: Recorded, problem: str) -> Assign
 
     A Service that already had its IP before this controller ran gets no condition unless there is a problem.
     """
-    recorded, and_problem = decision.recorded, f"; {problem}" if problem else ""
+    recorded = decision.recorded
+    and_problem = f"; {problem}" if problem else ""
     match decision.outcome:
         case Outcome.REFUSED:
             return AssignedCondition(bool(recorded.addresses), condition_reason(decision.reason), decision.detail + and_problem)
@@ -138,20 +139,20 @@ def format_ips(addresses: Iterable[IPAddress]) -> str:
 
 def leading_ips(message: str) -> tuple[IPAddress, ...]:
     """Return the IPs that format_ips() put at the start of a message, whatever words follow."""
-    found = []
+    addresses = []
     for word in message.split(maxsplit=2):
         try:
-            found.append(ip_address(word.removesuffix(",")))
+            addresses.append(ip_address(word.removesuffix(",")))
         except ValueError:
             break
-    return tuple(found)
+    return tuple(addresses)
 
 
 def deprecation_events(service: Service) -> tuple[ServiceEvent, ...]:
     """Return the Events about deprecated annotations, to emit after the Service is written."""
-    return tuple(
-        ServiceEvent(
-            "Warning", "deprecatedAnnotation", f"Service annotation {key} is deprecated, use metallb.io/{key.partition('/')[2]}"
-        )
-        for key in service.deprecated_annotations
-    )
+    events = []
+    for key in service.deprecated_annotations:
+        _, _, name = key.partition("/")
+        note = f"Service annotation {key} is deprecated, use metallb.io/{name}"
+        events.append(ServiceEvent("Warning", "deprecatedAnnotation", note))
+    return tuple(events)

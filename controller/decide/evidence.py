@@ -16,6 +16,11 @@ class Claim(msgspec.Struct, frozen=True, order=True):
     node: str
     peer: str = ""
 
+    @property
+    def protocol(self) -> str:
+        """The protocol, as messages name it."""
+        return "BGP" if self.peer else "layer 2"
+
 
 class Speakers(msgspec.Struct, frozen=True, kw_only=True):
     """What the API server knows about the speakers, by node name.
@@ -52,17 +57,22 @@ class Evidence(msgspec.Struct, frozen=True):
     @property
     def protocols(self) -> frozenset[str]:
         """The protocols over which the Service is announced."""
-        return frozenset("BGP" if claim.peer else "layer 2" for claim in self.confirmed)
+        return frozenset(claim.protocol for claim in self.confirmed)
 
 
 def evaluate(claims: Iterable[Claim], speakers: Speakers) -> Evidence:
     """Check claims against the state of their speakers."""
-    confirmed, unverified, session_down, stale = [], [], [], []
+    confirmed = []
+    unverified = []
+    session_down = []
+    stale = []
     for claim in sorted(set(claims)):
         sessions = speakers.sessions.get(claim.node)
+        is_layer2 = not claim.peer
+        is_established = sessions is not None and sessions.get(claim.peer)
         if speakers.why_down(claim.node):
             stale.append(claim)
-        elif not claim.peer or (sessions is not None and sessions.get(claim.peer)):
+        elif is_layer2 or is_established:
             confirmed.append(claim)
         elif sessions is None:
             unverified.append(claim)

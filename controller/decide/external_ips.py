@@ -21,23 +21,29 @@ class ExternalIPs:
 
     def update(self, before: Service | None, after: Service | None) -> set[IPAddress]:
         """Index a Service that was created, changed or deleted; return the IPs whose conflicts may have changed."""
+        affected: set[IPAddress] = set()
         if before is not None:
+            affected.update(before.external_ips)
             for address in set(before.external_ips):
                 del self._listed[address][before.key]
                 if not self._listed[address]:
                     del self._listed[address]
         if after is not None:
+            affected.update(after.external_ips)
             for address in after.external_ips:
                 self._listed.setdefault(address, {})[after.key] = after
-        return {address for one in (before, after) if one is not None for address in one.external_ips}
+        return affected
 
     def conflict(self, service: Service, addresses: Iterable[IPAddress]) -> ServiceEvent | None:
         """Return a Warning Event if another Service lists one of these IPs and has a port in common with `service`."""
-        for address in addresses if self._listed else ():
-            for key, other in sorted(self._listed.get(address, {}).items()):
-                if key != service.key and (common := other.ports & service.ports):
-                    protocol, port = min(common)
-                    source = f'spec.addresses of Gateway "{other.gateway}"' if other.gateway else "that Service"
+        if not self._listed:
+            return None
+        for address in addresses:
+            for key, rival in sorted(self._listed.get(address, {}).items()):
+                common_ports = rival.ports & service.ports
+                if key != service.key and common_ports:
+                    protocol, port = min(common_ports)
+                    source = f'spec.addresses of Gateway "{rival.gateway}"' if rival.gateway else "that Service"
                     note = f'Service "{key}" lists {address} in spec.externalIPs and may take the traffic to {protocol}/{port}'
                     return ServiceEvent("Warning", "ExternalIPConflict", f"{note}; remove the IP from {source}")
         return None

@@ -47,19 +47,22 @@ class Nodes(msgspec.Struct, frozen=True):
 def refusals(service: Service, config: Config, nodes: Nodes) -> str:
     """Return each reason with its nodes; empty if there are no nodes."""
     layer2, bgp = advertisements_of(service, config)
-    selectors = [one.node_selectors for some in (layer2, bgp) for one in some]
-    node_ips = {one: nodes.owners[one] for one in service.recorded.addresses if one in nodes.owners}
+    selectors = [advertisement.node_selectors for advertisement in layer2]
+    selectors += [advertisement.node_selectors for advertisement in bgp]
+    node_ips = {address: nodes.owners[address] for address in service.recorded.addresses if address in nodes.owners}
     by_reason: dict[str, list[str]] = {}
     for name, labels in sorted(nodes.labels.items()):
         obstacle = node_obstacle(
             has_exclude_label=EXCLUDE_LABEL in labels,
             honour_exclude_label=nodes.honour_exclude_label,
             network_unavailable=name in nodes.network_unavailable,
-        ) or service_obstacle(
-            NodeName(name), selected=any(selects(one, labels) for one in selectors), node_ips=node_ips, serving=nodes.serving
         )
+        if obstacle is None:
+            selected = any(selects(selector, labels) for selector in selectors)
+            obstacle = service_obstacle(NodeName(name), selected=selected, node_ips=node_ips, serving=nodes.serving)
         has_peer = any(selects(peer.node_selectors, labels) for peer in config.peers)
-        if obstacle in {None, Obstacle.NO_LOCAL_ENDPOINT} and not layer2 and not has_peer:
+        lacks_peer = not layer2 and not has_peer
+        if lacks_peer and obstacle in {None, Obstacle.NO_LOCAL_ENDPOINT}:
             reason = "not selected by any BGPPeer's nodeSelectors"
         else:
             reason = _TEXTS[obstacle]

@@ -23,16 +23,21 @@ _HOLDING: Final = frozenset({condition_reason(Reason.HOLDS_ADDRESS), TOOK_OVER, 
 def overwritten_ips(assumed: Recorded, last: Decision | None, ledger: Ledger) -> tuple[IPAddress, ...]:
     """Return the Service's own IPs if its status has been overwritten; otherwise nothing. `last` is its previous decision."""
     in_transfer = assumed.transfer_state is not None and assumed.transfer_state.role is not TransferRole.TOOK
-    if assumed.pool is None or in_transfer or (last is not None and last.outcome is Outcome.IGNORED):
+    was_ignored = last is not None and last.outcome is Outcome.IGNORED
+    if assumed.pool is None or in_transfer or was_ignored:
         return ()
-    own = _named_in(assumed.condition) if last is None else last.recorded.addresses
-    if set(own) == set(assumed.addresses):
-        return () if assumed.plain else own
-    return () if _is_from_pools(assumed.addresses, ledger) else own
+    own_ips = _named_in(assumed.condition) if last is None else last.recorded.addresses
+    if set(own_ips) == set(assumed.addresses):
+        # The other controller may have added only a hostname or an ipMode.
+        return () if assumed.plain else own_ips
+    changed_by_hand = _is_from_pools(assumed.addresses, ledger)
+    return () if changed_by_hand else own_ips
 
 
 def _is_from_pools(addresses: tuple[IPAddress, ...], ledger: Ledger) -> bool:
-    return family_of(addresses) is not None and all(ledger.pool_of(address) is not None for address in addresses)
+    if family_of(addresses) is None:
+        return False
+    return all(ledger.pool_of(address) is not None for address in addresses)
 
 
 def _named_in(condition: AssignedCondition | None) -> tuple[IPAddress, ...]:

@@ -33,7 +33,9 @@ class Doubt(msgspec.Struct, frozen=True):
 
     def awaits(self, pool: PoolName | None) -> bool:
         """Return whether an IP that came from this pool, and is in none now, should be kept."""
-        return self.unconfirmed or (self.arrived is not None and pool not in self.arrived)
+        if self.unconfirmed:
+            return True
+        return self.arrived is not None and pool not in self.arrived
 
 
 NO_DOUBT: Final = Doubt()
@@ -59,11 +61,17 @@ class PoolChanges:
         before = self._pools
         self._pools = dict.fromkeys(config.broken_pools, frozenset[AddressRange]())
         self._pools |= {name: frozenset(pool.ranges) for name, pool in config.pools.items()}
-        shrunk = any(name not in self._pools or not ranges <= self._pools[name] for name, ranges in before.items())
-        if shrunk or (missed and self._pools.keys() - before.keys()):
-            self._confirmed_at, self._check_at = now + CONFIRM_S, now
+        shrunk = not all(self._still_has(name, ranges) for name, ranges in before.items())
+        added = self._pools.keys() - before.keys()
+        if shrunk or (missed and added):
+            self._confirmed_at = now + CONFIRM_S
+            self._check_at = now
         if self._arrived is not None and not self._arrived.issuperset(self._pools):
-            self._arrived, self._complete_at = self._arrived.union(self._pools), now + ARRIVAL_S
+            self._arrived = self._arrived.union(self._pools)
+            self._complete_at = now + ARRIVAL_S
+
+    def _still_has(self, name: PoolName, ranges: frozenset[AddressRange]) -> bool:
+        return name in self._pools and ranges <= self._pools[name]
 
     def needs_check(self, now: float) -> bool:
         """Return whether checked() is due."""
@@ -75,7 +83,9 @@ class PoolChanges:
         if installed is None:
             self._check_at = now + RECHECK_S
         elif not installed:
-            self._confirmed_at, self._arrived = None, frozenset(self._pools)
+            # This was an uninstall. The pools that follow are a new configuration.
+            self._confirmed_at = None
+            self._arrived = frozenset(self._pools)
             self._complete_at = now + ARRIVAL_S if self._pools else None
         elif now >= self._confirmed_at:
             self._confirmed_at = None
@@ -85,7 +95,8 @@ class PoolChanges:
     def tick(self, now: float) -> None:
         """Stop waiting for more pools, if it is time."""
         if self._complete_at is not None and now >= self._complete_at:
-            self._arrived = self._complete_at = None
+            self._arrived = None
+            self._complete_at = None
 
     def wake_at(self) -> float | None:
         """Return when checked() or tick() is due next."""

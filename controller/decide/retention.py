@@ -73,7 +73,9 @@ class RetentionEntry(msgspec.Struct, frozen=True):
     @property
     def last_addresses(self) -> tuple[IPAddress, ...]:
         """The Service's IPs, or its previous ones if it has none."""
-        return self.previous.addresses if self.previous and not self.addresses else self.addresses
+        if self.previous and not self.addresses:
+            return self.previous.addresses
+        return self.addresses
 
 
 class RetentionTable:
@@ -92,22 +94,28 @@ class RetentionTable:
     def retained_for(self, service: ServiceKey) -> tuple[IPAddress, ...]:
         """Return the IPs retained for a deleted Service; empty if it exists or did not request retention."""
         entry = self._entries.get(service)
-        return () if entry is None or entry.until is None else entry.addresses
+        if entry is None or entry.until is None:
+            return ()
+        return entry.addresses
 
     def previous(self, service: ServiceKey) -> tuple[IPAddress, ...]:
         """Return the IPs that an existing Service has lost."""
-        entry = self._entries.get(service)
-        return () if entry is None or entry.previous is None else entry.previous.addresses
+        previous = self._previous_of(service)
+        return () if previous is None else previous.addresses
 
     def awaited(self, service: ServiceKey) -> tuple[IPAddress, ...]:
         """Return the previous IPs that went with their pool, and that no other IP has replaced."""
-        entry = self._entries.get(service)
-        return () if entry is None or entry.previous is None else entry.previous.awaited
+        previous = self._previous_of(service)
+        return () if previous is None else previous.awaited
 
     def has_given_up(self, service: ServiceKey) -> bool:
         """Return whether the Service had its previous IPs under another request."""
+        previous = self._previous_of(service)
+        return previous is not None and previous.request == GIVEN_UP
+
+    def _previous_of(self, service: ServiceKey) -> PreviousIPs | None:
         entry = self._entries.get(service)
-        return entry is not None and entry.previous is not None and entry.previous.request == GIVEN_UP
+        return None if entry is None else entry.previous
 
     def deleted(self) -> Iterator[tuple[ServiceKey, RetentionEntry]]:
         """Yield the entries of deleted Services."""
@@ -115,9 +123,11 @@ class RetentionTable:
 
     def hold(self, service: ServiceKey, addresses: tuple[IPAddress, ...], keep_for_s: float) -> None:
         """Record the IPs and the retention period of an existing Service; remove its entry if there is nothing to remember."""
-        entry = self._entries.get(service)
-        previous = entry.previous.beside(addresses) if entry and entry.previous else None
-        if previous or (addresses and keep_for_s):
+        previous = self._previous_of(service)
+        if previous is not None:
+            previous = previous.beside(addresses)
+        has_ips_to_retain = bool(addresses and keep_for_s)
+        if previous or has_ips_to_retain:
             self._put(service, RetentionEntry(addresses, keep_for_s, previous=previous))
         else:
             self.forget(service)
@@ -127,8 +137,10 @@ class RetentionTable:
         entry = self._entries.get(service, RetentionEntry((), 0.0))
         if entry.until is None:
             addresses = first_of_each_family((*lost.addresses, *self.previous(service)))
-            awaited = tuple(ip for ip in addresses if ip in (*lost.awaited, *self.awaited(service)))
-            self._put(service, replace(entry, previous=replace(lost, addresses=addresses, awaited=awaited)))
+            all_awaited = (*lost.awaited, *self.awaited(service))
+            awaited = tuple(ip for ip in addresses if ip in all_awaited)
+            previous = replace(lost, addresses=addresses, awaited=awaited)
+            self._put(service, replace(entry, previous=previous))
 
     def give_up(self, service: ServiceKey, addresses: tuple[IPAddress, ...], until: float) -> None:
         """Replace the previous IPs of an existing Service with those that it had under an earlier request."""
@@ -166,7 +178,7 @@ class RetentionTable:
 
     def expire(self, now: float) -> list[tuple[ServiceKey, RetentionEntry]]:
         """Forget the expired previous IPs. Remove and return the expired entries of deleted Services."""
-        over = []
+        expired = []
         while self._expiries and self._expiries[0][0] <= now:
             end, service = heappop(self._expiries)
             entry = self._entries.get(service)
@@ -176,8 +188,8 @@ class RetentionTable:
             if entry.until is None:
                 self.hold(service, entry.addresses, entry.keep_for_s)
             else:
-                over.append((service, entry))
-        return over
+                expired.append((service, entry))
+        return expired
 
     def wake_at(self) -> float | None:
         """Return the next expiry time; None if there is none."""
@@ -201,12 +213,13 @@ class RetentionTable:
             return
         self._entries[service] = entry
         self._changed.add(service)
-        if entry.expiry is not None and (before is None or before.expiry != entry.expiry):
+        expiry_changed = before is None or before.expiry != entry.expiry
+        if entry.expiry is not None and expiry_changed:
             heappush(self._expiries, (entry.expiry, service))
 
 
 def restore(
-    found: Mapping[ServiceKey, RetentionEntry],
+    stored: Mapping[ServiceKey, RetentionEntry],
     services: Mapping[ServiceKey, Service],
     table: RetentionTable,
     ledger: Ledger,
@@ -218,16 +231,24 @@ def restore(
     an entry of a Service that is missing or has no IP: it was deleted, and perhaps recreated, while no controller ran. A
     Service that has an IP is never renumbered.
     """
-    for key, entry in found.items():
-        service = services.get(key)
-        recreated = service is not None and service.load_balancer and entry.addresses and not service.recorded.addresses
-        if service is None or entry.until is not None or (recreated and entry.keep_for_s):
-            if not ledger.addresses_of(key) and table.retained_for(key) != entry.last_addresses:
+    for key, entry in stored.items():
+        if _was_deleted(services.get(key), entry):
+            already_retained = table.retained_for(key) == entry.last_addresses
+            if not ledger.addresses_of(key) and not already_retained:
                 ledger.release_retained(key, table.retained_for(key))
                 table.restore(key, entry, now)
                 ledger.retain(key, table.retained_for(key))
         elif entry.previous is not None:
             table.remember(key, entry.previous)
+
+
+def _was_deleted(service: Service | None, stored: RetentionEntry) -> bool:
+    """Return whether the Service of a stored entry was deleted, although it may exist again."""
+    if service is None or stored.until is not None:
+        return True
+    had_ips_to_retain = bool(stored.addresses and stored.keep_for_s)
+    is_pending = service.load_balancer and not service.recorded.addresses
+    return had_ips_to_retain and is_pending
 
 
 def extend(gateway_ips: AbstractSet[IPAddress], table: RetentionTable, ledger: Ledger, now: float) -> None:
@@ -237,8 +258,9 @@ def extend(gateway_ips: AbstractSet[IPAddress], table: RetentionTable, ledger: L
         return
     for key, entry in list(table.deleted()):
         pool = ledger.pool_of(entry.addresses[0])
-        over = entry.until is not None and entry.until <= now
-        if over and gateway_ips >= set(entry.addresses) and pool is not None and pool.retention.max_s is None:
+        expired = entry.until is not None and entry.until <= now
+        unlimited = pool is not None and pool.retention.max_s is None
+        if expired and unlimited and gateway_ips >= set(entry.addresses):
             table.restore(key, replace(entry, until=now + entry.keep_for_s), now)
 
 
@@ -262,11 +284,12 @@ def reapply(table: RetentionTable, ledger: Ledger, now: float) -> None:
 def period(service: Service, pool_name: PoolName | None, ledger: Ledger) -> tuple[float, str]:
     """Return a Service's retention period, and a message if its pool shortens it."""
     pool = None if pool_name is None else ledger.pools.get(pool_name)
-    wanted, longest = service.keep_for_s or 0.0, None if pool is None else pool.retention.max_s
-    if pool is None or longest is None or wanted <= longest:
-        return wanted, ""
-    limit = f"IPs for at most {longest:g} s" if longest else "no IPs"
-    return longest, f'pool "{pool.name}" retains {limit} after a Service is deleted'
+    wanted_s = service.keep_for_s or 0.0
+    longest_s = None if pool is None else pool.retention.max_s
+    if pool is None or longest_s is None or wanted_s <= longest_s:
+        return wanted_s, ""
+    limit = f"IPs for at most {longest_s:g} s" if longest_s else "no IPs"
+    return longest_s, f'pool "{pool.name}" retains {limit} after a Service is deleted'
 
 
 def follow_request(service: Service, held: Recorded, table: RetentionTable, ledger: Ledger) -> None:
@@ -275,15 +298,20 @@ def follow_request(service: Service, held: Recorded, table: RetentionTable, ledg
     if entry is None or entry.previous is None or entry.previous.request == service.request:
         return
     previous = entry.previous
-    pools = map(ledger.pool_of, previous.addresses)
-    names_their_pool = all(pool and pool.name == service.wanted_pool for pool in pools)
-    if not previous.request or (names_their_pool and previous.request != GIVEN_UP):
+    names_their_pool = all(_is_in_pool(address, service.wanted_pool, ledger) for address in previous.addresses)
+    request_unknown = not previous.request  # Release 0.6 did not record it.
+    if request_unknown or (names_their_pool and previous.request != GIVEN_UP):
         table.remember(service.key, replace(previous, request=service.request))
     elif service.load_balancer and not held.addresses:
         table.give_up(service.key, previous.addresses, previous.until)
     else:
         table.forget(service.key)
         table.hold(service.key, entry.addresses, entry.keep_for_s)
+
+
+def _is_in_pool(address: IPAddress, name: PoolName | None, ledger: Ledger) -> bool:
+    pool = ledger.pool_of(address)
+    return pool is not None and pool.name == name
 
 
 def still_requested(service: Service, held: Recorded, ledger: Ledger) -> tuple[IPAddress, ...]:
@@ -295,8 +323,9 @@ def still_requested(service: Service, held: Recorded, ledger: Ledger) -> tuple[I
         if service.wanted_addresses and not service.requests(address):
             return False
         # What remains is a request for any IP, or for this host part. Both depend on the pool.
-        pool = ledger.pool_of(address)
-        return held.pool is None or service.wanted_pool in {None, held.pool, pool and pool.name}
+        if held.pool is None or service.wanted_pool in {None, held.pool}:
+            return True
+        return _is_in_pool(address, service.wanted_pool, ledger)
 
     return tuple(filter(is_requested, held.addresses))
 
@@ -316,8 +345,9 @@ def release_for_recreated(services: Iterable[ServiceKey], table: RetentionTable,
     """Release the IPs retained for Services that have been assigned IPs again; return whether there were any."""
     if table.wake_at() is None:
         return False
-    served = [key for key in services if ledger.addresses_of(key) and table.retained_for(key)]
-    for key in served:
+    served = [key for key in services if ledger.addresses_of(key)]
+    recreated = [key for key in served if table.retained_for(key)]
+    for key in recreated:
         ledger.release_retained(key, table.retained_for(key))
         table.forget(key)
-    return bool(served)
+    return bool(recreated)

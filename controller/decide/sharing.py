@@ -58,7 +58,8 @@ class Conflict(msgspec.Struct, frozen=True):
         if len(self.holders) > NAMED_MAX:
             holders += f" and {len(self.holders) - NAMED_MAX} more"
         if self.port is not None:
-            return f'port {self.port[0]}/{self.port[1]} is already in use on "{self.address}" by {holders}'
+            protocol, number = self.port
+            return f'port {protocol}/{number} is already in use on "{self.address}" by {holders}'
         return (
             f'can\'t change sharing key for "{self.service}", address also in use by {holders} ({self.address}: {self.cause})'
         )
@@ -68,25 +69,27 @@ def conflict(
     service: ServiceKey, sharing: Sharing, address: IPAddress, holders: Iterable[tuple[ServiceKey, Sharing]]
 ) -> Conflict | None:
     """Return why the Service cannot share an IP with its holders; None if it can."""
-    others = sorted((holder, other) for holder, other in holders if holder != service)
-    for _, other in others:
-        cause = _incompatibility(sharing, other)
+    other_holders = sorted((holder, theirs) for holder, theirs in holders if holder != service)
+    for _, theirs in other_holders:
+        cause = _incompatibility(sharing, theirs)
         if cause:
-            return Conflict(address, service, tuple(holder for holder, _ in others), cause)
-    for holder, other in others:
-        shared = sharing.ports & other.ports
+            return Conflict(address, service, tuple(holder for holder, _ in other_holders), cause)
+    for holder, theirs in other_holders:
+        shared = sharing.ports & theirs.ports
         if shared:
             return Conflict(address, service, (holder,), "the port is in use", min(shared))
     return None
 
 
-def _incompatibility(sharing: Sharing, other: Sharing) -> str:
+def _incompatibility(sharing: Sharing, theirs: Sharing) -> str:
     """Return why two Services cannot share, regardless of ports; empty if they can."""
-    if not sharing.key or not other.key:
-        return f"{'the Service' if not sharing.key else 'the other Service'} has no sharing key"
-    if sharing.key != other.key:
+    if not sharing.key or not theirs.key:
+        lacking = "the other Service" if sharing.key else "the Service"
+        return f"{lacking} has no sharing key"
+    if sharing.key != theirs.key:
         return "the sharing keys differ"  # Do not reveal the other key: it would let anyone share the IP.
-    if sharing.backend != other.backend and not (sharing.different_pods and other.different_pods):
+    both_allow_different_pods = sharing.different_pods and theirs.different_pods
+    if sharing.backend != theirs.backend and not both_allow_different_pods:
         return (
             "Services that share an IP must have the same externalTrafficPolicy, and with Local the same selector, "
             f'or each the annotation {DIFFERENT_PODS}: "true"'

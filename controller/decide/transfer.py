@@ -112,20 +112,32 @@ class Transfers:
 
     def observe(self, changed: Iterable[ServiceKey], now: float) -> frozenset[ServiceKey]:
         """Derive the transfers from the Services' statuses; return the Services to replan."""
-        moved = (one for one in self._by_source.values() if one.step >= Step.BOTH)
-        self._returned = {one.source: one.recorded for one in moved if one.target not in self._services}
+        self._returned = {}
+        for transfer in self._by_source.values():
+            if transfer.step >= Step.BOTH and transfer.target not in self._services:
+                self._returned[transfer.source] = transfer.recorded
         for key in changed:
-            service = self._services.get(key)
-            if service is not None and (service.transfer_request != NO_TRANSFER or service.recorded.transfer_state):
-                self._participants.add(key)
-            else:
-                self._participants.discard(key)
-            source = None if service is None else service.transfer_request.source
-            if service is not None and source is not None and _marked_as_taken(service, source):
-                self._completed[key] = source
-            elif self._completed.get(key) != source:
-                self._completed.pop(key, None)
-        return self._replace(self._discover(now)) if self._participants or self._by_source else frozenset()
+            self._observe_service(key)
+        if not self._participants and not self._by_source:
+            return frozenset()
+        return self._replace(self._discover(now))
+
+    def _observe_service(self, key: ServiceKey) -> None:
+        """Note whether a changed or deleted Service may take part in a transfer, and whether it has completed one."""
+        service = self._services.get(key)
+        if service is None:
+            self._participants.discard(key)
+            self._completed.pop(key, None)
+            return
+        if service.transfer_request != NO_TRANSFER or service.recorded.transfer_state:
+            self._participants.add(key)
+        else:
+            self._participants.discard(key)
+        source = service.transfer_request.source
+        if source is not None and _marked_as_taken(service, source):
+            self._completed[key] = source
+        elif self._completed.get(key) != source:
+            self._completed.pop(key, None)
 
     def advance(self, transfer_blocker: Callable[[Service, Service], str], now: float) -> frozenset[ServiceKey]:
         """Start, advance or cancel the transfers that have not reached BOTH; return the Services to replan."""
@@ -135,41 +147,61 @@ class Transfers:
         advanced: list[Transfer] = []
         problems: dict[ServiceKey, str] = {}
         busy_until = now
-        for one in sorted(self._by_source.values(), key=lambda one: (-one.step, one.since, one.source)):
-            step, since = one.step, now if one.step is Step.REQUESTED else one.since
+        for transfer in sorted(self._by_source.values(), key=_furthest_first):
+            step = transfer.step
+            since = now if step is Step.REQUESTED else transfer.since
             if step < Step.BOTH:
-                step = Step.BOTH if now >= since + STEP_DURATION_S[Step.GIVES] and one.observed is Step.GIVES else Step.GIVES
-                if text := transfer_blocker(self._services[one.source], self._services[one.target]):
-                    problems |= dict.fromkeys((one.source, one.target), f"{format_ips(one.addresses)}{REFUSED}{text}")
+                blocker = transfer_blocker(self._services[transfer.source], self._services[transfer.target])
+                speakers_had_time = transfer.observed is Step.GIVES and now >= since + STEP_DURATION_S[Step.GIVES]
+                if blocker:
                     step = Step.REQUESTED
-                elif busy_until > now:
-                    step, since, self._queued_until = Step.REQUESTED, one.since, busy_until
+                    problem = f"{format_ips(transfer.addresses)}{REFUSED}{blocker}"
+                    problems[transfer.source] = problem
+                    problems[transfer.target] = problem
+                elif busy_until > now:  # It waits for another transfer, and keeps its place in the queue.
+                    step = Step.REQUESTED
+                    since = transfer.since
+                    self._queued_until = busy_until
+                elif speakers_had_time:
+                    step = Step.BOTH
+                else:
+                    step = Step.GIVES
             if step > Step.REQUESTED:
                 busy_until = max(busy_until, since + STALLED_S)
-            advanced.append(replace(one, step=step, since=since))
+            advanced.append(replace(transfer, step=step, since=since))
         self._blocked = set(problems)
-        mismatched = {key: text for key in self._participants if (text := self._mismatch(self._services[key]))}
-        self._mismatched_since = {
-            key: self._mismatched_since.get(key, self._mismatch_start(key, text, now)) for key, text in mismatched.items()
-        }
-        problems |= {key: text for key, text in mismatched.items() if now >= self._mismatched_since[key] + MISMATCH_GRACE_S}
+        problems |= self._lasting_mismatches(now)
         changed = {key for key in {*problems, *self.problems} if problems.get(key) != self.problems.get(key)}
         self.problems = problems
         return self._replace(advanced) | (changed & self._services.keys())
 
+    def _lasting_mismatches(self, now: float) -> dict[ServiceKey, str]:
+        """Note since when each annotation has lacked a counterpart; return the messages of those past the grace period."""
+        since_before = self._mismatched_since
+        self._mismatched_since = {}
+        lasting = {}
+        for key in self._participants:
+            text = self._mismatch(self._services[key])
+            if not text:
+                continue
+            since = since_before.get(key, self._mismatch_start(key, text, now))
+            self._mismatched_since[key] = since
+            if now >= since + MISMATCH_GRACE_S:
+                lasting[key] = text
+        return lasting
+
     def _mismatch_start(self, key: ServiceKey, text: str, now: float) -> float:
         """Return when a mismatch began: now, or a grace period ago if the Service's condition already reports it."""
         condition = self._services[key].recorded.condition
-        return now - MISMATCH_GRACE_S if condition is not None and text in condition.message else now
+        already_reported = condition is not None and text in condition.message
+        return now - MISMATCH_GRACE_S if already_reported else now
 
     def with_transfer_state(self, recorded: Recorded, service: Service) -> Recorded:
         """Add the record of a completed transfer to the target's desired state, while the user's annotation remains."""
         source = self._completed.get(service.key)
-        return (
-            recorded
-            if source is None or recorded.transfer_state is not None
-            else replace(recorded, transfer_state=TransferState(TransferRole.TOOK, source))
-        )
+        if source is None or recorded.transfer_state is not None:
+            return recorded
+        return replace(recorded, transfer_state=TransferState(TransferRole.TOOK, source))
 
     def receipt(self, service: Service, decision: Decision) -> str:
         """Return the text that confirms a completed transfer in the condition, while the user's annotation remains."""
@@ -186,11 +218,14 @@ class Transfers:
             return condition
         if self.receipt(service, decision):
             return replace(condition, reason=TOOK_OVER)
-        return replace(condition, reason=HANDOVER_REFUSED) if service.key in self._blocked else condition
+        if service.key in self._blocked:
+            return replace(condition, reason=HANDOVER_REFUSED)
+        return condition
 
     def settle(self, service: Service, assumed: Recorded, ledger: Ledger, lb_class: str) -> Decision | NeedsAllocation:
         """Like current_ips.settle, but a Service in a transfer follows the transfer's step."""
-        outgoing, incoming = self._by_source.get(service.key), self._by_target.get(service.key)
+        outgoing = self._by_source.get(service.key)
+        incoming = self._by_target.get(service.key)
         if outgoing is not None and outgoing.step > Step.REQUESTED:
             return _settle_source(service, assumed, ledger, lb_class, outgoing)
         if incoming is not None and incoming.step in {Step.BOTH, Step.LEAVES}:
@@ -203,37 +238,46 @@ class Transfers:
 
     def released_sources(self) -> frozenset[ServiceKey]:
         """Return the sources whose status still shows an IP that now belongs to the target."""
-        return frozenset(key for key, one in self._by_source.items() if one.step is Step.BOTH)
+        return frozenset(key for key, transfer in self._by_source.items() if transfer.step is Step.BOTH)
 
     def wake_at(self) -> float | None:
         """Return the next deadline; None if there is none."""
-        ends = [one.ends_at for one in self._by_source.values() if one.ends_at is not None and one.step == one.observed]
-        ends += [since + MISMATCH_GRACE_S for key, since in self._mismatched_since.items() if key not in self.problems]
-        ends += [] if self._queued_until is None else [self._queued_until]
-        return min(ends, default=None)
+        in_sync = [transfer for transfer in self._by_source.values() if transfer.step == transfer.observed]
+        deadlines = [transfer.ends_at for transfer in in_sync if transfer.ends_at is not None]
+        for key, since in self._mismatched_since.items():
+            if key not in self.problems:
+                deadlines.append(since + MISMATCH_GRACE_S)
+        if self._queued_until is not None:
+            deadlines.append(self._queued_until)
+        return min(deadlines, default=None)
 
-    def _replace(self, found: Iterable[Transfer]) -> frozenset[ServiceKey]:
-        before, self._by_source = self._by_source, {one.source: one for one in found}
-        self._by_target = {one.target: one for one in self._by_source.values()}
-        changed = (
-            one
-            for key in {*before, *self._by_source}
-            if _effect(before.get(key)) != _effect(self._by_source.get(key))
-            for one in (before.get(key), self._by_source.get(key))
-            if one is not None
-        )
-        return frozenset(key for one in changed for key in (one.source, one.target) if key in self._services)
+    def _replace(self, transfers: Iterable[Transfer]) -> frozenset[ServiceKey]:
+        """Replace all transfers; return the Services whose decision this may change."""
+        before = self._by_source
+        self._by_source = {transfer.source: transfer for transfer in transfers}
+        self._by_target = {transfer.target: transfer for transfer in self._by_source.values()}
+        affected: list[ServiceKey] = []
+        for source in {*before, *self._by_source}:
+            old = before.get(source)
+            new = self._by_source.get(source)
+            if _effect(old) == _effect(new):
+                continue
+            for transfer in (old, new):
+                if transfer is not None:
+                    affected += (transfer.source, transfer.target)
+        return frozenset(key for key in affected if key in self._services)
 
     def _discover(self, now: float) -> Iterator[Transfer]:
         """Yield the transfers in progress, then the new ones. A Service takes part in at most one."""
         busy: set[ServiceKey] = set()
         sources = [self._services[key] for key in sorted(self._participants)]
-        for source in sorted(sources, key=lambda one: not _has_begun(one)):
+        for source in sorted(sources, key=lambda service: not _has_begun(service)):
             target = self._target_of(source)
             if target is None or not busy.isdisjoint((source.key, target.key)):
                 continue
             observed = _observed_step(source, target)
-            if observed is None or (observed is Step.REQUESTED and self._completed.get(target.key) == source.key):
+            is_repetition = observed is Step.REQUESTED and self._completed.get(target.key) == source.key
+            if observed is None or is_repetition:
                 continue
             busy |= {source.key, target.key}
             yield self._transfer(source, target, observed, now)
@@ -241,35 +285,42 @@ class Transfers:
     def _target_of(self, source: Service) -> Service | None:
         """Return the target that the controller recorded or, before the transfer has begun, that the user named."""
         state = source.recorded.transfer_state
-        key = state.other if state is not None and _has_begun(source) else source.transfer_request.target
+        if state is not None and _has_begun(source):
+            return self._services.get(state.other)
+        key = source.transfer_request.target
         return None if key is None else self._services.get(key)
 
     def _transfer(self, source: Service, target: Service, observed: Step, now: float) -> Transfer:
         """Return the transfer at an observed step. From BOTH on, it advances by time alone."""
-        holder = (target if observed is Step.LEAVES else source).recorded
-        one = Transfer(source.key, target.key, Recorded(holder.addresses, holder.pool), observed, since=now, step=observed)
+        holder = target if observed is Step.LEAVES else source
+        recorded = Recorded(holder.recorded.addresses, holder.recorded.pool)
+        transfer = Transfer(source.key, target.key, recorded, observed, since=now, step=observed)
         known = self._by_source.get(source.key)
         if known is not None and known.target == target.key and known.observed is observed:
-            one = replace(one, since=known.since, step=known.step)
-        return replace(one, step=Step(observed + 1)) if observed >= Step.BOTH and one.is_due(now) else one
+            transfer = replace(transfer, since=known.since, step=known.step)
+        if observed >= Step.BOTH and transfer.is_due(now):
+            return replace(transfer, step=Step(observed + 1))
+        return transfer
 
     def _mismatch(self, service: Service) -> str:
         """Return why a Service's annotation is invalid or has no counterpart; empty if both Services match."""
         request = service.transfer_request
-        other = request.target or request.source
-        if other is None:
+        partner_key = request.target or request.source
+        if partner_key is None:
             return request.problem
-        if self._completed.get(service.key) == other or self._completed.get(other) == service.key:
+        if self._completed.get(service.key) == partner_key or self._completed.get(partner_key) == service.key:
             return ""
         is_source = request.target is not None
-        name, counterpart = (HAND_OVER_TO, TAKE_OVER_FROM) if is_source else (TAKE_OVER_FROM, HAND_OVER_TO)
-        partner = self._services.get(other)
+        name = HAND_OVER_TO if is_source else TAKE_OVER_FROM
+        counterpart = TAKE_OVER_FROM if is_source else HAND_OVER_TO
+        partner = self._services.get(partner_key)
         if partner is None:
-            return f'annotation {name}: Service "{other}" not found; name an existing Service as NAMESPACE/NAME'
+            return f'annotation {name}: Service "{partner_key}" not found; name an existing Service as NAMESPACE/NAME'
         named_back = partner.transfer_request.source if is_source else partner.transfer_request.target
         if named_back != service.key:
-            return f'annotation {name}: "{other}" has not agreed; it needs the annotation {counterpart}: {service.key}'
-        return f'"{service.key}" has no IP to hand over' if is_source and not service.recorded.addresses else ""
+            return f'annotation {name}: "{partner_key}" has not agreed; it needs the annotation {counterpart}: {service.key}'
+        has_nothing_to_give = is_source and not service.recorded.addresses
+        return f'"{service.key}" has no IP to hand over' if has_nothing_to_give else ""
 
 
 def in_progress(service: Service) -> bool:
@@ -294,14 +345,18 @@ def refusal(source: Service) -> str:
     condition = source.recorded.condition
     if condition is None or _transfer_reason(condition) != HANDOVER_REFUSED:
         return ""
-    return condition.message.partition(REFUSED)[2] or condition.message
+    _, _, blocker = condition.message.partition(REFUSED)
+    return blocker or condition.message
 
 
 def _transfer_reason(condition: AssignedCondition) -> str:
     """Return a condition's reason. Only where it has none for the transfer, as up to release 0.3, does its message count."""
     if condition.reason in _TEXTS:
         return condition.reason
-    return next((reason for reason, text in _TEXTS.items() if text in condition.message), condition.reason)
+    for reason, text in _TEXTS.items():
+        if text in condition.message:
+            return reason
+    return condition.reason
 
 
 def _marked_as_taken(target: Service, source: ServiceKey) -> bool:
@@ -315,67 +370,83 @@ def _has_begun(source: Service) -> bool:
 
 def _observed_step(source: Service, target: Service) -> Step | None:
     """Return the step that the two statuses show; None if there is no transfer."""
-    recorded, begun, took = source.recorded, _has_begun(source), _marked_as_taken(target, source.key)
-    if not recorded.addresses:
-        return Step.LEAVES if begun and took and target.recorded.addresses and in_progress(target) else None
-    if begun and took and set(recorded.addresses) <= set(target.recorded.addresses):
+    source_ips = source.recorded.addresses
+    target_ips = target.recorded.addresses
+    begun = _has_begun(source)
+    taken = _marked_as_taken(target, source.key)
+    if not source_ips:
+        has_left = begun and taken and target_ips and in_progress(target)
+        return Step.LEAVES if has_left else None
+    if begun and taken and set(source_ips) <= set(target_ips):
         return Step.BOTH
-    if took or source.transfer_request.target != target.key or target.transfer_request.source != source.key:
+    name_each_other = source.transfer_request.target == target.key and target.transfer_request.source == source.key
+    if taken or not name_each_other:
         return None
     return Step.GIVES if begun else Step.REQUESTED
 
 
-def _effect(one: Transfer | None) -> Transfer | None:
+def _furthest_first(transfer: Transfer) -> tuple[int, float, ServiceKey]:
+    """Return a sort key by which a transfer in progress goes before those that wait, and these in order of arrival."""
+    return (-transfer.step, transfer.since, transfer.source)
+
+
+def _effect(transfer: Transfer | None) -> Transfer | None:
     """Return what decisions read of a transfer: not its time, and nothing before it has begun."""
-    return None if one is None or one.step is Step.REQUESTED else replace(one, since=0.0)
+    if transfer is None or transfer.step is Step.REQUESTED:
+        return None
+    return replace(transfer, since=0.0)
 
 
 def _settle_source(
-    service: Service, assumed: Recorded, ledger: Ledger, lb_class: str, one: Transfer
+    service: Service, assumed: Recorded, ledger: Ledger, lb_class: str, transfer: Transfer
 ) -> Decision | NeedsAllocation:
     """Decide about the source of a transfer."""
-    shown = format_ips(one.addresses)
-    if one.step is Step.GIVES or not service.load_balancer:
+    shown = format_ips(transfer.addresses)
+    if transfer.step is Step.GIVES or not service.load_balancer:
         settled = settle(service, assumed, ledger, lb_class)
         if not isinstance(settled, Decision) or settled.outcome is not Outcome.KEPT:
             return settled
-    if one.step > Step.GIVES:
+    if transfer.step > Step.GIVES:
         ledger.release(service.key)
-    left = one.step >= Step.LEAVES
+    events: tuple[ServiceEvent, ...] = ()
+    if transfer.step >= Step.LEAVES:
+        recorded = replace(NOTHING_RECORDED, transfer_state=TransferState(TransferRole.LEAVES, transfer.target))
+        if assumed.addresses:
+            events = (ServiceEvent("Normal", "HandedOver", f'Handed {shown} over to "{transfer.target}"'),)
+    else:
+        recorded = replace(transfer.recorded, transfer_state=TransferState(TransferRole.GIVES, transfer.target))
     return Decision(
         service=service.key,
         outcome=Outcome.KEPT,
         reason=Reason.HANDS_OVER,
-        detail=f"handing {shown} over to {one.target}",
-        recorded=replace(
-            NOTHING_RECORDED if left else one.recorded,
-            transfer_state=TransferState(TransferRole.LEAVES if left else TransferRole.GIVES, one.target),
-        ),
-        events_after_write=(ServiceEvent("Normal", "HandedOver", f'Handed {shown} over to "{one.target}"'),)
-        if left and assumed.addresses
-        else (),
+        detail=f"handing {shown} over to {transfer.target}",
+        recorded=recorded,
+        events_after_write=events,
     )
 
 
 def _settle_target(
-    service: Service, assumed: Recorded, ledger: Ledger, lb_class: str, one: Transfer
+    service: Service, assumed: Recorded, ledger: Ledger, lb_class: str, transfer: Transfer
 ) -> Decision | NeedsAllocation:
     """Decide about the target of a transfer, which now holds the IP in the ledger."""
-    ledger.release(one.source)
-    settled = settle(service, one.recorded, ledger, lb_class)
+    ledger.release(transfer.source)
+    settled = settle(service, transfer.recorded, ledger, lb_class)
     if not isinstance(settled, Decision) or settled.outcome is not Outcome.KEPT:
         return settled
-    new = set(assumed.addresses) != set(one.addresses)
-    note = f'Took {format_ips(one.addresses)} over from "{one.source}"'
+    shown = format_ips(transfer.addresses)
+    detail = f"took {shown} over from {transfer.source}"
+    if transfer.observed is Step.LEAVES:
+        detail += ", which released it"
+    state = TransferState(TransferRole.TOOK, transfer.source)
+    # Keep the source's order: the first IP decides which node announces both.
+    recorded = replace(settled.recorded, addresses=transfer.addresses, transfer_state=state)
+    gets_ips_now = set(assumed.addresses) != set(transfer.addresses)
+    event = ServiceEvent("Normal", "TookOver", f'Took {shown} over from "{transfer.source}"')
     return dataclasses.replace(
         settled,
-        outcome=Outcome.ASSIGNED if new else Outcome.KEPT,
+        outcome=Outcome.ASSIGNED if gets_ips_now else Outcome.KEPT,
         reason=Reason.TAKES_OVER,
-        detail=f"took {format_ips(one.addresses)} over from {one.source}"
-        + (", which released it" if one.observed is Step.LEAVES else ""),
-        # Keep the source's order: the first IP decides which node announces both.
-        recorded=replace(
-            settled.recorded, addresses=one.addresses, transfer_state=TransferState(TransferRole.TOOK, one.source)
-        ),
-        events_after_write=(ServiceEvent("Normal", "TookOver", note),) if new else (),
+        detail=detail,
+        recorded=recorded,
+        events_after_write=(event,) if gets_ips_now else (),
     )

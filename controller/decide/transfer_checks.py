@@ -17,9 +17,9 @@ from controller.decide.world import Family, FamilyPolicy, Service, family_of
 
 def transfer_blocker(source: Service, target: Service, ledger: Ledger, lb_class: str, quota: int | None) -> str:
     """Return what blocks the transfer, with the remedy; empty if nothing does. `quota` is for the target's namespace."""
-    for one in (source, target):
-        if not one.load_balancer or not serves(lb_class, one.load_balancer_class):
-            return f'"{one.key}" is not managed by this controller; check its spec.type and spec.loadBalancerClass'
+    for service in (source, target):
+        if not service.load_balancer or not serves(lb_class, service.load_balancer_class):
+            return f'"{service.key}" is not managed by this controller; check its spec.type and spec.loadBalancerClass'
     addresses = source.recorded.addresses
     pool = ledger.pool_of(addresses[0])
     if pool is None or set(ledger.addresses_of(source.key)) != set(addresses):
@@ -34,33 +34,36 @@ def transfer_blocker(source: Service, target: Service, ledger: Ledger, lb_class:
     if target.wanted_pool not in {None, pool.name}:
         return f'"{target.key}" requests pool "{target.wanted_pool}", but the IP is in pool "{pool.name}"; change metallb.io/address-pool'
     return (
-        _family(source, target)
-        or _pool(target, source, ledger)
-        or _others(source, target, ledger)
-        or _quota(source, target, ledger, quota)
+        _family_blocker(source, target)
+        or _pool_blocker(source, target, ledger)
+        or _sharing_blocker(source, target, ledger)
+        or _quota_blocker(source, target, ledger, quota)
     )
 
 
-def _family(source: Service, target: Service) -> str:
-    has, needs = family_of(source.recorded.addresses), family_of(target.cluster_ips)
-    if has is not None and (has is needs or (needs is Family.DUAL and target.policy is FamilyPolicy.PREFER_DUAL)):
+def _family_blocker(source: Service, target: Service) -> str:
+    offered = family_of(source.recorded.addresses)
+    needed = family_of(target.cluster_ips)
+    accepts_any_family = needed is Family.DUAL and target.policy is FamilyPolicy.PREFER_DUAL
+    if offered is not None and (offered is needed or accepts_any_family):
         return ""
-    shown = "an unknown IP family" if needs is None else FAMILY_NAMES[needs]
+    shown = "an unknown IP family" if needed is None else FAMILY_NAMES[needed]
     return f'"{target.key}" needs {shown}; give both Services the same spec.ipFamilyPolicy and spec.ipFamilies'
 
 
-def _pool(target: Service, source: Service, ledger: Ledger) -> str:
+def _pool_blocker(source: Service, target: Service, ledger: Ledger) -> str:
     for address in source.recorded.addresses:
         pool = ledger.pool_of(address)
         assert pool is not None, address
-        if why := incompatible(pool, target.namespace, target.labels):
+        why = incompatible(pool, target.namespace, target.labels)
+        if why:
             return f'pool "{pool.name}" {why} ("{target.key}"); change its spec.serviceAllocation'
         if not admits(pool, address, target.key, target.labels):
             return f'pool "{pool.name}" reserves {address} for Services other than "{target.key}"; change lb.metallb-py.io/reserved-for'
     return ""
 
 
-def _others(source: Service, target: Service, ledger: Ledger) -> str:
+def _sharing_blocker(source: Service, target: Service, ledger: Ledger) -> str:
     """Check that the target can share the IPs with the source's other co-holders."""
     clash = ledger.conflict(target.key, source.recorded.addresses, target.sharing, ignoring=source.key)
     if clash is None:
@@ -69,11 +72,12 @@ def _others(source: Service, target: Service, ledger: Ledger) -> str:
     return f'{clash}; "{target.key}" must share the IP with them: {remedy}'
 
 
-def _quota(source: Service, target: Service, ledger: Ledger, quota: int | None) -> str:
-    own, taken = ledger.addresses_of(target.key), source.recorded.addresses
+def _quota_blocker(source: Service, target: Service, ledger: Ledger, quota: int | None) -> str:
     if quota is None:
         return ""
-    would_have = ledger.namespaces.count(target.namespace, own) + ledger.namespaces.count_more(target.namespace, taken, own)
-    if would_have <= quota:
+    given_up = ledger.addresses_of(target.key)
+    remaining = ledger.namespaces.count(target.namespace, given_up)
+    added = ledger.namespaces.count_more(target.namespace, source.recorded.addresses, given_up)
+    if remaining + added <= quota:
         return ""
     return f'namespace "{target.namespace}" would exceed its IP quota of {quota} (annotation lb.metallb-py.io/max-addresses)'

@@ -51,10 +51,10 @@ def family_of(addresses: tuple[IPAddress, ...]) -> Family | None:
 
 def first_of_each_family(addresses: Iterable[IPAddress]) -> tuple[IPAddress, ...]:
     """Return the first IPv4 and the first IPv6 address, in their order."""
-    found: dict[int, IPAddress] = {}
+    by_version: dict[int, IPAddress] = {}
     for address in addresses:
-        found.setdefault(address.version, address)
-    return tuple(found.values())
+        by_version.setdefault(address.version, address)
+    return tuple(by_version.values())
 
 
 class AssignedCondition(msgspec.Struct, frozen=True):
@@ -152,7 +152,9 @@ class Service:
         """What the Service asks for, as text that changes whenever the request does."""
         if not self.load_balancer:
             return "none"
-        return ",".join([f"pool={self.wanted_pool or '*'}", *sorted(map(str, self.wanted_addresses))])
+        pool = self.wanted_pool or "*"
+        addresses = sorted(map(str, self.wanted_addresses))
+        return ",".join([f"pool={pool}", *addresses])
 
     @property
     def wanted_host_part(self) -> IPAddress | None:

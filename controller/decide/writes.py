@@ -66,15 +66,15 @@ class _Confirmed(msgspec.Struct, frozen=True):
         return later and self.uid == service.uid
 
 
-def is_later(version: str, other: str) -> bool:
+def is_later(version: str, known: str) -> bool:
     """Return whether a resourceVersion is later than another one of the same object.
 
     Versions are comparable integers (KEP-5504; every API server so far has used integers). If they are not, any different
     version counts as later.
     """
-    if version.isdecimal() and other.isdecimal():
-        return int(version) > int(other)
-    return version != other
+    if version.isdecimal() and known.isdecimal():
+        return int(version) > int(known)
+    return version != known
 
 
 class Writes:
@@ -104,17 +104,20 @@ class Writes:
 
     def assumed(self, service: Service) -> Recorded:
         """Return the Service's state as if our write succeeded; drop the desired state if another client overrode it."""
-        _, now = self.known(service)
+        _, current = self.known(service)
         desired = self._desired.get(service.key)
         if desired is None:
-            return now
-        if desired.uid == service.uid and now != desired.after:
-            if now != desired.base and any(one.after == now for one in self._sent.get(service.key, ())):
-                desired.base = now  # Our own write, seen before its response arrived.
-            if now == desired.base:
+            return current
+        if desired.uid == service.uid and current != desired.after:
+            if current != desired.base and self._was_sent(service.key, current):
+                desired.base = current  # Our own write, seen before its response arrived.
+            if current == desired.base:
                 return desired.after
         del self._desired[service.key]
-        return now
+        return current
+
+    def _was_sent(self, key: ServiceKey, recorded: Recorded) -> bool:
+        return any(write.after == recorded for write in self._sent.get(key, ()))
 
     def set_desired(self, service: Service, decision: Decision, owns: tuple[IPAddress, ...]) -> None:
         """Set the desired state of a Service. An unchanged desired state keeps its Events.
@@ -124,20 +127,23 @@ class Writes:
         self._set_ips(service.key, visible=self._visible.get(service.key, ()), owned=owns)
         recorded = decision.desired
         if recorded != self.assumed(service):
-            _, now = self.known(service)
+            _, current = self.known(service)
             self._desired.pop(service.key, None)
-            if recorded != now:
-                reverts = decision.reverts and (now.addresses, now.plain) != (recorded.addresses, recorded.plain)
-                self._desired[service.key] = _Desired(service.uid, now, recorded, decision.events_after_write, reverts)
+            if recorded != current:
+                ingress_differs = current.addresses != recorded.addresses or current.plain != recorded.plain
+                reverts = decision.reverts and ingress_differs
+                self._desired[service.key] = _Desired(service.uid, current, recorded, decision.events_after_write, reverts)
 
     def observed(self, service: Service) -> None:
         """Drop the writes that this version of the Service makes obsolete. Call assumed() with it first."""
-        key, confirmed = service.key, self._confirmed.get(service.key)
+        key = service.key
+        confirmed = self._confirmed.get(key)
         if confirmed is not None and not confirmed.is_newer_than(service):
             del self._confirmed[key]
         if key in self._sent:
             # A write on an older version than this one has been applied by now, or will be rejected.
-            self._keep_sent(key, (one for one in self._sent[key] if one.uid == service.uid and one.version == service.version))
+            same_service = (write for write in self._sent[key] if write.uid == service.uid)
+            self._keep_sent(key, (write for write in same_service if write.version == service.version))
         self._update_visible(key, service)
 
     def forget(self, key: ServiceKey) -> None:
@@ -149,7 +155,8 @@ class Writes:
 
     def pending(self, key: ServiceKey) -> Write | None:
         """Return the next write for a Service; None if there is none, or if another Service must be written first."""
-        service, desired = self._services.get(key), self._desired.get(key)
+        service = self._services.get(key)
+        desired = self._desired.get(key)
         if service is None or desired is None:
             return None
         version, before = self.known(service)
@@ -168,27 +175,28 @@ class Writes:
             return write
         if set(before.addresses) <= set(desired.after.addresses):
             return None
-        stays = tuple(address for address in before.addresses if address in desired.after.addresses)
-        after = Recorded(stays, before.pool if stays else None, transfer_state=before.transfer_state)
+        # Release the IPs that it loses now, or two Services that swap IPs would wait for each other.
+        staying = tuple(address for address in before.addresses if address in desired.after.addresses)
+        pool = before.pool if staying else None
+        after = Recorded(staying, pool, transfer_state=before.transfer_state)
         return Write(service=service.key, uid=service.uid, version=version, before=before, after=after, clears_first=True)
 
     def is_blocked(self, key: ServiceKey) -> bool:
         """Return whether another Service still has, or may have, an address that it must give up for this one."""
         desired = self._desired.get(key)
-        return desired is not None and any(
-            other != key and not self._transfers_to(other, key)
-            for address in desired.after.addresses
-            for other in self._leaving.get(address, ())
-        )
+        if desired is None:
+            return False
+        for address in desired.after.addresses:
+            for former_holder in self._leaving.get(address, ()):
+                if former_holder != key and not self._transfers_to(former_holder, key):
+                    return True
+        return False
 
     def _transfers_to(self, source: ServiceKey, target: ServiceKey) -> bool:
         """Return whether the source records a transfer to the target; then both may show the IP."""
-        _, now = self.known(self._services[source])
-        return (
-            now.transfer_state is not None
-            and now.transfer_state.role is not TransferRole.TOOK
-            and now.transfer_state.other == target
-        )
+        _, current = self.known(self._services[source])
+        state = current.transfer_state
+        return state is not None and state.role is not TransferRole.TOOK and state.other == target
 
     def is_unresolved(self, key: ServiceKey) -> bool:
         """Return whether a write of the Service was sent whose result is unknown."""
@@ -204,18 +212,19 @@ class Writes:
 
     def written(self, write: Write, version: str) -> None:
         """Record that a write succeeded with this resourceVersion."""
-        key, service = write.service, self._services.get(write.service)
+        key = write.service
+        service = self._services.get(key)
         if service is None or write.uid != service.uid:
             return
         self._sent.pop(key, None)  # The server now rejects any other write based on the same version.
         confirmed = _Confirmed(write.uid, write.version, version, write.after)
         if confirmed.is_newer_than(service):
             self._confirmed[key] = confirmed
-        _, now = self.known(service)
+        _, current = self.known(service)
         desired = self._desired.get(key)
-        if desired is not None and now == write.after:
-            desired.base = now
-            if desired.after == now:
+        if desired is not None and current == write.after:
+            desired.base = current
+            if desired.after == current:
                 del self._desired[key]
         self._update_visible(key, service)
 
@@ -224,12 +233,14 @@ class Writes:
         service = self._services.get(write.service)
         if service is None:
             return
-        self._keep_sent(write.service, (one for one in self._sent.get(write.service, ()) if one is not write))
+        sent = self._sent.get(write.service, ())
+        self._keep_sent(write.service, (unresolved for unresolved in sent if unresolved is not write))
         self._update_visible(write.service, service)
 
     def not_arrived(self, service: Service) -> None:
         """Record that a re-read Service still has the version that the unresolved writes were based on."""
-        self._keep_sent(service.key, (one for one in self._sent.get(service.key, ()) if one.version != service.version))
+        sent = self._sent.get(service.key, ())
+        self._keep_sent(service.key, (write for write in sent if write.version != service.version))
         self._update_visible(service.key, service)
 
     @property
@@ -248,7 +259,8 @@ class Writes:
 
     def check_invariants(self, services: Iterable[Service]) -> None:
         """Assert that the visible IPs equal a recount over `services`, which must be all managed Services."""
-        visible = {service.key: addresses for service in services if (addresses := self._visible_addresses(service))}
+        recount = {service.key: self._visible_addresses(service) for service in services}
+        visible = {key: addresses for key, addresses in recount.items() if addresses}
         assert visible == self._visible, (visible, self._visible)
         leaving = {(address, key) for key in visible for address in self._leaving_ips(key)}
         assert leaving == {(address, key) for address, keys in self._leaving.items() for key in keys}
@@ -261,9 +273,9 @@ class Writes:
             self._sent.pop(key, None)
 
     def _visible_addresses(self, service: Service) -> tuple[IPAddress, ...]:
-        _, now = self.known(service)
+        _, current = self.known(service)
         sent = (address for write in self._sent.get(service.key, ()) for address in write.after.addresses)
-        return tuple(dict.fromkeys((*now.addresses, *sent)))
+        return tuple(dict.fromkeys((*current.addresses, *sent)))
 
     def _update_visible(self, key: ServiceKey, service: Service) -> None:
         self._set_ips(key, visible=self._visible_addresses(service), owned=self._owned.get(key, ()))

@@ -34,20 +34,21 @@ def condition_for(gateway: Gateway, services: Sequence[Service], lb_class: str) 
         remedy = f"label the Service {NAME_LABEL}={name}, or annotate it with metallb.io/loadBalancerIPs"
         remedy += f"; if it is in another namespace, add that namespace to the controller's --{SERVICE_NAMESPACES_FLAG}"
         return _not_assigned(gateway, SERVICE_NOT_FOUND, f"no LoadBalancer Service found for this Gateway; {remedy}")
-    ours = [one for one in services if serves(lb_class, one.load_balancer_class)]
+    ours = [service for service in services if serves(lb_class, service.load_balancer_class)]
     if not ours:  # Another load balancer may have written the condition; remove it only if it is an outdated ServiceNotFound.
-        return None if gateway.condition is not None and gateway.condition.reason == SERVICE_NOT_FOUND else gateway.condition
+        is_outdated = gateway.condition is not None and gateway.condition.reason == SERVICE_NOT_FOUND
+        return None if is_outdated else gateway.condition
     return _from_service(gateway, ours[0])
 
 
 def _from_service(gateway: Gateway, service: Service) -> GatewayCondition | None:
-    has, own = service.recorded.addresses, service.wanted_addresses
-    if has and set(gateway.wanted) <= set(has):
-        return GatewayCondition(True, "AddressesAssigned", f"Service {service.key} has {format_ips(has)}", gateway.generation)
-    if own not in {(), gateway.wanted} and gateway.wanted:
-        message = (
-            f"Service {service.key} requests {format_ips(own)} itself, which takes precedence; remove one of the two requests"
-        )
+    held = service.recorded.addresses
+    if held and set(gateway.wanted) <= set(held):
+        return GatewayCondition(True, "AddressesAssigned", f"Service {service.key} has {format_ips(held)}", gateway.generation)
+    requests_differ = gateway.wanted and service.wanted_addresses and service.wanted_addresses != gateway.wanted
+    if requests_differ:
+        requested = format_ips(service.wanted_addresses)
+        message = f"Service {service.key} requests {requested} itself, which takes precedence; remove one of the two requests"
         return _not_assigned(gateway, "ServiceAsksItself", message)
     verdict = service.recorded.condition
     if verdict is None or verdict.assigned:

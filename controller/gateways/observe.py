@@ -28,15 +28,16 @@ CONDITION: Final = "lb.metallb-py.io/AddressesAssigned"
 def gateway(raw: RawObject) -> Gateway:
     """Reduce a Gateway to the fields that are cached."""
     meta = raw.metadata
-    named = list(_requested_values((raw.document.get("spec") or {}).get("addresses") or ()))
-    wanted, problem = _parse(filter(None, named))
-    ours = next((one for one in (raw.document.get("status") or {}).get("conditions") or () if one["type"] == CONDITION), None)
+    spec = raw.document.get("spec") or {}
+    requested = list(_requested_values(spec.get("addresses") or ()))
+    wanted, problem = _parse(text for text in requested if text)
+    ours = _our_condition(raw.document.get("status") or {})
     return Gateway(
         key=raw.key,
         uid=meta.uid,
         version=meta.resource_version,
         generation=meta.generation,
-        requests_ip=bool(named),
+        requests_ip=bool(requested),
         wanted=wanted,
         problem=problem,
         deleting=meta.deletion_timestamp is not None,
@@ -54,19 +55,26 @@ def fingerprint(view: Gateway) -> object:
     return replace(view, version="")
 
 
+def _our_condition(status: Mapping[str, Any]) -> Mapping[str, Any] | None:
+    conditions: Iterable[Mapping[str, Any]] = status.get("conditions") or ()
+    ours = (condition for condition in conditions if condition["type"] == CONDITION)
+    return next(ours, None)
+
+
 def _requested_values(addresses: Iterable[Mapping[str, Any]]) -> Iterable[str]:
     """Yield the values of the IPAddress entries; an empty one means any IP."""
-    for one in addresses:
-        if one.get("type", "IPAddress") == "IPAddress" and one.get("routability") != "Cluster":
-            yield one.get("value", "")
+    for address in addresses:
+        if address.get("type", "IPAddress") == "IPAddress" and address.get("routability") != "Cluster":
+            yield address.get("value", "")
 
 
 def _parse(texts: Iterable[str]) -> tuple[tuple[IPAddress, ...], str]:
     """Return the IPs in the order that Services use, and the error message if they are invalid."""
     try:
-        wanted = tuple(sorted({parse_address(text) for text in texts}, key=str))
+        addresses = {parse_address(text) for text in texts}
     except TextError as problem:
         return (), f"spec.addresses: {problem.message}; {problem.remedy}"
+    wanted = tuple(sorted(addresses, key=str))
     if wanted and family_of(wanted) is None:
         remedy = "list one IP, or one of each IP family, and create another Gateway for the rest"
         return (), f"spec.addresses: one Service cannot have {format_ips(wanted)}; {remedy}"

@@ -52,9 +52,8 @@ class GatewayRequests:
         if resync:
             touched |= self.store.snapshot().keys()
         if touched:
-            self.gateway_ips = frozenset(
-                one for each in self.store.snapshot().values() if not each.deleting for one in each.wanted
-            )
+            live = [view for view in self.store.snapshot().values() if not view.deleting]
+            self.gateway_ips = frozenset(address for view in live for address in view.wanted)
         for key, service in services.items():
             before = self._services.pop(key, None)
             if before is not None:
@@ -70,10 +69,13 @@ class GatewayRequests:
     def with_request(self, service: Service) -> Service:
         """Return the Service with its Gateway's request applied, unless it requests other IPs itself."""
         requester, wanted = self._requests.get(service.gateway, NO_REQUEST)
-        if requester != service.key or not wanted or service.request_problem or service.wanted_addresses not in {(), wanted}:
+        if requester != service.key or not wanted:
             return service
-        own = service.keep_for_s is not None or service.retention_problem
-        keep_for_s = service.keep_for_s if own else RETENTION_S
+        requests_other_ips = service.wanted_addresses not in {(), wanted}
+        if requests_other_ips or service.request_problem:
+            return service
+        has_own_period = service.keep_for_s is not None or service.retention_problem
+        keep_for_s = service.keep_for_s if has_own_period else RETENTION_S
         requested_by = "" if service.wanted_addresses else service.gateway
         return replace(service, wanted_addresses=wanted, keep_for_s=keep_for_s, requested_by=requested_by)
 
@@ -84,29 +86,39 @@ class GatewayRequests:
         other, one that already holds its IPs counts too: that gains it no IP, and installations older than this rule keep theirs.
         """
         requester, _ = self._requests.get(gateway, NO_REQUEST)
-        view, namespaces = self.store.get(ObjectKey(gateway)), self._namespaces(gateway)
-        labelled = [one for key in self._by_gateway.get(gateway, ()) if (one := self._services[key]).load_balancer]
-        found = [one for one in labelled if one.namespace in namespaces]
-        if not found and view is not None and view.wanted:
-            found = [one for one in labelled if set(view.wanted) == set(one.recorded.addresses)]
-        return sorted(found, key=lambda one: (one.key != requester, one.age))
+        view = self.store.get(ObjectKey(gateway))
+        namespaces = self._namespaces(gateway)
+        labelled = [self._services[key] for key in self._by_gateway.get(gateway, ())]
+        load_balancers = [service for service in labelled if service.load_balancer]
+        trusted = [service for service in load_balancers if service.namespace in namespaces]
+        if not trusted and view is not None and view.wanted:
+            trusted = [service for service in load_balancers if set(view.wanted) == set(service.recorded.addresses)]
+        return sorted(trusted, key=lambda service: (service.key != requester, service.age))
 
     def with_reservations(self, config: Config, quotas: Mapping[str, int]) -> Config:
         """Return the configuration with the IPs that Gateways name reserved, so that they are not auto-assigned.
 
         A tenant's Gateways reserve no more IPs than its quota, and none in a pool that could not serve their Services.
         """
-        pools, count = dict(config.pools), Counter[str]()
+        pools = dict(config.pools)
+        requested_ips = Counter[str]()
         for key, view in sorted(self.store.snapshot().items()):
-            namespace = key.partition("/")[0]
-            pool = config.pool_of(view.wanted) if view.wanted and not view.deleting else None
-            if pool is None or (pool.namespaces is not None and pool.namespaces.isdisjoint(self._namespaces(key))):
+            if view.deleting or not view.wanted:
                 continue
-            count[namespace] += len(view.wanted)
-            if namespace not in quotas or count[namespace] <= quotas[namespace]:
-                more = (AddressRange(one, one) for one in view.wanted)
-                pools[pool.name] = replace(pool, reserved=(*pools[pool.name].reserved, *more))
-        return msgspec.structs.replace(config, pools=pools) if count else config
+            pool = config.pool_of(view.wanted)
+            if pool is None:
+                continue
+            serves_its_services = pool.namespaces is None or not pool.namespaces.isdisjoint(self._namespaces(key))
+            if not serves_its_services:
+                continue
+            namespace, _, _ = key.partition("/")
+            requested_ips[namespace] += len(view.wanted)
+            if namespace not in quotas or requested_ips[namespace] <= quotas[namespace]:
+                ranges = tuple(AddressRange(address, address) for address in view.wanted)
+                pools[pool.name] = replace(pool, reserved=(*pools[pool.name].reserved, *ranges))
+        if not requested_ips:
+            return config
+        return msgspec.structs.replace(config, pools=pools)
 
     def _namespaces(self, gateway: str) -> frozenset[str]:
         """Return the namespaces in which a Gateway's Service may be."""
@@ -120,14 +132,24 @@ class GatewayRequests:
 
     def _choose(self, gateway: str) -> Iterator[ServiceKey]:
         """Pick the requesting Service: the one that has the IPs, else the oldest. Yield the Services whose request changed."""
-        view, before = self.store.get(ObjectKey(gateway)), self._requests.pop(gateway, NO_REQUEST)
-        wanted = () if view is None or view.deleting or view.problem else view.wanted
-        ours = [one for one in self.services_of(gateway) if serves(self.lb_class, one.load_balancer_class)]
+        before = self._requests.pop(gateway, NO_REQUEST)
+        wanted = self._wanted_by(gateway)
+        ours = [service for service in self.services_of(gateway) if serves(self.lb_class, service.load_balancer_class)]
         if ours:
-            first = min(ours, key=lambda one: (not set(wanted) <= set(one.recorded.addresses), one.age))
-            self._requests[gateway] = first.key, wanted
+            holders = [service for service in ours if set(wanted) <= set(service.recorded.addresses)]
+            candidates = holders or ours
+            oldest = min(candidates, key=lambda service: service.age)
+            self._requests[gateway] = (oldest.key, wanted)
         if not self._by_gateway.get(gateway):
             self._by_gateway.pop(gateway, None)
         after = self._requests.get(gateway, NO_REQUEST)
         if after != before:
-            yield from {before[0], after[0]} - {NO_REQUEST[0]}
+            old_requester, _ = before
+            new_requester, _ = after
+            yield from (key for key in {old_requester, new_requester} if key)
+
+    def _wanted_by(self, gateway: str) -> tuple[IPAddress, ...]:
+        view = self.store.get(ObjectKey(gateway))
+        if view is None or view.deleting or view.problem:
+            return ()
+        return view.wanted

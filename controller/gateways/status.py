@@ -67,11 +67,13 @@ class GatewayConditions:
         if wanted == gateway.condition:
             return
         loop = asyncio.get_running_loop()
-        uid, last, at = self._written.get(key, ("", None, 0.0))
-        if (uid, last) == (gateway.uid, wanted) and loop.time() < at + RESTORE_S:
+        written_uid, written_condition, written_at = self._written.get(key, ("", None, 0.0))
+        already_written = written_uid == gateway.uid and written_condition == wanted
+        restore_at = written_at + RESTORE_S
+        if already_written and loop.time() < restore_at:
             if key not in self._removed:
                 self._removed.add(key)
-                loop.call_at(at + RESTORE_S, self._restore, key)
+                loop.call_at(restore_at, self._restore, key)
             return
         with suppress(NotFound):  # Deleted; the watch will report it.
             await self._write(gateway, wanted)
@@ -82,7 +84,10 @@ class GatewayConditions:
     def _warn(self, key: str, refusal: GatewayCondition) -> None:
         """Emit an Event if the refusal still holds."""
         gateway = self._requests.store.get(ObjectKey(key))
-        if gateway is not None and condition_for(gateway, self._requests.services_of(key), self._requests.lb_class) == refusal:
+        if gateway is None:
+            return
+        wanted = condition_for(gateway, self._requests.services_of(key), self._requests.lb_class)
+        if wanted == refusal:
             namespace, _, name = key.partition("/")
             about = ObjectReference(
                 api_version=GATEWAYS.api_version, kind=GATEWAYS.kind, namespace=namespace, name=name, uid=gateway.uid
@@ -115,12 +120,13 @@ class GatewayConditions:
 
 def condition(wanted: GatewayCondition, gateway: Gateway) -> dict[str, Any]:
     """Return the condition as JSON; lastTransitionTime changes only with its status."""
-    same = gateway.condition is not None and gateway.condition.assigned == wanted.assigned
+    same_status = gateway.condition is not None and gateway.condition.assigned == wanted.assigned
+    since = gateway.since if same_status else ""
     return {
         "type": CONDITION,
         "status": str(wanted.assigned),
         "reason": wanted.reason,
         "message": wanted.message,
         "observedGeneration": wanted.generation,
-        "lastTransitionTime": gateway.since if same and gateway.since else timestamp(),
+        "lastTransitionTime": since or timestamp(),
     }

@@ -106,24 +106,29 @@ def validate(
         return _deletion(validator, request, existing)
     if not validator.compiled or request.new is None:
         return Verdict(allowed=True)
-    others = [one for kind in validator.related_kinds for one in existing[kind]]
-    same_kind = [one for one in existing[validator.kind] if _name(one) != request.name]
-    was = [request.old] if request.old is not None else []
-    new = _named(request)
-    before = compile_config([*others, *same_kind, *was], {}, {}, context)
-    after = compile_config([*others, *same_kind, new], {}, before.valid, context)
-    known = _errors(before.problems)
-    untouched = request.old is not None and request.old.get("spec") == request.new.get("spec")
+    unaffected: list[Document] = []
+    for kind in validator.related_kinds:
+        unaffected += existing[kind]
+    unaffected += [document for document in existing[validator.kind] if _name(document) != request.name]
+    old = [] if request.old is None else [request.old]
+    before = compile_config([*unaffected, *old], {}, {}, context)
+    after = compile_config([*unaffected, _named(request)], {}, before.valid, context)
+    known_errors = _errors(before.problems)
+    same_spec = request.old is not None and request.old.get("spec") == request.new.get("spec")
 
     def is_about_new(problem: Problem) -> bool:
         return problem.object.kind == validator.kind and problem.object.name == request.name
 
-    refused = [
-        problem
-        for problem in after.problems
-        if problem.severity is Severity.ERROR and (problem not in known or (is_about_new(problem) and not untouched))
-    ]
-    warnings = tuple(str(one) for one in after.problems if one.code in {"deprecated", HOST_BITS} and is_about_new(one))
+    def refuses_write(error: Problem) -> bool:
+        if error not in known_errors:
+            return True
+        # An old error blocks neither other objects, nor a change of the object's own metadata.
+        return is_about_new(error) and not same_spec
+
+    errors = [problem for problem in after.problems if problem.severity is Severity.ERROR]
+    refused = [error for error in errors if refuses_write(error)]
+    own_problems = [problem for problem in after.problems if is_about_new(problem)]
+    warnings = tuple(str(problem) for problem in own_problems if problem.code in {"deprecated", HOST_BITS})
     if refused:
         return Verdict(allowed=False, message="; ".join(map(str, refused)), warnings=warnings)
     return Verdict(allowed=True, warnings=warnings)
@@ -137,7 +142,7 @@ def _deletion(validator: Validator, request: Request, existing: Mapping[str, Seq
     """Deny only the deletion of a BFDProfile that is in use."""
     if validator.kind != "BFDProfile":
         return Verdict(allowed=True)
-    users = sorted(_name(peer) for peer in existing["BGPPeer"] if (peer.get("spec") or {}).get("bfdProfile") == request.name)
+    users = sorted(_name(peer) for peer in existing["BGPPeer"] if _bfd_profile(peer) == request.name)
     if not users:
         return Verdict(allowed=True)
     return Verdict(
@@ -146,8 +151,14 @@ def _deletion(validator: Validator, request: Request, existing: Mapping[str, Seq
     )
 
 
+def _bfd_profile(peer: Document) -> object:
+    spec = peer.get("spec") or {}
+    return spec.get("bfdProfile")
+
+
 def _name(document: Document) -> str:
-    return str((document.get("metadata") or {}).get("name", ""))
+    metadata = document.get("metadata") or {}
+    return str(metadata.get("name", ""))
 
 
 def _named(request: Request) -> Document:
@@ -170,8 +181,9 @@ def converted(review: Document) -> Json:
     if not isinstance(request, Mapping) or not isinstance(request.get("objects"), list):
         raise BadReviewError("the ConversionReview has no request with objects")
     response: Json = {"uid": request.get("uid", "")}
+    wanted_version = str(request.get("desiredAPIVersion", ""))
     try:
-        response["convertedObjects"] = [convert(one, str(request.get("desiredAPIVersion", ""))) for one in request["objects"]]
+        response["convertedObjects"] = [convert(document, wanted_version) for document in request["objects"]]
         response["result"] = {"status": "Success"}
     except ConversionError as error:
         response["convertedObjects"] = []
@@ -194,10 +206,12 @@ def request_of(review: Document) -> tuple[str, Request]:
         raise BadReviewError("not an AdmissionReview of admission.k8s.io/v1")
     if not isinstance(request, Mapping):
         raise BadReviewError("the AdmissionReview has no request")
-    new, old = request.get("object"), request.get("oldObject")
-    if not all(one is None or isinstance(one, Mapping) for one in (new, old)):
+    new = request.get("object")
+    old = request.get("oldObject")
+    if not isinstance(new, Mapping | None) or not isinstance(old, Mapping | None):
         raise BadReviewError("object and oldObject must be JSON objects")
-    name = str(request.get("name") or _name(new or old or {}))
+    document = new or old or {}
+    name = str(request.get("name") or _name(document))
     namespace = str(request.get("namespace") or "")
     operation = str(request.get("operation") or "")
     return str(request.get("uid", "")), Request(operation=operation, name=name, namespace=namespace, new=new, old=old)
@@ -232,12 +246,12 @@ class WebhookServer(msgspec.Struct):
     async def run(self) -> None:
         """Wait for a certificate, then listen and answer."""
         await self.served.ready.wait()
-        door = HttpListener(self._answer, self.log, context=lambda: self.served.context, largest_body=LARGEST_REVIEW)
+        server = HttpListener(self._answer, self.log, context=lambda: self.served.context, largest_body=LARGEST_REVIEW)
         with listen("webhook", None, self.port) as listener:
             self.log.info("webhooks_served", port=self.port)
             self.listening.set()
             try:
-                await door.serve(listener)
+                await server.serve(listener)
             finally:
                 self.listening.clear()
 
@@ -253,7 +267,8 @@ class WebhookServer(msgspec.Struct):
                 self.served.counters.count(kind, "CONVERT", WebhookResult.CONVERTED)
                 return web.json_response(answer)
             async with self.semaphore:  # Not for conversions: an admission may list objects that must first be converted.
-                return web.json_response(await self._admit(VALIDATORS[request.path], _review_in(body)))
+                answer = await self._admit(VALIDATORS[request.path], _review_in(body))
+                return web.json_response(answer)
         except BadReviewError as error:
             self.served.counters.count(kind, "", WebhookResult.MALFORMED)
             return web.Response(status=HTTPStatus.BAD_REQUEST, text=f"{error}\n")
@@ -269,9 +284,8 @@ class WebhookServer(msgspec.Struct):
         nodes = await self._nodes() if validator.nodes else None
         context = ValidationContext(references=ReferencePolicy.IGNORE, nodes=nodes)
         verdict = validate(validator, request, existing, context, self.namespace)
-        self.served.counters.count(
-            validator.kind, request.operation, WebhookResult.ALLOWED if verdict.allowed else WebhookResult.REFUSED
-        )
+        result = WebhookResult.ALLOWED if verdict.allowed else WebhookResult.REFUSED
+        self.served.counters.count(validator.kind, request.operation, result)
         if not verdict.allowed:
             where = f"{validator.kind} {request.namespace}/{request.name}"
             self.log.info("write_refused", object=where, operation=request.operation, reason=verdict.message)
@@ -279,7 +293,7 @@ class WebhookServer(msgspec.Struct):
 
     async def _list(self, kind: str) -> list[Document]:
         listing = await self.client.list_all(resource_of(kind), namespace=self.namespace)
-        return [{"kind": kind, **one.document} for one in listing.items]
+        return [{"kind": kind, **raw.document} for raw in listing.items]
 
     async def _nodes(self) -> dict[str, Labels]:
         listing = await self.client.list_all(NODES)

@@ -93,9 +93,8 @@ class ServingCertificate(msgspec.Struct):
         """
         if certificate == self._certificate:
             return
-        load_from_memory(
-            ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), certificate, key
-        )  # A bad pair would corrupt the real context.
+        trial_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)  # A bad pair would corrupt the real context.
+        load_from_memory(trial_context, certificate, key)
         load_from_memory(self.context, certificate, key)
         self._certificate = certificate
         self.counters.certificate_expiry = expiry(certificate)
@@ -121,7 +120,9 @@ class CertificateFileWatcher:
     def reload(self) -> None:
         """Load the files if they changed; log once if they cannot be used."""
         try:
-            self._served.load((self._folder / CERTIFICATE_FILE).read_bytes(), (self._folder / KEY_FILE).read_bytes())
+            certificate = (self._folder / CERTIFICATE_FILE).read_bytes()
+            key = (self._folder / KEY_FILE).read_bytes()
+            self._served.load(certificate, key)
         except (OSError, ssl.SSLError) as error:
             message = f"--cert-dir={self._folder}: {error}"
             if message != self._last_error:
@@ -216,7 +217,7 @@ class CertificateRotator:
             ssl.SSLError: the certificate in the Secret cannot be used.
         """
         document = self._document()
-        bundle = from_data((document or {}).get("data") or {})
+        bundle = from_data(_data_of(document))
         wanted = renewal(bundle, self._host, self._clock())
         if wanted is Renewal.NOTHING:
             assert bundle is not None
@@ -250,8 +251,8 @@ class CertificateRotator:
         body: dict[str, Any] = {
             "apiVersion": "v1",
             "kind": "Secret",
-            **({} if document is None else document),
-            "data": {**((document or {}).get("data") or {}), **bundle.as_data()},
+            **(document or {}),
+            "data": {**_data_of(document), **bundle.as_data()},
         }
         try:
             if document is None:
@@ -266,42 +267,56 @@ class CertificateRotator:
 
     async def _inject_ca(self, ca_bundle: bytes) -> None:
         """Inject the CA bundle into the validating webhooks and the CRD's conversion webhook."""
-        for resource, store, name, change in (
+        for resource, store, name, patch_for in (
             (VALIDATORS, self._validators, VALIDATORS_NAME, webhooks_ca_patch),
             (CRDS, self._crds, CONVERTED, crd_ca_patch),
         ):
             raw = store.get(ObjectKey(name))
-            patch = {} if raw is None else change(raw.document, ca_bundle)
-            if raw is None or not patch:
+            if raw is None:
                 continue  # Not installed; the watch starts another step when it is.
+            patch = patch_for(raw.document, ca_bundle)
+            if not patch:
+                continue
             patch["metadata"] = {"resourceVersion": raw.metadata.resource_version}
             try:
-                done = await self._client.patch(resource, name, patch, kind=PatchKind.MERGE, field_manager=FIELD_MANAGER)
+                written = await self._client.patch(resource, name, patch, kind=PatchKind.MERGE, field_manager=FIELD_MANAGER)
             except (Conflict, NotFound):
                 continue  # Changed since; the watch starts another step.
-            store.put(done, full_fingerprint)
+            store.put(written, full_fingerprint)
             self._log.info("webhook_authority_injected", object=f"{resource.kind} {name}")
+
+
+def _data_of(secret: Mapping[str, Any] | None) -> Mapping[str, str]:
+    if secret is None:
+        return {}
+    return secret.get("data") or {}
 
 
 def webhooks_ca_patch(document: Mapping[str, Any], ca_bundle: bytes) -> dict[str, Any]:
     """Return the merge patch (RFC 7396) that sets the caBundle of every webhook; empty if none is needed."""
     hooks = document.get("webhooks") or []
-    clients = [_with_ca(hook.get("clientConfig") or {}, ca_bundle) for hook in hooks]
-    if not any(clients):
+    new_configs = [_with_ca(hook.get("clientConfig") or {}, ca_bundle) for hook in hooks]
+    if not any(new_configs):
         return {}
-    return {
-        "webhooks": [
-            {**hook, "clientConfig": client or hook["clientConfig"]} for hook, client in zip(hooks, clients, strict=True)
-        ]
-    }
+    # A merge patch replaces a list as a whole, so it must repeat the unchanged webhooks.
+    patched_hooks = []
+    for hook, new_config in zip(hooks, new_configs, strict=True):
+        client_config = new_config or hook["clientConfig"]
+        patched_hooks.append({**hook, "clientConfig": client_config})
+    return {"webhooks": patched_hooks}
 
 
 def crd_ca_patch(document: Mapping[str, Any], ca_bundle: bytes) -> dict[str, Any]:
     """Return the merge patch that sets the caBundle of a CRD's conversion webhook; empty if none is needed."""
     conversion = document.get("spec", {}).get("conversion") or {}
-    client = (conversion.get("webhook") or {}).get("clientConfig")
-    changed = None if client is None else _with_ca(client, ca_bundle)
-    return {} if changed is None else {"spec": {"conversion": {"webhook": {"clientConfig": changed}}}}
+    webhook = conversion.get("webhook") or {}
+    client_config = webhook.get("clientConfig")
+    if client_config is None:
+        return {}
+    new_config = _with_ca(client_config, ca_bundle)
+    if new_config is None:
+        return {}
+    return {"spec": {"conversion": {"webhook": {"clientConfig": new_config}}}}
 
 
 def _with_ca(client: Mapping[str, Any], ca_bundle: bytes) -> dict[str, Any] | None:

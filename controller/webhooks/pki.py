@@ -20,7 +20,10 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-CA_FILE, CA_KEY_FILE, CERTIFICATE_FILE, KEY_FILE = "ca.crt", "ca.key", "tls.crt", "tls.key"
+CA_FILE: Final = "ca.crt"
+CA_KEY_FILE: Final = "ca.key"
+CERTIFICATE_FILE: Final = "tls.crt"
+KEY_FILE: Final = "tls.key"
 KEY_BITS: Final = 2048
 CA_NAME: Final = x509.Name(
     [x509.NameAttribute(NameOID.COMMON_NAME, "cert"), x509.NameAttribute(NameOID.ORGANIZATION_NAME, "metallb")]
@@ -89,11 +92,14 @@ def renewal(bundle: CertificateBundle | None, host: str, now: datetime) -> Renew
     try:
         server = x509.load_pem_x509_certificates(bundle.certificate)[0]
         names = server.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        fits = server.public_key() == _key(bundle.key).public_key() and host in names.get_values_for_type(x509.DNSName)
+        has_its_key = server.public_key() == _key(bundle.key).public_key()
+        names_host = host in names.get_values_for_type(x509.DNSName)
         server.verify_directly_issued_by(ca_certificate)
     except (ValueError, TypeError, UnsupportedAlgorithm, InvalidSignature, x509.ExtensionNotFound):
         return Renewal.SERVER
-    return Renewal.NOTHING if fits and _is_fresh(server, now) else Renewal.SERVER
+    if has_its_key and names_host and _is_fresh(server, now):
+        return Renewal.NOTHING
+    return Renewal.SERVER
 
 
 def expiry(certificate: bytes) -> float:
@@ -121,7 +127,8 @@ def renewed(bundle: CertificateBundle | None, wanted: Renewal, host: str, now: d
     if wanted is Renewal.NOTHING and bundle is not None:
         return bundle
     if wanted is Renewal.SERVER and bundle is not None:
-        ca_key, ca_pem = _key(bundle.ca_key), bundle.ca
+        ca_key = _key(bundle.ca_key)
+        ca_pem = bundle.ca
         ca_certificate = x509.load_pem_x509_certificates(bundle.ca)[0]
     else:
         ca_key = rsa.generate_private_key(public_exponent=65537, key_size=KEY_BITS)

@@ -21,7 +21,8 @@ def tasks(
     """Yield name and coroutine function of every task that webhooks need."""
     if settings.webhook_mode == "disabled":
         return
-    served, log = ServingCertificate.of(settings.tls, counters), get_logger("webhooks")
+    served = ServingCertificate.of(settings.tls, counters)
+    log = get_logger("webhooks")
     server = WebhookServer(client, served, log, settings.namespace, settings.webhook_port)
     yield "webhooks", server.run
     if not settings.cert_rotation:

@@ -101,10 +101,10 @@ def _allocate_own_ips(request: Request, ledger: Ledger, free: FreeIPs) -> Alloca
         addresses = own
         if family_of(own) not in request.families:
             # It needs a dual-stack pair, but only one IP is available. The pool adds the other.
-            other = _next_ip(pool, other_version(own[0].version), request, ledger, free)
-            if other is None:
+            second = _next_ip(pool, other_version(own[0].version), request, ledger, free)
+            if second is None:
                 continue
-            addresses = (*own, other) if other.version == 6 else (other, *own)
+            addresses = (*own, second) if second.version == 6 else (second, *own)
         if request.fits_quota(addresses, ledger):
             return Allocation(addresses, pool)
     return None
