@@ -18,14 +18,19 @@ _HOST_LENGTH: Final = {4: 32, 6: 128}
 
 def without_host_route(config: Config, pool: Pool, labels: Mapping[str, str], versions: Collection[int]) -> str:
     """Return a warning if some peer gets only an aggregate for a Local Service with these labels and IP versions; else ""."""
-    applying = [one for one in config.bgp_advertisements if pool.name in one.pools and selects(one.service_selectors, labels)]
+    of_pool = [advertisement for advertisement in config.bgp_advertisements if pool.name in advertisement.pools]
+    applying = [advertisement for advertisement in of_pool if selects(advertisement.service_selectors, labels)]
     for version in sorted(versions):
-        exact = [one for one in applying if _length(one, version) == _HOST_LENGTH[version]]
-        served = {peer for one in exact for peer in _peers(one, config)}
-        for one in applying:
-            if not exact or _peers(one, config) - served:
+        exact = [advertisement for advertisement in applying if _length(advertisement, version) == _HOST_LENGTH[version]]
+        peers_with_host_route: set[PeerName] = set()
+        for advertisement in exact:
+            peers_with_host_route |= _peers(advertisement, config)
+        for advertisement in applying:
+            peers_without_host_route = _peers(advertisement, config) - peers_with_host_route
+            if not exact or peers_without_host_route:
+                length = _length(advertisement, version)
                 return (
-                    f"BGPAdvertisement {one.name} aggregates the IP of this Local Service to a /{_length(one, version)}, "
+                    f"BGPAdvertisement {advertisement.name} aggregates the IP of this Local Service to a /{length}, "
                     "so nodes without its Pods can receive its traffic and drop it"
                 )
     return ""
@@ -36,4 +41,5 @@ def _length(advertisement: BgpAdvertisement, version: int) -> int:
 
 
 def _peers(advertisement: BgpAdvertisement, config: Config) -> set[PeerName]:
-    return {one.name for one in config.peers if advertisement.peers is None or one.name in advertisement.peers}
+    existing = {peer.name for peer in config.peers}
+    return existing if advertisement.peers is None else existing & advertisement.peers

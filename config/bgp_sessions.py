@@ -18,7 +18,11 @@ BGP_SESSIONS: Final = f"{OWN_PREFIX}bgp-sessions"
 
 def write(sessions: Mapping[PeerName, bool]) -> Mapping[str, str | None]:
     """Return the annotations for a node's sessions, given as BGPPeer name → established."""
-    return {BGP_SESSIONS: ",".join(f"{peer}={'up' if up else 'down'}" for peer, up in sorted(sessions.items()))}
+    entries = []
+    for peer, established in sorted(sessions.items()):
+        state = "up" if established else "down"
+        entries.append(f"{peer}={state}")
+    return {BGP_SESSIONS: ",".join(entries)}
 
 
 def read(annotations: Mapping[str, str]) -> Mapping[str, bool] | None:

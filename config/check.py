@@ -25,7 +25,8 @@ JSON_NAMES: Final[Mapping[type, str]] = {
 }
 SCALARS: Final = frozenset({"boolean", "integer", "number"})
 SHOWN_MAX: Final = 80
-INT64_MIN, INT64_MAX = -(2**63), 2**63 - 1
+INT64_MIN: Final = -(2**63)
+INT64_MAX: Final = 2**63 - 1
 """The range of an integer in the Kubernetes API, where the schema sets no narrower one."""
 
 
@@ -42,19 +43,26 @@ def as_stored(value: Any, schema: Mapping[str, Any]) -> Any:
     """Return the value as the API server stores it: without null fields (a YAML list with only comments is null)."""
     if isinstance(value, dict) and "properties" in schema:
         fields = schema["properties"]
-        present = {name: one for name, one in value.items() if one is not None or name not in fields}
-        return {name: as_stored(one, fields.get(name, {})) for name, one in present.items()}
-    return [as_stored(one, schema.get("items", {})) for one in value] if isinstance(value, list) else value
+        stored = {}
+        for name, member in value.items():
+            is_null_field = member is None and name in fields  # An unknown one stays, so that it is reported.
+            if not is_null_field:
+                stored[name] = as_stored(member, fields.get(name, {}))
+        return stored
+    if isinstance(value, list):
+        return [as_stored(item, schema.get("items", {})) for item in value]
+    return value
 
 
 def findings(value: object, schema: Mapping[str, Any], path: str) -> Iterator[Finding]:
     """Yield everything in `value` that the schema does not allow."""
-    wanted, got = schema["type"], JSON_NAMES.get(type(value), type(value).__name__)
-    if got != wanted:
-        remedy = "quote the value" if wanted == "string" and got in SCALARS else f"use {_article(wanted)}"
-        yield Finding(
-            path, "type", f"must be {_article(wanted)}, not {_article(got)}", remedy, _show_unless_secret(path, value)
-        )
+    wanted = schema["type"]
+    actual = JSON_NAMES.get(type(value), type(value).__name__)
+    if actual != wanted:
+        lacks_quotes = wanted == "string" and actual in SCALARS
+        remedy = "quote the value" if lacks_quotes else f"use {_article(wanted)}"
+        message = f"must be {_article(wanted)}, not {_article(actual)}"
+        yield Finding(path, "type", message, remedy, _show_unless_secret(path, value))
         return
     match value:
         case dict():
@@ -62,24 +70,24 @@ def findings(value: object, schema: Mapping[str, Any], path: str) -> Iterator[Fi
         case list():
             if len(value) < schema.get("minItems", 0):
                 yield Finding(path, "too-few", f"needs at least {schema['minItems']} entry", "add one", show(value))
-            for index, one in enumerate(value):
-                yield from findings(one, schema["items"], f"{path}[{index}]")
+            for index, item in enumerate(value):
+                yield from findings(item, schema["items"], f"{path}[{index}]")
         case _:
             yield from _scalar(value, schema, path)
 
 
 def _object(value: Mapping[str, object], schema: Mapping[str, Any], path: str) -> Iterator[Finding]:
     if "additionalProperties" in schema:
-        for key, one in value.items():
-            yield from findings(one, schema["additionalProperties"], f"{path}[{key}]")
+        for key, member in value.items():
+            yield from findings(member, schema["additionalProperties"], f"{path}[{key}]")
         return
     known = schema.get("properties", {})
     for name in schema.get("required", ()):
         if name not in value:
             yield Finding(f"{path}.{name}", "required", "is required", f"add {name}")
-    for name, one in value.items():
+    for name, member in value.items():
         if name in known:
-            yield from findings(one, known[name], f"{path}.{name}")
+            yield from findings(member, known[name], f"{path}.{name}")
         else:
             yield unknown_field(f"{path}.{name}", name, known)
 
@@ -90,7 +98,8 @@ def _scalar(value: Any, schema: Mapping[str, Any], path: str) -> Iterator[Findin
         yield Finding(path, "enum", f"unknown value {show(value)}", f"use one of {choices}", show(value))
     if schema["type"] != "integer":
         return
-    low, high = schema.get("minimum", INT64_MIN), schema.get("maximum", INT64_MAX)
+    low = schema.get("minimum", INT64_MIN)
+    high = schema.get("maximum", INT64_MAX)
     if not low <= value <= high:
         yield Finding(path, "range", f"{value} is out of range", f"use a number from {low} to {high}", show(value))
 
@@ -100,16 +109,20 @@ def unknown_field(path: str, name: str, known: Iterable[str]) -> Finding:
 
     The remedy is never "remove it", which could invert the user's intent.
     """
-    remedy = did_you_mean(name, known) or (
-        f"known fields: {', '.join(sorted(known))}" if known else "no fields are allowed here"
-    )
+    remedy = did_you_mean(name, known)
+    if not remedy:
+        names = ", ".join(sorted(known))
+        remedy = f"known fields: {names}" if known else "no fields are allowed here"
     return Finding(path, "unknown-field", f"unknown field {quoted(name)}", remedy)
 
 
 def _show_unless_secret(path: str, value: object) -> str:
     """Return the value, unless it may contain a password: `password:x` without a space turns the whole spec into a string."""
-    return "" if path == "spec" or "password" in path.lower() else show(value)
+    may_hold_password = path == "spec" or "password" in path.lower()
+    return "" if may_hold_password else show(value)
 
 
 def _article(name: str) -> str:
-    return name if name == "null" else f"an {name}" if name[0] in "aio" else f"a {name}"
+    if name == "null":
+        return name
+    return f"an {name}" if name[0] in "aio" else f"a {name}"

@@ -777,8 +777,8 @@ _ALL: Final = (
     ),
 )
 
-CODES: Final[Mapping[str, Code]] = {one.number: one for one in _ALL}
-_BY_REASON: Final = {reason.replace("_", "").lower(): one for one in _ALL for reason in one.reasons}
+CODES: Final[Mapping[str, Code]] = {code.number: code for code in _ALL}
+_BY_REASON: Final = {reason.replace("_", "").lower(): code for code in _ALL for reason in code.reasons}
 
 
 def of_reason(reason: str) -> Code | None:
@@ -793,9 +793,9 @@ def page(code: Code) -> str:
 
 def document() -> str:
     """Return the content of docs/reference/codes.md."""
-    rows = [f"## {one.number}: {one.title}\n\n{one.cause}\n\n**Fix:** {one.remedy}\n" for one in _ALL]
+    sections = [f"## {code.number}: {code.title}\n\n{code.cause}\n\n**Fix:** {code.remedy}\n" for code in _ALL]
     head = (
         "# Codes\n\nEvery `lbctl` finding has a code; `lbctl explain LB012` prints its entry. Generated from "
         "`config/codes.py`.\n"
     )
-    return "\n".join([head, *rows])
+    return "\n".join([head, *sections])

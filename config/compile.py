@@ -110,7 +110,8 @@ class _Candidate(msgspec.Struct, frozen=True):
     @property
     def precedence(self) -> tuple[bool, str, str, str]:
         """The sort key: unchanged revisions first, then by age and name."""
-        changed = self.last is None or (self.current is not None and self.current.spec != self.last.spec)
+        spec_changed = self.current is not None and self.last is not None and self.current.spec != self.last.spec
+        changed = self.last is None or spec_changed
         return (changed, self.metadata.creation_timestamp, self.ref.name, self.ref.namespace)
 
 
@@ -125,10 +126,10 @@ class _Collector(msgspec.Struct, frozen=True):
 
     def add(self, ref: ObjectRef, findings: Iterable[Finding]) -> None:
         """Add findings about an object; keep only the first hundred."""
-        found = list(findings)
-        self.problems.extend(Problem.of(ref, finding) for finding in found[:LISTED_MAX])
-        if len(found) > LISTED_MAX:
-            more = f"{len(found) - LISTED_MAX} more findings are not listed"
+        all_findings = list(findings)
+        self.problems.extend(Problem.of(ref, finding) for finding in all_findings[:LISTED_MAX])
+        if len(all_findings) > LISTED_MAX:
+            more = f"{len(all_findings) - LISTED_MAX} more findings are not listed"
             self.problems.append(Problem(ref, "", "and-more", more, "fix the listed ones first"))
 
     @contextmanager
@@ -168,21 +169,28 @@ def compile_config(
             problems.append(Problem.of(ref, duplicate_name(ref.kind, ref.name)))
             continue
         names.add((ref.kind, ref.name))
-        current, applies = None, True
+        current = None
+        applies = True
         with collector.isolate(ref):
-            current, found = _parse(ref, metadata, document)
+            current, own_findings = _parse(ref, metadata, document)
             applies = _applies_to_node(current, context)
-            collector.add(ref, found if applies else ())
+            if applies:
+                collector.add(ref, own_findings)
         if applies:
-            candidates[ref.kind].append(_Candidate(ref, metadata, current, _last_valid(last_valid.get(ref), metadata)))
+            last = _last_valid(last_valid.get(ref), metadata)
+            candidates[ref.kind].append(_Candidate(ref, metadata, current, last))
 
     config, active = _config(candidates, namespaces, context, collector)
-    everything = [one for kind in STRUCTS for one in candidates[kind]]
-    replaced = frozenset(one.ref for one in everything if active.get(one.ref) is not one.current or one.current is None)
-    problems += (_fallback_warning(one, active) for one in everything if one.ref in replaced)
+    replaced: set[ObjectRef] = set()
+    for kind in STRUCTS:
+        for candidate in candidates[kind]:
+            current_in_effect = candidate.current is not None and active.get(candidate.ref) is candidate.current
+            if not current_in_effect:
+                replaced.add(candidate.ref)
+                problems.append(_fallback_warning(candidate, active))
     valid = {ref: _resolved(revision, config.communities) for ref, revision in active.items()}
     ordered = tuple(sorted(problems, key=_problem_order))
-    return Compiled(config, ordered, MappingProxyType(valid), replaced, MappingProxyType(collector.failures))
+    return Compiled(config, ordered, MappingProxyType(valid), frozenset(replaced), MappingProxyType(collector.failures))
 
 
 def _applies_to_node(revision: ConfigObject | None, context: ValidationContext) -> bool:
@@ -208,8 +216,10 @@ def _identify(objects: Iterable[object], problems: list[Problem]) -> Iterator[tu
             ref = ObjectRef("unknown", "", "")
             problems.append(Problem(ref, "", "type", "is not an object", "provide a Kubernetes object"))
             continue
-        kind, api_version = document.get("kind"), document.get("apiVersion", "")
-        if kind not in list(STRUCTS) or str(api_version).partition("/")[0] not in {GROUP, ""}:
+        kind = document.get("kind")
+        group, _, _ = str(document.get("apiVersion", "")).partition("/")
+        is_our_kind = kind in list(STRUCTS)  # A list, because a malformed kind may be unhashable.
+        if not is_our_kind or group not in {GROUP, ""}:
             continue
         metadata = _metadata(document.get("metadata"))
         ref = ObjectRef(str(kind), metadata.namespace, metadata.name)
@@ -232,26 +242,29 @@ def _metadata(value: object) -> ObjectMeta:
 def _parse(ref: ObjectRef, metadata: ObjectMeta, document: Mapping[str, Any]) -> tuple[ConfigObject | None, list[Finding]]:
     """Decode and validate a document; return the revision (None if invalid) and its findings."""
     struct = STRUCTS[ref.kind]
-    old = ref.kind == "BGPPeer" and document.get("apiVersion") == convert.OLD
-    schema = structural(BGPPeerV1Beta1 if old else struct)["properties"]["spec"]
+    is_old_peer = ref.kind == "BGPPeer" and document.get("apiVersion") == convert.OLD
+    written_as = BGPPeerV1Beta1 if is_old_peer else struct
+    schema = structural(written_as)["properties"]["spec"]
     spec = document.get("spec")
     if spec is None and "required" not in schema:
         spec = {}
     if spec is None:
         return None, [Finding("spec", "required", "is required", "add spec")]
     spec = as_stored(spec, schema)
-    found = list(findings(spec, schema, "spec"))
-    valid_fields = _valid_fields(spec, schema, found)
-    if old:
+    all_findings = list(findings(spec, schema, "spec"))
+    valid_fields = _valid_fields(spec, schema, all_findings)
+    if is_old_peer:
         valid_fields = convert.convert({**document, "spec": valid_fields}, convert.NEW)["spec"]
-        found.append(OLD_PEER)
+        all_findings.append(OLD_PEER)
     revision = _decode(struct, valid_fields)
     if revision is None:
-        assert found, ref
-        return None, found
+        assert all_findings, ref
+        return None, all_findings
     revision = msgspec.structs.replace(revision, metadata=metadata)
-    found += _rules(revision)
-    return (None if any(one.severity is Severity.ERROR for one in found) else revision), found
+    all_findings += _rules(revision)
+    if any(finding.severity is Severity.ERROR for finding in all_findings):
+        return None, all_findings
+    return revision, all_findings
 
 
 OLD_PEER: Final = Finding(
@@ -280,12 +293,20 @@ def _rules(revision: ConfigObject) -> Iterator[Finding]:
             return iter(())
 
 
-def _valid_fields(spec: object, schema: Mapping[str, Any], found: list[Finding]) -> Mapping[str, Any]:
+def _valid_fields(spec: object, schema: Mapping[str, Any], violations: list[Finding]) -> Mapping[str, Any]:
     """Return the spec fields that passed the schema, so that the rules can check them despite errors elsewhere."""
     if not isinstance(spec, Mapping):
         return {}
-    invalid = {finding.path.removeprefix("spec.").partition(".")[0].partition("[")[0] for finding in found}
-    return {name: value for name, value in spec.items() if name not in invalid and name in schema["properties"]}
+    invalid = {_top_field(finding.path) for finding in violations}
+    valid = schema["properties"].keys() - invalid
+    return {name: value for name, value in spec.items() if name in valid}
+
+
+def _top_field(path: str) -> str:
+    """Return the field of the spec in which a path lies: `nodeSelectors` for `spec.nodeSelectors[0].matchLabels`."""
+    first_step, _, _ = path.removeprefix("spec.").partition(".")
+    name, _, _ = first_step.partition("[")
+    return name
 
 
 def _decode(struct: type[ConfigObject], spec: Mapping[str, Any]) -> ConfigObject | None:
@@ -301,11 +322,13 @@ def _last_valid(revision: ConfigObject | None, metadata: ObjectMeta) -> ConfigOb
 
     It keeps its own annotations, since the current ones may be the broken part.
     """
-    if revision is None or (revision.metadata.uid and metadata.uid and revision.metadata.uid != metadata.uid):
+    if revision is None:
         return None
-    return msgspec.structs.replace(
-        revision, metadata=msgspec.structs.replace(metadata, annotations=revision.metadata.annotations)
-    )
+    was_recreated = revision.metadata.uid and metadata.uid and revision.metadata.uid != metadata.uid
+    if was_recreated:
+        return None
+    with_old_annotations = msgspec.structs.replace(metadata, annotations=revision.metadata.annotations)
+    return msgspec.structs.replace(revision, metadata=with_old_annotations)
 
 
 def _config(
@@ -315,24 +338,37 @@ def _config(
     collector: _Collector,
 ) -> tuple[Config, Mapping[ObjectRef, ConfigObject]]:
     """Combine the best revisions into a Config; also return which revision of each object is in effect."""
-    labels, active = _labels_of_pools(candidates), dict[ObjectRef, ConfigObject]()
+    labels = _labels_of_pools(candidates)
+    active: dict[ObjectRef, ConfigObject] = {}
 
-    def admit(kind: str, validator: Validator[Any], convert_one: Callable[[Any], M]) -> tuple[M, ...]:
-        return tuple(_admit(candidates[kind], validator, convert_one, active, collector))
+    def admit(kind: str, validator: Validator[Any], as_model: Callable[[Any], M]) -> tuple[M, ...]:
+        return tuple(_admit(candidates[kind], validator, as_model, active, collector))
 
-    profile_validator, community_validator, pool_validator = ProfileValidator(), CommunityValidator(), PoolValidator()
-    profiles = {one.name: one for one in admit("BFDProfile", profile_validator, to_model.bfd_profile)}
+    # Each kind comes after those that it refers to.
+    profile_validator = ProfileValidator()
+    profiles = {profile.name: profile for profile in admit("BFDProfile", profile_validator, to_model.bfd_profile)}
+
+    community_validator = CommunityValidator()
     admit("Community", community_validator, lambda _: None)
     aliases = community_validator.aliases
-    pools = admit("IPAddressPool", pool_validator, lambda one: to_model.pool(one, namespaces))
-    l2 = admit("L2Advertisement", L2Validator(context, pools), lambda one: to_model.l2_advertisement(one, labels))
-    peers = admit("BGPPeer", PeerValidator(context, profile_validator.profiles), lambda one: to_model.peer(one, profiles))
-    validator = AdvertisementValidator(context, labels, pool_validator.pools, aliases)
-    bgp = admit("BGPAdvertisement", validator, lambda one: to_model.bgp_advertisement(one, labels, aliases))
+
+    pool_validator = PoolValidator()
+    pools = admit("IPAddressPool", pool_validator, lambda revision: to_model.pool(revision, namespaces))
+    broken_pools = [candidate.ref.name for candidate in candidates["IPAddressPool"] if candidate.ref not in active]
+
+    l2_validator = L2Validator(context, pools)
+    l2 = admit("L2Advertisement", l2_validator, lambda revision: to_model.l2_advertisement(revision, labels))
+
+    peer_validator = PeerValidator(context, profile_validator.profiles)
+    peers = admit("BGPPeer", peer_validator, lambda revision: to_model.peer(revision, profiles))
+
+    bgp_validator = AdvertisementValidator(context, labels, pool_validator.pools, aliases)
+    bgp = admit("BGPAdvertisement", bgp_validator, lambda revision: to_model.bgp_advertisement(revision, labels, aliases))
+
     config = Config(
-        pools=MappingProxyType({one.name: one for one in pools}),
+        pools=MappingProxyType({pool.name: pool for pool in pools}),
         l2_advertisements=l2,
-        broken_pools=frozenset(PoolName(one.ref.name) for one in candidates["IPAddressPool"] if one.ref not in active),
+        broken_pools=frozenset(PoolName(name) for name in broken_pools),
         peers=peers,
         bgp_advertisements=bgp,
         bfd_profiles=MappingProxyType(profiles),
@@ -344,50 +380,56 @@ def _config(
 def _admit(
     candidates: list[_Candidate],
     validator: Validator[Any],
-    convert_one: Callable[[Any], M],
+    as_model: Callable[[Any], M],
     active: dict[ObjectRef, ConfigObject],
     collector: _Collector,
 ) -> list[M]:
     """Activate the best revision of each object that the validator accepts; return their models, sorted by name."""
     models: dict[ObjectRef, M] = {}
-    for one in sorted(candidates, key=lambda one: one.precedence):
-        for revision in one.revisions:
-            with collector.isolate(one.ref):
-                found = list(validator.findings(one.ref, revision))
-                if revision is one.current:
-                    collector.add(one.ref, found)
-                unchanged = one.last is not None and revision.spec == one.last.spec
-                if not any(
-                    finding.severity is Severity.ERROR and not (unchanged and finding.code in DEPENDENCY_CODES)
-                    for finding in found
-                ):
-                    models[one.ref] = convert_one(revision)
-                    active[one.ref] = revision
-                    validator.accept(one.ref, revision)
-            if one.ref in active:
+    for candidate in sorted(candidates, key=lambda candidate: candidate.precedence):
+        for revision in candidate.revisions:
+            with collector.isolate(candidate.ref):
+                conflicts = list(validator.findings(candidate.ref, revision))
+                if revision is candidate.current:
+                    collector.add(candidate.ref, conflicts)
+                unchanged = candidate.last is not None and revision.spec == candidate.last.spec
+                if not any(_invalidates(finding, unchanged=unchanged) for finding in conflicts):
+                    models[candidate.ref] = as_model(revision)
+                    active[candidate.ref] = revision
+                    validator.accept(candidate.ref, revision)
+            if candidate.ref in active:
                 break
-    return [models[ref] for ref in sorted(models, key=lambda ref: ref.name)]
+    by_name = sorted(models, key=lambda ref: ref.name)
+    return [models[ref] for ref in by_name]
+
+
+def _invalidates(finding: Finding, *, unchanged: bool) -> bool:
+    """Return whether a finding keeps a revision out of effect. A change to another object never does that."""
+    caused_by_other_object = unchanged and finding.code in DEPENDENCY_CODES
+    return finding.severity is Severity.ERROR and not caused_by_other_object
 
 
 def _labels_of_pools(candidates: Mapping[str, list[_Candidate]]) -> dict[str, Labels]:
     """Return the labels of every pool by name, broken ones included."""
-    return {one.ref.name: one.metadata.labels or {} for one in candidates["IPAddressPool"]}
+    return {candidate.ref.name: candidate.metadata.labels or {} for candidate in candidates["IPAddressPool"]}
 
 
-def _fallback_warning(one: _Candidate, active: Mapping[ObjectRef, ConfigObject]) -> Problem:
+def _fallback_warning(candidate: _Candidate, active: Mapping[ObjectRef, ConfigObject]) -> Problem:
     """Return the warning that says what is used instead of an invalid revision."""
-    if one.ref in active:
+    if candidate.ref in active:
         message = "this version is not in effect; the last valid version is used instead"
-    elif one.ref.kind == "IPAddressPool":
+    elif candidate.ref.kind == "IPAddressPool":
         message = "no valid version is known; Services keep their IPs from this pool, but no new ones are allocated"
     else:
         message = "no valid version is known; the object is ignored"
-    return Problem(one.ref, "", "not-in-force", message, "correct the object", severity=Severity.WARNING)
+    return Problem(candidate.ref, "", "not-in-force", message, "correct the object", severity=Severity.WARNING)
 
 
 def _resolved(revision: ConfigObject, aliases: Mapping[str, Community]) -> ConfigObject:
     """Return the revision to remember, with community aliases resolved, because they may be deleted later."""
     if not isinstance(revision, BGPAdvertisement) or aliases.keys().isdisjoint(revision.spec.communities):
         return revision
-    numbers = tuple(dict.fromkeys(str(aliases.get(text, text)) for text in revision.spec.communities))
-    return msgspec.structs.replace(revision, spec=msgspec.structs.replace(revision.spec, communities=numbers))
+    numbers = [str(aliases.get(text, text)) for text in revision.spec.communities]
+    distinct_numbers = tuple(dict.fromkeys(numbers))
+    spec = msgspec.structs.replace(revision.spec, communities=distinct_numbers)
+    return msgspec.structs.replace(revision, spec=spec)

@@ -40,7 +40,8 @@ def convert(document: Mapping[str, Any], wanted: str) -> dict[str, Any]:
     Raises:
         ConversionError: not a BGPPeer, an unknown version, or not an object at all.
     """
-    kind, version = document.get("kind"), document.get("apiVersion")
+    kind = document.get("kind")
+    version = document.get("apiVersion")
     if kind != "BGPPeer":
         raise ConversionError(f"{kind!r} has only one version; only BGPPeer can be converted")
     if version == wanted:
@@ -48,15 +49,14 @@ def convert(document: Mapping[str, Any], wanted: str) -> dict[str, Any]:
     spec = document.get("spec")
     if not isinstance(spec, Mapping):
         raise ConversionError("the BGPPeer has no spec")
-    match version, wanted:
-        case (str(source), str(target)) if (source, target) == (OLD, NEW):
-            converted = _to_v1beta2(spec)
-        case (str(source), str(target)) if (source, target) == (NEW, OLD):
-            converted = _to_v1beta1(spec)
-        case _:
-            raise ConversionError(
-                f"cannot convert a BGPPeer from {version!r} to {wanted!r}; supported versions are {OLD} and {NEW}"
-            )
+    if version == OLD and wanted == NEW:
+        converted = _to_v1beta2(spec)
+    elif version == NEW and wanted == OLD:
+        converted = _to_v1beta1(spec)
+    else:
+        raise ConversionError(
+            f"cannot convert a BGPPeer from {version!r} to {wanted!r}; supported versions are {OLD} and {NEW}"
+        )
     return {"apiVersion": wanted, "kind": kind, "metadata": document.get("metadata", {}), "spec": converted}
 
 
@@ -77,7 +77,7 @@ def _shared(spec: Mapping[str, Any]) -> dict[str, Any]:
     converted["holdTime"] = spec.get("holdTime") or NO_TIMER
     converted["keepaliveTime"] = spec.get("keepaliveTime") or NO_TIMER
     if spec.get("nodeSelectors"):
-        converted["nodeSelectors"] = [_selector(one) for one in spec["nodeSelectors"]]
+        converted["nodeSelectors"] = [_selector(selector) for selector in spec["nodeSelectors"]]
     return converted
 
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgspec
 import yaml
 
-from config.kinds import GROUP, KINDS, Kind, Version
+from config.kinds import GROUP, KINDS, Kind, PrinterColumn, Version
 
 HEADER: Final = "# Written by `lbctl generate` from config/kinds. Change the structs there, then generate again.\n"
 
@@ -41,17 +41,17 @@ def structural(struct: type[msgspec.Struct]) -> dict[str, Any]:
     schema = msgspec.json.schema(struct)
     definitions = schema.get("$defs", {})
     whole = _inline(schema, definitions)
-    whole["properties"] = {**whole["properties"], **TYPE_META}
-    ordered = [*TYPE_META, *(name for name in whole["properties"] if name not in TYPE_META)]
-    whole["properties"] = {name: whole["properties"][name] for name in ordered}
+    own_properties = {name: member for name, member in whole["properties"].items() if name not in TYPE_META}
+    whole["properties"] = {**TYPE_META, **own_properties}
     return whole
 
 
 def _inline(schema: Mapping[str, Any], definitions: Mapping[str, Any]) -> dict[str, Any]:
     """Return the schema without references, unions with null, titles and empty defaults."""
     if "$ref" in schema:
-        name = schema["$ref"].rpartition("/")[2]
-        target = {**definitions[name], **{key: value for key, value in schema.items() if key not in {"$ref", "$defs"}}}
+        _, _, name = schema["$ref"].rpartition("/")
+        overrides = {key: value for key, value in schema.items() if key not in {"$ref", "$defs"}}
+        target = {**definitions[name], **overrides}
         extra = {"x-kubernetes-map-type": "atomic"} if name in ATOMIC_MAPS else {}
         return {**_inline(target, definitions), **extra}
     if "anyOf" in schema:
@@ -66,13 +66,15 @@ def _inline(schema: Mapping[str, Any], definitions: Mapping[str, Any]) -> dict[s
             case "additionalProperties" if value is False:
                 pass  # Omitted: a structural schema prunes unknown fields; config.check rejects them.
             case "required":
-                result |= {"required": list(value)} if value else {}
+                if value:
+                    result[key] = list(value)
             case "default":
-                result |= {"default": value} if value or value is False else {}
+                if value or value is False:
+                    result[key] = value
             case "properties":
                 # The API server drops an empty map, and Argo CD would report that difference for ever.
-                properties = {name: _property(name, member, definitions) for name, member in value.items()}
-                result |= {"properties": properties} if properties else {}
+                if value:
+                    result[key] = {name: _property(name, member, definitions) for name, member in value.items()}
             case "items" | "additionalProperties":
                 result[key] = _inline(value, definitions)
             case _:
@@ -112,18 +114,22 @@ def definition(kind: Kind) -> dict[str, Any]:
 
 
 def _version(version: Version) -> dict[str, Any]:
-    columns = [
-        {"name": one.name, "type": one.type, "jsonPath": one.json_path} | ({"priority": one.priority} if one.priority else {})
-        for one in version.columns
-    ]
-    return {
-        "name": version.name,
-        "served": True,
-        "storage": version.storage,
-        **({"deprecated": True, "deprecationWarning": version.deprecation} if version.deprecation else {}),
-        "schema": {"openAPIV3Schema": structural(version.struct)},
-        "subresources": {"status": {}},
-    } | ({"additionalPrinterColumns": columns} if columns else {})
+    entry: dict[str, Any] = {"name": version.name, "served": True, "storage": version.storage}
+    if version.deprecation:
+        entry["deprecated"] = True
+        entry["deprecationWarning"] = version.deprecation
+    entry["schema"] = {"openAPIV3Schema": structural(version.struct)}
+    entry["subresources"] = {"status": {}}
+    if version.columns:
+        entry["additionalPrinterColumns"] = [_column(column) for column in version.columns]
+    return entry
+
+
+def _column(column: PrinterColumn) -> dict[str, Any]:
+    entry: dict[str, Any] = {"name": column.name, "type": column.type, "jsonPath": column.json_path}
+    if column.priority:
+        entry["priority"] = column.priority
+    return entry
 
 
 class _NoAliasDumper(yaml.SafeDumper):
@@ -135,8 +141,8 @@ class _NoAliasDumper(yaml.SafeDumper):
 
 def files() -> dict[str, str]:
     """Return all CRD manifests by file name. The output is deterministic."""
-    dump = {
-        kind.plural: yaml.dump(definition(kind), Dumper=_NoAliasDumper, sort_keys=False, width=120, allow_unicode=True)
-        for kind in KINDS.values()
-    }
-    return {f"{plural}.yaml": HEADER + text for plural, text in dump.items()}
+    manifests = {}
+    for kind in KINDS.values():
+        text = yaml.dump(definition(kind), Dumper=_NoAliasDumper, sort_keys=False, width=120, allow_unicode=True)
+        manifests[f"{kind.plural}.yaml"] = HEADER + text
+    return manifests

@@ -85,14 +85,15 @@ class ValidationContext(msgspec.Struct, frozen=True, kw_only=True):
             return None
         if not selectors:
             return frozenset(self.nodes)
-        compiled = tuple(compile_selector(one) for one in selectors)
+        compiled = tuple(compile_selector(selector) for selector in selectors)
         return frozenset(name for name, labels in self.nodes.items() if matches_any(compiled, labels))
 
     def selects_this_node(self, selectors: tuple[LabelSelector, ...]) -> bool:
         """Return whether selectors include this node."""
         if not self.node or not selectors or self.nodes is None:
             return True
-        return matches_any((compile_selector(one) for one in selectors), self.nodes.get(self.node, {}))
+        compiled = (compile_selector(selector) for selector in selectors)
+        return matches_any(compiled, self.nodes.get(self.node, {}))
 
 
 class Validator(Protocol[T_contra]):
@@ -128,14 +129,17 @@ class L2Validator(_AcceptAll[L2Advertisement]):
 
     def findings(self, ref: ObjectRef, revision: L2Advertisement) -> Iterator[Finding]:
         """Report a gateway that a Service could get as its IP, or that is no host's address."""
-        for one in gateway.gateways(revision.metadata.annotations):
-            if one.version == 4 and one.network.num_addresses > 2 and one.ip == one.network.broadcast_address:
-                message = f"the gateway {one.ip} is the broadcast address of {one.network}"
-                yield Finding(gateway.FIELD, "format", message, gateway.REMEDY, show(str(one.ip)), severity=Severity.WARNING)
-            for pool in (pool for pool in self._pools if one.ip in pool):
-                message = f"the gateway {one.ip} is inside IPAddressPool {pool.name}"
-                remedy = "take it out of the pool's spec.addresses, or correct the annotation"
-                yield Finding(gateway.FIELD, "overlap", message, remedy, show(str(one.ip)), severity=self._severity)
+        for router in gateway.gateways(revision.metadata.annotations):
+            value = show(str(router.ip))
+            has_broadcast = router.version == 4 and router.network.num_addresses > 2  # A /31 has none (RFC 3021).
+            if has_broadcast and router.ip == router.network.broadcast_address:
+                message = f"the gateway {router.ip} is the broadcast address of {router.network}"
+                yield Finding(gateway.FIELD, "format", message, gateway.REMEDY, value, severity=Severity.WARNING)
+            for pool in self._pools:
+                if router.ip in pool:
+                    message = f"the gateway {router.ip} is inside IPAddressPool {pool.name}"
+                    remedy = "take it out of the pool's spec.addresses, or correct the annotation"
+                    yield Finding(gateway.FIELD, "overlap", message, remedy, value, severity=self._severity)
 
 
 class ProfileValidator(_AcceptAll[BFDProfile]):
@@ -157,17 +161,17 @@ class CommunityValidator:
 
     def findings(self, ref: ObjectRef, revision: CommunityKind) -> Iterator[Finding]:
         """Report names that are defined twice in the cluster."""
-        mine: set[str] = set()
-        for index, one in enumerate(revision.spec.communities):
+        own_names: set[str] = set()
+        for index, alias in enumerate(revision.spec.communities):
             path = f"spec.communities[{index}]"
-            if one.name in self.aliases or one.name in mine:
-                message = f'duplicate definition of community "{sanitize(one.name)}"'
-                yield Finding(f"{path}.name", "duplicate", message, "define each name once, in one object", show(one.name))
-            mine.add(one.name)
+            if alias.name in self.aliases or alias.name in own_names:
+                message = f'duplicate definition of community "{sanitize(alias.name)}"'
+                yield Finding(f"{path}.name", "duplicate", message, "define each name once, in one object", show(alias.name))
+            own_names.add(alias.name)
 
     def accept(self, ref: ObjectRef, revision: CommunityKind) -> None:
         """Remember the names that an object defines."""
-        self.aliases |= {one.name: parse_community(one.value) for one in revision.spec.communities}
+        self.aliases |= {alias.name: parse_community(alias.value) for alias in revision.spec.communities}
 
 
 class PoolValidator:
@@ -180,9 +184,10 @@ class PoolValidator:
     def findings(self, ref: ObjectRef, revision: IPAddressPool) -> Iterator[Finding]:
         """Report ranges that overlap."""
         for index, entry in enumerate(revision.spec.addresses):
-            mine = parse_range(entry)
-            if other := self._occupied.overlapping(mine):
-                yield overlap(f"spec.addresses[{index}]", mine, *other)
+            span = parse_range(entry)
+            overlapped = self._occupied.overlapping(span)
+            if overlapped is not None:
+                yield overlap(f"spec.addresses[{index}]", span, *overlapped)
 
     def accept(self, ref: ObjectRef, revision: IPAddressPool) -> None:
         """Remember the ranges of a pool."""
@@ -202,9 +207,9 @@ class PeerValidator:
     def findings(self, ref: ObjectRef, revision: BGPPeer) -> Iterator[Finding]:
         """Report missing references, and peers that would open the same session from one node."""
         yield from self._references(ref, revision)
-        for other in self.peers.values():
-            if _session_key(revision) == _session_key(other) and self._may_share_node(revision, other):
-                yield _duplicate_peer(revision, other)
+        for accepted in self.peers.values():
+            if _session_key(revision) == _session_key(accepted) and self._may_share_node(revision, accepted):
+                yield _duplicate_peer(revision, accepted)
 
     def accept(self, ref: ObjectRef, revision: BGPPeer) -> None:
         """Remember a peer."""
@@ -214,40 +219,44 @@ class PeerValidator:
         if self._context.references is ReferencePolicy.IGNORE:
             return
         severity = Severity.ERROR if self._context.references is ReferencePolicy.CHECK else Severity.WARNING
-        spec, profile = revision.spec, revision.spec.bfd_profile
+        spec = revision.spec
+        profile = spec.bfd_profile
         if profile and profile not in self._profiles:
             text = f"peer {ref.name} referencing non existing bfd profile {sanitize(profile)}"
             yield Finding("spec.bfdProfile", "unresolved", text, "create the BFDProfile", show(profile), severity, text)
-        secret = spec.password_secret.name if spec.password_secret is not None else ""
-        if not secret or self._context.secrets is None:
+        if spec.password_secret is not None:
+            yield from self._secret_reference(ref, spec.password_secret.name, severity)
+
+    def _secret_reference(self, ref: ObjectRef, name: str, severity: Severity) -> Iterator[Finding]:
+        if not name or self._context.secrets is None:
             return
-        found = self._context.secrets.get(secret)
+        secret = self._context.secrets.get(name)
         tail = f"\nfailed to parse peer {ref.name} password secret"
-        path, value = "spec.passwordSecret", show(secret)
-        if found is None:
+        path = "spec.passwordSecret"
+        value = show(name)
+        if secret is None:
             # Other tools match these messages exactly, including trailing spaces and the peer name.
             text = f'parsing peer {ref.name} secret ref not found for peer config "{ref.namespace}"/"{ref.name}"{tail}'
-            yield Finding(path, "unresolved", f"Secret {quoted(secret)} not found", "create the Secret", value, severity, text)
-        elif found.type != BASIC_AUTH:
-            what = f'secret type mismatch on "{ref.namespace}"/"{sanitize(secret)}", type "{BASIC_AUTH}" is expected '
-            message, text = f"Secret {quoted(secret)} has type {quoted(found.type)}", f"parsing peer {ref.name} {what}{tail}"
+            yield Finding(path, "unresolved", f"Secret {quoted(name)} not found", "create the Secret", value, severity, text)
+        elif secret.type != BASIC_AUTH:
+            what = f'secret type mismatch on "{ref.namespace}"/"{sanitize(name)}", type "{BASIC_AUTH}" is expected '
+            text = f"parsing peer {ref.name} {what}{tail}"
+            message = f"Secret {quoted(name)} has type {quoted(secret.type)}"
             yield Finding(path, "unresolved", message, f"use a Secret of type {BASIC_AUTH}", value, severity, text)
-        elif not found.has_password:
-            text = f'parsing peer {ref.name} no password specified in "{ref.namespace}"/"{sanitize(secret)}"{tail}'
-            message = f"Secret {quoted(secret)} has no key 'password'"
+        elif not secret.has_password:
+            text = f'parsing peer {ref.name} no password specified in "{ref.namespace}"/"{sanitize(name)}"{tail}'
+            message = f"Secret {quoted(name)} has no key 'password'"
             yield Finding(path, "unresolved", message, "add the key password", value, severity, text)
 
-    def _may_share_node(self, one: BGPPeer, other: BGPPeer) -> bool:
+    def _may_share_node(self, peer: BGPPeer, accepted: BGPPeer) -> bool:
         """Return whether one node may run both peers. If the nodes are unknown, assume that selectors separate them."""
         if self._context.nodes is None:
-            return not (one.spec.node_selectors and other.spec.node_selectors)
+            return not (peer.spec.node_selectors and accepted.spec.node_selectors)
         if not self._context.nodes:
             return True
-        mine, theirs = (
-            self._context.matching_nodes(one.spec.node_selectors),
-            self._context.matching_nodes(other.spec.node_selectors),
-        )
-        return bool((mine or frozenset()) & (theirs or frozenset()))
+        own_nodes = self._context.matching_nodes(peer.spec.node_selectors) or frozenset()
+        their_nodes = self._context.matching_nodes(accepted.spec.node_selectors) or frozenset()
+        return not own_nodes.isdisjoint(their_nodes)
 
 
 def _session_key(peer: BGPPeer) -> tuple[object, ...]:
@@ -257,12 +266,13 @@ def _session_key(peer: BGPPeer) -> tuple[object, ...]:
     return (*router, spec.source_address, spec.router_id, spec.local_asn or spec.my_asn)
 
 
-def _duplicate_peer(one: BGPPeer, other: BGPPeer) -> Finding:
-    spec = one.spec
-    identifier = "-".join(filter(None, (spec.peer_address or spec.interface, spec.vrf)))
+def _duplicate_peer(peer: BGPPeer, accepted: BGPPeer) -> Finding:
+    spec = peer.spec
+    router = spec.peer_address or spec.interface
+    identifier = "-".join(part for part in (router, spec.vrf) if part)
     # Other tools match this message exactly.
     text = f"peer {identifier} already exists, FRR mode doesn't support duplicate BGPPeers selecting the same node"
-    remedy = f"select different nodes than BGPPeer {other.metadata.name}, remove one peer, or use different routerIDs"
+    remedy = f"select different nodes than BGPPeer {accepted.metadata.name}, remove one peer, or use different routerIDs"
     path = "spec.peerAddress" if spec.peer_address else "spec.interface"
     return Finding(path, "duplicate", text, remedy, show(identifier), summary=text)
 
@@ -322,18 +332,20 @@ class AdvertisementValidator(msgspec.Struct):
             yield Finding(path, "community", problem.message, COMMUNITY_REMEDY, show(text), summary=summary)
         elif self.context.references is not ReferencePolicy.IGNORE:
             severity = Severity.ERROR if self.context.references is ReferencePolicy.CHECK else Severity.WARNING
-            message, remedy = f"no Community object defines {quoted(text)}", f"define it, or {COMMUNITY_REMEDY}"
+            message = f"no Community object defines {quoted(text)}"
+            remedy = f"define it, or {COMMUNITY_REMEDY}"
             yield Finding(path, "unresolved", message, remedy, show(text), severity, summary)
 
     def _allowed(self, revision: BGPAdvertisement) -> Iterator[Finding]:
         """Validate the allowed-communities annotation. An undefined alias allows nothing."""
-        path, whole = (
-            f'metadata.annotations["{ALLOWED_COMMUNITIES}"]',
-            (revision.metadata.annotations or {}).get(ALLOWED_COMMUNITIES, ""),
-        )
-        if many := overflow_message(whole):
-            yield Finding(path, "too-many", f"it {many}", "use * instead of listing numbers", show(whole), Severity.WARNING)
-        for text in split_list(whole):
+        path = f'metadata.annotations["{ALLOWED_COMMUNITIES}"]'
+        annotations = revision.metadata.annotations or {}
+        entries = annotations.get(ALLOWED_COMMUNITIES, "")
+        overflow = overflow_message(entries)
+        if overflow:
+            remedy = "use * instead of listing numbers"
+            yield Finding(path, "too-many", f"it {overflow}", remedy, show(entries), Severity.WARNING)
+        for text in split_list(entries):
             try:
                 if text not in self.aliases:
                     parse_community_pattern(text)
@@ -349,13 +361,14 @@ class AdvertisementValidator(msgspec.Struct):
     def _pool(self, revision: BGPAdvertisement, name: str) -> Iterator[Finding]:
         spec = revision.spec
         for entry in self.pools[name].spec.addresses:
-            one = parse_range(entry)
-            path, length = (
-                ("spec.aggregationLength", spec.aggregation_length)
-                if one.first.version == 4
-                else ("spec.aggregationLengthV6", spec.aggregation_length_v6)
-            )
-            prefix = widest_cidr(one).prefixlen
+            span = parse_range(entry)
+            if span.first.version == 4:
+                path = "spec.aggregationLength"
+                length = spec.aggregation_length
+            else:
+                path = "spec.aggregationLengthV6"
+                length = spec.aggregation_length_v6
+            prefix = widest_cidr(span).prefixlen
             if prefix > length:
                 message = (
                     f"invalid aggregation length {length}: prefix {prefix} in this pool is more specific than the aggregation "
@@ -369,51 +382,56 @@ class AdvertisementValidator(msgspec.Struct):
         if revision.spec.service_selectors:
             return
         nodes = self.context.matching_nodes(revision.spec.node_selectors)
-        for other_name, other in sorted(self.accepted.items()):
-            if other.revision.spec.service_selectors or _disjoint(revision, nodes, other):
+        for accepted_name, accepted in sorted(self.accepted.items()):
+            if accepted.revision.spec.service_selectors or _disjoint(revision, nodes, accepted):
                 continue
-            for field_name, code, what, mine, theirs in _differing(revision, other.revision):
-                for pool in selected:
-                    if pool in other.pools and not self._lengths_differ(revision, other.revision, pool):
+            common_pools = [pool for pool in selected if pool in accepted.pools]
+            for field_name, code, label, mine, theirs in _differing(revision, accepted.revision):
+                for pool in common_pools:
+                    if not self._lengths_differ(revision, accepted.revision, pool):
                         message = (
-                            f"{what} {mine} for pool {quoted(pool)} conflicts with {theirs} "
-                            f"of BGPAdvertisement {quoted(other_name)}"
+                            f"{label} {mine} for pool {quoted(pool)} conflicts with {theirs} "
+                            f"of BGPAdvertisement {quoted(accepted_name)}"
                         )
                         remedy = f"give both the same {field_name}, or different peers, nodes or aggregation lengths"
                         yield Finding(f"spec.{field_name}", code, message, remedy, show(mine))
 
-    def _lengths_differ(self, one: BGPAdvertisement, other: BGPAdvertisement, pool: str) -> bool:
+    def _lengths_differ(self, revision: BGPAdvertisement, accepted: BGPAdvertisement, pool: str) -> bool:
         """Return whether the two announce different prefixes in every address family of the pool."""
-        families = {parse_range(entry).first.version for entry in self.pools[pool].spec.addresses}
-        v4 = one.spec.aggregation_length != other.spec.aggregation_length
-        v6 = one.spec.aggregation_length_v6 != other.spec.aggregation_length_v6
-        return (v4 or 4 not in families) and (v6 or 6 not in families)
+        versions = {parse_range(entry).first.version for entry in self.pools[pool].spec.addresses}
+        same_ipv4_prefixes = 4 in versions and revision.spec.aggregation_length == accepted.spec.aggregation_length
+        same_ipv6_prefixes = 6 in versions and revision.spec.aggregation_length_v6 == accepted.spec.aggregation_length_v6
+        return not same_ipv4_prefixes and not same_ipv6_prefixes
 
 
-def _differing(one: BGPAdvertisement, other: BGPAdvertisement) -> Iterator[tuple[str, str, str, int, int]]:
+def _differing(revision: BGPAdvertisement, accepted: BGPAdvertisement) -> Iterator[tuple[str, str, str, int, int]]:
     """Yield the single-valued route attributes that differ: field, code, label and both values."""
-    mine, theirs = one.spec, other.spec
+    mine = revision.spec
+    theirs = accepted.spec
     if mine.local_pref != theirs.local_pref:
         yield "localPref", "local-pref", "local preference", mine.local_pref, theirs.local_pref
     if mine.as_path_prepend != theirs.as_path_prepend:
         yield "asPathPrepend", "as-path-prepend", "AS path prepending", mine.as_path_prepend, theirs.as_path_prepend
 
 
-def _disjoint(revision: BGPAdvertisement, nodes: frozenset[str] | None, other: _Accepted) -> bool:
+def _disjoint(revision: BGPAdvertisement, nodes: frozenset[str] | None, accepted: _Accepted) -> bool:
     """Return whether no node announces both to one peer. Where nodes are not known, assume that selectors separate them."""
-    mine, theirs = revision.spec.peers, other.revision.spec.peers
-    if mine and theirs and not set(mine) & set(theirs):
+    own_peers = set(revision.spec.peers)
+    their_peers = set(accepted.revision.spec.peers)
+    both_list_peers = own_peers and their_peers  # An empty list means all peers.
+    if both_list_peers and own_peers.isdisjoint(their_peers):
         return True
-    if nodes is None or other.nodes is None:
-        return bool(revision.spec.node_selectors or other.revision.spec.node_selectors)
-    return not nodes & other.nodes
+    if nodes is None or accepted.nodes is None:
+        return bool(revision.spec.node_selectors or accepted.revision.spec.node_selectors)
+    return not nodes & accepted.nodes
 
 
 def selected_pools(revision: BGPAdvertisement | L2Advertisement, labels: Mapping[str, Labels]) -> frozenset[str]:
     """Return the pools that an advertisement selects, by name or by label; all pools if it has neither."""
     spec = revision.spec
-    by_label = tuple(compile_selector(one) for one in spec.ip_address_pool_selectors)
-    unrestricted = not spec.ip_address_pools and not by_label
-    return frozenset(
-        name for name, has in labels.items() if unrestricted or name in spec.ip_address_pools or matches_any(by_label, has)
-    )
+    selectors = tuple(compile_selector(selector) for selector in spec.ip_address_pool_selectors)
+    if not spec.ip_address_pools and not selectors:
+        return frozenset(labels)
+    by_name = frozenset(name for name in labels if name in spec.ip_address_pools)
+    by_label = frozenset(name for name, pool_labels in labels.items() if matches_any(selectors, pool_labels))
+    return by_name | by_label

@@ -30,12 +30,14 @@ class ReturnPathNumbers(msgspec.Struct, frozen=True):
 
 def gateways(annotations: Mapping[str, str] | None) -> tuple[InterfaceAddress, ...]:
     """Return each gateway with the subnet that a node assumes if it has no address there. Raises TextError."""
-    if (text := (annotations or {}).get(GATEWAY)) is None:
+    if annotations is None or GATEWAY not in annotations:
         return ()
-    found = tuple(map(_gateway, split_list(text)))
-    if not found or len({one.version for one in found}) < len(found):
+    text = annotations[GATEWAY]
+    routers = tuple(_gateway(entry) for entry in split_list(text))
+    versions = {router.version for router in routers}
+    if not routers or len(versions) < len(routers):
         raise TextError(f"{quoted(text)} does not name one gateway per IP family", REMEDY)
-    return found
+    return routers
 
 
 def _gateway(text: str) -> InterfaceAddress:
@@ -43,6 +45,8 @@ def _gateway(text: str) -> InterfaceAddress:
     address = parse_address(written)
     if address.is_unspecified or address.is_multicast or address.is_loopback or address.is_reserved:
         raise TextError(f"{address} cannot be the address of a router", REMEDY)
-    if slash and prefix not in map(str, range(1, address.max_prefixlen + 1)):
+    valid_prefixes = map(str, range(1, address.max_prefixlen + 1))
+    if slash and prefix not in valid_prefixes:
         raise TextError(f"{quoted(text)} has no valid prefix length", REMEDY)
-    return ip_interface(f"{address}/{prefix or USUAL_PREFIX[address.version]}")
+    length = prefix or USUAL_PREFIX[address.version]
+    return ip_interface(f"{address}/{length}")

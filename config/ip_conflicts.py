@@ -28,10 +28,12 @@ def write(taken: Mapping[IPAddress, bytes]) -> str:
 
 def read(text: str) -> frozenset[IPAddress]:
     """Return the IPs in an annotation value, skipping malformed entries."""
-    found: set[IPAddress] = set()
-    for one in islice(text[: MAX_ADDRESSES * 64].split(","), MAX_ADDRESSES):
+    bounded = text[: MAX_ADDRESSES * 64]  # No entry is longer.
+    addresses: set[IPAddress] = set()
+    for entry in islice(bounded.split(","), MAX_ADDRESSES):
+        address, _, _ = entry.partition("=")
         try:
-            found.add(parse_address(one.partition("=")[0]))
+            addresses.add(parse_address(address))
         except TextError:
             continue
-    return frozenset(found)
+    return frozenset(addresses)

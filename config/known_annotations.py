@@ -163,9 +163,9 @@ ANNOTATIONS: Final[Mapping[str, tuple[Annotation, ...]]] = MappingProxyType(
 )
 """All supported annotations, by the kind they belong on."""
 KNOWN: Final[Mapping[str, tuple[str, ...]]] = MappingProxyType(
-    {kind: tuple(one.name for one in some) for kind, some in ANNOTATIONS.items()}
+    {kind: tuple(annotation.name for annotation in of_kind) for kind, of_kind in ANNOTATIONS.items()}
 )
-MANAGED: Final = frozenset(one.name for some in ANNOTATIONS.values() for one in some if one.managed)
+MANAGED: Final = frozenset(annotation.name for of_kind in ANNOTATIONS.values() for annotation in of_kind if annotation.managed)
 
 
 def unknown(kind: str, annotations: Mapping[str, str]) -> Iterator[Finding]:
@@ -183,15 +183,24 @@ def unknown(kind: str, annotations: Mapping[str, str]) -> Iterator[Finding]:
 
 
 def _current_name(key: str) -> str:
-    return f"{METALLB_PREFIX}{key.removeprefix(LEGACY_PREFIX)}" if key.startswith(LEGACY_PREFIX) else key
+    if key.startswith(LEGACY_PREFIX):
+        return METALLB_PREFIX + key.removeprefix(LEGACY_PREFIX)
+    return key
+
+
+def _without_prefix(key: str) -> str:
+    _, _, name = key.partition("/")
+    return name
 
 
 def _remedy(kind: str, key: str) -> str:
-    elsewhere = [other for other, known in KNOWN.items() if _current_name(key) in known]
-    if elsewhere:
-        return f"it belongs on a {elsewhere[0]}"
-    mine = {one.partition("/")[2]: one for one in KNOWN.get(kind, ()) if one not in MANAGED}
-    found = [mine[name] for name in nearest(key.partition("/")[2], mine)]
-    if found:
-        return f"did you mean {' or '.join(found)}?"
-    return f"known annotations: {', '.join(mine.values())}" if mine else f"metallb-py has no annotations for a {kind}"
+    for right_kind, known in KNOWN.items():
+        if _current_name(key) in known:
+            return f"it belongs on a {right_kind}"
+    # Names are compared without their prefixes, which would make all of them similar.
+    settable = {_without_prefix(name): name for name in KNOWN.get(kind, ()) if name not in MANAGED}
+    similar = [settable[name] for name in nearest(_without_prefix(key), settable)]
+    if similar:
+        return f"did you mean {' or '.join(similar)}?"
+    names = ", ".join(settable.values())
+    return f"known annotations: {names}" if names else f"metallb-py has no annotations for a {kind}"

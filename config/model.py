@@ -120,7 +120,7 @@ class Pool:
     conflict_detection: bool = False
 
     def __contains__(self, address: IPAddress) -> bool:
-        return any(address in one for one in self.ranges)
+        return any(address in span for span in self.ranges)
 
 
 class Election(StrEnum):
@@ -177,8 +177,9 @@ class CommunityPattern(msgspec.Struct, frozen=True):
     def __contains__(self, community: Community) -> bool:
         if not self.parts:
             return True
+        same_kind = len(self.parts) == len(community.parts)
         pairs = zip(self.parts, community.parts, strict=False)
-        return len(self.parts) == len(community.parts) and all(mine in {None, theirs} for mine, theirs in pairs)
+        return same_kind and all(wanted in {None, actual} for wanted, actual in pairs)
 
 
 class BfdProfile(msgspec.Struct, frozen=True):

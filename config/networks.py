@@ -33,8 +33,9 @@ def write(addresses: Mapping[InterfaceName, Iterable[InterfaceAddress]]) -> str:
     Link-local subnets (the same everywhere) and host prefixes (/32, /128) are omitted.
     """
     by_interface: dict[str, list[str]] = {}
-    for name, some in sorted(addresses.items()):
-        networks = {one.network for one in some if not one.is_link_local and one.network.num_addresses > 1}
+    for name, of_interface in sorted(addresses.items()):
+        routable = [address for address in of_interface if not address.is_link_local]
+        networks = {address.network for address in routable if address.network.num_addresses > 1}
         if networks:
             by_interface[name] = sorted(map(str, networks))
     text = json.dumps(by_interface, separators=(",", ":"))
@@ -45,16 +46,20 @@ def read(text: str) -> Networks | None:
     """Parse an annotation value; None if it is empty or malformed."""
     if not text or len(text) > MAX_LENGTH:
         return None
+    networks: set[tuple[InterfaceName, Network]] = set()
     try:
         by_interface = json.loads(text)
-        return frozenset((InterfaceName(name), ip_network(one)) for name, some in by_interface.items() for one in some)
+        for name, subnets in by_interface.items():
+            networks.update((InterfaceName(name), ip_network(subnet)) for subnet in subnets)
     except (ValueError, TypeError, AttributeError, RecursionError):
         return None
+    return frozenset(networks)
 
 
 def write_ips(ips: Iterable[IPAddress]) -> str:
     """Return the annotation value for these IPs: `192.0.2.1,2001:db8::1`."""
-    return ",".join(sorted(set(map(str, ips)))[: ip_conflicts.MAX_ADDRESSES])
+    texts = sorted({str(ip) for ip in ips})
+    return ",".join(texts[: ip_conflicts.MAX_ADDRESSES])
 
 
 def read_ips(text: str) -> frozenset[IPAddress]:

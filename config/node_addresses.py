@@ -16,13 +16,15 @@ IP_TYPES = frozenset({"InternalIP", "ExternalIP"})
 
 def read(entries: Iterable[tuple[str, str]]) -> tuple[IPAddress, ...]:
     """Return the IP addresses among the entries (type and text) of a Node's status.addresses."""
-    found: list[IPAddress] = []
+    addresses: list[IPAddress] = []
     for type_, text in entries:
+        if type_ not in IP_TYPES:
+            continue
         try:
-            found += [ip_address(text)] if type_ in IP_TYPES else []
+            addresses.append(ip_address(text))
         except ValueError:
             continue  # Some cloud providers put names here.
-    return tuple(dict.fromkeys(found))
+    return tuple(dict.fromkeys(addresses))
 
 
 def owners(nodes: Iterable[tuple[NodeName, Iterable[IPAddress]]]) -> Mapping[IPAddress, NodeName]:
@@ -31,10 +33,13 @@ def owners(nodes: Iterable[tuple[NodeName, Iterable[IPAddress]]]) -> Mapping[IPA
     An address of several Nodes belongs to none of them: kube-proxy's IPVS mode puts the addresses of Services on every node,
     and some cloud providers report every address of an interface.
     """
-    found: dict[IPAddress, NodeName] = {}
-    common: set[IPAddress] = set()
+    owner_of: dict[IPAddress, NodeName] = {}
+    shared: set[IPAddress] = set()
     for node, addresses in nodes:
         for address in addresses:
-            if found.setdefault(address, node) != node:
-                common.add(address)
-    return {address: node for address, node in found.items() if address not in common} if common else found
+            first_owner = owner_of.setdefault(address, node)
+            if first_owner != node:
+                shared.add(address)
+    for address in shared:
+        del owner_of[address]
+    return owner_of

@@ -61,8 +61,9 @@ class Problem(msgspec.Struct, frozen=True):
     @classmethod
     def of(cls, ref: ObjectRef, finding: Finding) -> Problem:
         """Add the name of the object to a finding."""
-        found = finding
-        return cls(ref, found.path, found.code, found.message, found.remedy, found.value, found.severity, found.summary)
+        return cls(
+            ref, finding.path, finding.code, finding.message, finding.remedy, finding.value, finding.severity, finding.summary
+        )
 
     def __str__(self) -> str:
         return f"{_describe(self)} ({self.remedy})" if self.remedy else _describe(self)
@@ -75,17 +76,21 @@ SUMMARY_LENGTH_MAX = 32768
 
 def error_summary(problems: Iterable[Problem]) -> str:
     """Return the errors among the problems as ConfigurationState shows them: sorted and joined; empty without errors."""
-    texts = {one.summary or _describe(one) for one in problems if one.severity is Severity.ERROR}
+    errors = [problem for problem in problems if problem.severity is Severity.ERROR]
+    texts = {error.summary or _describe(error) for error in errors}
     lines = [SUMMARY_PREFIX + text for text in sorted(texts)]
     whole = "\n".join(lines)
     if len(whole) <= SUMMARY_LENGTH_MAX:
         return whole
     note = "\nand more"
-    return whole[: SUMMARY_LENGTH_MAX - len(note)].rpartition("\n")[0] + note
+    truncated = whole[: SUMMARY_LENGTH_MAX - len(note)]
+    complete_lines, _, _ = truncated.rpartition("\n")
+    return complete_lines + note
 
 
 def _describe(problem: Problem) -> str:
-    return ": ".join(filter(None, (str(problem.object), problem.path, problem.message)))
+    parts = (str(problem.object), problem.path, problem.message)
+    return ": ".join(part for part in parts if part)
 
 
 def as_json(problem: Problem) -> dict[str, str]:

@@ -56,18 +56,34 @@ def page(kind: Kind) -> str:
     lines += _table(current)
     for version in kind.versions:
         if version is not kind.storage:
-            rows = list(_rows(version))
-            same = ", ".join(row[0] for row in rows if row in current)
-            lines += ["", f"## {GROUP}/{version.name}", ""]
-            lines += [f"Deprecated: {version.deprecation}.", ""] if version.deprecation else []
-            lines += [f"It has the fields {same} as above, and these:", *_table([row for row in rows if row not in current])]
+            lines += _older_version(version, current)
     return "\n".join(lines) + "\n"
+
+
+def _older_version(version: Version, current: Sequence[Row]) -> list[str]:
+    rows = list(_rows(version))
+    same_fields = ", ".join(row[0] for row in rows if row in current)
+    differing = [row for row in rows if row not in current]
+    deprecation = [f"Deprecated: {version.deprecation}.", ""] if version.deprecation else []
+    lines = ["", f"## {GROUP}/{version.name}", "", *deprecation]
+    lines.append(f"It has the fields {same_fields} as above, and these:")
+    return lines + _table(differing)
 
 
 def _table(rows: Sequence[Row]) -> list[str]:
     """Return the lines of a table, without the columns that are empty."""
-    columns = [(head, "---", *cells) for head, *cells in zip(HEADS, *rows, strict=True) if any(cells)]
-    return ["", *(f"|{'|'.join(row)}|" if row[0] == "---" else f"| {' | '.join(row)} |" for row in zip(*columns, strict=True))]
+    shown_columns = [column for column in range(len(HEADS)) if _has_text(rows, column)]
+
+    def line(row: Row) -> str:
+        cells = " | ".join(row[column] for column in shown_columns)
+        return f"| {cells} |"
+
+    rule = "|---" * len(shown_columns) + "|"
+    return ["", line(HEADS), rule, *map(line, rows)]
+
+
+def _has_text(rows: Sequence[Row], column: int) -> bool:
+    return any(row[column] for row in rows)
 
 
 def _schema(version: Version) -> Mapping[str, Any]:
@@ -87,13 +103,15 @@ def _rows(version: Version) -> Iterator[Row]:
 
 def _field_rows(schema: Mapping[str, Any], path: str) -> Iterator[Row]:
     required = schema.get("required", ())
-    for name, one in schema.get("properties", {}).items():
-        inner = f"{path}.{name}"
-        yield _row(inner, one, needed=name in required)
-        if one["type"] == "array":
-            inner, one = f"{inner}[]", one["items"]  # noqa: PLW2901 - descend into the item schema
-        if one["type"] == "object" and not _is_selector(one) and name != "conditions":
-            yield from _field_rows(one, inner)
+    for name, field in schema.get("properties", {}).items():
+        field_path = f"{path}.{name}"
+        yield _row(field_path, field, needed=name in required)
+        is_list = field["type"] == "array"
+        content = field["items"] if is_list else field
+        content_path = f"{field_path}[]" if is_list else field_path
+        is_standard = _is_selector(content) or name == "conditions"
+        if content["type"] == "object" and not is_standard:
+            yield from _field_rows(content, content_path)
 
 
 def _is_selector(schema: Mapping[str, Any]) -> bool:
@@ -101,7 +119,12 @@ def _is_selector(schema: Mapping[str, Any]) -> bool:
 
 
 def _row(path: str, schema: Mapping[str, Any], *, needed: bool) -> Row:
-    default = f"`{json.dumps(schema['default'])}`" if "default" in schema else "required" if needed else ""
+    if "default" in schema:
+        default = f"`{json.dumps(schema['default'])}`"
+    elif needed:
+        default = "required"
+    else:
+        default = ""
     cells = (f"`{path}`", _type(schema), default, _constraints(schema), _description(schema))
     return tuple(cell.replace("|", "\\|") for cell in cells)
 
@@ -117,7 +140,9 @@ def _type(schema: Mapping[str, Any]) -> str:
 
 
 def _constraints(schema: Mapping[str, Any]) -> str:
-    constraints = [", ".join(f"`{one}`" for one in schema["enum"])] if "enum" in schema else []
+    constraints = []
+    if "enum" in schema:
+        constraints.append(", ".join(f"`{choice}`" for choice in schema["enum"]))
     if "minimum" in schema and "maximum" in schema:
         constraints.append(f"{schema['minimum']} to {schema['maximum']}")
     else:

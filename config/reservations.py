@@ -27,8 +27,9 @@ def read(annotations: Mapping[str, str]) -> tuple[Reservation, ...]:
         TextError: an entry is malformed, or there are too many.
     """
     text = annotations.get(RESERVED_FOR, "")
-    if many := overflow_message(text):
-        raise TextError(f"the list {many}", "use ranges instead of single IPs")
+    overflow = overflow_message(text)
+    if overflow:
+        raise TextError(f"the list {overflow}", "use ranges instead of single IPs")
     return tuple(_parse_entry(entry) for entry in split_list(text))
 
 
@@ -51,7 +52,8 @@ def _parse_entry(entry: str) -> Reservation:
     if equals:
         for problem in check_labels({label: value}, "label"):
             raise TextError(f"{quoted(owner)}: {problem.message}", REMEDY)
-        return Reservation(addresses, labels=Selector((Requirement(label, "In", frozenset((value,))),)))
+        requirement = Requirement(label, "In", frozenset((value,)))
+        return Reservation(addresses, labels=Selector((requirement,)))
     namespace, _, name = owner.partition("/")
     if not namespace or not name or "/" in name:
         raise TextError(f"{quoted(owner)} is neither a Service nor a label", REMEDY)
@@ -60,8 +62,10 @@ def _parse_entry(entry: str) -> Reservation:
 
 def admits(pool: Pool, address: IPAddress, service: ServiceKey, labels: Mapping[str, str]) -> bool:
     """Whether the IP has no reservation, or one that matches this Service."""
-    reservations = [one for one in pool.reservations if address in one.addresses]
-    return not reservations or any(_matches_service(one, service, labels) for one in reservations)
+    reservations = [reservation for reservation in pool.reservations if address in reservation.addresses]
+    if not reservations:
+        return True
+    return any(_matches_service(reservation, service, labels) for reservation in reservations)
 
 
 def _matches_service(reservation: Reservation, service: ServiceKey, labels: Mapping[str, str]) -> bool:

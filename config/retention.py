@@ -18,18 +18,21 @@ KEEP_AT_MOST: Final = "lb.metallb-py.io/keep-addresses-at-most"
 """Maximum retention, as a duration; 0s disables it."""
 KEPT_FOR: Final = "lb.metallb-py.io/kept-addresses-for"
 """Who can request a retained IP explicitly."""
-ANYBODY, NAMESPACE = "anybody", "namespace"
+ANYBODY: Final = "anybody"
+NAMESPACE: Final = "namespace"
 
 
 def read(annotations: Mapping[str, str]) -> RetentionPolicy:
     """Parse annotations that have passed validation."""
     at_most = annotations.get(KEEP_AT_MOST)
-    return RetentionPolicy(None if at_most is None else parse_duration(at_most.strip()), annotations.get(KEPT_FOR) == NAMESPACE)
+    max_s = None if at_most is None else parse_duration(at_most.strip())
+    return RetentionPolicy(max_s, own_namespace=annotations.get(KEPT_FOR) == NAMESPACE)
 
 
 def findings(annotations: Mapping[str, str]) -> Iterator[Finding]:
     """Yield what is wrong with the annotations."""
-    at_most, kept_for = annotations.get(KEEP_AT_MOST), annotations.get(KEPT_FOR, ANYBODY)
+    at_most = annotations.get(KEEP_AT_MOST)
+    kept_for = annotations.get(KEPT_FOR, ANYBODY)
     if at_most is not None:
         remedy = "use a duration such as 1h, 0s to disable retention, or remove the annotation"
         try:

@@ -66,15 +66,16 @@ HOST_BITS: Final = "host-bits"
 def pool_rules(pool: IPAddressPool) -> Iterator[Finding]:
     """Validate an IPAddressPool."""
     yield from _addresses(pool.spec.addresses)
-    reserved = (pool.metadata.annotations or {}).get(RESERVED, "")
+    annotations = pool.metadata.annotations or {}
+    reserved = annotations.get(RESERVED, "")
     try:
         parse_ranges(reserved)
     except TextError as problem:
         yield Finding(f'metadata.annotations["{RESERVED}"]', "format", problem.message, problem.remedy, show(reserved))
-    yield from reservations.findings(pool.metadata.annotations or {})
-    yield from _boolean_annotation(PING, pool.metadata.annotations or {})
-    yield from _boolean_annotation(ASK_FIRST, pool.metadata.annotations or {})
-    yield from retention.findings(pool.metadata.annotations or {})
+    yield from reservations.findings(annotations)
+    yield from _boolean_annotation(PING, annotations)
+    yield from _boolean_annotation(ASK_FIRST, annotations)
+    yield from retention.findings(annotations)
     allocation = pool.spec.service_allocation
     if allocation is not None:
         yield from duplicates(allocation.namespaces, "spec.serviceAllocation.namespaces", "namespace")
@@ -86,14 +87,16 @@ def _boolean_annotation(name: str, annotations: Mapping[str, str]) -> Iterator[F
     """Report an annotation that is neither "true" nor "false"."""
     text = annotations.get(name, "false")
     if text not in {"true", "false"}:
-        path, message = f'metadata.annotations["{name}"]', f"{quoted(text)} is neither true nor false"
+        path = f'metadata.annotations["{name}"]'
+        message = f"{quoted(text)} is neither true nor false"
         yield Finding(path, "enum", message, 'set "true", or remove the annotation', show(text))
 
 
 def l2_advertisement_rules(advertisement: L2Advertisement) -> Iterator[Finding]:
     """Validate an L2Advertisement. Missing pools are not an error."""
     spec = advertisement.spec
-    election = (advertisement.metadata.annotations or {}).get(ELECTION)
+    annotations = advertisement.metadata.annotations or {}
+    election = annotations.get(ELECTION)
     if election is not None and election not in set(Election):
         remedy = f"use one of {', '.join(Election)}, or remove the annotation"
         yield Finding(
@@ -125,11 +128,14 @@ def bgp_advertisement_rules(advertisement: BGPAdvertisement) -> Iterator[Finding
     if not 0 <= spec.local_pref <= LOCAL_PREF_MAX:
         remedy = f"use a number from 0 to {LOCAL_PREF_MAX}"
         yield Finding("spec.localPref", "range", f"{spec.local_pref} is out of range", remedy, show(spec.local_pref))
-    if spec.service_selectors and (spec.aggregation_length, spec.aggregation_length_v6) != (LENGTH_V4, LENGTH_V6):
+    aggregates = spec.aggregation_length != LENGTH_V4 or spec.aggregation_length_v6 != LENGTH_V6
+    if spec.service_selectors and aggregates:
         yield Finding("spec", "exclusive", EXCLUSIVE, "remove the aggregation lengths, or the service selectors")
-    weight = (advertisement.metadata.annotations or {}).get(WEIGHT, "endpoints")
+    annotations = advertisement.metadata.annotations or {}
+    weight = annotations.get(WEIGHT, "endpoints")
     if weight != "endpoints":
-        path, remedy = f'metadata.annotations["{WEIGHT}"]', "use endpoints, or remove the annotation"
+        path = f'metadata.annotations["{WEIGHT}"]'
+        remedy = "use endpoints, or remove the annotation"
         yield Finding(path, "enum", f"routes cannot be weighted by {quoted(weight)}", remedy, show(weight))
     yield from duplicates(spec.communities, "spec.communities", "community")
     yield from duplicates(spec.ip_address_pools, "spec.ipAddressPools", "pool")
@@ -169,7 +175,9 @@ def peer_rules(peer: BGPPeer) -> Iterator[Finding]:
 
 
 def _gtsm(peer: BGPPeer) -> Iterator[Finding]:
-    text, path = (peer.metadata.annotations or {}).get(GTSM, "false"), f'metadata.annotations["{GTSM}"]'
+    annotations = peer.metadata.annotations or {}
+    text = annotations.get(GTSM, "false")
+    path = f'metadata.annotations["{GTSM}"]'
     if text not in {"true", "false"}:
         yield Finding(
             path, "enum", f"{quoted(text)} is neither true nor false", "set true, or remove the annotation", show(text)
@@ -199,7 +207,8 @@ def _peer_addresses(peer: BGPPeer) -> Iterator[Finding]:
 
 
 def _timers(peer: BGPPeer) -> Iterator[Finding]:
-    spec, read = peer.spec, dict[str, float]()
+    spec = peer.spec
+    seconds: dict[str, float] = {}
     for name, text in (
         ("holdTime", spec.hold_time),
         ("keepaliveTime", spec.keepalive_time),
@@ -208,34 +217,40 @@ def _timers(peer: BGPPeer) -> Iterator[Finding]:
         if text is None:
             continue
         try:
-            read[name] = parse_duration(text)
+            seconds[name] = parse_duration(text)
         except TextError as problem:
             yield Finding(f"spec.{name}", "duration", problem.message, problem.remedy, show(text))
             continue
-        if read[name] < 0:
+        if seconds[name] < 0:
             yield Finding(f"spec.{name}", "duration", f"{name} is negative", "use a duration such as 90s", show(text))
-    hold_s, keepalive_s, connect_s = (read.get(name) for name in ("holdTime", "keepaliveTime", "connectTime"))
-    if hold_s is not None and int(hold_s) != 0 and 0 <= hold_s < HOLD_TIME_MIN_S:
+    hold_s = seconds.get("holdTime")
+    keepalive_s = seconds.get("keepaliveTime")
+    connect_s = seconds.get("connectTime")
+    if hold_s is not None and 1 <= hold_s < HOLD_TIME_MIN_S:  # Less than a second counts as 0, which turns the timer off.
         message = f'invalid hold time "{spec.hold_time}": must be 0 or >={HOLD_TIME_MIN_S}s'
         yield Finding("spec.holdTime", "duration", message, "use 0s, or at least 3s", show(spec.hold_time))
     if hold_s is not None and keepalive_s is not None and keepalive_s > hold_s:
         message = f'invalid keepaliveTime "{spec.keepalive_time}", must be lower than holdTime "{spec.hold_time}"'
         yield Finding("spec.keepaliveTime", "duration", message, "use a third of holdTime", show(spec.keepalive_time))
-    if connect_s is not None and not (1 <= connect_s <= CONNECT_TIME_MAX_S and connect_s == int(connect_s)):
+    if connect_s is not None and not _is_connect_time(connect_s):
         message = f'invalid connectTime "{spec.connect_time}": not a whole number of seconds from 1 to {CONNECT_TIME_MAX_S}'
         yield Finding("spec.connectTime", "duration", message, "use whole seconds, such as 10s", show(spec.connect_time))
 
 
+def _is_connect_time(seconds: float) -> bool:
+    return 1 <= seconds <= CONNECT_TIME_MAX_S and seconds == int(seconds)
+
+
 def community_rules(community: Community) -> Iterator[Finding]:
     """Validate a Community."""
-    for index, one in enumerate(community.spec.communities):
+    for index, alias in enumerate(community.spec.communities):
         path = f"spec.communities[{index}]"
-        if not one.name:
+        if not alias.name:
             yield Finding(f"{path}.name", "required", "the community has no name", "add a name")
         try:
-            parse_community(one.value)
+            parse_community(alias.value)
         except TextError as problem:
-            yield Finding(f"{path}.value", "community", problem.message, problem.remedy, show(one.value))
+            yield Finding(f"{path}.value", "community", problem.message, problem.remedy, show(alias.value))
 
 
 def duplicates(values: Sequence[str], path: str, what: str) -> Iterator[Finding]:
@@ -256,25 +271,26 @@ def _addresses(entries: Sequence[str]) -> Iterator[Finding]:
     for index, entry in enumerate(entries):
         path = f"spec.addresses[{index}]"
         try:
-            one = parse_range(entry)
+            span = parse_range(entry)
         except TextError as problem:
             yield Finding(path, "address-range", problem.message, problem.remedy, show(entry))
             continue
-        if network := without_host_bits(entry):
-            message = f"{quoted(entry)} has host bits, and means {one.first} to {one.last}"
+        network = without_host_bits(entry)
+        if network:
+            message = f"{quoted(entry)} has host bits, and means {span.first} to {span.last}"
             remedy = f"write {network} if that is intended, or else the range as first-last"
             yield Finding(path, HOST_BITS, message, remedy, show(entry), Severity.WARNING)
-        other = occupied.overlapping(one)
-        if other is None:
-            occupied.add(one, "the same pool")
+        overlapped = occupied.overlapping(span)
+        if overlapped is None:
+            occupied.add(span, "the same pool")
         else:
-            yield overlap(path, one, *other)
+            yield overlap(path, span, *overlapped)
 
 
-def overlap(path: str, one: AddressRange, other: AddressRange, owner: str) -> Finding:
+def overlap(path: str, span: AddressRange, existing: AddressRange, owner: str) -> Finding:
     """Return the finding that a range at `path` overlaps a range of `owner`."""
-    message = f'CIDR "{show_range(one)}" overlaps with already defined CIDR "{show_range(other)}" of {owner}'
-    return Finding(path, "overlap", message, "make the ranges disjoint; the older pool keeps its range", show(show_range(one)))
+    message = f'CIDR "{show_range(span)}" overlaps with already defined CIDR "{show_range(existing)}" of {owner}'
+    return Finding(path, "overlap", message, "make the ranges disjoint; the older pool keeps its range", show(show_range(span)))
 
 
 class RangeIndex:
@@ -283,17 +299,17 @@ class RangeIndex:
     def __init__(self) -> None:
         self._ranges: dict[int, list[tuple[int, int, AddressRange, str]]] = {4: [], 6: []}
 
-    def add(self, one: AddressRange, owner: str) -> None:
+    def add(self, span: AddressRange, owner: str) -> None:
         """Remember a range that overlaps none so far."""
-        insort(self._ranges[one.first.version], (int(one.first), int(one.last), one, owner), key=_start)
+        insort(self._ranges[span.first.version], (int(span.first), int(span.last), span, owner), key=_start)
 
-    def overlapping(self, one: AddressRange) -> tuple[AddressRange, str] | None:
+    def overlapping(self, span: AddressRange) -> tuple[AddressRange, str] | None:
         """Return the lowest remembered range that shares an address with this one, and its owner; None without overlap."""
-        ranges = self._ranges[one.first.version]
-        after = bisect_left(ranges, int(one.first), key=_start)
-        for first, last, other, owner in ranges[max(after - 1, 0) : after + 1]:
-            if first <= int(one.last) and int(one.first) <= last:
-                return other, owner
+        ranges = self._ranges[span.first.version]
+        after = bisect_left(ranges, int(span.first), key=_start)
+        for first, last, existing, owner in ranges[max(after - 1, 0) : after + 1]:
+            if first <= int(span.last) and int(span.first) <= last:
+                return existing, owner
         return None
 
     def check_invariants(self) -> None:

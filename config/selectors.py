@@ -10,7 +10,7 @@ import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
-from config.kinds.meta import LabelSelector
+from config.kinds.meta import LabelSelector, LabelSelectorRequirement
 from config.model import Requirement, Selector
 from config.problem import Finding
 from config.text import quoted
@@ -50,9 +50,22 @@ def _holds(requirement: Requirement, labels: Mapping[str, str]) -> bool:
 
 def compile_selector(selector: LabelSelector) -> Selector:
     """Compile a valid selector, with its requirements in a fixed order."""
-    wanted = [Requirement(key, "In", frozenset((value,))) for key, value in selector.match_labels.items()]
-    wanted += [Requirement(one.key, one.operator, frozenset(one.values)) for one in selector.match_expressions]
-    return Selector(tuple(sorted(wanted, key=lambda one: (one.key, one.operator, sorted(one.values)))))
+    requirements = [Requirement(key, "In", frozenset((value,))) for key, value in selector.match_labels.items()]
+    requirements += [
+        Requirement(expression.key, expression.operator, frozenset(expression.values))
+        for expression in selector.match_expressions
+    ]
+    requirements.sort(key=_requirement_order)
+    return Selector(tuple(requirements))
+
+
+def _requirement_order(requirement: Requirement) -> tuple[str, str, list[str]]:
+    return (requirement.key, requirement.operator, sorted(requirement.values))
+
+
+def _normalized(expression: LabelSelectorRequirement) -> tuple[str, str, tuple[str, ...]]:
+    """Return a value that is equal for expressions that differ only in the order of their values."""
+    return (expression.key, expression.operator, tuple(sorted(expression.values)))
 
 
 def check_labels(labels: Mapping[str, str], path: str) -> Iterator[Finding]:
@@ -66,28 +79,28 @@ def check_selector(selector: LabelSelector, path: str) -> Iterator[Finding]:
     """Validate the selector at this JSON path (apimachinery: LabelSelectorAsSelector)."""
     yield from check_labels(selector.match_labels, f"{path}.matchLabels")
     seen = set()
-    for index, one in enumerate(selector.match_expressions):
+    for index, expression in enumerate(selector.match_expressions):
         here = f"{path}.matchExpressions[{index}]"
-        yield from _check_key(one.key, f"{here}.key")
-        for position, value in enumerate(one.values):
+        yield from _check_key(expression.key, f"{here}.key")
+        for position, value in enumerate(expression.values):
             yield from _check_value(value, f"{here}.values[{position}]")
-        if one.operator in {"In", "NotIn"} and not one.values:
+        if expression.operator in {"In", "NotIn"} and not expression.values:
             yield Finding(
-                f"{here}.values", "selector-values", f"operator {one.operator} needs values", "list at least one value"
+                f"{here}.values", "selector-values", f"operator {expression.operator} needs values", "list at least one value"
             )
-        if one.operator in {"Exists", "DoesNotExist"} and one.values:
+        if expression.operator in {"Exists", "DoesNotExist"} and expression.values:
             yield Finding(
                 f"{here}.values",
                 "selector-values",
-                f"operator {one.operator} takes no values",
+                f"operator {expression.operator} takes no values",
                 "remove the values, or use In or NotIn",
             )
-        if len(set(one.values)) < len(one.values):
+        if len(set(expression.values)) < len(expression.values):
             yield Finding(f"{here}.values", "duplicate", "duplicate value in a match expression", "list each value once")
-        text = (one.key, one.operator, tuple(sorted(one.values)))
-        if text in seen:
+        normalized = _normalized(expression)
+        if normalized in seen:
             yield Finding(here, "duplicate", "duplicate match expression in a selector", "list each expression once")
-        seen.add(text)
+        seen.add(normalized)
 
 
 def check_selectors(selectors: Sequence[LabelSelector], path: str) -> Iterator[Finding]:
@@ -95,17 +108,22 @@ def check_selectors(selectors: Sequence[LabelSelector], path: str) -> Iterator[F
     seen = set()
     for index, selector in enumerate(selectors):
         yield from check_selector(selector, f"{path}[{index}]")
-        expressions = sorted((one.key, one.operator, tuple(sorted(one.values))) for one in selector.match_expressions)
-        text = (tuple(sorted(selector.match_labels.items())), tuple(expressions))
-        if text in seen:
+        labels = sorted(selector.match_labels.items())
+        expressions = sorted(_normalized(expression) for expression in selector.match_expressions)
+        normalized = (tuple(labels), tuple(expressions))
+        if normalized in seen:
             yield Finding(f"{path}[{index}]", "duplicate", "duplicate selector", "list each selector once")
-        seen.add(text)
+        seen.add(normalized)
 
 
 def _check_key(key: str, path: str) -> Iterator[Finding]:
     prefix, slash, name = key.rpartition("/")
     short = len(name) <= NAME_LENGTH_MAX and len(prefix) <= PREFIX_LENGTH_MAX
-    if not short or not NAME.fullmatch(name) or (slash and not PREFIX.fullmatch(prefix)):
+    # The length comes first, which spares the regular expressions a long input.
+    is_valid = short and NAME.fullmatch(name)
+    if is_valid and slash:
+        is_valid = PREFIX.fullmatch(prefix)
+    if not is_valid:
         yield Finding(
             path,
             "label-key",
@@ -115,7 +133,8 @@ def _check_key(key: str, path: str) -> Iterator[Finding]:
 
 
 def _check_value(value: str, path: str) -> Iterator[Finding]:
-    if len(value) > NAME_LENGTH_MAX or (value and not NAME.fullmatch(value)):
+    is_name = len(value) <= NAME_LENGTH_MAX and NAME.fullmatch(value)
+    if value and not is_name:
         yield Finding(
             path,
             "label-value",

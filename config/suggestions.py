@@ -25,28 +25,38 @@ def nearest(written: str, known: Iterable[str]) -> tuple[str, ...]:
     if len(written) > _LENGTH_MAX:
         return ()
     written = unicodedata.normalize("NFKC", written)  # Full-width letters count as plain ones.
-    scores = {one: _similarity(written, one) for one in known}
-    best = max(scores.values(), default=0.0)
-    return tuple(one for one, score in scores.items() if score == best and best > 0)[:2]
+    scores = {name: _similarity(written, name) for name in known}
+    best_score = max(scores.values(), default=0.0)
+    if best_score == 0:
+        return ()
+    best_names = tuple(name for name, score in scores.items() if score == best_score)
+    return best_names[:2]
 
 
 def did_you_mean(written: str, known: Iterable[str]) -> str:
     """Return a "did you mean" hint; empty if no known name is similar."""
-    found = nearest(written, known)
-    return f"did you mean {' or '.join(found)}?" if found else ""
+    similar = nearest(written, known)
+    return f"did you mean {' or '.join(similar)}?" if similar else ""
 
 
-def _similarity(one: str, other: str) -> float:
+def _similarity(written: str, known: str) -> float:
     """Return the similarity from 0 to 3: equal except for case and hyphens, then similar letters, then similar words."""
-    plain, plain_other = (re.sub(r"[^a-z0-9]", "", name.lower()) for name in (one, other))
-    if plain == plain_other:
+    written_letters = _letters(written)
+    known_letters = _letters(known)
+    if written_letters == known_letters:
         return 3.0
-    letters = SequenceMatcher(None, plain, plain_other, autojunk=False).ratio()
-    if letters >= _MIN_LETTER_RATIO:
-        return 1 + letters
-    words, words_other = _words(one), _words(other)
-    shared = 2 * len(words & words_other) / (len(words) + len(words_other) or 1)
-    return shared if shared >= _MIN_WORD_RATIO else 0.0
+    letter_ratio = SequenceMatcher(None, written_letters, known_letters, autojunk=False).ratio()
+    if letter_ratio >= _MIN_LETTER_RATIO:
+        return 1 + letter_ratio
+    written_words = _words(written)
+    known_words = _words(known)
+    word_count = len(written_words) + len(known_words)
+    word_ratio = 2 * len(written_words & known_words) / max(word_count, 1)
+    return word_ratio if word_ratio >= _MIN_WORD_RATIO else 0.0
+
+
+def _letters(name: str) -> str:
+    return re.sub(r"[^a-z0-9]", "", name.lower())
 
 
 def _words(name: str) -> frozenset[str]:

@@ -32,8 +32,15 @@ def sanitize(text: str, longest: int = SHOWN_MAX) -> str:
     """Return the text as one line of at most `longest` characters, with non-printable and control characters escaped."""
     line = text[:longest]
     if not line.isprintable():
-        line = "".join(one if one.isprintable() else ascii(one)[1:-1] for one in line)
-    return line if len(line) <= longest and len(text) <= longest else line[: longest - 1] + "…"
+        line = "".join(map(_escaped, line))
+    fits = len(text) <= longest and len(line) <= longest  # Escaping may have made it longer.
+    return line if fits else line[: longest - 1] + "…"
+
+
+def _escaped(character: str) -> str:
+    if character.isprintable():
+        return character
+    return ascii(character)[1:-1]  # Without the quotes.
 
 
 def quoted(text: str) -> str:
@@ -44,7 +51,8 @@ def quoted(text: str) -> str:
 def join_limited(names: Sequence[str], most: int) -> str:
     """Join up to `most` names, and count the rest."""
     rest = len(names) - most
-    return ", ".join(names[:most]) + (f" and {rest} more" if rest > 0 else "")
+    listed = ", ".join(names[:most])
+    return f"{listed} and {rest} more" if rest > 0 else listed
 
 
 def check_length(text: str, longest: int, remedy: str) -> str:
@@ -68,7 +76,8 @@ def parse_name(text: str, remedy: str) -> str:
     Raises:
         TextError: no object can have this name.
     """
-    if not check_length(text, NAME_MAX, remedy).isprintable():
+    check_length(text, NAME_MAX, remedy)
+    if not text.isprintable():
         raise TextError(f"{quoted(text)} is not a valid name", remedy)
     return text
 
@@ -84,6 +93,7 @@ def parse_uint(text: str, highest: int = INT64_MAX) -> int:
     """
     remedy = f"use an integer from 0 to {highest}"
     check_length(text, 20, remedy)
-    if not (text.isascii() and text.isdecimal()) or int(text) > highest:
+    is_number = text.isascii() and text.isdecimal()
+    if not is_number or int(text) > highest:
         raise TextError(f"{quoted(text)} is not an integer in range", remedy)
     return int(text)

@@ -57,6 +57,9 @@ def pool(resource: IPAddressPool, namespaces: Mapping[str, Labels]) -> Pool:
         allowed = frozenset(allocation.namespaces) | frozenset(by_label)
     annotations = resource.metadata.annotations or {}
     reserved_for = reservations.read(annotations)
+    reserved = parse_ranges(annotations.get(RESERVED, ""))
+    reserved += tuple(reservation.addresses for reservation in reserved_for)
+    priority = allocation.priority if allocation else None
     return Pool(
         name=PoolName(resource.metadata.name),
         ranges=tuple(parse_range(entry) for entry in resource.spec.addresses),
@@ -64,10 +67,10 @@ def pool(resource: IPAddressPool, namespaces: Mapping[str, Labels]) -> Pool:
         auto_assign=resource.spec.auto_assign,
         avoid_buggy_ips=resource.spec.avoid_buggy_ips,
         pinned=allocation is not None,
-        priority=(allocation.priority or 0) if allocation else 0,
+        priority=priority or 0,
         namespaces=allowed,
         service_selectors=_selectors(allocation.service_selectors) if allocation else (),
-        reserved=(*parse_ranges(annotations.get(RESERVED, "")), *(one.addresses for one in reserved_for)),
+        reserved=reserved,
         retention=retention.read(annotations),
         reservations=reserved_for,
         ping=annotations.get(PING) == "true",
@@ -78,6 +81,7 @@ def pool(resource: IPAddressPool, namespaces: Mapping[str, Labels]) -> Pool:
 def l2_advertisement(resource: L2AdvertisementKind, pools: Mapping[str, Labels]) -> L2Advertisement:
     """Return the L2Advertisement; `pools` are the labels of every pool."""
     spec = resource.spec
+    annotations = resource.metadata.annotations or {}
     return L2Advertisement(
         name=resource.metadata.name,
         pools=frozenset(PoolName(name) for name in selected_pools(resource, pools)),
@@ -85,9 +89,10 @@ def l2_advertisement(resource: L2AdvertisementKind, pools: Mapping[str, Labels])
         service_selectors=_selectors(spec.service_selectors),
         interfaces=frozenset(InterfaceName(name) for name in spec.interfaces),
         preferences=tuple(
-            NodePreference(one.weight, compile_selector(one.preference)) for one in spec.preferred_node_selectors
+            NodePreference(preferred.weight, compile_selector(preferred.preference))
+            for preferred in spec.preferred_node_selectors
         ),
-        election=Election((resource.metadata.annotations or {}).get(ELECTION, Election.COMPATIBLE)),
+        election=Election(annotations.get(ELECTION, Election.COMPATIBLE)),
         gateways=gateways(resource.metadata.annotations),
     )
 
@@ -96,7 +101,11 @@ def bgp_advertisement(
     resource: BGPAdvertisement, pools: Mapping[str, Labels], aliases: Mapping[str, Community]
 ) -> BgpAdvertisement:
     """Return the BgpAdvertisement; `pools` are the labels of every pool, `aliases` the communities that have a name."""
-    spec, annotations = resource.spec, resource.metadata.annotations or {}
+    spec = resource.spec
+    annotations = resource.metadata.annotations or {}
+    communities = [_community(text, aliases) for text in spec.communities]
+    patterns = [_pattern(text, aliases) for text in split_list(annotations.get(ALLOWED_COMMUNITIES, ""))]
+    peers = frozenset(PeerName(name) for name in spec.peers)
     return BgpAdvertisement(
         name=resource.metadata.name,
         pools=frozenset(PoolName(name) for name in selected_pools(resource, pools)),
@@ -104,15 +113,11 @@ def bgp_advertisement(
         aggregation_length_v6=spec.aggregation_length_v6,
         local_pref=spec.local_pref,
         as_path_prepend=spec.as_path_prepend,
-        communities=frozenset(one for text in spec.communities if (one := _community(text, aliases)) is not None),
-        peers=frozenset(PeerName(name) for name in spec.peers) if spec.peers else None,
+        communities=frozenset(community for community in communities if community is not None),
+        peers=peers or None,
         node_selectors=_selectors(spec.node_selectors),
         service_selectors=_selectors(spec.service_selectors),
-        allowed=tuple(
-            allowed
-            for text in split_list(annotations.get(ALLOWED_COMMUNITIES, ""))
-            if (allowed := _pattern(text, aliases)) is not None
-        ),
+        allowed=tuple(pattern for pattern in patterns if pattern is not None),
         weighted=WEIGHT in annotations,
     )
 
@@ -151,6 +156,7 @@ def bfd_profile(resource: BFDProfile) -> BfdProfile:
 def peer(resource: BGPPeer, profiles: Mapping[str, BfdProfile]) -> Peer:
     """Return the Peer; `profiles` are those in effect."""
     spec = resource.spec
+    annotations = resource.metadata.annotations or {}
     hold_s, keepalive_s = _timers(spec.hold_time, spec.keepalive_time)
     return Peer(
         name=PeerName(resource.metadata.name),
@@ -174,7 +180,7 @@ def peer(resource: BGPPeer, profiles: Mapping[str, BfdProfile]) -> Peer:
         vrf=spec.vrf,
         dual_stack=spec.dual_stack_address_family,
         local_asn=spec.local_asn,
-        gtsm=(resource.metadata.annotations or {}).get(GTSM) == "true",
+        gtsm=annotations.get(GTSM) == "true",
     )
 
 
@@ -194,4 +200,4 @@ def _timers(hold: str | None, keepalive: str | None) -> tuple[float | None, floa
 
 
 def _selectors(selectors: Iterable[LabelSelector]) -> tuple[Selector, ...]:
-    return tuple(compile_selector(one) for one in selectors)
+    return tuple(compile_selector(selector) for selector in selectors)

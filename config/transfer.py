@@ -51,8 +51,9 @@ class TransferState(msgspec.Struct, frozen=True):
 
 def read_state(annotations: Mapping[str, str]) -> TransferState | None:
     """Return the state that the controller recorded; None if it is absent or malformed."""
-    role, _, other = annotations.get(HANDOVER, "").partition(" ")
-    return TransferState(TransferRole(role), ServiceKey(other)) if role in list(TransferRole) and other else None
+    role, _, partner = annotations.get(HANDOVER, "").partition(" ")
+    well_formed = role in list(TransferRole) and partner != ""
+    return TransferState(TransferRole(role), ServiceKey(partner)) if well_formed else None
 
 
 class TransferRequest(msgspec.Struct, frozen=True):
@@ -77,10 +78,10 @@ def read_request(annotations: Mapping[str, str], namespace: str) -> TransferRequ
         return TransferRequest(problem=f"annotations {HAND_OVER_TO} and {TAKE_OVER_FROM} are both set; remove one of them")
     name = HAND_OVER_TO if HAND_OVER_TO in annotations else TAKE_OVER_FROM
     try:
-        other = parse_service_key(annotations[name], namespace)
+        partner = parse_service_key(annotations[name], namespace)
     except TextError as error:
         return TransferRequest(problem=f"annotation {name}: {error.message}; {error.remedy}")
-    return TransferRequest(target=other) if name == HAND_OVER_TO else TransferRequest(source=other)
+    return TransferRequest(target=partner) if name == HAND_OVER_TO else TransferRequest(source=partner)
 
 
 def parse_service_key(text: str, namespace: str) -> ServiceKey:
@@ -92,4 +93,5 @@ def parse_service_key(text: str, namespace: str) -> ServiceKey:
     words = parse_name(text.strip(), REMEDY).split("/")
     if not all(words) or len(words) > 2:
         raise TextError(f"{quoted(text)} is not a valid Service name", REMEDY)
-    return ServiceKey("/".join(words if len(words) == 2 else (namespace, *words)))
+    qualified = words if len(words) == 2 else [namespace, *words]
+    return ServiceKey("/".join(qualified))

@@ -75,10 +75,15 @@ def parse_ranges(text: str) -> tuple[AddressRange, ...]:
     Raises:
         TextError: an entry is none of these, or there are too many.
     """
-    if many := overflow_message(text, RANGES_MAX):
-        raise TextError(f"the list {many}", "use ranges instead of single IPs")
-    entries = split_list(text, RANGES_MAX)
-    return tuple(parse_range(entry if "-" in entry or "/" in entry else f"{entry}-{entry}") for entry in entries)
+    overflow = overflow_message(text, RANGES_MAX)
+    if overflow:
+        raise TextError(f"the list {overflow}", "use ranges instead of single IPs")
+    return tuple(_range_or_address(entry) for entry in split_list(text, RANGES_MAX))
+
+
+def _range_or_address(entry: str) -> AddressRange:
+    is_range = "-" in entry or "/" in entry
+    return parse_range(entry if is_range else f"{entry}-{entry}")
 
 
 def _cidr(text: str) -> AddressRange:
@@ -91,12 +96,13 @@ def _cidr(text: str) -> AddressRange:
             "use a CIDR (192.0.2.0/24), or first-last; for a single IP, add /32 or /128",
         )
     address = parse_address(address_text)
-    mapped = address.version == 4 and ":" in address_text
+    is_ipv4_mapped = address.version == 4 and ":" in address_text
+    if is_ipv4_mapped:
+        raise TextError(f"invalid CIDR {quoted(text)}", "use IPv4 notation")
     longest = address.max_prefixlen
-    if mapped or not PREFIX_LENGTH.fullmatch(length_text) or int(length_text) > longest:
-        remedy = "use IPv4 notation" if mapped else f"a prefix length is a number from 0 to {longest}"
-        reason = "" if mapped else f": bad prefix length {quoted(length_text)}"
-        raise TextError(f"invalid CIDR {quoted(text)}{reason}", remedy)
+    if not PREFIX_LENGTH.fullmatch(length_text) or int(length_text) > longest:
+        remedy = f"a prefix length is a number from 0 to {longest}"
+        raise TextError(f"invalid CIDR {quoted(text)}: bad prefix length {quoted(length_text)}", remedy)
     network_type = IPv4Network if address.version == 4 else IPv6Network
     network = network_type((int(address), int(length_text)), strict=False)
     return AddressRange(network[0], network[-1])
@@ -113,7 +119,8 @@ def without_host_bits(entry: str) -> str:
 
 def _dashed(text: str) -> AddressRange:
     first_text, _, last_text = text.partition("-")
-    first, last = parse_address(first_text.strip()), parse_address(last_text.strip())
+    first = parse_address(first_text.strip())
+    last = parse_address(last_text.strip())
     if first.version != last.version:
         raise TextError(f"invalid IP range {quoted(text)}: mixes IPv4 and IPv6", "use one entry per family")
     if int(first) > int(last):
@@ -121,16 +128,17 @@ def _dashed(text: str) -> AddressRange:
     return AddressRange(first, last)
 
 
-def widest_cidr(one: AddressRange) -> IPv4Network | IPv6Network:
+def widest_cidr(span: AddressRange) -> IPv4Network | IPv6Network:
     """Return the first of the widest CIDRs that make up a range."""
-    networks: Iterable[IPv4Network | IPv6Network] = summarize_address_range(one.first, one.last)
+    networks: Iterable[IPv4Network | IPv6Network] = summarize_address_range(span.first, span.last)
     return min(networks, key=lambda network: network.prefixlen)
 
 
-def show_range(one: AddressRange) -> str:
+def show_range(span: AddressRange) -> str:
     """Return the range as a CIDR if it is one, otherwise as first-last."""
-    widest = widest_cidr(one)
-    return str(widest) if (widest[0], widest[-1]) == (one.first, one.last) else f"{one.first}-{one.last}"
+    widest = widest_cidr(span)
+    is_cidr = widest[0] == span.first and widest[-1] == span.last
+    return str(widest) if is_cidr else f"{span.first}-{span.last}"
 
 
 DURATION_PART: Final = re.compile(r"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h)", re.ASCII)
@@ -148,19 +156,22 @@ def parse_duration(text: str) -> float:
         TextError: it is not a duration.
     """
     check_length(text, DURATION_MAX, DURATION_REMEDY)
-    sign, body = (-1.0, text[1:]) if text.startswith("-") else (1.0, text.removeprefix("+"))
+    is_negative = text.startswith("-")
+    body = text[1:] if is_negative else text.removeprefix("+")
     if body == "0":
         return 0.0
     parts = DURATION_PART.findall(body)
-    if not parts or "".join(number + unit for number, unit in parts) != body:
+    understood = "".join(number + unit for number, unit in parts)
+    if not parts or understood != body:
         raise TextError(f"invalid duration {quoted(text)}", DURATION_REMEDY)
     seconds = sum(float(number) * UNITS_S[unit] for number, unit in parts)
     if seconds > DURATION_LONGEST_S:
         raise TextError(f"invalid duration {quoted(text)}: out of range", "use less than 292 years")
-    return sign * seconds
+    return -seconds if is_negative else seconds
 
 
-LEGACY_PARTS, LARGE_PARTS = 2, 4
+LEGACY_PARTS: Final = 2
+LARGE_PARTS: Final = 4
 WILDCARD: Final = "*"
 COMMUNITY_REMEDY: Final = "use 65000:100 (two numbers up to 65535) or large:65000:1:2 (three numbers up to 4294967295)"
 COMMUNITY_MAX: Final = 64
@@ -200,9 +211,14 @@ def parse_community_pattern(text: str) -> CommunityPattern:
     if text == WILDCARD:
         return CommunityPattern(())
     parts = text.split(":", LARGE_PARTS)
-    community = parse_community(":".join("0" if part == WILDCARD else part for part in parts))
-    numbers = zip(parts[-len(community.parts) :], community.parts, strict=True)
-    return CommunityPattern(tuple(None if part == WILDCARD else number for part, number in numbers))
+    # With zeros for the wildcards, the pattern must be a valid community.
+    with_zeros = ["0" if part == WILDCARD else part for part in parts]
+    community = parse_community(":".join(with_zeros))
+    number_texts = parts[-len(community.parts) :]  # Without the word "large".
+    pattern: list[int | None] = []
+    for part, number in zip(number_texts, community.parts, strict=True):
+        pattern.append(None if part == WILDCARD else number)
+    return CommunityPattern(tuple(pattern))
 
 
 ENTRIES_MAX: Final = 1000
@@ -211,7 +227,9 @@ ENTRIES_MAX: Final = 1000
 
 def split_list(value: str, most: int = ENTRIES_MAX) -> tuple[str, ...]:
     """Return the first entries of a comma-separated list; spaces around them are ignored."""
-    return tuple(entry.strip() for entry in value.split(",", most)[:most] if entry.strip())
+    entries = value.split(",", most)[:most]
+    stripped = (entry.strip() for entry in entries)
+    return tuple(entry for entry in stripped if entry)
 
 
 def overflow_message(value: str, most: int = ENTRIES_MAX) -> str:
@@ -221,6 +239,7 @@ def overflow_message(value: str, most: int = ENTRIES_MAX) -> str:
 
 
 def _section(part: str, highest: int, text: str) -> int:
-    if not (part.isascii() and part.isdigit()) or int(part) > highest:
+    is_number = part.isascii() and part.isdigit()
+    if not is_number or int(part) > highest:
         raise TextError(f'invalid community value: invalid section "{sanitize(part)}" of {sanitize(text)}', COMMUNITY_REMEDY)
     return int(part)
