@@ -77,7 +77,8 @@ class AccessReviewer:
                 status = await self._review(token, path, verb)
         except (KubeError, msgspec.DecodeError):
             return HTTPStatus.SERVICE_UNAVAILABLE
-        self._cache[key] = _CacheEntry(status, now + (ALLOWED_TTL_S if status is HTTPStatus.OK else DENIED_TTL_S))
+        ttl_s = ALLOWED_TTL_S if status is HTTPStatus.OK else DENIED_TTL_S
+        self._cache[key] = _CacheEntry(status, now + ttl_s)
         self._cache.move_to_end(key)
         if len(self._cache) > CACHE_SIZE:
             self._cache.popitem(last=False)
@@ -85,7 +86,8 @@ class AccessReviewer:
 
     async def _review(self, token: str, path: str, verb: str) -> HTTPStatus:
         review = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}}
-        identity = msgspec.json.decode(await self._client.post(TOKEN_REVIEWS, review), type=_TokenReview).status
+        response = await self._client.post(TOKEN_REVIEWS, review)
+        identity = msgspec.json.decode(response, type=_TokenReview).status
         if not identity.authenticated:
             return HTTPStatus.UNAUTHORIZED
         spec: dict[str, object] = {
@@ -96,5 +98,6 @@ class AccessReviewer:
             "nonResourceAttributes": {"path": path, "verb": verb},
         }
         review = {"apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview", "spec": spec}
-        access = msgspec.json.decode(await self._client.post(ACCESS_REVIEWS, review), type=_AccessReview).status
+        response = await self._client.post(ACCESS_REVIEWS, review)
+        access = msgspec.json.decode(response, type=_AccessReview).status
         return HTTPStatus.OK if access.allowed else HTTPStatus.FORBIDDEN

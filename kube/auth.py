@@ -68,21 +68,25 @@ class Credentials:
         the kubeconfig selects no cluster. `overrides` apply only to a kubeconfig, so they rule out the service account.
         """
         path = given or environment.get("KUBECONFIG", "")
-        home = Path(environment.get("HOME") or environment.get("USERPROFILE", "/root")) / ".kube" / "config"
-        if environment.get("KUBERNETES_SERVICE_HOST") and not given and not overrides:
-            has_kubeconfig = kubeconfig.selects_cluster(path or str(home)) if like_kubectl else bool(path)
+        home = environment.get("HOME") or environment.get("USERPROFILE", "/root")
+        default_file = Path(home) / ".kube" / "config"
+        in_pod = bool(environment.get("KUBERNETES_SERVICE_HOST"))
+        if in_pod and not given and not overrides:
+            has_kubeconfig = bool(path)
+            if like_kubectl:
+                has_kubeconfig = kubeconfig.selects_cluster(path or str(default_file))
             if not has_kubeconfig:
                 return cls(lambda: read_service_account(service_account, environment), clock=clock)
-        if path:
+        if not path and default_file.exists():
+            path = str(default_file)
+        if path or overrides.cluster.get("server"):
             return cls.from_kubeconfig(path, environment, overrides=overrides, clock=clock)
-        if home.exists() or overrides.cluster.get("server"):
-            return cls.from_kubeconfig(str(home) if home.exists() else "", environment, overrides=overrides, clock=clock)
         if overrides:
             raise CredentialsError(
-                f"these flags override a kubeconfig, but {home} does not exist; specify a kubeconfig or a server"
+                f"these flags override a kubeconfig, but {default_file} does not exist; specify a kubeconfig or a server"
             )
         raise CredentialsError(
-            f"no API server configured: KUBECONFIG and KUBERNETES_SERVICE_HOST are not set, and {home} is missing"
+            f"no API server configured: KUBECONFIG and KUBERNETES_SERVICE_HOST are not set, and {default_file} is missing"
         )
 
     @classmethod
@@ -113,7 +117,9 @@ class Credentials:
         self._check_at = now + CHECK_INTERVAL_S
         expires_at = self.access.expires_at
         expiring = expires_at is not None and expires_at - EXPIRY_MARGIN_S <= time.time()
-        return await self.reload(self.access) if expiring or _stamps(self.access.files) != self._stamps else False
+        if expiring or _stamps(self.access.files) != self._stamps:
+            return await self.reload(self.access)
+        return False
 
     async def reload(self, old: Access) -> bool:
         """Reload after a 401; return whether the access now differs from `old`.
@@ -165,7 +171,9 @@ def read_service_account(folder: Path, environment: Mapping[str, str]) -> Access
     port = environment.get("KUBERNETES_SERVICE_PORT", "443") or "443"
     if ":" in host:
         host = f"[{host}]"
-    token, ca, namespace = folder / "token", folder / "ca.crt", folder / "namespace"
+    token = folder / "token"
+    ca = folder / "ca.crt"
+    namespace = folder / "namespace"
     return Access(
         server=f"https://{host}:{port}",
         authorization=f"Bearer {_read_text(token)}",

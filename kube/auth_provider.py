@@ -30,10 +30,12 @@ def valid_id_token(config: Mapping[str, Any]) -> str:
     """Return the cached ID token; empty if it is missing or expired."""
     token = str(config.get("id-token", ""))
     try:
-        claims = json.loads(base64.urlsafe_b64decode(token.split(".")[1] + "=="))
-        return token if "exp" not in claims or claims["exp"] > time.time() + EXPIRY_MARGIN_S else ""
+        payload = token.split(".")[1]
+        claims = json.loads(base64.urlsafe_b64decode(payload + "=="))  # A JWT omits the padding.
+        is_valid = "exp" not in claims or claims["exp"] > time.time() + EXPIRY_MARGIN_S
     except (IndexError, TypeError, ValueError):
         return ""
+    return token if is_valid else ""
 
 
 def _refresh(name: str, stored: Mapping[str, Any]) -> dict[str, Any]:
@@ -44,8 +46,10 @@ def _refresh(name: str, stored: Mapping[str, Any]) -> dict[str, Any]:
     config = dict(stored)
     if name == "oidc":
         # Without a CA the package would not verify the issuer; kubectl uses the system's CAs.
-        defaults = {"client-secret": "", "idp-certificate-authority": ssl.get_default_verify_paths().cafile or where()}
-        config = defaults | {key: value for key, value in stored.items() if value} | {"id-token": _EXPIRED_JWT}
+        system_cas = ssl.get_default_verify_paths().cafile or where()
+        defaults = {"client-secret": "", "idp-certificate-authority": system_cas}
+        settings = {key: value for key, value in stored.items() if value}
+        config = defaults | settings | {"id-token": _EXPIRED_JWT}
         config["idp-issuer-url"] = config["idp-issuer-url"].rstrip("/")
     document = {
         "current-context": "only",
@@ -60,13 +64,15 @@ def _refresh(name: str, stored: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _provider(document: Any, user: str) -> Any:
-    return next(entry for entry in document["users"] if entry["name"] == user)["user"]["auth-provider"]
+    entry = next(entry for entry in document["users"] if entry["name"] == user)
+    return entry["user"]["auth-provider"]
 
 
 def main(file: Path, user: str) -> None:
     """Print an ExecCredential. New tokens are saved as kubectl does, since an issuer may accept a refresh token only once."""
     provider = _provider(kubeconfig_file.load(file), user)
-    name, stored = provider["name"], provider.get("config") or {}
+    name = provider["name"]
+    stored = provider.get("config") or {}
     try:
         tokens = _refresh(name, stored)
     except ImportError:
@@ -80,7 +86,8 @@ def main(file: Path, user: str) -> None:
             kubeconfig_file.save(file, document)
         except OSError as error:
             sys.stderr.write(f"auth-provider {name}: cannot save the new token in {file}: {error.strerror}\n")
-    status = {"token": tokens["id-token" if name == "oidc" else "access-token"]}
+    token_key = "id-token" if name == "oidc" else "access-token"
+    status = {"token": tokens[token_key]}
     json.dump({"apiVersion": API_VERSION, "kind": "ExecCredential", "status": status}, sys.stdout)
 
 

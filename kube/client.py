@@ -83,7 +83,8 @@ class KubeClient(Transport):
 
     async def get(self, resource: Resource[T], name: str, namespace: str | None = None) -> T:
         """Return one object."""
-        return decode_object(resource, await self._call("GET", resource.path(namespace=namespace, name=name)))
+        response = await self._call("GET", resource.path(namespace=namespace, name=name))
+        return decode_object(resource, response)
 
     async def list(
         self, resource: Resource[T], *, namespace: str | None = None, label_selector: str = "", field_selector: str = ""
@@ -127,15 +128,18 @@ class KubeClient(Transport):
     async def current_version(self, resource: Resource[T], *, namespace: str | None = None) -> str:
         """Return the resource version that etcd has now. It reads one object."""
         response = await self._call("GET", resource.path(namespace=namespace), query=[("limit", "1")])
-        return decode_page(resource, response)[0].resource_version
+        page, _ = decode_page(resource, response)
+        return page.resource_version
 
     async def _pages(self, resource: Resource[T], path: str, query: Sequence[tuple[str, str]]) -> Listing[T]:
         items: list[T] = []
         undecoded: list[Undecoded] = []
-        version = token = ""
+        version = ""
+        token = ""
         while True:
             page_query = [*query, ("continue", token)] if token else query
-            page, token = decode_page(resource, await self._call("GET", path, query=page_query, limit_s=LIST_LIMIT_S))
+            response = await self._call("GET", path, query=page_query, limit_s=LIST_LIMIT_S)
+            page, token = decode_page(resource, response)
             items += page.items
             undecoded += page.undecoded
             version = version or page.resource_version  # A watch continues from the version of the first page.
@@ -158,7 +162,8 @@ class KubeClient(Transport):
     async def create(self, resource: Resource[T], body: object, *, namespace: str | None = None, dry_run: bool = False) -> T:
         """Create an object; `body` is a Struct or plain JSON values. A dry run passes admission, but stores nothing."""
         query = [("dryRun", "All")] if dry_run else []
-        return decode_object(resource, await self._call("POST", resource.path(namespace=namespace), query=query, body=body))
+        response = await self._call("POST", resource.path(namespace=namespace), query=query, body=body)
+        return decode_object(resource, response)
 
     async def patch(
         self,
@@ -177,14 +182,16 @@ class KubeClient(Transport):
         if force:
             query.append(("force", "true"))
         path = resource.path(namespace=namespace, name=name, subresource=subresource)
-        return decode_object(resource, await self._call("PATCH", path, query=query, body=patch, content_type=kind.value))
+        response = await self._call("PATCH", path, query=query, body=patch, content_type=kind.value)
+        return decode_object(resource, response)
 
     async def update(
         self, resource: Resource[T], name: str, body: object, *, namespace: str | None = None, subresource: str = ""
     ) -> T:
         """Replace an object; if the body has metadata.resourceVersion, only that revision is replaced."""
         path = resource.path(namespace=namespace, name=name, subresource=subresource)
-        return decode_object(resource, await self._call("PUT", path, body=body))
+        response = await self._call("PUT", path, body=body)
+        return decode_object(resource, response)
 
     async def delete(
         self,

@@ -159,12 +159,14 @@ class StateWriter:
     async def _adopt(self, seen: objects.RawObject) -> None:
         """Set our labels, annotations and owner on an existing object."""
         metadata = seen.document.get("metadata") or {}
-        labels, owners = metadata.get("labels") or {}, metadata.get("ownerReferences") or []
+        labels = metadata.get("labels") or {}
+        annotations = metadata.get("annotations") or {}
+        owners = metadata.get("ownerReferences") or []
         owner = await self._pod.reference()
         wanted_owners = owners if owner is None else [owner]
-        has = metadata.get("annotations") or {}
-        annotated = all(has.get(name) == text for name, text in self._annotations.items())
-        if self._component.labels.items() <= labels.items() and annotated and owners == wanted_owners:
+        labelled = self._component.labels.items() <= labels.items()
+        annotated = all(annotations.get(name) == text for name, text in self._annotations.items())
+        if labelled and annotated and owners == wanted_owners:
             self.is_published = True
             return
         ours = {
@@ -210,7 +212,7 @@ def summary_in(status: Mapping[str, Any], type_: str) -> str | None:
     if not isinstance(summary, str) or condition is None:
         return None
     expected = _condition(type_, summary, str(condition.get("lastTransitionTime", "")))
-    complete = condition == expected and status.get("result") == ("Invalid" if summary else "Valid")
+    complete = condition == expected and status.get("result") == _result(summary)
     return summary if complete else None
 
 
@@ -220,12 +222,19 @@ def build_status(summary: str, before: Mapping[str, Any], now: datetime, type_: 
     old = _condition_in(before, type_)
     if old is not None and old.get("status") == condition["status"] and old.get("lastTransitionTime"):
         condition["lastTransitionTime"] = old["lastTransitionTime"]
-    others = [one for one in before.get("conditions") or () if one.get("type") != type_]
-    return {"result": "Invalid" if summary else "Valid", "errorSummary": summary, "conditions": [*others, condition]}
+    conditions = before.get("conditions") or ()
+    foreign = [entry for entry in conditions if entry.get("type") != type_]
+    return {"result": _result(summary), "errorSummary": summary, "conditions": [*foreign, condition]}
+
+
+def _result(summary: str) -> str:
+    return "Invalid" if summary else "Valid"
 
 
 def _condition_in(status: Mapping[str, Any], type_: str) -> Mapping[str, Any] | None:
-    return next((one for one in status.get("conditions") or () if one.get("type") == type_), None)
+    conditions: Iterable[Mapping[str, Any]] = status.get("conditions") or ()
+    matching = (condition for condition in conditions if condition.get("type") == type_)
+    return next(matching, None)
 
 
 def _condition(type_: str, summary: str, since: str) -> dict[str, Any]:

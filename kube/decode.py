@@ -161,9 +161,11 @@ class ListReader(Generic[T]):
         pending += data
         if len(pending) < self._cut_at:
             return
-        self._cut_at = 2 * len(pending)
-        start, cut = pending.find(_ITEMS) + len(_ITEMS), max(map(pending.rfind, _NEXT_ITEM))
-        if len(_ITEMS) <= start < cut:
+        self._cut_at = 2 * len(pending)  # If this cut fails, wait for twice as much, which keeps the effort linear.
+        start = pending.find(_ITEMS) + len(_ITEMS)
+        has_items = start >= len(_ITEMS)
+        cut = max(pending.rfind(beginning) for beginning in _NEXT_ITEM)
+        if has_items and start < cut:
             with suppress(Malformed):
                 self._decode(bytes(pending[:cut]) + b"]}")
                 del pending[start : cut + 1]
@@ -238,7 +240,7 @@ def decode_event(resource: Resource[T], line: bytes) -> WatchEvent[T]:
 
 def _unreadable(kind: EventKind, document: msgspec.Raw, error: Exception) -> WatchEvent[T]:
     try:
-        found = _READ_IDENTITY.decode(document)
+        identity = _READ_IDENTITY.decode(document)
     except (msgspec.DecodeError, UnicodeDecodeError):
         return WatchEvent(kind, None, "", _undecoded(ObjectKey("?"), error))
-    return WatchEvent(kind, None, found.metadata.resource_version, _undecoded(found.key, error))
+    return WatchEvent(kind, None, identity.metadata.resource_version, _undecoded(identity.key, error))

@@ -72,7 +72,8 @@ class Failures(Collector):
 
     def report(self) -> Mapping[str, object]:
         """Return the objects that fail at present, for /status."""
-        listed = sorted(self._failing.items(), key=lambda item: (item[0].object, item[0].doing))[:LISTED_MAX]
+        by_object = sorted(self._failing.items(), key=lambda item: (item[0].object, item[0].doing))
+        listed = by_object[:LISTED_MAX]
         return {
             "total": self.total,
             "failing": len(self._failing),
@@ -110,4 +111,7 @@ def _raised_at(error: Exception) -> str:
     trace = error.__traceback__
     while trace is not None and trace.tb_next is not None:
         trace = trace.tb_next
-    return "?" if trace is None else f"{trace.tb_frame.f_code.co_filename.rpartition('/')[2]}:{trace.tb_lineno}"
+    if trace is None:
+        return "?"
+    _, _, file_name = trace.tb_frame.f_code.co_filename.rpartition("/")
+    return f"{file_name}:{trace.tb_lineno}"

@@ -55,7 +55,12 @@ class KubeError(Exception):
     @property
     def causes(self) -> tuple[StatusCause, ...]:
         """The fields that were rejected, if the server named any."""
-        return (self.details.causes if self.details else None) or ()
+        return _causes_in(self.details)
+
+
+def _causes_in(details: StatusDetails | None) -> tuple[StatusCause, ...]:
+    causes = details.causes if details else None
+    return causes or ()
 
 
 class NotFound(KubeError):  # noqa: N818 - named after the situation, so that `except NotFound` reads well; as the others here
@@ -134,7 +139,7 @@ _BY_CODE: Final[Mapping[int, type[KubeError]]] = {
 def error_from_status(status: Status, *, retry_after: str = "") -> KubeError:
     """Return the error for a Status. `retry_after` is the Retry-After header; only seconds are supported."""
     message = status.message or status.reason or f"HTTP status {status.code}"
-    causes = (status.details.causes if status.details else None) or ()
+    causes = _causes_in(status.details)
     if status.code == 504 and any(cause.reason == "ResourceVersionTooLarge" for cause in causes):
         return Gone(message, status=status.code, reason=status.reason, details=status.details)
     if status.code == 409 and status.reason == "AlreadyExists":
@@ -161,6 +166,8 @@ def error_from_response(code: int, body: bytes, *, retry_after: str = "") -> Kub
     try:
         status = msgspec.json.decode(body, type=Status)
     except (msgspec.DecodeError, UnicodeDecodeError):
-        text = " ".join(body[: 4 * MESSAGE_LIMIT].decode("utf-8", "replace").split())[:MESSAGE_LIMIT]
+        beginning = body[: 4 * MESSAGE_LIMIT].decode("utf-8", "replace")  # A character has up to four bytes.
+        one_line = " ".join(beginning.split())
+        text = one_line[:MESSAGE_LIMIT]
         status = Status(message=f"HTTP status {code}: {text}" if text else "")
     return error_from_status(msgspec.structs.replace(status, code=code), retry_after=retry_after)

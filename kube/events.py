@@ -116,7 +116,8 @@ class Correlator:
             self.muted += 1
             return
         queued = self._queue.setdefault(occurrence.subject, OrderedDict())
-        if (waiting := queued.get(occurrence)) is not None:
+        waiting = queued.get(occurrence)
+        if waiting is not None:
             queued[occurrence] = PendingEvent(occurrence, waiting.repeats + 1, waiting.first_at, at, resource_version)
             return
         queued[occurrence] = PendingEvent(occurrence, 1, at, at, resource_version)
@@ -131,7 +132,8 @@ class Correlator:
         Only one Event per object is in flight, which keeps them in order.
         """
         if subject is None:
-            subject = next((one for one in self._queue if one not in self._in_flight), None)
+            idle_subjects = (queued for queued in self._queue if queued not in self._in_flight)
+            subject = next(idle_subjects, None)
         if subject is None or subject not in self._queue or subject in self._in_flight:
             return None
         pending = self._pop(subject)
@@ -169,9 +171,11 @@ class Correlator:
 
     def prune(self, is_deleted: Callable[[Subject], bool]) -> None:
         """Forget the stored Events and rate limits of deleted objects. Their queued Events are still written."""
-        for occurrence in [occurrence for occurrence in self._stored if is_deleted(occurrence.subject)]:
+        stale_occurrences = [occurrence for occurrence in self._stored if is_deleted(occurrence.subject)]
+        for occurrence in stale_occurrences:
             del self._stored[occurrence]
-        for subject in list(filter(is_deleted, self._buckets)):
+        deleted_subjects = [subject for subject in self._buckets if is_deleted(subject)]
+        for subject in deleted_subjects:
             del self._buckets[subject]
 
     def _take_token(self, occurrence: Occurrence, now: float) -> bool:
@@ -179,7 +183,9 @@ class Correlator:
         tokens, since = self._buckets.get(occurrence.subject, (float(BURST), now))
         tokens = min(float(BURST), tokens + (now - since) / REFILL_S)
         allowed = tokens >= 1.0
-        self._buckets[occurrence.subject] = (tokens - 1.0 if allowed else tokens, now)
+        if allowed:
+            tokens -= 1.0
+        self._buckets[occurrence.subject] = (tokens, now)
         self._buckets.move_to_end(occurrence.subject)
         if len(self._buckets) > self._cache_size:
             self._buckets.popitem(last=False)

@@ -70,21 +70,31 @@ class Invocation(msgspec.Struct, frozen=True):
     def _popen_options(self, *, foreground: bool) -> dict[str, Any]:
         plugin = self.plugin
         interactive = foreground and plugin.interactive_mode != "Never" and os.isatty(0)
-        spec = {"interactive": interactive} | ({"cluster": self.cluster} if plugin.provide_cluster_info else {})
+        spec: dict[str, Any] = {"interactive": interactive}
+        if plugin.provide_cluster_info:
+            spec["cluster"] = self.cluster
         request = {"kind": "ExecCredential", "apiVersion": plugin.api_version, "spec": spec}
-        environment = {**self.environment, **{one.name: one.value for one in plugin.env}}
-        paths = (environment.get("PATH"), self.environment.get("PATH"))
-        if not (program := next(filter(None, (shutil.which(plugin.command, path=path) for path in paths)), None)):
-            hint = " ".join(plugin.install_hint.split())
-            raise CredentialsError(f"{self.where}: executable {plugin.command} not found. {hint or 'Install it.'}")
+        plugin_variables = {variable.name: variable.value for variable in plugin.env}
+        environment = {**self.environment, **plugin_variables}
+        program = self._find_program(environment)
+        # Only the foreground process group may read the terminal.
+        stays_in_our_group = foreground or sys.platform == "win32"
         return {
             "args": [program, *plugin.args],
             "env": environment | {"KUBERNETES_EXEC_INFO": msgspec.json.encode(request).decode()},
             "stdin": None if interactive else subprocess.DEVNULL,
             "stdout": subprocess.PIPE,
-            # Only the foreground process group may read the terminal.
-            "process_group": None if foreground or sys.platform == "win32" else 0,
+            "process_group": None if stays_in_our_group else 0,
         }
+
+    def _find_program(self, plugin_environment: Mapping[str, str]) -> str:
+        """Look for the command in the PATH that the kubeconfig sets for the plugin, and then in our own."""
+        for environment in (plugin_environment, self.environment):
+            program = shutil.which(self.plugin.command, path=environment.get("PATH"))
+            if program:
+                return program
+        hint = " ".join(self.plugin.install_hint.split()) or "Install it."
+        raise CredentialsError(f"{self.where}: executable {self.plugin.command} not found. {hint}")
 
     def run(self) -> Credential:
         """Run it and wait.
@@ -123,21 +133,25 @@ class Invocation(msgspec.Struct, frozen=True):
         except OSError as error:
             raise CredentialsError(f"{self.where}: cannot run {self.plugin.command}: {error.strerror}") from error
 
-    def _read(self, found: bytes, status: int | None) -> Credential:
+    def _read(self, output: bytes, status: int | None) -> Credential:
         where = f"{self.where}: {self.plugin.command}"
         if status:
             raise CredentialsError(f"{where} failed with status {status}; see its output on stderr")
         try:
-            document = msgspec.json.decode(found, type=_Document)
+            document = msgspec.json.decode(output, type=_Document)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise CredentialsError(f"{where} printed no ExecCredential: {error}") from error
-        if (document.kind, document.api_version) != ("ExecCredential", self.plugin.api_version):
-            printed = f"{document.kind or 'no kind'} of {document.api_version or 'no apiVersion'}"
-            raise CredentialsError(f"{where} printed {printed} instead of ExecCredential of {self.plugin.api_version}")
-        status_ = document.status or Credential()
-        if not status_.token and not (status_.client_certificate_data and status_.client_key_data):
+        if document.kind != "ExecCredential" or document.api_version != self.plugin.api_version:
+            kind = document.kind or "no kind"
+            version = document.api_version or "no apiVersion"
+            raise CredentialsError(
+                f"{where} printed {kind} of {version} instead of ExecCredential of {self.plugin.api_version}"
+            )
+        credential = document.status or Credential()
+        has_certificate = credential.client_certificate_data and credential.client_key_data
+        if not credential.token and not has_certificate:
             raise CredentialsError(f"{where} printed neither a token nor a certificate with its key")
-        return status_
+        return credential
 
 
 def _in_foreground() -> bool:
@@ -158,4 +172,5 @@ def _kill(pid: int, status: int | None) -> None:
             if sys.platform == "win32":
                 os.kill(pid, signal.SIGTERM)
             else:
-                os.kill(-pid if os.getpgid(pid) == pid else pid, signal.SIGKILL)
+                leads_group = os.getpgid(pid) == pid
+                os.kill(-pid if leads_group else pid, signal.SIGKILL)

@@ -18,36 +18,46 @@ def proxy_for(server: str, environment: Mapping[str, str]) -> tuple[str, str]:
     """Return the name of the variable with the proxy for a server's URL, and the proxy's URL; both empty if there is none."""
     parts = urlsplit(server)
     name = f"{parts.scheme.upper()}_PROXY"
-    name = name if environment.get(name) else name.lower()
+    if not environment.get(name):
+        name = name.lower()
     proxy = environment.get(name, "")
     exceptions = environment.get("NO_PROXY") or environment.get("no_proxy", "")
-    host, port = parts.hostname or "", parts.port or _PORTS.get(parts.scheme, 0)
+    host = parts.hostname or ""
+    port = parts.port or _PORTS.get(parts.scheme, 0)
     if not proxy or _direct(host, port, exceptions):
         return "", ""
-    return name, proxy if "://" in proxy else f"http://{proxy}"
+    url = proxy if "://" in proxy else f"http://{proxy}"
+    return name, url
 
 
 def _direct(host: str, port: int, exceptions: str) -> bool:
     address = _address(host)
-    if host == "localhost" or (address is not None and address.is_loopback):
+    is_loopback = address is not None and address.is_loopback
+    if host == "localhost" or is_loopback:
         return True
-    for entry in exceptions.lower().split(","):
-        text = entry.strip()
-        if text == "*" or (address is not None and _within(address, text)):
-            return True
-        name, wanted = _split(text)
-        if not name or (wanted and wanted != str(port)):
-            continue
-        below = "." + name.removeprefix("*").removeprefix(".")
-        if _address(name) == address if address is not None else host == name or host.endswith(below):
-            return True
-    return False
+    return any(_exempts(entry.strip(), host, port) for entry in exceptions.lower().split(","))
+
+
+def _exempts(entry: str, host: str, port: int) -> bool:
+    """Return whether an entry of NO_PROXY covers a server."""
+    address = _address(host)
+    in_cidr = address is not None and _within(address, entry)
+    if entry == "*" or in_cidr:
+        return True
+    name, entry_port = _split(entry)
+    if not name or entry_port not in {"", str(port)}:
+        return False
+    if address is not None:
+        return _address(name) == address
+    domain = name.removeprefix("*").removeprefix(".")
+    return host == name or host.endswith(f".{domain}")
 
 
 def _split(text: str) -> tuple[str, str]:
     """Return host and port of an entry; an IPv6 address needs brackets if a port follows."""
     name, colon, port = text.rpartition(":")
-    if colon and (":" not in name or name.endswith("]")):
+    is_bare_ipv6 = ":" in name and not name.endswith("]")
+    if colon and not is_bare_ipv6:
         return name.strip("[]"), port
     return text.strip("[]"), ""
 

@@ -97,8 +97,8 @@ class Reflector(Generic[T]):
             "label_selector": label_selector,
             "field_selector": field_selector,
         }
-        self._certain = consistent
-        self._patient = batched
+        self._consistent = consistent
+        self._batched = batched
         self._follows_crd = follows_crd
         self._watch_range_s = LONG_WATCH_S if long_watches else WATCH_S
         self._lister = Lister(client, resource, self._scope, consistent=consistent)
@@ -126,11 +126,14 @@ class Reflector(Generic[T]):
 
     async def _list_and_watch(self) -> None:
         loop = asyncio.get_running_loop()
-        step, record = Step.LIST, START
+        step = Step.LIST
+        record = START
         while True:
-            started, before = loop.time(), self.stats.events
+            started = loop.time()
+            events_before = self.stats.events
             self._opened = False
-            outcome, retry_after_s = Outcome.ENDED, None
+            outcome = Outcome.ENDED
+            retry_after_s = None
             try:
                 if step is Step.LIST:
                     await self._list()
@@ -151,7 +154,8 @@ class Reflector(Generic[T]):
             if self._list_next and outcome is Outcome.ENDED:
                 step = Step.LIST
                 continue
-            ended = StepResult(outcome, loop.time() - started, self._opened, self.stats.events - before, retry_after_s)
+            lasted_s = loop.time() - started
+            ended = StepResult(outcome, lasted_s, self._opened, self.stats.events - events_before, retry_after_s)
             upcoming = next_step(record, step, ended, jitter=self._rng.random(), backoff=self._backoff)
             self.stats.last_outcome = outcome
             if upcoming.record.failures > record.failures or outcome not in {Outcome.LISTED, Outcome.ENDED}:
@@ -162,14 +166,16 @@ class Reflector(Generic[T]):
                 else:
                     await asyncio.sleep(upcoming.wait_s)
             stale = loop.time() >= self.freshness.stale_at
-            step, record = Step.LIST if self._list_next or stale else upcoming.step, upcoming.record
+            must_list = self._list_next or stale
+            step = Step.LIST if must_list else upcoming.step
+            record = upcoming.record
 
     async def listed_since(self, moment: float) -> None:
         """Wait until the store holds a list that started at or after `moment` (event loop time).
 
         Unlike a watch, a consistent list reflects all earlier writes, so a running watch is ended to get one.
         """
-        assert self._certain, "requires consistent=True"
+        assert self._consistent, "requires consistent=True"
         while self._listed_since is None or self._listed_since < moment:
             if self._listing_since is None or self._listing_since < moment:
                 self._force_relist()
@@ -190,22 +196,27 @@ class Reflector(Generic[T]):
     def _check_version(self, current: str) -> None:
         """Report a restore of etcd to the whole process if the server's `current` resource version is before ours."""
         self._check_version_at = asyncio.get_running_loop().time() + VERSION_CHECK_S
-        if current.isdecimal() and self._version.isdecimal() and int(current) < int(self._version):
+        comparable = current.isdecimal() and self._version.isdecimal()
+        if comparable and int(current) < int(self._version):
             self._log.warning("resource_version_went_back", **self._log_fields(), known=self._version, current=current)
             for handler in self._client.on_restore:
                 handler()
 
     async def _list(self) -> None:
         self.stats.lists += 1
-        started = self._listing_since = asyncio.get_running_loop().time()
+        started = asyncio.get_running_loop().time()
+        self._listing_since = started
         self._list_next = False
         was_stale = started >= self.freshness.stale_at
         listing = await self._lister.list(self._version)
         for undecoded in listing.undecoded:
             self._log_undecoded(undecoded)
         self._check_version(listing.resource_version)
-        self._version, self._store.kind_removed = listing.resource_version, False
-        if self._store.replace(listing.items, self._safe_fingerprint, keep=(each.key for each in listing.undecoded)):
+        self._version = listing.resource_version
+        self._store.kind_removed = False
+        unreadable_keys = (undecoded.key for undecoded in listing.undecoded)
+        changed = self._store.replace(listing.items, self._safe_fingerprint, keep=unreadable_keys)
+        if changed:
             self._dirty.set()
             if was_stale:
                 self._log.warning(
@@ -218,7 +229,8 @@ class Reflector(Generic[T]):
     async def _watch(self) -> None:
         loop = asyncio.get_running_loop()
         if loop.time() >= self._check_version_at:
-            self._check_version(await self._client.current_version(self._resource, namespace=self._namespace))
+            current_version = await self._client.current_version(self._resource, namespace=self._namespace)
+            self._check_version(current_version)
         if self._list_next:
             return
         self.stats.watches += 1
@@ -227,7 +239,7 @@ class Reflector(Generic[T]):
             self._resource,
             resource_version=self._version,
             timeout_s=self.freshness.watch_s,
-            batched=self._patient,
+            batched=self._batched,
             **self._scope,
         )
         ends_at = loop.time() + int(self.freshness.watch_s)
@@ -254,12 +266,15 @@ class Reflector(Generic[T]):
     def _apply(self, event: WatchEvent[T]) -> None:
         """Apply an event, then advance the resource version. In this order, an interrupted event is redelivered."""
         self.stats.events += 1
-        now = self.freshness.last_seen_at = asyncio.get_running_loop().time()
+        now = asyncio.get_running_loop().time()
+        self.freshness.last_seen_at = now
         self._check_version_at = now + VERSION_CHECK_S
         view = event.object
         if view is not None:
-            deleted = event.kind is EventKind.DELETED
-            changed = self._store.delete(ObjectKey(view.key)) if deleted else self._store.put(view, self._safe_fingerprint)
+            if event.kind is EventKind.DELETED:
+                changed = self._store.delete(ObjectKey(view.key))
+            else:
+                changed = self._store.put(view, self._safe_fingerprint)
             if changed:
                 self._dirty.set()
         elif event.undecoded is not None:
@@ -285,8 +300,10 @@ class Reflector(Generic[T]):
 
     def _log_failure(self, step: Step, outcome: Outcome, upcoming: NextStep, now: float) -> None:
         """Log a failure when it is of a new kind, and once a minute while it lasts."""
-        if self._last_logged is not None and self._last_logged[0] is outcome and now - self._last_logged[1] < LOG_INTERVAL_S:
-            return
+        if self._last_logged is not None:
+            logged_outcome, logged_at = self._last_logged
+            if logged_outcome is outcome and now - logged_at < LOG_INTERVAL_S:
+                return
         self._last_logged = (outcome, now)
         fields = {**self._log_fields(), "step": step.value, "reason": outcome.value, "retry_in_s": round(upcoming.wait_s, 2)}
         if outcome is not Outcome.ENDED:

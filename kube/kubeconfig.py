@@ -10,7 +10,7 @@ import base64
 import binascii
 import os
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
@@ -125,7 +125,8 @@ def selects_cluster(path: str) -> bool:
     Raises:
         CredentialsError: one of them cannot be read.
     """
-    return any(_document(file).current_context for file in _files(path) if file.exists())
+    existing = (file for file in _files(path) if file.exists())
+    return any(_document(file).current_context for file in existing)
 
 
 def _files(path: str) -> tuple[Path, ...]:
@@ -142,48 +143,63 @@ class _Merged:
         self.documents = {file: _document(file) for file in self.files if file.exists()}
         if not self.documents and not overrides.cluster.get("server"):
             raise CredentialsError(f"{self.source} does not exist; set KUBECONFIG to an existing file")
-        current = (one.current_context for one in self.documents.values() if one.current_context)
-        self.context_name = overrides.context or next(current, "")
+        current_contexts = (document.current_context for document in self.documents.values() if document.current_context)
+        self.context_name = overrides.context or next(current_contexts, "")
 
     def context(self) -> _Entry[_Context]:
         """Return the current context, or that of the command line, which may also name a server and need no context."""
         name = self.context_name
-        if not name and not self._overrides.cluster.get("server") and not self._overrides.cluster_name:
+        if name:
+            return self._entry("context", name, _contexts_named)
+        if not self._overrides.cluster.get("server") and not self._overrides.cluster_name:
             raise CredentialsError(f"{self.source} has no current-context; run `kubectl config use-context NAME`")
-        if not name:
-            return _Entry(_Context(), Path(), self.source)
-        return self._entry("context", name, {f: [(c.name, c.context) for c in d.contexts] for f, d in self.documents.items()})
+        return _Entry(_Context(), Path(), self.source)
 
     def cluster(self, name: str) -> _Entry[_Cluster]:
         """Return the cluster of a context, with the changes of the command line."""
-        name, changes = self._overrides.cluster_name or name, self._overrides.cluster
+        name = self._overrides.cluster_name or name
+        changes = self._overrides.cluster
         if not name and changes.get("server"):
             return _Entry(_override(_Cluster(), changes), Path(), self.source)
-        found = self._entry("cluster", name, {f: [(c.name, c.cluster) for c in d.clusters] for f, d in self.documents.items()})
+        entry = self._entry("cluster", name, _clusters_named)
         if changes.get("certificate-authority"):
-            changes = {"certificate-authority-data": "", **changes}
-        return msgspec.structs.replace(found, value=_override(found.value, changes))
+            changes = {"certificate-authority-data": "", **changes}  # Embedded data would take precedence over the file.
+        return msgspec.structs.replace(entry, value=_override(entry.value, changes))
 
     def user(self, name: str) -> _Entry[_User]:
         """Return the user of a context, or an anonymous one. Credentials of the command line replace all of the user's own."""
-        name, changes = self._overrides.user_name or name, self._overrides.user
+        name = self._overrides.user_name or name
+        changes = self._overrides.user
         if not name:
             return _Entry(_override(_User(), changes), Path(), self.source)
-        found = self._entry("user", name, {f: [(u.name, u.user) for u in d.users] for f, d in self.documents.items()})
-        if any(changes.get(one) for one in ("token", "client-certificate", "username")):
-            impersonation = {one: getattr(found.value, one) for one in ("as_", "as_uid", "as_groups", "as_user_extra")}
-            found = msgspec.structs.replace(found, value=_User(**impersonation))
-        return msgspec.structs.replace(found, value=_override(found.value, changes))
+        entry = self._entry("user", name, _users_named)
+        user = entry.value
+        has_new_credentials = any(changes.get(field) for field in ("token", "client-certificate", "username"))
+        if has_new_credentials:
+            user = _User(as_=user.as_, as_uid=user.as_uid, as_groups=user.as_groups, as_user_extra=user.as_user_extra)
+        return msgspec.structs.replace(entry, value=_override(user, changes))
 
-    def _entry(self, kind: str, name: str, found: Mapping[Path, Sequence[tuple[str, T]]]) -> _Entry[T]:
-        for file, entries in found.items():
-            named = [value for one, value in entries if one == name]
+    def _entry(self, kind: str, name: str, definitions_in: Callable[[_Document, str], list[T]]) -> _Entry[T]:
+        for file, document in self.documents.items():
+            definitions = definitions_in(document, name)
             where = f'kubeconfig {file}: {kind} "{name}"'
-            if len(named) > 1:
-                raise CredentialsError(f"{where} is defined {len(named)} times; rename or remove all but one")
-            if named:
-                return _Entry(named[0], file, where)
+            if len(definitions) > 1:
+                raise CredentialsError(f"{where} is defined {len(definitions)} times; rename or remove all but one")
+            if definitions:
+                return _Entry(definitions[0], file, where)
         raise CredentialsError(f'{self.source}: {kind} "{name}" not found; add it, or choose another context')
+
+
+def _contexts_named(document: _Document, name: str) -> list[_Context]:
+    return [named.context for named in document.contexts if named.name == name]
+
+
+def _clusters_named(document: _Document, name: str) -> list[_Cluster]:
+    return [named.cluster for named in document.clusters if named.name == name]
+
+
+def _users_named(document: _Document, name: str) -> list[_User]:
+    return [named.user for named in document.users if named.name == name]
 
 
 S = TypeVar("S", _Cluster, _User)
@@ -191,21 +207,28 @@ S = TypeVar("S", _Cluster, _User)
 
 def _override(entry: S, changes: Mapping[str, Any]) -> S:
     """Return an entry with other values for some fields, given by their names in the file."""
-    return msgspec.convert(msgspec.to_builtins(entry) | changes, type(entry)) if changes else entry
+    if not changes:
+        return entry
+    fields = msgspec.to_builtins(entry) | changes
+    return msgspec.convert(fields, type(entry))
 
 
 def _document(file: Path) -> _Document:
     try:
-        return msgspec.convert(_without_nulls(kubeconfig_file.load(file)) or {}, _Document)
+        content = _without_nulls(kubeconfig_file.load(file))
+        return msgspec.convert(content or {}, _Document)
     except (OSError, yaml.YAMLError, msgspec.ValidationError) as error:
-        raise CredentialsError(f"kubeconfig {file}: {' '.join(str(error).split())}") from error
+        one_line = " ".join(str(error).split())
+        raise CredentialsError(f"kubeconfig {file}: {one_line}") from error
 
 
 def _without_nulls(value: Any) -> Any:
     """Drop fields without a value, as Go does."""
     if isinstance(value, dict):
-        return {key: _without_nulls(one) for key, one in value.items() if one is not None}
-    return [_without_nulls(one) for one in value] if isinstance(value, list) else value
+        return {key: _without_nulls(member) for key, member in value.items() if member is not None}
+    if isinstance(value, list):
+        return [_without_nulls(item) for item in value]
+    return value
 
 
 class Resolved(msgspec.Struct, frozen=True):
@@ -216,13 +239,15 @@ class Resolved(msgspec.Struct, frozen=True):
 
     def complete(self, credential: Credential) -> Access:
         """Return the access with the plugin's credentials."""
-        ends = credential.expiration_timestamp
+        certificate = credential.client_certificate_data
+        key = credential.client_key_data
+        expiry = credential.expiration_timestamp
         return replace(
             self.access,
             authorization=f"Bearer {credential.token}" if credential.token else None,
-            client_certificate=(credential.client_certificate_data or "").encode() or None,
-            client_key=(credential.client_key_data or "").encode() or None,
-            expires_at=None if ends is None else ends.timestamp(),
+            client_certificate=certificate.encode() if certificate else None,
+            client_key=key.encode() if key else None,
+            expires_at=None if expiry is None else expiry.timestamp(),
         )
 
 
@@ -232,21 +257,28 @@ def read(path: str, environment: Mapping[str, str], overrides: Overrides = NO_OV
     Raises:
         CredentialsError: it cannot be used, or its exec plugin failed.
     """
-    found = resolve(path, environment, overrides)
-    return found.access if found.invocation is None else found.complete(found.invocation.run())
+    resolved = resolve(path, environment, overrides)
+    if resolved.invocation is None:
+        return resolved.access
+    credential = resolved.invocation.run()
+    return resolved.complete(credential)
 
 
 async def read_async(path: str, environment: Mapping[str, str], overrides: Overrides = NO_OVERRIDES) -> Access:
     """Like read, without blocking the event loop."""
-    found = resolve(path, environment, overrides)
-    return found.access if found.invocation is None else found.complete(await found.invocation.run_async())
+    resolved = resolve(path, environment, overrides)
+    if resolved.invocation is None:
+        return resolved.access
+    credential = await resolved.invocation.run_async()
+    return resolved.complete(credential)
 
 
 def resolve(path: str, environment: Mapping[str, str], overrides: Overrides = NO_OVERRIDES) -> Resolved:
     """Like read, without running the exec plugin."""
     merged = _Merged(path, overrides)
     context = merged.context().value
-    cluster, user = merged.cluster(context.cluster), merged.user(context.user)
+    cluster = merged.cluster(context.cluster)
+    user = merged.user(context.user)
     ca = cluster.content("certificate-authority", cluster.value.certificate_authority_data, cluster.value.certificate_authority)
     certificate = user.content("client-certificate", user.value.client_certificate_data, user.value.client_certificate)
     key = user.content("client-key", user.value.client_key_data, user.value.client_key)
@@ -255,9 +287,11 @@ def resolve(path: str, environment: Mapping[str, str], overrides: Overrides = NO
     server = cluster.value.server.rstrip("/")
     if not server:
         raise CredentialsError(f"{cluster.where} has no server; set it to https://HOST:PORT")
-    server = server if "://" in server else f"{'https' if secure else 'http'}://{server}"
-    named = (user.value.token_file, user.value.client_certificate, user.value.client_key)
-    referenced = [user.path(name) for name in named if name]
+    if "://" not in server:
+        scheme = "https" if secure else "http"
+        server = f"{scheme}://{server}"
+    user_files = (user.value.token_file, user.value.client_certificate, user.value.client_key)
+    referenced = [user.path(name) for name in user_files if name]
     if cluster.value.certificate_authority:
         referenced.append(cluster.path(cluster.value.certificate_authority))
     access = Access(
@@ -282,25 +316,42 @@ def resolve(path: str, environment: Mapping[str, str], overrides: Overrides = NO
 
 def _authorization(user: _Entry[_User]) -> str | None:
     """Return the header for a token or a password."""
-    value, token = user.value, user.value.token
-    if value.auth_provider is not None and value.auth_provider.name == "oidc":
-        token = token or auth_provider.valid_id_token(value.auth_provider.config)
-    if value.token_file and (not token or os.access(user.path(value.token_file), os.R_OK)):
-        token = (user.content("tokenFile", "", value.token_file) or b"").decode("utf-8", "replace").strip() or token
-    if token and value.username:
+    token = _token(user)
+    username = user.value.username
+    if token and username:
         raise CredentialsError(f"{user.where} has both a token and a username; remove one")
-    if value.username:
-        return f"Basic {base64.b64encode(f'{value.username}:{value.password}'.encode()).decode()}"
+    if username:
+        login = f"{username}:{user.value.password}"
+        return f"Basic {base64.b64encode(login.encode()).decode()}"
     return f"Bearer {token.strip()}" if token else None
 
 
+def _token(user: _Entry[_User]) -> str:
+    """Return the content of the token file, or else the token in the kubeconfig; empty if there is neither."""
+    token = user.value.token
+    provider = user.value.auth_provider
+    if not token and provider is not None and provider.name == "oidc":
+        token = auth_provider.valid_id_token(provider.config)
+    token_file = user.value.token_file
+    if not token_file:
+        return token
+    if token and not os.access(user.path(token_file), os.R_OK):
+        return token  # An unreadable file is an error only if there is nothing to fall back on.
+    content = user.content("tokenFile", "", token_file) or b""
+    return content.decode("utf-8", "replace").strip() or token
+
+
 def _proxy(cluster: _Entry[_Cluster], server: str, environment: Mapping[str, str]) -> str | None:
-    where, proxy = f"{cluster.where}: proxy-url", cluster.value.proxy_url
+    where = f"{cluster.where}: proxy-url"
+    proxy = cluster.value.proxy_url
     if not proxy:
         where, proxy = proxy_for(server, environment)
-    if proxy and (scheme := urlsplit(proxy).scheme) not in {"http", "https"}:
-        raise CredentialsError(f"{where}: proxy scheme {scheme or '(none)'} is not supported; use http:// or https://")
-    return proxy or None
+    if not proxy:
+        return None
+    scheme = urlsplit(proxy).scheme or "(none)"
+    if scheme not in {"http", "https"}:
+        raise CredentialsError(f"{where}: proxy scheme {scheme} is not supported; use http:// or https://")
+    return proxy
 
 
 def _impersonation(user: _Entry[_User]) -> tuple[tuple[str, str], ...]:
@@ -310,12 +361,15 @@ def _impersonation(user: _Entry[_User]) -> tuple[tuple[str, str], ...]:
         raise CredentialsError(f"{user.where} has as-uid, as-groups or as-user-extra without `as`; set the user to impersonate")
     headers = [("Impersonate-User", value.as_), ("Impersonate-Uid", value.as_uid)]
     headers += [("Impersonate-Group", group) for group in value.as_groups]
-    headers += [(f"Impersonate-Extra-{quote(key, safe='')}", one) for key, some in value.as_user_extra.items() for one in some]
+    for key, extras in value.as_user_extra.items():
+        header = f"Impersonate-Extra-{quote(key, safe='')}"
+        headers += [(header, extra) for extra in extras]
     return tuple((name, text) for name, text in headers if text)
 
 
 def _plugin(user: _Entry[_User], name: str) -> Plugin | None:
-    if (provider := user.value.auth_provider) is not None:
+    provider = user.value.auth_provider
+    if provider is not None:
         if provider.name not in auth_provider.PROVIDERS:
             raise CredentialsError(
                 f"{user.where}: auth-provider {provider.name} is not supported; use the exec plugin of your provider, or a token"
@@ -339,7 +393,8 @@ def _plugin(user: _Entry[_User], name: str) -> Plugin | None:
 
 def _cluster_info(cluster: _Cluster, ca: bytes | None, proxy: str | None) -> Mapping[str, Any]:
     """Return the cluster data for a plugin."""
-    exec_config = next((one.extension for one in cluster.extensions if one.name == CLUSTER_EXTENSION), None)
+    for_plugins = (named.extension for named in cluster.extensions if named.name == CLUSTER_EXTENSION)
+    exec_config = next(for_plugins, None)
     info = {
         "server": cluster.server,
         "tls-server-name": cluster.tls_server_name,

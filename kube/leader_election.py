@@ -47,7 +47,8 @@ class Clocks:
     def __call__(self) -> ClockReading:
         """Read the clocks."""
         now = self._read()
-        self._fast += max(0.0, *(after - before for after, before in zip(now, self._last, strict=True)))
+        steps_s = [after - before for after, before in zip(now, self._last, strict=True)]
+        self._fast += max(0.0, *steps_s)
         self._last = now
         return ClockReading(now[0], self._fast)
 
@@ -123,14 +124,18 @@ class LeaderElector:
     async def _attempt(self, request: Any) -> None:
         """Run an API request, with a timeout that ends with the leadership, or early enough for a retry if there is time."""
         remaining_s = self.candidate.remaining_s(self._clock())
-        limit_s = min(CALL_LIMIT_S, remaining_s, max(remaining_s / 2, SLOW_CALL_S)) if remaining_s else CALL_LIMIT_S
-        sent, led_without = self._clock(), self.candidate.without_lease
+        limit_s = CALL_LIMIT_S
+        if remaining_s:
+            with_time_to_retry_s = max(remaining_s / 2, SLOW_CALL_S)
+            limit_s = min(CALL_LIMIT_S, remaining_s, with_time_to_retry_s)
+        sent = self._clock()
+        led_without_lease = self.candidate.without_lease
         try:
             async with asyncio.timeout(limit_s):
                 await request
         except Forbidden as error:
             self.candidate.forbidden(sent, self._clock())
-            if self.candidate.without_lease and not led_without:
+            if self.candidate.without_lease and not led_without_lease:
                 remedy = "run one replica, or grant get, create, update on leases"
                 self._log.warning("leads_without_lease", error=error.message, remedy=remedy)
         except (KubeError, TimeoutError) as error:
@@ -176,12 +181,11 @@ class LeaderElector:
             put.record.transitions,
         )
         body = document(record, self._namespace, self._name, put.version)
-        done = await (
-            self._client.create(LEASES, body, namespace=self._namespace)
-            if put.version is None
-            else self._client.update(LEASES, self._name, body, namespace=self._namespace)
-        )
-        return record, done.metadata.resource_version
+        if put.version is None:
+            written = await self._client.create(LEASES, body, namespace=self._namespace)
+        else:
+            written = await self._client.update(LEASES, self._name, body, namespace=self._namespace)
+        return record, written.metadata.resource_version
 
     def _notify(self) -> None:
         """Wake the tasks that wait for the beginning or the end."""
@@ -232,10 +236,13 @@ def record_of(lease: RawObject) -> LeaseRecord:
 
 def document(record: LeaseRecord, namespace: str, name: str, version: str | None) -> dict[str, Any]:
     """Return the Lease with this content; with a version, only that revision is replaced."""
+    metadata = {"namespace": namespace, "name": name}
+    if version:
+        metadata["resourceVersion"] = version
     return {
         "apiVersion": LEASES.api_version,
         "kind": LEASES.kind,
-        "metadata": {"namespace": namespace, "name": name} | ({"resourceVersion": version} if version else {}),
+        "metadata": metadata,
         "spec": {
             "holderIdentity": record.holder,
             "leaseDurationSeconds": record.duration_s,

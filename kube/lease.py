@@ -130,7 +130,7 @@ class Candidate:
 
     def leads(self, now: ClockReading) -> bool:
         """Return whether this process may decide now. Ask immediately before every action."""
-        return self.without_lease or (self._until is not None and now.fast < self._until)
+        return self.without_lease or self.remaining_s(now) > 0
 
     def remaining_s(self, now: ClockReading) -> float:
         """Return how long it may continue without another renewal; 0 if it does not hold the Lease."""
@@ -166,7 +166,8 @@ class Candidate:
         """Report the Lease that was read (None: there is none) and its version."""
         if version != self._version or self._seen_at is None:
             self._seen_at = now.slow
-        self._record, self._version = record, version
+        self._record = record
+        self._version = version
         self._must_read = False
         if self.holder != self.identity:
             self._until = None
@@ -175,7 +176,9 @@ class Candidate:
 
     def written(self, record: LeaseRecord, version: str, sent: ClockReading) -> None:
         """Report that a write begun at `sent` succeeded."""
-        self._record, self._version, self._seen_at = record, version, sent.slow
+        self._record = record
+        self._version = version
+        self._seen_at = sent.slow
         self._reset_forbidden()
         self._until = sent.fast + self.timing.renew_deadline_s
         self._next_at = sent.slow + self.timing.renew_s
@@ -197,21 +200,26 @@ class Candidate:
         if self._forbidden_since is None:
             self._forbidden_since = now.slow
         grace_expired = sent.slow - self._forbidden_since >= FORBIDDEN_GRACE_S
-        if (self._rbac_ready or grace_expired) and self._is_free(now):
+        lacks_permission = self._rbac_ready or grace_expired
+        if lacks_permission and self._is_free(now):
             self.without_lease = True
             self._next_at = now.slow + self.timing.renew_s
         elif not self._rbac_ready:
-            self._probe, self._next_at = True, now.slow
+            self._probe = True
+            self._next_at = now.slow
 
     def probed(self, now: ClockReading, *, served: bool) -> None:
         """Report whether the API server serves something else that our Role grants."""
-        self._probe, self._rbac_ready = False, served
+        self._probe = False
+        self._rbac_ready = served
         if not served:
             self._schedule_read(now)
 
     def _reset_forbidden(self) -> None:
         """Discard all evidence that the Role lacks permission."""
-        self.without_lease = self._probe = self._rbac_ready = False
+        self.without_lease = False
+        self._probe = False
+        self._rbac_ready = False
         self._forbidden_since = None
 
     def _schedule_read(self, now: ClockReading) -> None:

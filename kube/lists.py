@@ -25,11 +25,11 @@ class Lister(Generic[T]):
         self._client = client
         self._resource = resource
         self._scope = scope
-        self._certain = consistent
+        self._consistent = consistent
 
     async def list(self, known: str) -> Listing[T]:
         """Return all objects: a consistent read if `consistent`, otherwise no older than the resource version `known`."""
-        if not self._certain:
+        if not self._consistent:
             try:
                 return await self._client.list_all(self._resource, at_least=known or "0", **self._scope)
             except KubeError as error:

@@ -184,7 +184,8 @@ class EndpointSlice(View, frozen=True, kw_only=True):
     @property
     def service_name(self) -> str:
         """The Service it belongs to, in the same namespace; empty if none."""
-        return (self.metadata.labels or {}).get(SERVICE_NAME_LABEL, "")
+        labels = self.metadata.labels or {}
+        return labels.get(SERVICE_NAME_LABEL, "")
 
 
 NETWORK_UNAVAILABLE: Final = "NetworkUnavailable"
@@ -228,7 +229,8 @@ class Node(View, frozen=True, kw_only=True):
     @property
     def network_unavailable(self) -> bool:
         """Whether its NetworkUnavailable condition is True."""
-        return any(one.type == NETWORK_UNAVAILABLE and one.status == "True" for one in self.status.conditions or ())
+        conditions = self.status.conditions or ()
+        return any(condition.type == NETWORK_UNAVAILABLE and condition.status == "True" for condition in conditions)
 
 
 class Namespace(View, frozen=True, kw_only=True):

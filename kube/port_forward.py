@@ -55,7 +55,10 @@ async def get_plain(client: KubeClient, namespace: str, pod: str, port: int, pat
     async with _forwarded(client, namespace, pod, port, limit_s) as channel:
         await channel.send(f"GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n".encode())
         received = bytearray()
-        while len(received) < _length(received) and (chunk := await channel.receive()):
+        while len(received) < _length(received):
+            chunk = await channel.receive()
+            if not chunk:
+                break
             received += chunk
         return _body(bytes(received))
 
@@ -92,7 +95,8 @@ class _Channel:
         async for message in self._socket:
             if message.type is not aiohttp.WSMsgType.BINARY or not message.data:
                 continue
-            channel, data = message.data[0], message.data[1:]
+            channel = message.data[0]
+            data = message.data[1:]
             if channel not in self._opened:
                 self._opened.add(channel)
                 data = data[2:]  # The port.
@@ -111,16 +115,19 @@ class _TlsExchange:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
         self._channel = channel
-        self._in, self._out = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._in = ssl.MemoryBIO()
+        self._out = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._in, self._out)
 
     async def get(self, path: str, token: str, body: bytes | None) -> bytes:
-        head = f"{'GET' if body is None else 'POST'} {path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\n"
+        method = "GET" if body is None else "POST"
+        head = f"{method} {path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\n"
         length = "" if body is None else f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n"
         request = f"{head}{length}Connection: close\r\n\r\n".encode() + (body or b"")
         await self._do(self._tls.do_handshake)
         await self._do(lambda: self._tls.write(request))
-        received, end = bytearray(), MAX_RESPONSE_BYTES
+        received = bytearray()
+        end = MAX_RESPONSE_BYTES  # Until the headers have arrived.
         while len(received) < end:
             try:
                 chunk = await self._do(lambda: self._tls.read(1 << 16))
@@ -137,28 +144,42 @@ class _TlsExchange:
         """Run a TLS operation, sending and receiving records until it completes."""
         while True:
             try:
-                done = step()
+                result = step()
             except ssl.SSLWantReadError:
                 await self._flush()
-                if data := await self._channel.receive():
+                data = await self._channel.receive()
+                if data:
                     self._in.write(data)
                 else:
                     self._in.write_eof()
             else:
                 await self._flush()
-                return done
+                return result
 
     async def _flush(self) -> None:
-        if data := self._out.read():
+        data = self._out.read()
+        if data:
             await self._channel.send(data)
 
 
 def _length(received: bytearray) -> int:
     """Return the total response length if the headers give it; otherwise the maximum."""
-    end = received.find(b"\r\n\r\n")
-    lines = (line.partition(b":") for line in received[: max(end, 0)].lower().split(b"\r\n"))
-    declared = next((value.strip() for name, _, value in lines if name.strip() == b"content-length"), b"")
-    return min(end + 4 + int(declared), MAX_RESPONSE_BYTES) if declared.isdigit() else MAX_RESPONSE_BYTES
+    head_end = received.find(b"\r\n\r\n")
+    if head_end < 0:
+        return MAX_RESPONSE_BYTES
+    declared = _content_length(bytes(received[:head_end]))
+    if not declared.isdigit():
+        return MAX_RESPONSE_BYTES
+    body_start = head_end + 4
+    return min(body_start + int(declared), MAX_RESPONSE_BYTES)
+
+
+def _content_length(head: bytes) -> bytes:
+    for line in head.lower().split(b"\r\n"):
+        name, _, value = line.partition(b":")
+        if name.strip() == b"content-length":
+            return value.strip()
+    return b""
 
 
 class _BytesSocket:

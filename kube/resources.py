@@ -40,7 +40,8 @@ class Resource(msgspec.Struct, Generic[T], frozen=True):
 
     def path(self, *, namespace: str | None = None, name: str | None = None, subresource: str = "") -> str:
         """Return the URL path of the collection (in all namespaces if none is given), of one object, or of a subresource."""
-        parts = ["/apis" if self.group else "/api", *([self.group] if self.group else []), self.version]
+        parts = ["/apis", self.group] if self.group else ["/api"]
+        parts.append(self.version)
         if namespace is not None and self.namespaced:
             parts += ["namespaces", quote(namespace, safe="")]
         parts.append(self.plural)

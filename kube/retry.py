@@ -133,14 +133,12 @@ def next_step(
         # Resume almost at once, except that some servers close after every event; the count of failures stays.
         return NextStep(Step.WATCH, backoff.base_s * (1 + jitter), replace(record, refused=0, unreachable=0))
     if ended.outcome is Outcome.NO_CONNECTION:
-        return NextStep(
-            step,
-            _wait_s(record.unreachable, backoff.unreachable_cap_s, jitter, backoff),
-            replace(record, unreachable=record.unreachable + 1),
-        )
+        wait_s = _wait_s(record.unreachable, backoff.unreachable_cap_s, jitter, backoff)
+        return NextStep(step, wait_s, replace(record, unreachable=record.unreachable + 1))
     wait_s = _wait_s(record.failures, backoff.cap_s, jitter, backoff)
     if ended.retry_after_s is not None:
-        wait_s = max(wait_s, min(ended.retry_after_s, backoff.longest_retry_after_s) + backoff.base_s * jitter)
+        requested_s = min(ended.retry_after_s, backoff.longest_retry_after_s)
+        wait_s = max(wait_s, requested_s + backoff.base_s * jitter)
     refused = record.refused + 1 if ended.outcome in _REFUSED else record.refused
     if ended.events:
         refused = 0  # The resource version has advanced.
@@ -158,10 +156,13 @@ def repeat_after_s(error: Unreachable, failures: int, *, is_read: bool) -> float
     """
     if error.retry_after_s is not None:
         return error.retry_after_s
-    if error.status == HTTPStatus.TOO_MANY_REQUESTS or (is_read and error.phase != "connect"):
+    is_broken_read = is_read and error.phase != "connect"
+    if error.status == HTTPStatus.TOO_MANY_REQUESTS or is_broken_read:
         return _wait_s(failures, DEFAULT_BACKOFF.cap_s, 0.0, DEFAULT_BACKOFF)
     return None
 
 
-def _wait_s(row: int, cap_s: float, jitter: float, backoff: Backoff) -> float:
-    return float(min(backoff.base_s * 2 ** min(row, 30), cap_s) * (1 + jitter))  # 2^30 exceeds any cap.
+def _wait_s(failures: int, cap_s: float, jitter: float, backoff: Backoff) -> float:
+    doublings = min(failures, 30)  # 2^30 exceeds any cap.
+    wait_s: float = min(backoff.base_s * 2**doublings, cap_s)
+    return wait_s * (1 + jitter)

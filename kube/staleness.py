@@ -37,8 +37,10 @@ class Freshness(msgspec.Struct, eq=False):
 
 def stale_seconds(freshness: Iterable[Freshness], now: float) -> Mapping[str, int]:
     """Return the seconds since each kind's last event, or 0 if it is not stale."""
-    found: dict[str, int] = {}
-    for one in freshness:
-        silent_s = int(now - one.last_seen_at) if one.last_seen_at is not None and now >= one.stale_at else 0
-        found[one.kind] = max(silent_s, found.get(one.kind, 0))
-    return found
+    by_kind: dict[str, int] = {}
+    for cache in freshness:
+        silent_s = 0
+        if cache.last_seen_at is not None and now >= cache.stale_at:
+            silent_s = int(now - cache.last_seen_at)
+        by_kind[cache.kind] = max(silent_s, by_kind.get(cache.kind, 0))
+    return by_kind

@@ -55,13 +55,14 @@ class StatusUpdater:
             return await self._client.update(self._whole, name, body, namespace=namespace, subresource="status")
 
         put_first = self._put_until is not None and self._clock() < self._put_until
-        first, second = (by_put, by_patch) if put_first else (by_patch, by_put)
+        first = by_put if put_first else by_patch
+        second = by_patch if put_first else by_put
         try:
-            done = await first()
+            written = await first()
         except Forbidden as refusal:
             try:
-                done = await second()
+                written = await second()
             except Forbidden:
                 raise refusal from None  # Neither verb works now, which says nothing about the Role.
             self._put_until = None if put_first else self._clock() + PUT_FOR_S
-        return done.metadata.resource_version
+        return written.metadata.resource_version

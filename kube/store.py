@@ -112,7 +112,9 @@ class Store(Generic[T]):
                 fresh[key] = self._objects[key]
         old = self._objects
         changed = {key for key in old if key not in fresh}
-        changed.update(key for key, view in fresh.items() if key not in old or _differ(old[key], view, fingerprint))
+        for key, view in fresh.items():
+            if key not in old or _differ(old[key], view, fingerprint):
+                changed.add(key)
         first = not self.synced
         self._objects = fresh
         self._snapshot = None

@@ -42,9 +42,8 @@ SYN_RETRIES: Final = 1
 CALL_LIMIT_S: Final = 15.0
 HEAD_LIMIT_S: Final = 30.0
 """Timeout for the response headers of a stream."""
-_IDLE: Final[int] = getattr(
-    socket, "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"
-)  # The latter on macOS.
+_IDLE_OPTION_NAME: Final = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"  # The latter on macOS.
+_IDLE: Final[int] = getattr(socket, _IDLE_OPTION_NAME)
 KEEPALIVE: Final = MappingProxyType({_IDLE: 15, socket.TCP_KEEPINTVL: 5, socket.TCP_KEEPCNT: 3})
 """A vanished peer is noticed after 30 s."""
 UNACKNOWLEDGED_LIMIT_MS: Final = 30_000
@@ -132,10 +131,12 @@ class Transport:
     async def call(self, request: Request, limit_s: float = CALL_LIMIT_S) -> bytes:
         """Return the whole response to a request."""
         loop = asyncio.get_running_loop()
-        deadline, failures = loop.time() + self._retry_for_s, 0
+        deadline = loop.time() + self._retry_for_s
+        failures = 0
         while True:
             try:
-                return await self._body(await self._send(request, limit_s))
+                reply = await self._send(request, limit_s)
+                return await self._body(reply)
             except Unreachable as error:
                 wait_s = repeat_after_s(error, failures, is_read=request.method == "GET")
                 if wait_s is None or loop.time() + wait_s > deadline:
@@ -209,7 +210,8 @@ class Transport:
             reply = await self._attempt(request, limit_s, head_limit_s)
         if reply.response.status >= 300:
             retry_after = reply.response.headers.get("Retry-After", "")
-            raise error_from_response(reply.response.status, await self._body(reply), retry_after=retry_after)
+            body = await self._body(reply)
+            raise error_from_response(reply.response.status, body, retry_after=retry_after)
         return reply
 
     async def _attempt(self, request: Request, limit_s: float, head_limit_s: float | None) -> _Reply:
@@ -266,7 +268,8 @@ class Transport:
     async def _chunks(
         self, request: Request, response: aiohttp.ClientResponse, limit_s: float, *, batched: bool
     ) -> AsyncGenerator[bytes, None]:
-        chunks, rate = response.content.iter_any(), ChunkRate()
+        chunks = response.content.iter_any()
+        rate = ChunkRate()
         while True:
             timeout = asyncio.timeout(limit_s)
             try:
@@ -284,8 +287,10 @@ class Transport:
             if not chunk:
                 return
             yield chunk
-            if batched and rate.is_busy(asyncio.get_running_loop().time()) and (connection := _open_socket(response)):
-                await wait_for_batch(connection)
+            if batched and rate.is_busy(asyncio.get_running_loop().time()):
+                connection = _open_socket(response)
+                if connection:
+                    await wait_for_batch(connection)
 
     def _end_streams(self) -> None:
         """Time out all streams that are waiting for data. Other requests keep their time: the server may only be slow."""
@@ -302,7 +307,8 @@ class Transport:
         The API server checks a connection's certificate at every request, so a new certificate needs new connections too.
         aiohttp pools connections by their TLS context, and closes those of an old context when they have been idle for 15 s.
         """
-        old, self._access = self._access, self._credentials.access
+        old = self._access
+        self._access = self._credentials.access
         if self._needs_new_connections or _certificates(old) != _certificates(self._access):
             self._needs_new_connections = False
             try:
@@ -320,7 +326,8 @@ def _url(access: Access, request: Request) -> URL:
 def _fail_reader_on_close(response: aiohttp.ClientResponse) -> None:
     """Fail the response's reader when its connection closes. aiohttp 3.14 does not after a malformed chunk."""
     connection = response.connection
-    ended = None if connection is None or connection.protocol is None else connection.protocol.closed
+    protocol = None if connection is None else connection.protocol
+    ended = None if protocol is None else protocol.closed
     content = response.content
 
     def on_close(gone: asyncio.Future[None]) -> None:
@@ -349,7 +356,10 @@ def _retrieve_error(ended: asyncio.Future[None]) -> None:
 def _open_socket(response: aiohttp.ClientResponse) -> SocketOptions | None:
     """Return the socket of a response. A broken TLS transport loses it before aiohttp learns of the break."""
     transport = response.connection.transport if response.connection else None
-    return None if transport is None or transport.is_closing() else transport.get_extra_info("socket")
+    if transport is None or transport.is_closing():
+        return None
+    connection: SocketOptions | None = transport.get_extra_info("socket")
+    return connection
 
 
 def _certificates(access: Access) -> tuple[object, ...]:

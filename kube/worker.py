@@ -64,7 +64,8 @@ class Worker(Generic[K]):
                 while (key := self._queue.take(_now())) is not None:
                     self._tasks[key] = group.create_task(self._do(key), name=f"request-{key}")
                     self._tasks[key].add_done_callback(partial(self._on_done, key))
-                if held_s := self._queue.held_s(_now()):
+                held_s = self._queue.held_s(_now())
+                if held_s:
                     await self._client.pause(held_s)
                     self._queue.release()
                     continue
@@ -80,14 +81,16 @@ class Worker(Generic[K]):
 
     def pending(self) -> Mapping[K, Mapping[str, Any]]:
         """Return the unfinished keys for /status: their state, and for failing ones how often, why and since when."""
-        now, wall = _now(), datetime.now(UTC)
-        found: dict[K, Mapping[str, Any]] = {}
-        for key, one in self._queue.pending().items():
-            found[key] = {"state": one.state.value}
-            if one.since is not None:
-                since = (wall - timedelta(seconds=now - one.since)).isoformat(timespec="seconds")
-                found[key] = {**found[key], "failures": one.failures, "error": one.error, "since": since}
-        return found
+        now = _now()
+        wall_time = datetime.now(UTC)
+        by_key: dict[K, Mapping[str, Any]] = {}
+        for key, pending in self._queue.pending().items():
+            fields: dict[str, Any] = {"state": pending.state.value}
+            if pending.since is not None:
+                since = wall_time - timedelta(seconds=now - pending.since)
+                fields |= {"failures": pending.failures, "error": pending.error, "since": since.isoformat(timespec="seconds")}
+            by_key[key] = fields
+        return by_key
 
     def tries(self, key: K) -> int:
         """Return how often a key has failed in a row."""
@@ -102,28 +105,30 @@ class Worker(Generic[K]):
 
     def _on_done(self, key: K, task: asyncio.Task[Exception | bool]) -> None:
         del self._tasks[key]
-        if not task.cancelled():
-            if isinstance(result := task.result(), Exception):
+        if task.cancelled():
+            self._queue.interrupted(key, _now())
+        else:
+            result = task.result()
+            if isinstance(result, Exception):
                 self._record_failure(key, result)
             else:
                 self._logged.clear()
                 self._queue.succeeded(key, _now(), contested=result)
-        else:
-            self._queue.interrupted(key, _now())
         self._update_events()
 
     def _record_failure(self, key: K, error: Exception) -> None:
         """Record a failure, and log it unless it is retried immediately."""
-        known = error if isinstance(error, KubeError) else KubeError(f"{type(error).__name__}: {error}")
-        if known is not error and known.message not in self._logged and self._log is not None:
-            self._log.warning("request_not_made", object=str(key), error=known.message, exc_info=error)
-        pause_s = self._queue.failed(key, known, _now(), random.random())  # noqa: S311 - jitter, not security
+        failure = error if isinstance(error, KubeError) else KubeError(f"{type(error).__name__}: {error}")
+        is_our_bug = failure is not error
+        if is_our_bug and failure.message not in self._logged and self._log is not None:
+            self._log.warning("request_not_made", object=str(key), error=failure.message, exc_info=error)
+        pause_s = self._queue.failed(key, failure, _now(), random.random())  # noqa: S311 - jitter, not security
         if pause_s:
             self.failures += 1
             if self._failure_event and self._log is not None:
-                self._log_failure(self._log, key, known, pause_s)
+                self._log_failure(self._log, key, failure, pause_s)
             if self._failed is not None:
-                self._failed(key, known, pause_s)
+                self._failed(key, failure, pause_s)
 
     def _log_failure(self, log: Logger, key: K, error: KubeError, retry_in_s: float) -> None:
         if error.message not in self._logged and len(self._logged) < LOGGED_MAX:

@@ -112,7 +112,8 @@ class WorkQueue(Generic[K]):
             item.reset_backoff |= reset_backoff
         elif not item.wanted:
             item.wanted = True
-            self._schedule(key, item, max(now + self._limits.delay_s, item.at or now))
+            rests_until = item.at or now
+            self._schedule(key, item, max(now + self._limits.delay_s, rests_until))
         elif reset_backoff and item.waits:
             self._schedule(key, item, now)
         self._update_busy(key, item)
@@ -126,7 +127,9 @@ class WorkQueue(Generic[K]):
                 if now < self._held_until or self._active >= self._limits.concurrent:
                     return None
                 heappop(self._heap)
-                item.at, item.wanted, item.active = None, False, True
+                item.at = None
+                item.wanted = False
+                item.active = True
                 self._active += 1
                 self._update_busy(key, item)
                 return key
@@ -152,9 +155,17 @@ class WorkQueue(Generic[K]):
     def succeeded(self, key: K, now: float, *, contested: bool = False) -> None:
         """Report success for a running key; `contested` if it reverted another client's write."""
         item = self._end(key)
-        item.conflicts, item.failures, item.error, item.since, item.reset_backoff = 0, 0, "", None, False
+        item.conflicts = 0
+        item.failures = 0
+        item.error = ""
+        item.since = None
+        item.reset_backoff = False
         self._connect_failures = 0
-        item.contested_s = min(2 * item.contested_s or CONTESTED_FIRST_S, CONTESTED_MAX_S) if contested else 0.0
+        if contested:
+            doubled_s = max(2 * item.contested_s, CONTESTED_FIRST_S)
+            item.contested_s = min(doubled_s, CONTESTED_MAX_S)
+        else:
+            item.contested_s = 0.0
         rest_s = max(self._limits.between_s, item.contested_s)
         if item.wanted or rest_s:
             self._schedule(key, item, now + rest_s)
@@ -168,23 +179,22 @@ class WorkQueue(Generic[K]):
         if isinstance(error, Conflict) and item.conflicts + 1 < CONFLICTS_IN_A_ROW_MAX:
             item.conflicts += 1
             return self._retry(key, item, now, 0.0)
-        retry_after_s = error.retry_after_s if isinstance(error, Unreachable) else None
-        pause_s = self._backoff_s(item, jitter)
-        if item.reset_backoff:
-            pause_s = self._limits.first_retry_s * (1 + jitter)
-        if retry_after_s is not None:
-            pause_s = max(pause_s, min(retry_after_s, RETRY_AFTER_LONGEST_S) + self._limits.first_retry_s * jitter)
-        if isinstance(error, Unreachable) and (error.phase == "connect" or error.status == 429):
+        pause_s = self._pause_s(item, error, jitter)
+        cannot_connect = isinstance(error, Unreachable) and error.phase == "connect"
+        is_overloaded = isinstance(error, Unreachable) and error.status == 429
+        if cannot_connect or is_overloaded:
             if now >= self._held_until:  # Otherwise other keys failed at the same time, and this is not new.
-                if error.phase == "connect":
-                    pause_s = min(RECONNECT_FIRST_S * 2 ** min(self._connect_failures, 16), RECONNECT_MAX_S) * (1 + jitter)
+                if cannot_connect:
+                    pause_s = _backoff_s(RECONNECT_FIRST_S, RECONNECT_MAX_S, self._connect_failures, jitter)
                     self._connect_failures += 1
                 self._held_until = now + pause_s
             pause_s = self._held_until - now
         else:
             item.failures += 1
-        item.conflicts, item.error = 0, error.message
-        item.since = now if item.since is None else item.since
+        item.conflicts = 0
+        item.error = error.message
+        if item.since is None:
+            item.since = now
         return self._retry(key, item, now, pause_s, waits=True)
 
     def interrupted(self, key: K, now: float) -> None:
@@ -210,34 +220,52 @@ class WorkQueue(Generic[K]):
         item = self._items.get(key)
         return 0 if item is None else item.failures
 
-    def _backoff_s(self, item: _Item, jitter: float) -> float:
-        pause_s: float = min(self._limits.first_retry_s * 2 ** min(item.failures, 16), self._limits.longest_retry_s)
-        return pause_s * (1 + jitter)
+    def _pause_s(self, item: _Item, error: KubeError, jitter: float) -> float:
+        """Return a key's backoff, or the server's Retry-After if that is longer."""
+        first_s = self._limits.first_retry_s
+        pause_s = _backoff_s(first_s, self._limits.longest_retry_s, item.failures, jitter)
+        if item.reset_backoff:
+            pause_s = first_s * (1 + jitter)
+        if isinstance(error, Unreachable) and error.retry_after_s is not None:
+            requested_s = min(error.retry_after_s, RETRY_AFTER_LONGEST_S)
+            pause_s = max(pause_s, requested_s + first_s * jitter)
+        return pause_s
 
     def _end(self, key: K) -> _Item:
         item = self._items[key]
         assert item.active, key
         self._active -= 1
-        item.active, item.wanted, item.again = False, item.again, False
+        item.active = False
+        item.wanted = item.again
+        item.again = False
         return item
 
     def _retry(self, key: K, item: _Item, now: float, pause_s: float, *, waits: bool = False) -> float:
         """Plan another try."""
-        item.wanted, item.reset_backoff = True, False
+        item.wanted = True
+        item.reset_backoff = False
         self._schedule(key, item, now + pause_s, waits=waits)
         self._update_busy(key, item)
         return pause_s
 
     def _schedule(self, key: K, item: _Item, at: float, *, waits: bool = False) -> None:
-        item.at, item.waits = at, waits
+        item.at = at
+        item.waits = waits
         self._sequence += 1
         heappush(self._heap, (at, self._sequence, key))
 
     def _update_busy(self, key: K, item: _Item) -> None:
-        if item.active or (item.wanted and not item.waits):
+        is_due = item.wanted and not item.waits
+        if item.active or is_due:
             self._busy.add(key)
         else:
             self._busy.discard(key)
+
+
+def _backoff_s(first_s: float, longest_s: float, failures: int, jitter: float) -> float:
+    doublings = min(failures, 16)
+    pause_s: float = min(first_s * 2**doublings, longest_s)
+    return pause_s * (1 + jitter)
 
 
 def _state(item: _Item) -> State:
