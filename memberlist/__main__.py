@@ -37,17 +37,17 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         config = _config(arguments)
         keyring = metallb_keyring(arguments.key_file.read_bytes()) if arguments.key_file else None
-    except (ConfigError, OSError) as wrong:
-        sys.stderr.write(f"memberlist: {wrong}\n")
+    except (ConfigError, OSError) as error:
+        sys.stderr.write(f"memberlist: {error}\n")
         return 2
-    return asyncio.run(_watch(config, keyring, arguments.seed, _Lines(json_lines=arguments.output == "json")))
+    lines = _Lines(json_lines=arguments.output == "json")
+    return asyncio.run(_watch(config, keyring, arguments.seed, lines))
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m memberlist", description="A standalone memberlist member.")
-    join = parser.add_subparsers(required=True, metavar="COMMAND").add_parser(
-        "join", help="join a cluster and print its events"
-    )
+    commands = parser.add_subparsers(required=True, metavar="COMMAND")
+    join = commands.add_parser("join", help="join a cluster and print its events")
     join.add_argument("--bind", required=True, type=_endpoint, metavar="IP[:PORT]", help="address to listen on (UDP and TCP)")
     join.add_argument(
         "--seed", action="append", default=[], type=_seed, metavar="HOST[:PORT]", help="member to join (repeatable)"
@@ -72,7 +72,8 @@ def _config(arguments: argparse.Namespace) -> Config:
 
 
 def _endpoint(text: str) -> Endpoint:
-    host, port = text, str(PORT)
+    host = text
+    port = str(PORT)
     if text.startswith("["):
         host, _, rest = text[1:].partition("]")
         port = rest.removeprefix(":") or port
@@ -87,8 +88,8 @@ def _endpoint(text: str) -> Endpoint:
 def _seed(text: str) -> tuple[str, int]:
     try:
         return parse(text)
-    except ConfigError as wrong:
-        raise argparse.ArgumentTypeError(str(wrong)) from None
+    except ConfigError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
 
 
 def _versions(text: str) -> tuple[int, int, int]:
@@ -111,7 +112,8 @@ class _Lines:
         if self.json_lines:
             line = json.dumps({"at": at, "event": what, **facts})
         else:
-            line = " ".join([f"{at:.3f}", what, *(f"{name}={fact}" for name, fact in facts.items())])
+            pairs = [f"{name}={fact}" for name, fact in facts.items()]
+            line = " ".join([f"{at:.3f}", what, *pairs])
         sys.stdout.write(line + "\n")
         sys.stdout.flush()
 
@@ -120,7 +122,10 @@ class _Lines:
         facts: dict[str, object] = {}
         for field in fields(event):
             value = getattr(event, field.name)
-            facts |= _facts(value) if isinstance(value, Member) else {field.name: _plain(value)}
+            if isinstance(value, Member):
+                facts |= _facts(value)
+            else:
+                facts[field.name] = _plain(value)
         self.write(type(event).__name__.lower(), **facts)
 
 

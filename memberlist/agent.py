@@ -186,7 +186,8 @@ class Agent:
         Raises:
             ConfigError: a seed string is invalid.
         """
-        places = [parse(seed, port=self._config.bind_port or PORT) if isinstance(seed, str) else seed for seed in seeds]
+        default_port = self._config.bind_port or PORT
+        places = [_host_and_port(seed, default_port) for seed in seeds]
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
         waiting: list[asyncio.Future[bool]] = []
@@ -206,11 +207,11 @@ class Agent:
 
     async def _resolved(self, seeds: Sequence[tuple[str, int]], timeout_s: float) -> list[Endpoint]:
         """Resolve the seeds to unique endpoints, excluding this member's own."""
-        found: dict[Endpoint, None] = {}
+        endpoints: dict[Endpoint, None] = {}  # A set that keeps its order.
         names: list[tuple[str, int]] = []
         for host, port in seeds:
             try:
-                found[Endpoint.of(host, port)] = None
+                endpoints[Endpoint.of(host, port)] = None
             except ValueError:
                 names.append((host, port))
         loop = asyncio.get_running_loop()
@@ -220,10 +221,11 @@ class Agent:
                     answers = await loop.getaddrinfo(host, port)
             except (OSError, UnicodeError, TimeoutError):
                 continue
-            found |= {Endpoint.of(str(answer[4][0]), port): None for answer in answers}
+            for *_, socket_address in answers:
+                endpoints[Endpoint.of(str(socket_address[0]), port)] = None
         if self._core is not None:
-            found.pop(self._core.members.own.endpoint, None)
-        return list(found)
+            endpoints.pop(self._core.members.own.endpoint, None)
+        return list(endpoints)
 
     async def leave(self, *, timeout_s: float) -> None:
         """Broadcast that this member is leaving, and wait until that is sent or times out. Call stop() afterwards."""
@@ -290,17 +292,19 @@ class Agent:
     def _serve(self, first: Callable[[float], list[Effect]] | None = None) -> None:
         """Run the core on all queued inputs and set the timer. An exception closes the agent and is reported by run()."""
         self._stepping = True
-        sound = False
+        completed = False
         try:
+            loop = asyncio.get_running_loop()
             if first is not None:
-                self._carry_out(first(asyncio.get_running_loop().time()))
+                self._carry_out(first(loop.time()))
             while self._inputs and self._core is not None:
-                self._carry_out(self._core.handle(self._inputs.popleft(), asyncio.get_running_loop().time()))
+                effects = self._core.handle(self._inputs.popleft(), loop.time())
+                self._carry_out(effects)
             self._set_timer()
-            sound = True
+            completed = True
         finally:
             self._stepping = False
-            if not sound:
+            if not completed:
                 self._close()
                 assert self._stopped is not None
                 if not self._stopped.done():
@@ -347,6 +351,12 @@ class Agent:
         answer = self._joins.pop(token, None)
         if answer is not None and not answer.done():
             answer.set_result(answered)
+
+
+def _host_and_port(seed: tuple[str, int] | str, default_port: int) -> tuple[str, int]:
+    if isinstance(seed, str):
+        return parse(seed, port=default_port)
+    return seed
 
 
 def _operating_system_nonce() -> bytes:

@@ -43,8 +43,11 @@ def install() -> None:
     for old, module in _MODULES.items():
         sys.modules[f"memberlist.{old}"] = module
         setattr(sys.modules["memberlist"], old, module)
-    for module in [one for name, one in sys.modules.copy().items() if name.startswith("memberlist.")]:
-        vars(module).update({old: getattr(module, new) for old, new in _NAMES.items() if hasattr(module, new)})
+    our_modules = [module for name, module in sys.modules.copy().items() if name.startswith("memberlist.")]
+    for module in our_modules:
+        for old, new in _NAMES.items():
+            if hasattr(module, new):
+                setattr(module, old, getattr(module, new))
     for owner, name, old, new in _KEYWORDS:
         setattr(owner, name, _with_keyword(getattr(owner, name), old, new))
     for holder, old, new in _METHODS:

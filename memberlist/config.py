@@ -107,12 +107,15 @@ class Config:
 
     def port_of(self, port: int) -> int:
         """Resolve a port from a message: 0 means this member's own port, as does any port in protocol 1."""
-        return port if port and self.protocol_version > 1 else self.bind_port
+        is_usable = port != 0 and self.protocol_version > 1
+        return port if is_usable else self.bind_port
 
     def allows(self, address: IPAddress) -> bool:
         """Return whether the address is in the allowed networks."""
         networks = self.allowed_networks
-        return networks is None or any(address in network for network in networks)
+        if networks is None:
+            return True
+        return any(address in network for network in networks)
 
 
 def _check_names_and_addresses(config: Config) -> None:
@@ -157,7 +160,8 @@ def _check_numbers(config: Config) -> None:
         "packet_bytes_max": _PACKET_MIN,
     }
     for field, low in least.items():
-        if not (value := getattr(config, field)) >= low:
+        value = getattr(config, field)
+        if not value >= low:  # Unlike `value < low`, this rejects NaN.
             raise ConfigError(f"{field} is {value}; it must be at least {low}")
     if config.packet_bytes_max > _PACKET_MAX:
         raise ConfigError(f"packet_bytes_max is {config.packet_bytes_max}; a datagram holds at most {_PACKET_MAX}")
@@ -219,7 +223,8 @@ def suspicion_min_s(config: Config, n: int) -> float:
     profile uses the watch interval.
     """
     size = n / FLAT_UP_TO * 10 if config.extensions.flat_log else n
-    scale = math.floor(1000 * max(1.0, math.log10(max(1, size)))) / 1000
+    factor = max(1.0, math.log10(max(1, size)))
+    scale = math.floor(1000 * factor) / 1000
     interval_s = config.extensions.watch_interval_s if config.extensions.watchers else config.probe_interval_s
     return config.suspicion_mult * scale * interval_s
 
@@ -231,8 +236,11 @@ def confirmations_needed(config: Config, living: int) -> int:
     that cannot come: with four members, a crash soon after another takes 11 s to detect instead of 5 s.
     """
     wanted = config.extensions.confirmations
-    needed = max(0, config.suspicion_mult - 2 if wanted is None else wanted)
-    return 0 if living - 2 < needed else needed
+    if wanted is None:
+        wanted = config.suspicion_mult - 2
+    needed = max(0, wanted)
+    could_confirm = living - 2  # All but the suspect and its first accuser.
+    return 0 if could_confirm < needed else needed
 
 
 def lone_detection_time_max_s(config: Config, n: int) -> float:
@@ -251,7 +259,8 @@ def lone_detection_time_max_s(config: Config, n: int) -> float:
 
 
 def _last_checks_s(config: Config) -> float:
-    return second_hand_delay_s(config) + (CHECK_S if config.extensions.kernel_check else 0.0)
+    kernel_check_s = CHECK_S if config.extensions.kernel_check else 0.0
+    return second_hand_delay_s(config) + kernel_check_s
 
 
 def second_hand_delay_s(config: Config) -> float:
@@ -347,23 +356,24 @@ def from_json(text: str | bytes, base: Config) -> Config:
     it to 0 or false. Raises ConfigError with the key, the value and what was expected.
     """
     try:
-        found = json.loads(text)
+        overrides = json.loads(text)
     except ValueError as broken:
         raise ConfigError(f"memberlist config.json is not JSON: {broken}") from broken
-    if not isinstance(found, dict):
+    if not isinstance(overrides, dict):
         raise ConfigError("memberlist config.json must hold an object with the keys of MetalLB's memberlist configuration")
-    if unknown := sorted(set(found) - set(_OVERRIDES)):
+    unknown = sorted(set(overrides) - set(_OVERRIDES))
+    if unknown:
         raise ConfigError(f"memberlist config.json: unknown key {unknown[0]!r}; known are {', '.join(_OVERRIDES)}")
     changes: dict[str, Any] = {}
     for key, (field, read) in _OVERRIDES.items():
-        if key not in found:
+        if key not in overrides:
             if read is _duration:
                 raise ConfigError(f'memberlist config.json: {key} is missing; every duration must be given, such as "1s"')
             continue
         try:
-            value = read(found[key])
+            value = read(overrides[key])
         except ValueError as wanted:
-            raise ConfigError(f"memberlist config.json: {key} is {found[key]!r}, expected {wanted}") from None
+            raise ConfigError(f"memberlist config.json: {key} is {overrides[key]!r}, expected {wanted}") from None
         if field is not None:
             changes[field] = value
     return replace(base, **changes)

@@ -406,7 +406,8 @@ class Core:
             return ""
         if self._patience_reason:
             return self._patience_reason
-        if member := self.members.asking_patience():
+        member = self.members.asking_patience()
+        if member:
             return f"{member} asks for patience"
         return ""
 
@@ -599,7 +600,8 @@ class Core:
             return effects
         # Gossip repeats each message many times, so react only to a new accuser.
         has_new_accuser = suspicion.confirmations > confirmations_before
-        if is_new_suspicion or (has_new_accuser and suspicion.wants_confirmation):
+        adds_needed_accuser = has_new_accuser and suspicion.wants_confirmation
+        if is_new_suspicion or adds_needed_accuser:
             effects += self._to_effects(self._prober.heard_rumour(accused, now), now)
         return effects
 

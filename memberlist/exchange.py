@@ -96,7 +96,8 @@ class Exchanges:
 
     def push_pull(self, peer: Endpoint, now: float) -> list[Effect]:
         """Push/pull with a member, unless one is already in progress."""
-        if any(one.peer == peer and one.purpose in {Purpose.PUSH_PULL, Purpose.JOIN} for one in self._open.values()):
+        syncing = (stream.peer for stream in self._open.values() if stream.purpose in {Purpose.PUSH_PULL, Purpose.JOIN})
+        if peer in syncing:
             return []
         deadline = now + self._config.stream_timeout_s
         return self._dial(Purpose.PUSH_PULL, peer, self._table(join=False), now, deadline)
@@ -104,11 +105,10 @@ class Exchanges:
     def send(self, to: Endpoint, payload: bytes, now: float) -> list[Effect]:
         """Send a user message once per key that the receiver may use, since no reply shows which key is right."""
         deadline = now + self._config.stream_timeout_s
-        each = [
-            self._open_stream(Purpose.MESSAGE, to, UserMessage(payload), deadline, 0, (key,))
-            for key in self._keying.to(to, now)
-        ]
-        return [effect for effects in each for effect in effects]
+        effects: list[Effect] = []
+        for key in self._keying.to(to, now):
+            effects += self._open_stream(Purpose.MESSAGE, to, UserMessage(payload), deadline, 0, (key,))
+        return effects
 
     def _table(self, *, join: bool) -> PushPull:
         return PushPull(push_pull.table(self._members), join=join, user_state=self.user_state)
@@ -140,11 +140,13 @@ class Exchanges:
 
     def _try_next_key(self, stream: Stream) -> list[Effect]:
         """Resend the message with the next key, if any is left, preferring the one that the peer just used."""
-        shown = stream.reader.key
-        left = tuple(sorted(stream.keys[1:], key=lambda key: key != shown))
-        if stream.message is None or not left or shown == stream.keys[0] is not None:
+        peers_key = stream.reader.key
+        tried_key, *untried = stream.keys
+        key_was_right = peers_key is not None and peers_key == tried_key
+        if stream.message is None or not untried or key_was_right:
             return []
-        return self._open_stream(stream.purpose, stream.peer, stream.message, stream.deadline, stream.reference, left)
+        untried.sort(key=lambda key: key != peers_key)
+        return self._open_stream(stream.purpose, stream.peer, stream.message, stream.deadline, stream.reference, tuple(untried))
 
     def _reader(self, *, from_dialer: bool) -> streams.StreamReader:
         return streams.StreamReader(
@@ -158,22 +160,26 @@ class Exchanges:
 
     def accepted(self, event: StreamAccepted, now: float) -> list[Effect]:
         """Accept an incoming stream, unless the total or per-source limit is reached."""
-        serving = [stream for stream in self._open.values() if stream.purpose is Purpose.SERVE]
-        same = sum(stream.peer.address == event.source.address for stream in serving)
-        limits = self._config
-        if len(serving) >= limits.inbound_streams_max or same >= limits.inbound_streams_per_source_max * self._members_at(
-            event
-        ):
-            return [CloseStream(event.stream), _busy(event.source, f"{len(serving)} streams are open, {same} to this address")]
+        serving = self._incoming_streams()
+        from_source = sum(stream.peer.address == event.source.address for stream in serving)
+        if len(serving) >= self._config.inbound_streams_max or from_source >= self._streams_allowed_from(event.source):
+            why = f"{len(serving)} streams are open, {from_source} to this address"
+            return [CloseStream(event.stream), _busy(event.source, why)]
         deadline = now + self._config.stream_timeout_s
         reader = self._reader(from_dialer=True)
         self._open[event.stream] = Stream(event.stream, Purpose.SERVE, event.source, reader, deadline)
         return []
 
-    def _members_at(self, event: StreamAccepted | Stream) -> int:
+    def _incoming_streams(self) -> list[Stream]:
+        return [stream for stream in self._open.values() if stream.purpose is Purpose.SERVE]
+
+    def _streams_allowed_from(self, peer: Endpoint) -> int:
+        return self._config.inbound_streams_per_source_max * self._members_at(peer)
+
+    def _members_at(self, peer: Endpoint) -> int:
         """Return the number of members at the peer's address; at least one, since the peer may be joining."""
-        address = (event.source if isinstance(event, StreamAccepted) else event.peer).address
-        return max(1, sum(record.endpoint.address == address for record in self._members))
+        count = sum(record.endpoint.address == peer.address for record in self._members)
+        return max(1, count)
 
     def connected(self, event: StreamConnected) -> list[Effect]:
         """Handle an established connection: tell the prober, or close the stream of a user message."""
@@ -201,21 +207,18 @@ class Exchanges:
         del self._open[stream.number]
         if stream.purpose is Purpose.SERVE:
             return self._serve(stream, message, now)
-        if isinstance(message, ErrorReply) and (again := self._try_next_key(stream)):
-            return [CloseStream(stream.number), *again]
+        retry = self._try_next_key(stream) if isinstance(message, ErrorReply) else []
+        if retry:
+            return [CloseStream(stream.number), *retry]
         return [CloseStream(stream.number), *self._conclude(stream, message, now)]
 
     def _one_table_at_a_time(self, stream: Stream) -> list[Effect]:
         """Reject a second concurrent push/pull from the same member."""
         if stream.purpose is not Purpose.SERVE or stream.reader.bytes_read <= _TABLE_BYTES:
             return []
-        unfinished = sum(
-            other.purpose is Purpose.SERVE
-            and other.peer.address == stream.peer.address
-            and other.reader.bytes_read > _TABLE_BYTES
-            for other in self._open.values()
-        )
-        if unfinished <= self._members_at(stream):
+        from_peer = [incoming for incoming in self._incoming_streams() if incoming.peer.address == stream.peer.address]
+        unfinished_tables = sum(incoming.reader.bytes_read > _TABLE_BYTES for incoming in from_peer)
+        if unfinished_tables <= self._members_at(stream.peer):
             return []
         del self._open[stream.number]
         return [CloseStream(stream.number), _busy(stream.peer, "another push/pull from this address is in progress")]
@@ -225,21 +228,25 @@ class Exchanges:
         stream = self._open.pop(event.stream, None)
         if stream is None:
             return []
-        if event.failure is None and (again := self._try_next_key(stream)):
-            return again
-        return self._give_up(stream, event.failure, event.failure.value if event.failure else "closed without an answer")
+        if event.failure is not None:
+            return self._give_up(stream, event.failure, event.failure.value)
+        retry = self._try_next_key(stream)
+        return retry or self._give_up(stream, None, "closed without an answer")
 
     def tick(self, now: float) -> list[Effect]:
         """Close streams that took too long."""
         effects: list[Effect] = []
-        for stream in [stream for stream in self._open.values() if stream.deadline <= now]:
+        overdue = [stream for stream in self._open.values() if stream.deadline <= now]
+        for stream in overdue:
             del self._open[stream.number]
             effects += [CloseStream(stream.number), *self._give_up(stream, Failure.TIMED_OUT, "timed out")]
         return effects
 
     def wake_at(self) -> float | None:
         """Return the nearest deadline."""
-        return min(stream.deadline for stream in self._open.values()) if self._open else None
+        if not self._open:
+            return None
+        return min(stream.deadline for stream in self._open.values())
 
     # Outcomes.
 
@@ -270,9 +277,11 @@ class Exchanges:
             problem, merged = self._merge(stream, message, now)
         else:
             said = message.text if isinstance(message, ErrorReply) else type(message).__name__
-            problem, merged = f"answered with {said!r} instead of its members", []
+            problem = f"answered with {said!r} instead of its members"
+            merged = []
         if stream.purpose is Purpose.JOIN:
-            return [*merged, JoinFailed(stream.reference, problem) if problem else JoinAnswered(stream.reference)]
+            result = JoinFailed(stream.reference, problem) if problem else JoinAnswered(stream.reference)
+            return [*merged, result]
         return [_refused(stream, problem)] if problem else merged
 
     def _merge(self, stream: Stream, received: PushPull, now: float) -> tuple[str | None, list[Effect]]:
@@ -282,23 +291,26 @@ class Exchanges:
         if problem:
             return problem, []
         if self._keying.several:
-            teller, key = self._teller(stream), stream.reader.key
-            rows = tuple(row for row in received.states if not self._doubted(row, teller, key, now))
+            teller = self._teller(stream)
+            rows = tuple(row for row in received.states if not self._doubted(row, teller, stream.reader.key, now))
             received = replace(received, states=rows)
         merged = push_pull.merge(self._members, received, self._config.port_of, now)
-        if self._keying.several and (teller := self._teller(stream)) is not None and teller.key is None:
-            self._keying.heard(teller, stream.reader.key, now)
+        if self._keying.several:
+            teller = self._teller(stream)  # Again, because the merge may have added it.
+            if teller is not None and teller.key is None:
+                self._keying.heard(teller, stream.reader.key, now)
         if received.user_state:
             merged.append(Notify(UserStateReceived(stream.peer, received.user_state, received.join)))
         return None, merged
 
     def _teller(self, stream: Stream) -> Record | None:
         """Return the member at the other end. For an incoming stream, prefer a member at its address whose key is unknown."""
-        if (dialled := self._members.at(stream.peer)) is not None:
+        dialled = self._members.at(stream.peer)
+        if dialled is not None:
             return dialled
-        own, address = self._members.own, stream.peer.address
-        here = [record for record in self._members if record is not own and record.endpoint.address == address]
-        return min(here, key=lambda record: record.key is not None, default=None)
+        at_address = [record for record in self._members if record.endpoint.address == stream.peer.address]
+        candidates = [record for record in at_address if record is not self._members.own]
+        return min(candidates, key=lambda record: record.key is not None, default=None)
 
     def _doubted(self, row: NodeState, teller: Record | None, key: bytes | None, now: float) -> bool:
         """Return whether a row reports a member dead or suspect that the sender may share no key with."""
@@ -312,11 +324,13 @@ class Exchanges:
 
     def _unreadable(self, stream: Stream, problem: WireError) -> list[Effect]:
         del self._open[stream.number]
-        if isinstance(problem, AuthError) and (again := self._try_next_key(stream)):
-            return [CloseStream(stream.number), *again]
         effects: list[Effect] = []
-        if isinstance(problem, AuthError) and stream.purpose in {Purpose.JOIN, Purpose.PUSH_PULL}:
-            effects.append(Notify(KeyRefused(stream.peer)))
+        if isinstance(problem, AuthError):
+            retry = self._try_next_key(stream)
+            if retry:
+                return [CloseStream(stream.number), *retry]
+            if stream.purpose in {Purpose.JOIN, Purpose.PUSH_PULL}:
+                effects.append(Notify(KeyRefused(stream.peer)))
         if stream.purpose is Purpose.SERVE and stream.reader.owes_error:
             effects.append(self._reply(stream, ErrorReply(str(problem))))
         rejected = Notify(Rejected(stream.peer, f"{type(problem).__name__}: {problem}"))

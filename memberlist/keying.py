@@ -29,7 +29,8 @@ class Keying:
     """Tracks which key each member uses."""
 
     def __init__(self, keyring: Keyring | None, members: Members) -> None:
-        self._keyring = keyring if keyring is not None and keyring.per_member else None
+        has_key_per_member = keyring is not None and keyring.per_member
+        self._keyring = keyring if has_key_per_member else None
         self._members = members
         self._heard_at: dict[bytes, float] = {}
         self._passed_on: dict[tuple[str, str], float] = {}
@@ -46,27 +47,32 @@ class Keying:
         if sender is None or not understands_any_key(sender.meta):
             self._heard_at[key] = now
         if sender is not None:
-            sender.key, sender.missed = key, False
+            sender.key = key
+            sender.missed = False
 
     def to(self, endpoint: Endpoint, now: float) -> tuple[bytes | None, ...]:
         """Return the keys to send a datagram with, one copy each; None means the primary key."""
         if self._keyring is None:
             return _THE_FIRST
-        record, keys = self._members.at(endpoint), self._keyring.keys
+        record = self._members.at(endpoint)
+        keys = self._keyring.keys
         if record is not None and record.missed:
             return keys
         if record is not None and record.key in keys:
             return (record.key,)
         in_use = self._in_use(now)
-        return tuple(key for key in keys if key in in_use) or keys[:1]
+        likely = tuple(key for key in keys if key in in_use)
+        return likely or keys[:1]
 
     def in_turn(self, endpoint: Endpoint, now: float) -> tuple[bytes | None, ...]:
         """Return all keys in the order in which a stream to this endpoint tries them."""
         if self._keyring is None:
             return _THE_FIRST
         record = self._members.at(endpoint)
-        known = (record.key,) if record is not None and record.key in self._keyring.keys else ()
-        return tuple(dict.fromkeys((*known, *self.to(endpoint, now), *self._keyring.keys)))
+        last_used = None if record is None else record.key
+        known = (last_used,) if last_used in self._keyring.keys else ()
+        in_order = (*known, *self.to(endpoint, now), *self._keyring.keys)
+        return tuple(dict.fromkeys(in_order))
 
     def _in_use(self, now: float) -> set[bytes]:
         return {key for key, at in self._heard_at.items() if now - at <= _IN_USE_S}
@@ -77,11 +83,16 @@ class Keying:
         """Return whether the accuser may share no key with the accused. `key` is that of an accuser that is not yet a member."""
         if self._keyring is None or accused is self._members.own or accuser is self._members.own or accuser is accused:
             return False
-        if understands_any_key(accused.meta) or (accuser is not None and understands_any_key(accuser.meta)):
+        accuser_has_all_keys = accuser is not None and understands_any_key(accuser.meta)
+        if accuser_has_all_keys or understands_any_key(accused.meta):
             return False
-        own_key = key if accuser is None or accuser.key is None else accuser.key
-        possible = {own_key} if own_key is not None else self._in_use(now)
-        return len(possible | ({accused.key} if accused.key is not None else self._in_use(now))) > 1
+        accusers_key = key if accuser is None or accuser.key is None else accuser.key
+        possible = self._possible_keys(accusers_key, now) | self._possible_keys(accused.key, now)
+        return len(possible) > 1
+
+    def _possible_keys(self, last_used: bytes | None, now: float) -> set[bytes]:
+        """Return the keys that a member may have: the one that it last used, or else any that is in use."""
+        return self._in_use(now) if last_used is None else {last_used}
 
     def passed_on(self, heard: Suspect | Dead, now: float) -> bool:
         """Forward an accusation if the accuser may share no key with the accused; return whether it was forwarded."""
@@ -100,10 +111,11 @@ class Keying:
     def pass_on(self, accused: Record, accuser: Record | None, incarnation: int, now: float) -> None:
         """Send the accusation to the accused, or the refutation to the accuser; at most 10 times a second per pair."""
         by = self._members.own.name if accuser is None else accuser.name
-        if now - self._passed_on.get((accused.name, by), now - 1) < _PASS_ON_GAP_S:
+        last_passed_at = self._passed_on.get((accused.name, by))
+        if last_passed_at is not None and now - last_passed_at < _PASS_ON_GAP_S:
             return
-        lately = {pair: at for pair, at in self._passed_on.items() if now - at < _PASS_ON_GAP_S}
-        self._passed_on = lately | {(accused.name, by): now}
+        self._passed_on = {pair: at for pair, at in self._passed_on.items() if now - at < _PASS_ON_GAP_S}
+        self._passed_on[accused.name, by] = now
         if incarnation >= accused.incarnation:
             self._members.tell_now(Suspect(incarnation, accused.name, by), accused.endpoint)
         elif accuser is not None:

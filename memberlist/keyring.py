@@ -96,7 +96,9 @@ class Keyring:
         return b"\x01" + nonce + self._cipher(key).encrypt(nonce, plaintext, associated)
 
     def _cipher(self, key: bytes | None) -> AESGCM:
-        return self._ciphers.get(key or b"") or self._ciphers[self._keys[0]]
+        if key is not None and key in self._ciphers:
+            return self._ciphers[key]
+        return self._ciphers[self._keys[0]]
 
     def encrypt_padded(self, plaintext: bytes, *, nonce: bytes, associated: bytes, key: bytes | None = None) -> bytes:
         """Return the version 0 form: as version 1, but padded to whole blocks (PKCS #7). For peers of protocol 1."""
@@ -106,7 +108,8 @@ class Keyring:
 
     def decrypt(self, data: bytes, *, associated: bytes) -> bytes:
         """Like open(), but return only the plaintext."""
-        return self.open(data, associated=associated)[0]
+        plaintext, _ = self.open(data, associated=associated)
+        return plaintext
 
     def open(self, data: bytes, *, associated: bytes) -> tuple[bytes, bytes]:
         """Return the plaintext, which is never empty, and the key that opened it.
@@ -119,15 +122,19 @@ class Keyring:
         version = data[0]
         if version > 1:
             raise UnsupportedError(f"encryption version {version} is unknown")
-        if len(data) < OVERHEAD + (_BLOCK if version == 0 else 0):
+        is_padded = version == 0
+        shortest = OVERHEAD + _BLOCK if is_padded else OVERHEAD
+        if len(data) < shortest:
             raise DecodeError(f"encrypted message of {len(data)} bytes is too short")
-        nonce, ciphertext = data[1 : 1 + NONCE_LENGTH], data[1 + NONCE_LENGTH :]
+        nonce = data[1 : 1 + NONCE_LENGTH]
+        ciphertext = data[1 + NONCE_LENGTH :]
         for key in self._keys:
             try:
                 plaintext = self._ciphers[key].decrypt(nonce, ciphertext, associated)
             except InvalidTag:
                 continue
-            plaintext = plaintext if version else _unpadded(plaintext)
+            if is_padded:
+                plaintext = _unpadded(plaintext)
             if not plaintext:
                 raise DecodeError("decrypted message is empty")
             return plaintext, key

@@ -43,10 +43,15 @@ class LagGuard:
         while self._stalls and self._stalls[0][0] < now - _REMEMBERED_S:
             self._stalls.popleft()
         self._stalls.append((now, late_s))
-        window_s = _STARVED_WITHIN * interval_s
-        if late_s > interval_s or 2 * sum(late for ended, late in self._stalls if ended > now - window_s) > window_s:
+        if late_s > interval_s or self._is_starved(now, interval_s):
             self.judging_from = max(self.judging_from, now + 2 * interval_s)
+
+    def _is_starved(self, now: float, interval_s: float) -> bool:
+        window_s = _STARVED_WITHIN * interval_s
+        stalled_s = sum(late_s for ended, late_s in self._stalls if ended > now - window_s)
+        return 2 * stalled_s > window_s
 
     def stalled(self, since: float, longer_than_s: float) -> bool:
         """Return whether a stall longer than `longer_than_s` ended after `since`."""
-        return any(ended > since and late_s > longer_than_s for ended, late_s in self._stalls)
+        recent_s = (late_s for ended, late_s in self._stalls if ended > since)
+        return any(late_s > longer_than_s for late_s in recent_s)

@@ -35,11 +35,13 @@ class LossMeter:
         if self._since is None:
             self._since = now
         second = int(now)
-        pings, lost = 1, int(not answered)
+        pings = 1
+        lost = 0 if answered else 1
         same_second = bool(self._seconds) and self._seconds[-1][0] == second
         if same_second:
             _, pings_before, lost_before = self._seconds.pop()
-            pings, lost = pings + pings_before, lost + lost_before
+            pings += pings_before
+            lost += lost_before
         self._seconds.append((second, pings, lost))
         if same_second:
             return
@@ -49,8 +51,10 @@ class LossMeter:
         if self.lossy:
             share = self.share(CLEAN_OVER_S)
             changed = elapsed_s >= CLEAN_OVER_S and share is not None and share < CLEAN_BELOW
+        elif elapsed_s >= LOSSY_OVER_S:
+            changed = self._exceeds(LOSSY_OVER_S) or self._exceeds(LONG_S)
         else:
-            changed = elapsed_s >= LOSSY_OVER_S and (self._exceeds(LOSSY_OVER_S) or self._exceeds(LONG_S))
+            changed = False
         if changed:
             self.lossy = not self.lossy
             self._seconds.clear()
@@ -68,11 +72,13 @@ class LossMeter:
         if not self._seconds:
             return 0, 0
         start = self._seconds[-1][0] - window_s
-        pings = lost = 0
+        pings = 0
+        lost = 0
         for second, sent, unanswered in reversed(self._seconds):
             if second <= start:
                 break
-            pings, lost = pings + sent, lost + unanswered
+            pings += sent
+            lost += unanswered
         return pings, lost
 
     def share(self, window_s: float = LOSSY_OVER_S) -> float | None:

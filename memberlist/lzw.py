@@ -21,8 +21,10 @@ def compress(data: bytes) -> bytes:
     """Return the LZW stream of the data: a clear code, the data, an end code."""
     output = bytearray()
     bits = _CLEAR
-    bit_count = width = _LITERAL_BITS + 1
-    highest, limit = _END, 1 << width
+    width = _LITERAL_BITS + 1
+    bit_count = width
+    highest = _END
+    limit = 1 << width
     table: dict[tuple[int, int], int] = {}
     prefix = -1
     for byte in data:
@@ -43,15 +45,17 @@ def compress(data: bytes) -> bytes:
             bits |= _CLEAR << bit_count
             bit_count += width
             width = _LITERAL_BITS + 1
-            highest, limit = _END, 1 << width
+            highest = _END
+            limit = 1 << width
             table.clear()
         else:
             table[prefix, byte] = highest
         prefix = byte
-        whole = bit_count >> 3
-        output += (bits & ((1 << (whole << 3)) - 1)).to_bytes(whole, "little")
-        bits >>= whole << 3
-        bit_count &= 7
+        whole_bytes, bit_count = divmod(bit_count, 8)
+        whole_bits = 8 * whole_bytes
+        complete = bits & ((1 << whole_bits) - 1)
+        output += complete.to_bytes(whole_bytes, "little")
+        bits >>= whole_bits
     if prefix >= 0:
         bits |= prefix << bit_count
         bit_count += width
@@ -64,7 +68,9 @@ def compress(data: bytes) -> bytes:
             width = _LITERAL_BITS + 1
     bits |= _END << bit_count
     bit_count += width
-    return bytes(output + bits.to_bytes((bit_count + 7) >> 3, "little"))
+    remaining_bytes = (bit_count + 7) // 8
+    output += bits.to_bytes(remaining_bytes, "little")
+    return bytes(output)
 
 
 def decompress(data: bytes, *, limit: int) -> bytes:
@@ -76,7 +82,8 @@ def decompress(data: bytes, *, limit: int) -> bytes:
     table: list[bytes] = []
     previous = b""
     width = _LITERAL_BITS + 1
-    bits = bit_count = 0
+    bits = 0
+    bit_count = 0
     for byte in data:
         bits |= byte << bit_count
         bit_count += 8

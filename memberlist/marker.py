@@ -25,14 +25,20 @@ def marked(profile: str, meta: bytes, *, any_key: bool = False) -> bytes:
     """Prefix the metadata with the profile's marker; without a profile, return it unchanged."""
     if not profile:
         return meta
-    keys = _ANY_KEY if any_key else _ONE_KEY if meta.startswith((_ANY_KEY, _ONE_KEY)) else b""
+    if any_key:
+        keys = _ANY_KEY
+    elif meta.startswith((_ANY_KEY, _ONE_KEY)):
+        keys = _ONE_KEY
+    else:
+        keys = b""
     return _START + profile.encode() + _END + keys + meta
 
 
 @lru_cache(maxsize=256)
 def understands_any_key(meta: bytes) -> bool:
     """Return whether the marker says that its member accepts all keys."""
-    return meta.startswith(_START) and meta.partition(_END)[2].startswith(_ANY_KEY)
+    _, _, after_profile = meta.partition(_END)
+    return meta.startswith(_START) and after_profile.startswith(_ANY_KEY)
 
 
 def read_mark(meta: bytes) -> tuple[str, bytes]:
@@ -45,4 +51,6 @@ def read_mark(meta: bytes) -> tuple[str, bytes]:
     name, end, rest = meta[len(_START) :].partition(_END)
     if not end or not 0 < len(name) <= 32 or not name.isalnum():
         return "", meta
-    return name.decode("ascii"), rest[len(_ANY_KEY) :] if rest.startswith((_ANY_KEY, _ONE_KEY)) else rest
+    if rest.startswith((_ANY_KEY, _ONE_KEY)):
+        rest = rest[len(_ANY_KEY) :]  # Both have this length.
+    return name.decode("ascii"), rest

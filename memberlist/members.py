@@ -321,14 +321,16 @@ class Members:
             return self._alive_at_new_address(record, heard, now)
         if heard.incarnation <= record.incarnation:
             return []  # The usual case: gossip repeats everything many times.
-        if reason := self._rejection_reason(heard, new_address=False):
+        reason = self._rejection_reason(heard, new_address=False)
+        if reason:
             self.refused[reason] += 1
             return []
         return self._update(record, heard, now, moved=False)
 
     def _alive_at_new_address(self, record: Record, heard: Alive, now: float) -> list[Effect]:
         """Apply an address reclaim, whatever its incarnation, or report a name conflict."""
-        if reason := self._rejection_reason(heard, new_address=True):
+        reason = self._rejection_reason(heard, new_address=True)
+        if reason:
             self.refused[reason] += 1
             return []
         if not self._may_reclaim(record, now):
@@ -337,7 +339,8 @@ class Members:
 
     def _add(self, heard: Alive, now: float) -> list[Effect]:
         """Add an unknown member, unless it is rejected."""
-        if reason := self._rejection_reason(heard, new_address=True):
+        reason = self._rejection_reason(heard, new_address=True)
+        if reason:
             self.refused[reason] += 1
             return []
         record = Record(

@@ -75,35 +75,46 @@ class Outbox:
             size = len(part) + PART_OVERHEAD
             if parts and size > room:
                 packets += self._sealed(to, parts, self._keying.to(to, now), checksum=checksum)
-                parts, room = [], self._room
+                parts = []
+                room = self._room
             if size <= room:
                 parts.append(part)
                 room -= size
-        return [*packets, *self._sealed(to, parts, self._keying.to(to, now), checksum=checksum)] if parts else packets
+        if parts:
+            packets += self._sealed(to, parts, self._keying.to(to, now), checksum=checksum)
+        return packets
 
     def packet(self, transmit: Transmit, now: float, key: bytes | None = None) -> list[SendPacket]:
         """Return the datagrams for a Transmit. For a reply, `key` is that of the request."""
         parts = [wire.encode(message) for message in transmit.messages]
         if transmit.piggyback:
-            parts += self._statements(self._room - sum(len(part) + PART_OVERHEAD for part in parts))
+            parts += self._statements(self._room - _size_of(parts))
         keys = self._keying.to(transmit.to, now) if key is None else (key,)
         return self._sealed(transmit.to, parts, keys, checksum=transmit.checksum)
 
     def gossip(self, to: Endpoint, now: float, *, checksum: bool) -> list[SendPacket]:
         """Return a datagram of queued broadcasts, if there are any."""
         parts = self._statements(self._room)
-        return self._sealed(to, parts, self._keying.to(to, now), checksum=checksum) if parts else []
+        if not parts:
+            return []
+        return self._sealed(to, parts, self._keying.to(to, now), checksum=checksum)
 
     def _statements(self, room: int) -> list[bytes]:
         """Return broadcasts that fit into `room` bytes: membership updates first, then user messages."""
         if not self.has_gossip():
             return []
         limit = transmit_limit(self._mult, len(self._members))
-        told = self._queue.take(part_overhead=PART_OVERHEAD, limit=room, transmits_max=limit)
-        room -= sum(len(part) + PART_OVERHEAD for part in told)
-        count = _PARTS_MAX - len(told)
-        return told + self._messages.take(part_overhead=PART_OVERHEAD, limit=room, transmits_max=limit, count_max=count)
+        updates = self._queue.take(part_overhead=PART_OVERHEAD, limit=room, transmits_max=limit)
+        room -= _size_of(updates)
+        count = _PARTS_MAX - len(updates)
+        user_messages = self._messages.take(part_overhead=PART_OVERHEAD, limit=room, transmits_max=limit, count_max=count)
+        return updates + user_messages
 
     def _sealed(self, to: Endpoint, parts: list[bytes], keys: Sequence[bytes | None], *, checksum: bool) -> list[SendPacket]:
         message = make_compound(parts)
         return [SendPacket(to, seal_packet(message, self._envelope, self._nonces, checksum=checksum, key=key)) for key in keys]
+
+
+def _size_of(parts: Sequence[bytes]) -> int:
+    """Return the bytes that these parts take in a compound."""
+    return sum(len(part) + PART_OVERHEAD for part in parts)

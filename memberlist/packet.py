@@ -57,8 +57,10 @@ class Envelope:
     def overhead(self) -> int:
         """Bytes that label and encryption add to a datagram."""
         label = 2 + len(self.label) if self.label else 0
-        sealing = OVERHEAD + (_PAD_MAX if self.padded else 0)
-        return label + (sealing if self.keyring is not None else 0)
+        if self.keyring is None:
+            return label
+        padding = _PAD_MAX if self.padded else 0
+        return label + OVERHEAD + padding
 
     def sealed(self, message: bytes, *, nonce: bytes, associated: bytes, key: bytes | None = None) -> bytes:
         """Encrypt the message with `key`, or with the primary key."""
@@ -68,7 +70,8 @@ class Envelope:
 
     def sealed_length(self, length: int) -> int:
         """Return how long a message of this length is once it is encrypted."""
-        return length + OVERHEAD + (_PAD_MAX - length % _PAD_MAX if self.padded else 0)
+        padding = _PAD_MAX - length % _PAD_MAX if self.padded else 0
+        return length + OVERHEAD + padding
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,7 +125,8 @@ def _unwrapped(part: bytes, budget: int) -> Parts | None:
             raise DecodeError(f"packet expands to more than {EXPANDED_MAX} bytes")
         return parts
     if kind == Type.COMPRESS:
-        return Parts((lzw.decompress(wire.decode_compressed(part[1:]), limit=budget),))
+        compressed = wire.decode_compressed(part[1:])
+        return Parts((lzw.decompress(compressed, limit=budget),))
     return None
 
 
@@ -140,7 +144,9 @@ def seal_packet(message: bytes, envelope: Envelope, nonces: NonceSource, *, chec
 
 def add_label(data: bytes, label: bytes) -> bytes:
     """Return the data with a label header in front; unchanged for the empty label."""
-    return bytes([Type.LABEL, len(label)]) + label + data if label else data
+    if not label:
+        return data
+    return bytes([Type.LABEL, len(label)]) + label + data
 
 
 def remove_label(data: bytes, expected: bytes) -> bytes:
@@ -150,7 +156,8 @@ def remove_label(data: bytes, expected: bytes) -> bytes:
         end = 2 + data[1] if len(data) > 1 else 0
         if end <= 2 or len(data) < end:
             raise DecodeError("label header is cut short or empty")
-        label, data = data[2:end], data[end:]
+        label = data[2:end]
+        data = data[end:]
     if label != expected:
         raise AuthError(f"label is {label!r}, expected {expected!r}")
     return data

@@ -22,12 +22,19 @@ def in_effect(configured: str, *, foreign: str, lossy: bool, backing_off: bool =
     backing_off: a death has proved false (safeguards.py); likewise.
     patience: why a member wants patience, or ""; likewise.
     """
-    if patience and slower(configured, CAREFUL) != configured:
+    if patience and _is_fast(configured):
         return PATIENT, patience
-    if backing_off and slower(configured, CAREFUL) != configured:
+    if backing_off and _is_fast(configured):
         return PATIENT, "a member was silent or slow, but not dead"
-    if foreign and slower(configured, CAREFUL) != configured:
+    if foreign and _is_fast(configured):
         return CAREFUL, f"{foreign} runs another memberlist implementation"
-    if lossy and slower(configured, CAREFUL) != configured:
+    if lossy and _is_fast(configured):
         return CAREFUL, "ping loss exceeded 12 % over 30 s"
-    return configured, "all members support this profile" if not foreign else "compatible with other implementations"
+    if foreign:
+        return configured, "compatible with other implementations"
+    return configured, "all members support this profile"
+
+
+def _is_fast(profile: str) -> bool:
+    """Return whether a profile is faster than `balanced`."""
+    return slower(profile, CAREFUL) != profile

@@ -86,11 +86,12 @@ def configured(profile: str, name: str, bind_address: IPAddress | str, bind_port
     """
     if profile not in PROFILES:
         raise ConfigError(f"profile is {profile!r}; known are {', '.join(PROFILE_NAMES)}")
-    plain = PROFILES[profile].applied(lan(name, bind_address, bind_port, profile=profile))
-    return lan(name, bind_address, bind_port, **(_numbers(plain) | settings))
+    base = lan(name, bind_address, bind_port, profile=profile)
+    profile_settings = _profile_settings(PROFILES[profile].applied(base))
+    return lan(name, bind_address, bind_port, **(profile_settings | settings))
 
 
-def _numbers(config: Config) -> dict[str, Any]:
+def _profile_settings(config: Config) -> dict[str, Any]:
     fields = (
         "profile",
         "probe_interval_s",

@@ -20,12 +20,18 @@ _SCALE_FROM: Final = 32  # members; larger clusters push/pull less often
 
 def interval_s(base_s: float, n: int) -> float:
     """Return the push/pull interval for n members: `base_s` up to 32, plus one `base_s` for every doubling."""
-    return base_s if n <= _SCALE_FROM else base_s * (math.ceil(math.log2(n) - math.log2(_SCALE_FROM)) + 1)
+    if n <= _SCALE_FROM:
+        return base_s
+    doublings = math.ceil(math.log2(n) - math.log2(_SCALE_FROM))
+    return base_s * (doublings + 1)
 
 
 def table(members: Members) -> tuple[NodeState, ...]:
     """Return all records as rows, dead ones included."""
-    return tuple(NodeState(r.name, r.address, r.port, r.meta, r.incarnation, int(r.state), r.versions) for r in members)
+    return tuple(
+        NodeState(record.name, record.address, record.port, record.meta, record.incarnation, int(record.state), record.versions)
+        for record in members
+    )
 
 
 def disagreement(ours: Iterable[NodeState], theirs: Iterable[NodeState]) -> str | None:
@@ -36,6 +42,7 @@ def disagreement(ours: Iterable[NodeState], theirs: Iterable[NodeState]) -> str 
     """
     rows = [row for row in (*ours, *theirs) if len(row.versions) == VERSIONS_LENGTH]
     living = [row.versions for row in rows if row.state == State.ALIVE]
+    # Each protocol has three version bytes: the lowest, the highest and the one in use.
     for what, start in (("protocol", 0), ("application protocol", 3)):
         low = max((versions[start] for versions in living), default=0)
         high = min((versions[start + 1] for versions in living), default=255)
@@ -48,20 +55,21 @@ def disagreement(ours: Iterable[NodeState], theirs: Iterable[NodeState]) -> str 
 
 def joining(received: PushPull) -> tuple[Member, ...]:
     """Return the living members of a received table as the application sees them, without the unreadable ones."""
-    found = []
+    living = []
     for row in received.states:
         if row.state == State.ALIVE and len(row.address) in {4, 16}:
             profile, meta = read_mark(row.meta)
             address = Endpoint.of(row.address, row.port).address
-            found.append(Member(row.name, address, row.port, meta, State.ALIVE, row.incarnation, profile))
-    return tuple(found)
+            living.append(Member(row.name, address, row.port, meta, State.ALIVE, row.incarnation, profile))
+    return tuple(living)
 
 
 def merge(members: Members, received: PushPull, port_of: Callable[[int], int], now: float) -> list[Effect]:
     """Apply the rules of the member table to every row. `port_of` interprets the port of a row."""
     effects: list[Effect] = []
     for row in received.states:
-        if row.state == State.ALIVE or (row.state == State.SUSPECT and members.adopts_suspect(row.name)):
+        is_adopted = row.state == State.SUSPECT and members.adopts_suspect(row.name)
+        if row.state == State.ALIVE or is_adopted:
             port = port_of(row.port)
             effects += members.alive(Alive(row.incarnation, row.name, row.address, port, row.meta, row.versions), now)
         if row.state == State.LEFT:

@@ -30,6 +30,7 @@ from memberlist.messages import Dead, State, Suspect
 from memberlist.suspicion import Suspicion
 
 CHECKERS: Final = 3
+_LEADERS: Final = CHECKERS - 1
 PATIENCE_S: Final = 2.72
 """How long a host that has shown a sign of life may be silent; as long as in the `patient` profile."""
 RESTART_LIMIT_S: Final = 10.0
@@ -46,7 +47,8 @@ class Safeguards:
     """Core calls this for every packet, timer and member event. `heard_at` is when the last packet arrived."""
 
     def __init__(self, config: Config, members: Members) -> None:
-        self._given = self._config = config
+        self._base_config = config  # As the application passed it.
+        self._config = config  # With the active profile's timings.
         self._members = members
         self.heard_at = -math.inf
         self.backing_off_until: float | None = None
@@ -74,15 +76,19 @@ class Safeguards:
         return self._end_silence(now)
 
     def _end_silence(self, now: float) -> bool:
-        heard_at, self.heard_at = self.heard_at, now
-        suspicions = [one.suspicion for one in self._members.suspects() if one.suspicion is not None]
+        last_heard_at = self.heard_at
+        self.heard_at = now
+        suspicions = [record.suspicion for record in self._members.suspects() if record.suspicion is not None]
         if not suspicions:
             return False
         timeout_s = self._timeout_s
-        silent_s = now - max(heard_at, min(one.since for one in suspicions))
+        # Silence is unusual only since a ping has gone unanswered.
+        first_suspicion_at = min(suspicion.since for suspicion in suspicions)
+        silent_s = now - max(last_heard_at, first_suspicion_at)
         if silent_s < timeout_s / 2:
             return False
-        self._verdicts_from = now + max(timeout_s, min(silent_s, _RETURN_LIMIT_S))
+        others_return_s = min(silent_s, _RETURN_LIMIT_S)
+        self._verdicts_from = now + max(timeout_s, others_return_s)
         self._delay_verdicts()
         if silent_s >= timeout_s:  # The others have declared this member dead, and will back off when they see it.
             self.backing_off_until = now + BACK_OFF_S
@@ -103,7 +109,11 @@ class Safeguards:
         if record is None or record is self._members.own or verdict.accuser == verdict.node:
             return False
         suspicion = record.suspicion
-        if suspicion is None or now < max(suspicion.held_until, suspicion.since + self._given.probe_interval_s):
+        if suspicion is None:
+            return True
+        is_held = now < suspicion.held_until
+        is_too_recent = now < suspicion.since + self._base_config.probe_interval_s
+        if is_held or is_too_recent:
             return True
         accuser = self._members.get(verdict.accuser)
         was_present = accuser is not None and accuser.state is State.ALIVE and accuser.since <= suspicion.since
@@ -111,16 +121,17 @@ class Safeguards:
 
     def dispute(self, name: str, now: float) -> None:
         """Check a suspect from here, because a verdict on it was doubted."""
-        if (record := self._members.get(name)) is not None and record.suspicion is not None:
+        record = self._members.get(name)
+        if record is not None and record.suspicion is not None:
             record.suspicion.disputed = True
             self._assign_checks(now)
 
     def _is_checker(self, suspicion: Suspicion) -> bool:
         """Other implementations check no host, so beside them every member does, as in a cluster that has no more members."""
-        few = self._members.living() <= CHECKERS + 1
-        return (
-            self._leads or suspicion.accuser == self._config.name or suspicion.disputed or few or bool(self._members.foreign())
-        )
+        is_first_accuser = suspicion.accuser == self._config.name
+        few_members = self._members.living() <= CHECKERS + 1
+        all_must_check = few_members or bool(self._members.foreign())
+        return self._leads or is_first_accuser or suspicion.disputed or all_must_check
 
     def _assign_checks(self, now: float) -> None:
         for record in self._members.suspects():
@@ -131,7 +142,9 @@ class Safeguards:
                 suspicion.delegated_until = suspicion.since + RESTART_LIMIT_S + _CHECK_TIMEOUT_S
                 continue
             self._checked.add(record.name)
-            if suspicion.delegated_until > now > suspicion.since + self._timeout_s:  # Its own check must come first.
+            was_delegated = now < suspicion.delegated_until
+            has_timed_out = now > suspicion.since + self._timeout_s
+            if was_delegated and has_timed_out:  # Its own check must come first.
                 suspicion.hold(now + 3 * _REPEAT_S, limit_s=math.inf)
             suspicion.delegated_until = -math.inf
 
@@ -142,7 +155,8 @@ class Safeguards:
             suspicion.answered_at = now
             suspicion.hold(now + PATIENCE_S, limit_s=RESTART_LIMIT_S)
             if now - asked_at >= self._timeout_s:
-                self.backing_off_until, self.found_slow_link = now + BACK_OFF_S, True
+                self.backing_off_until = now + BACK_OFF_S
+                self.found_slow_link = True
 
     def follow(self, effects: Iterable[Effect], now: float) -> None:
         """Record the deaths and returns among the effects of a membership change."""
@@ -152,28 +166,46 @@ class Safeguards:
                     self._died_at[member.name] = now
                 case Notify(event=Joined(member=member)):
                     self._end_silence(now)  # It may have come by TCP.
-                    if now - self._died_at.pop(member.name, -math.inf) <= FALSE_WITHIN_S:
+                    died_at = self._died_at.pop(member.name, -math.inf)
+                    if now - died_at <= FALSE_WITHIN_S:
                         self.backing_off_until = now + BACK_OFF_S
         self._delay_verdicts()
-        if self._died_at or self._members.suspects():
-            before = (one for one in self._members if one.state is State.ALIVE and one.name < self._config.name)
-            self._leads = next(islice(before, CHECKERS - 2, None), None) is None
+        has_accused = bool(self._died_at or self._members.suspects())
+        if has_accused:
+            self._leads = self._is_leader()
         self._assign_checks(now)
-        if self._repeat_at is None and (self._died_at or self._members.suspects()):
+        if has_accused and self._repeat_at is None:
             self._repeat_at = now + _FIRST_AFTER_S
+
+    def _is_leader(self) -> bool:
+        """Return whether this member is among the first unsuspected ones by name."""
+        unsuspected = (record.name for record in self._members if record.state is State.ALIVE)
+        before_us = (name for name in unsuspected if name < self._config.name)
+        leaders_before_us = list(islice(before_us, _LEADERS))  # No need to scan the rest of the table.
+        return len(leaders_before_us) < _LEADERS
+
+    def _recently_dead(self) -> list[Record]:
+        """Return the members that were declared dead, and have neither returned nor been reaped."""
+        records = (self._members.get(name) for name in self._died_at)
+        known = (record for record in records if record is not None)
+        return [record for record in known if record.state is State.DEAD]
 
     def tick(self, now: float) -> list[Effect]:
         """Check the suspects' hosts, and give suspect and dead members another chance to refute."""
         if self.backing_off_until is not None and now >= self.backing_off_until:
-            self.backing_off_until, self.found_slow_link = None, False
+            self.backing_off_until = None
+            self.found_slow_link = False
         if self._repeat_at is None or now < self._repeat_at:
             return []
         self._died_at = {name: at for name, at in self._died_at.items() if now - at < self._config.gossip_to_the_dead_s}
         suspects = self._members.suspects()
-        dead = [one for name in self._died_at if (one := self._members.get(name)) is not None and one.state is State.DEAD]
-        self._checked &= {one.name for one in suspects}
-        accused = [*(one for one in suspects if one.name in self._checked), *(dead if self._leads else ())]
-        self._repeat_at = now + _REPEAT_S if suspects or dead else None
+        dead = self._recently_dead()
+        self._checked &= {record.name for record in suspects}
+        accused = [record for record in suspects if record.name in self._checked]
+        if self._leads:
+            accused += dead
+        needs_repeating = bool(suspects or dead)
+        self._repeat_at = now + _REPEAT_S if needs_repeating else None
         checks: list[Effect] = []
         for record in accused:
             if record.suspicion is not None:
@@ -187,4 +219,5 @@ class Safeguards:
 
     def wake_at(self) -> float | None:
         """Return when tick is next due."""
-        return min((at for at in (self._repeat_at, self.backing_off_until) if at is not None), default=None)
+        deadlines = (self._repeat_at, self.backing_off_until)
+        return min((deadline for deadline in deadlines if deadline is not None), default=None)

@@ -38,9 +38,10 @@ def parse(text: str, *, port: int = PORT) -> tuple[str, int]:
 def _split(rest: str, text: str) -> tuple[str, str | None]:
     if rest.startswith("["):
         host, bracket, after = rest[1:].partition("]")
-        if not bracket or (after and not after.startswith(":")):
+        has_port = after.startswith(":")
+        if not bracket or (after and not has_port):
             raise ConfigError(f"seed {text!r}: write an IPv6 address with a port as [ADDRESS]:PORT")
-        return host, after[1:] if after else None
+        return host, after[1:] if has_port else None
     if _is_ipv6(rest):
         return rest, None
     host, colon, port_text = rest.partition(":")

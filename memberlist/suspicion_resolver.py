@@ -65,7 +65,10 @@ class SuspicionResolver:
             return []
         current = {record.name: record.suspicion for record in suspects}
         self._checks = {name: check for name, check in self._checks.items() if current.get(name) is check.suspicion}
-        return [effect for record in suspects for effect in self._resolve(record, now)]
+        effects: list[Effect] = []
+        for record in suspects:
+            effects += self._resolve(record, now)
+        return effects
 
     def wake_at(self) -> float | None:
         """Return when tick is next due."""
@@ -74,10 +77,12 @@ class SuspicionResolver:
 
     def _due_at(self, suspicion: Suspicion) -> float:
         """Return when a suspicion times out; slightly later if this member only learned of it from others."""
-        second_hand = not suspicion.first_hand
-        due = suspicion.deadline + (second_hand_delay_s(self._config) if second_hand else 0.0)
-        if suspicion.process_gone and suspicion.agreed and not second_hand and not self._config.safeguards:
+        if not suspicion.first_hand:
+            due = suspicion.deadline + second_hand_delay_s(self._config)
+        elif _is_known_gone(suspicion) and not self._config.safeguards:
             due = suspicion.since
+        else:
+            due = suspicion.deadline
         return max(due, self._lag.judging_from)
 
     def _next_at(self, record: Record) -> float:
@@ -88,7 +93,8 @@ class SuspicionResolver:
             return due
         check = self._checks.get(record.name)
         if check is None or check.suspicion is not suspicion:
-            return due if suspicion.process_gone and suspicion.agreed else due - CHECK_S
+            # Start the check early, so that its result is there when the suspicion times out.
+            return due if _is_known_gone(suspicion) else due - CHECK_S
         if check.outcome is None:
             return max(due, check.asked_at + CHECK_S + _OVERDUE_S)
         return due
@@ -98,8 +104,8 @@ class SuspicionResolver:
         if suspicion is None or now < self._next_at(record):
             return []
         due = self._due_at(suspicion)
-        gone = suspicion.process_gone and suspicion.agreed
-        if not self._config.extensions.kernel_check or gone or now >= max(due, suspicion.since + SLOW_LIMIT_S):
+        out_of_time = now >= max(due, suspicion.since + SLOW_LIMIT_S)
+        if not self._config.extensions.kernel_check or _is_known_gone(suspicion) or out_of_time:
             return self._declare(record, now)
         check = self._checks.get(record.name)
         if check is None or check.suspicion is not suspicion:
@@ -121,3 +127,8 @@ class SuspicionResolver:
     def _declare(self, record: Record, now: float) -> list[Effect]:
         self._checks.pop(record.name, None)
         return self._members.declare(record, now)
+
+
+def _is_known_gone(suspicion: Suspicion) -> bool:
+    """Return whether the suspect's host has refused a connection, and enough accusers agree."""
+    return suspicion.process_gone and suspicion.agreed

@@ -122,19 +122,22 @@ class Transport:
 
     def open(self, address: IPAddress, port: int) -> None:
         """Bind both sockets to one port, any free one for 0. OSError when that is not possible."""
-        for attempt in range(_BIND_TRIES if port == 0 else 1):
+        attempts = _BIND_TRIES if port == 0 else 1  # A free TCP port may be taken for UDP.
+        for attempt in range(attempts):
             listener = self._bound(socket.SOCK_STREAM, address, port)
             chosen: int = listener.getsockname()[1]
             try:
                 packets = self._bound(socket.SOCK_DGRAM, address, chosen)
             except OSError:
                 listener.close()
-                if port != 0 or attempt == _BIND_TRIES - 1:
+                if attempt == attempts - 1:
                     raise
                 continue
             break
         listener.listen(_BACKLOG)
-        self._listener, self._packets, self.port = listener, packets, chosen
+        self._listener = listener
+        self._packets = packets
+        self.port = chosen
         self._version = address.version
         self._source = None if address.is_unspecified else str(address)
         self._loop.add_reader(packets, self._read_packets)
@@ -167,7 +170,8 @@ class Transport:
             if sock is not None:
                 self._loop.remove_reader(sock)
                 sock.close()
-        self._packets = self._listener = None
+        self._packets = None
+        self._listener = None
 
     # Datagrams.
 
@@ -227,7 +231,8 @@ class Transport:
             check.timer = self._loop.call_later(0, self._answered, check, _liveness(code))
 
     def _connected(self, check: _Check) -> None:
-        self._answered(check, _liveness(check.sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)))
+        code = check.sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+        self._answered(check, _liveness(code))
 
     def _answered(self, check: _Check, outcome: Liveness) -> None:
         self._let_go(check)

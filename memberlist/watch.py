@@ -23,6 +23,8 @@ def successors(own: str, others: Iterable[str], count: int) -> tuple[str, ...]:
 
     def distance(name: str) -> tuple[bool, bytes, str]:
         there = place(name), name
-        return (there < here, *there)
+        wraps_around = there < here
+        return (wraps_around, *there)
 
-    return tuple(nsmallest(count, {name for name in others if name != own}, key=distance))
+    candidates = {name for name in others if name != own}
+    return tuple(nsmallest(count, candidates, key=distance))

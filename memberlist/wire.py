@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from enum import Enum, auto
+from operator import attrgetter
 from typing import Any, Final, TypeVar
 
 import msgpack
@@ -127,7 +128,7 @@ TYPE_OF: Final[dict[type, Type]] = {
     ErrorReply: Type.ERROR,
 }
 _CLASS_OF: Final[dict[int, type]] = {number: message for message, number in TYPE_OF.items()}
-_BY_KEY: Final = {message: tuple(sorted(fields, key=lambda entry: entry.key)) for message, fields in FIELDS.items()}
+_BY_KEY: Final = {message: tuple(sorted(fields, key=attrgetter("key"))) for message, fields in FIELDS.items()}
 
 _PUSH_PULL_HEADER: Final = (
     Field(b"Nodes", "nodes", Kind.SIGNED),
@@ -173,7 +174,8 @@ def encode_user_header(length: int) -> bytes:
 
 def _encode_push_pull(message: PushPull) -> bytes:
     header = {b"Join": message.join, b"Nodes": len(message.states), b"UserStateLen": len(message.user_state)}
-    return b"".join([_pack(header), *(encode_body(state) for state in message.states), message.user_state])
+    rows = [encode_body(state) for state in message.states]
+    return b"".join([_pack(header), *rows, message.user_state])
 
 
 def _pack(value: object) -> bytes:
@@ -264,14 +266,14 @@ class Body:
         except (ValueError, TypeError, OverflowError, msgpack.UnpackException) as broken:
             # TypeError: a map as the key of a map; OverflowError: a timestamp outside the calendar.
             raise DecodeError(f"not msgpack: {broken}") from broken
-        found: dict[object, object] = {}
+        by_key: dict[object, object] = {}
         if isinstance(value, dict):
-            found = value
+            by_key = value
         elif isinstance(value, list):
-            found = {entry.key: element for entry, element in zip(fields, value, strict=False)}
+            by_key = {entry.key: element for entry, element in zip(fields, value, strict=False)}
         elif value is not None:
             raise DecodeError(f"expected a map, not {type(value).__name__}")
-        return {entry.attribute: _checked(entry, found.get(entry.key)) for entry in fields}
+        return {entry.attribute: _checked(entry, by_key.get(entry.key)) for entry in fields}
 
 
 class NeedMore(DecodeError):  # noqa: N818  (an error for a datagram, but only a pause for a stream)
@@ -303,11 +305,15 @@ def _checked(entry: Field, value: object) -> object:
         return b""
     elif isinstance(value, bytes):
         return value
-    elif isinstance(value, list) and all(type(element) is int and 0 <= element <= 0xFF for element in value):
+    elif isinstance(value, list) and all(map(_is_byte, value)):
         return bytes(value)
     # Show only numbers: the text form of a thousand nested arrays would exhaust the interpreter's stack.
     shown = value if isinstance(value, int | float) else f"of type {type(value).__name__}"
     raise DecodeError(f"{entry.key.decode()} cannot be {shown}")
+
+
+def _is_byte(element: object) -> bool:
+    return type(element) is int and 0 <= element <= 0xFF
 
 
 def _text(entry: Field, value: bytes) -> str:
