@@ -49,9 +49,14 @@ _PLAIN_HTTP_RESPONSE: Final = (
 )
 
 
+def _is_handler_error(record: logging.LogRecord) -> bool:
+    error = record.exc_info[1] if record.exc_info else None
+    return not isinstance(error, HttpProcessingError)
+
+
 _ERROR_LOG: Final = logging.getLogger("telemetry.http")
-_ERROR_LOG.addFilter(lambda record: not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError)))
 """Logs handler errors. Malformed requests get 400 and are not logged."""
+_ERROR_LOG.addFilter(_is_handler_error)
 
 
 def listen(what: str, address: str | None, port: int) -> socket.socket:
@@ -215,9 +220,14 @@ class HttpListener:
                 client.buffered = 0
                 return None
             client.buffered = len(body)
-            if sum(one.buffered for one in self._clients) > MAX_BUFFERED_BYTES:
-                max(self._clients, key=lambda one: one.buffered).evict()
+            self._limit_buffers()
         return bytes(body)
+
+    def _limit_buffers(self) -> None:
+        buffered_bytes = sum(client.buffered for client in self._clients)
+        if buffered_bytes > MAX_BUFFERED_BYTES:
+            largest = max(self._clients, key=lambda client: client.buffered)
+            largest.evict()
 
 
 async def _speaks_tls(connection: socket.socket) -> bool:
@@ -243,7 +253,8 @@ async def _accept(listener: socket.socket) -> socket.socket:
 
 async def _when_readable(sock: socket.socket, read: Callable[[], _T]) -> _T:
     """Return the result of `read` as soon as it does not block."""
-    loop, descriptor = asyncio.get_running_loop(), sock.fileno()
+    loop = asyncio.get_running_loop()
+    descriptor = sock.fileno()
     while True:
         try:
             return read()

@@ -119,9 +119,8 @@ class _Sink:
             "component": fields.get("component", self._component),
             "msg": self._plain(_BEARER.sub(REDACTED, message)),
         }
-        return msgspec.json.encode(
-            head | {key: redact(key, value, self._plain) for key, value in fields.items() if key not in head}, enc_hook=str
-        )
+        body = {key: redact(key, value, self._plain) for key, value in fields.items() if key not in head}
+        return msgspec.json.encode(head | body, enc_hook=str)
 
     def write(self, line: bytes) -> None:
         if self._silent:
@@ -143,11 +142,13 @@ def redact(key: str, value: object, plain: Callable[[str], str] = lambda text: t
     if _SECRET.search(key) and value not in ("", None):
         return REDACTED
     if isinstance(value, str):
-        return "\n".join(map(plain, _BEARER.sub(REDACTED, value).split("\n", LINES_MAX)[:LINES_MAX]))
+        without_tokens = _BEARER.sub(REDACTED, value)
+        lines = without_tokens.split("\n", LINES_MAX)[:LINES_MAX]
+        return "\n".join(map(plain, lines))
     if isinstance(value, Mapping):
-        return {plain(str(inner)): redact(str(inner), each, plain) for inner, each in value.items()}
+        return {plain(str(name)): redact(str(name), member, plain) for name, member in value.items()}
     if isinstance(value, list | tuple):
-        return [redact(key, each, plain) for each in value]
+        return [redact(key, item, plain) for item in value]
     if isinstance(value, bytes):
         return f"{len(value)} bytes"
     return value
@@ -162,8 +163,10 @@ class _Bridge(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         fields: dict[str, Any] = {"part": record.name}
-        if record.exc_info and record.exc_info[1]:
-            fields["error"] = f"{type(record.exc_info[1]).__name__}: {record.exc_info[1]}"
-            fields["traceback"] = "".join(traceback.format_exception(record.exc_info[1]))
+        error = record.exc_info[1] if record.exc_info else None
+        if error:
+            fields["error"] = f"{type(error).__name__}: {error}"
+            fields["traceback"] = "".join(traceback.format_exception(error))
         caller = f"{Path(record.pathname).name}:{record.lineno}"
-        self._sink.write(self._sink.line(record.levelname.lower(), caller, record.getMessage(), fields))
+        line = self._sink.line(record.levelname.lower(), caller, record.getMessage(), fields)
+        self._sink.write(line)

@@ -74,11 +74,9 @@ class TelemetryServer:
         self._probe = ask
         self._not_ready = not_ready
         self._log = get_logger("server")
-        self._certificate = (
-            ServerCertificate(listeners.tls, listeners.cert_dir, clock=asyncio.get_running_loop().time)
-            if listeners.metrics_port
-            else None
-        )
+        self._certificate: ServerCertificate | None = None
+        if listeners.metrics_port:
+            self._certificate = ServerCertificate(listeners.tls, listeners.cert_dir, clock=asyncio.get_running_loop().time)
         self._logged_problem = ""
 
     async def run(self) -> None:
@@ -115,9 +113,12 @@ class TelemetryServer:
 
     async def _health(self, request: web.BaseRequest, _body: bytes) -> web.StreamResponse:
         path = request.path.rstrip("/")
-        if path == "/readyz" and (reason := self._not_ready()):
+        if path not in {"/healthz", "/readyz"}:
+            return _text(HTTPStatus.NOT_FOUND, "not found\n")
+        reason = self._not_ready() if path == "/readyz" else ""
+        if reason:
             return _text(HTTPStatus.SERVICE_UNAVAILABLE, f"{reason}\n")
-        return _text(HTTPStatus.OK, "ok") if path in {"/healthz", "/readyz"} else _text(HTTPStatus.NOT_FOUND, "not found\n")
+        return _text(HTTPStatus.OK, "ok")
 
     async def _serve_authorized(self, request: web.BaseRequest, body: bytes) -> web.StreamResponse:
         error_response = self._check_route(request)
@@ -126,15 +127,22 @@ class TelemetryServer:
         scheme, _, token = request.headers.get("Authorization", "").partition(" ")
         if scheme.lower() != "bearer" or not token.strip() or not _is_utf8(token):
             return _denial(HTTPStatus.UNAUTHORIZED)
-        verdict = await self._authorize(token.strip(), request.path, "post" if request.path == PROBE_PATH else "get")
-        return await self._dispatch(request, body) if verdict is HTTPStatus.OK else _denial(verdict)
+        verb = "post" if request.path == PROBE_PATH else "get"
+        verdict = await self._authorize(token.strip(), request.path, verb)
+        if verdict is not HTTPStatus.OK:
+            return _denial(verdict)
+        return await self._dispatch(request, body)
 
     async def _local(self, request: web.BaseRequest, body: bytes) -> web.StreamResponse:
-        return self._check_route(request) or await self._dispatch(request, body)
+        error_response = self._check_route(request)
+        if error_response is not None:
+            return error_response
+        return await self._dispatch(request, body)
 
     def _check_route(self, request: web.BaseRequest) -> web.Response | None:
         """Return 404 or 405 for an unsupported path or method; otherwise None."""
-        if request.path not in {"/metrics", "/status"} and (request.path != PROBE_PATH or self._probe is None):
+        is_served_probe = request.path == PROBE_PATH and self._probe is not None
+        if request.path not in {"/metrics", "/status"} and not is_served_probe:
             return _text(HTTPStatus.NOT_FOUND, "not found\n")
         methods = ("POST",) if request.path == PROBE_PATH else ("GET", "HEAD")
         if request.method not in methods:

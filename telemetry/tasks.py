@@ -38,7 +38,9 @@ DEFAULT_BACKOFF: Final = RestartBackoff()
 
 def restart_wait_s(failures: int, jitter: float, backoff: RestartBackoff) -> float:
     """Return how long to wait before a restart after `failures` earlier ones in a row; `jitter` is in [0, 1)."""
-    return float(min(backoff.first_s * 2 ** min(failures, 30), backoff.cap_s) * (1 + jitter))
+    doublings = min(failures, 30)  # 2^30 exceeds any cap.
+    wait_s: float = min(backoff.first_s * 2**doublings, backoff.cap_s)
+    return wait_s * (1 + jitter)
 
 
 def restart_counter(registry: CollectorRegistry) -> Counter:

@@ -113,7 +113,8 @@ def parse_tls_options(min_version: str, cipher_suites: str, curve_preferences: s
 
 def _curves(text: str) -> list[int]:
     numbers: list[int] = []
-    for part in (part.strip() for part in text.split(",")):
+    for entry in text.split(","):
+        part = entry.strip()
         if not part:
             continue
         if not part.isdecimal() or not 0 < int(part) <= 65535:
@@ -190,9 +191,10 @@ class ServerCertificate:
         return self._context
 
     def _read_stamps(self) -> tuple[tuple[int, int] | None, ...]:
+        if self._folder is None:
+            return ()
         stamps: list[tuple[int, int] | None] = []
-        for name in ("tls.crt", "tls.key") if self._folder else ():
-            assert self._folder is not None
+        for name in ("tls.crt", "tls.key"):
             try:
                 state = (self._folder / name).stat()
             except OSError:
