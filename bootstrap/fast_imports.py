@@ -30,9 +30,13 @@ def importing() -> Iterator[None]:
     - pyroute2's __init__ imports everything, including a database. An empty stub loads only the submodules imported by name.
     """
     modules: dict[str, Any] = sys.modules
-    ca_file, had_rich, had_pyroute2 = os.environ.get(CA_FILE_VARIABLE), RICH in modules, PYROUTE2 in modules
-    if not had_pyroute2 and (found := importlib.util.find_spec(PYROUTE2)) is not None:
-        modules[PYROUTE2] = importlib.util.module_from_spec(found)
+    ca_file = os.environ.get(CA_FILE_VARIABLE)
+    had_rich = RICH in modules
+    had_pyroute2 = PYROUTE2 in modules
+    if not had_pyroute2:
+        spec = importlib.util.find_spec(PYROUTE2)
+        if spec is not None:
+            modules[PYROUTE2] = importlib.util.module_from_spec(spec)
     os.environ[CA_FILE_VARIABLE] = os.devnull
     modules.setdefault(RICH, None)  # Importing it now raises ImportError.
     thresholds = gc.get_threshold()

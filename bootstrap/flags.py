@@ -125,7 +125,8 @@ def parse(table: Sequence[Flag], arguments: Sequence[str], environment: Mapping[
             raise VersionRequested
         if name not in by_name:
             _reject_typo(name, table)
-            if not has_value and rest and not rest[0].startswith("-"):
+            value_follows = not has_value and rest and not rest[0].startswith("-")
+            if value_follows:
                 rest.pop(0)
             unknown[name] = Flag(name=name, no_effect=UNKNOWN)
             continue
@@ -139,7 +140,8 @@ def parse(table: Sequence[Flag], arguments: Sequence[str], environment: Mapping[
                 raise FlagError(f"flag --{name} needs a value: --{name}=VALUE")
         values[flag.key] = _read(flag, text, f"flag --{name}")
         given.add(flag.key)
-    ignored = tuple(flag for flag in table if flag.no_effect and flag.key in given and values[flag.key] != flag.default)
+    changed = [flag for flag in table if flag.key in given and values[flag.key] != flag.default]
+    ignored = [flag for flag in changed if flag.no_effect]
     return Parsed(values, frozenset(given), (*ignored, *unknown.values()))
 
 
@@ -161,26 +163,39 @@ def _normalize(name: str) -> str:
 
 def is_on(name: str, arguments: Iterable[str]) -> bool:
     """Return whether a boolean flag is on in another program's command line, as parse() would read it."""
-    found = (one.lstrip("-").partition("=") for one in arguments if one.startswith("-"))
-    values = [text if equals else "true" for flag, equals, text in found if flag == name]
-    return bool(values) and values[-1] in _TRUE
+    last_value = "false"
+    for argument in arguments:
+        flag, equals, text = argument.lstrip("-").partition("=")
+        if argument.startswith("-") and flag == name:
+            last_value = text if equals else "true"
+    return last_value in _TRUE
 
 
-def _is_typo(one: str, other: str) -> bool:
+def _is_typo(written: str, known: str) -> bool:
     """Whether two strings differ by at most one character or one transposition."""
-    for _ in range(2):  # Strip the common prefix, then (reversed) the common suffix.
-        same = next(
-            (at for at, (mine, its) in enumerate(zip(one, other, strict=False)) if mine != its), min(len(one), len(other))
-        )
-        one, other = one[same:][::-1], other[same:][::-1]
-    return max(len(one), len(other)) <= 1 or (len(one) == 2 and one == other[::-1])
+    written, known = _without_common_prefix(written, known)
+    # Reversing both strips the common suffix too, which leaves only the part that differs.
+    written, known = _without_common_prefix(written[::-1], known[::-1])
+    differs_in_one_character = len(written) <= 1 and len(known) <= 1
+    is_transposition = len(written) == 2 and written == known[::-1]
+    return differs_in_one_character or is_transposition
+
+
+def _without_common_prefix(first: str, second: str) -> tuple[str, str]:
+    common = 0
+    for in_first, in_second in zip(first, second, strict=False):
+        if in_first != in_second:
+            break
+        common += 1
+    return first[common:], second[common:]
 
 
 def _split(argument: str) -> tuple[str, bool, str]:
     """Split an argument into the flag's name, whether it has a value after `=`, and that value."""
-    dashes = len(argument) - len(argument.lstrip("-"))
-    name, equals, text = argument[dashes:].partition("=")
-    if dashes == 0 or (dashes <= 2 and not argument[dashes:]):
+    undashed = argument.lstrip("-")
+    dashes = len(argument) - len(undashed)
+    name, equals, text = undashed.partition("=")
+    if dashes == 0 or argument in {"-", "--"}:
         raise FlagError(f"unexpected argument {argument!r}: only flags are accepted; pass booleans as --name=false")
     if dashes > 2 or not name:
         raise FlagError(f"bad flag syntax {argument!r}: write --name=value")
@@ -198,13 +213,19 @@ def _read(flag: Flag, text: str, origin: str) -> Value:
             number = int(text, 10)
         except ValueError:
             raise FlagError(f"{origin}: {text!r} is not an integer") from None
-        if (flag.low is not None and number < flag.low) or (flag.high is not None and number > flag.high):
+        too_low = flag.low is not None and number < flag.low
+        too_high = flag.high is not None and number > flag.high
+        if too_low or too_high:
             raise FlagError(f"{origin}: {number} is out of range; {_range(flag)}")
         return number
     if flag.choices and text not in flag.choices:
-        allowed = ", ".join(choice or '""' for choice in flag.choices)
-        raise FlagError(f"{origin}: {text!r} is not one of {allowed}")
+        raise FlagError(f"{origin}: {text!r} is not one of {_choices(flag)}")
     return text
+
+
+def _choices(flag: Flag) -> str:
+    shown = [choice or '""' for choice in flag.choices]
+    return ", ".join(shown)
 
 
 def _range(flag: Flag) -> str:
@@ -233,16 +254,19 @@ def usage(program: str, table: Sequence[Flag]) -> str:
 def _help_line(flag: Flag) -> str:
     notes = []
     if flag.choices:
-        notes.append("one of " + ", ".join(choice or '""' for choice in flag.choices))
+        notes.append(f"one of {_choices(flag)}")
     if flag.low is not None or flag.high is not None:
         notes.append(_range(flag))
     if flag.env and flag.name:
         notes.append(f"environment variable {flag.env}")
     if flag.default != "":
-        notes.append(f"default {str(flag.default).lower() if isinstance(flag.default, bool) else flag.default}")
+        default = str(flag.default).lower() if isinstance(flag.default, bool) else flag.default
+        notes.append(f"default {default}")
     if flag.no_effect:
         notes.append(f"accepted but ignored: {flag.no_effect}")
-    return flag.help + (f" ({'; '.join(notes)})" if notes else "")
+    if not notes:
+        return flag.help
+    return f"{flag.help} ({'; '.join(notes)})"
 
 
 def parse_or_exit(program: str, table: Sequence[Flag], arguments: Sequence[str], environment: Mapping[str, str]) -> Parsed:
