@@ -45,13 +45,13 @@ def main() -> None:
     if options.what == "chart":
         return
     for architecture in architectures:
-        found = contents(architecture, BUILD / "image")
-        print(f"{architecture} image: {smoke_test(found.layers.values(), architecture)}")
+        image = contents(architecture, BUILD / "image")
+        print(f"{architecture} image: {smoke_test(image.layers.values(), architecture)}")
         if options.what == "root":
-            for name, tree in found.layers.items():
+            for name, tree in image.layers.items():
                 write(tree, options.to / name)
         else:
-            _image(found, architecture, release, options.to)
+            _image(image, architecture, release, options.to)
     if options.what == "all":
         (options.to / "metallb-py.yaml").write_text(combined_manifest(release), encoding="utf-8")
         (options.to / "lbctl").write_bytes(lbctl(BUILD / "lbctl"))
@@ -59,19 +59,21 @@ def main() -> None:
         _sums(options.to)
 
 
-def _image(found: Contents, architecture: str, release: Product, to: Path) -> None:
+def _image(image: Contents, architecture: str, release: Product, to: Path) -> None:
     """Write the archive of an image and its SBOM."""
     stem = to / f"metallb-py-{release.version}-{architecture}"
-    content, digest = archive(release, architecture, list(found.layers.values()))
+    content, digest = archive(release, architecture, list(image.layers.values()))
     Path(f"{stem}.tar").write_bytes(content)
-    Path(f"{stem}.cdx.json").write_text(json.dumps(sbom(found), indent=1) + "\n", encoding="utf-8")
-    unpacked = size(found.layers.values()) / MEGABYTE
+    bill_of_materials = json.dumps(sbom(image), indent=1) + "\n"
+    Path(f"{stem}.cdx.json").write_text(bill_of_materials, encoding="utf-8")
+    unpacked = size(image.layers.values()) / MEGABYTE
     print(f"{stem}.tar: {release.image} {digest}, {unpacked:.0f} MB, {len(content) / MEGABYTE:.0f} MB compressed")
 
 
 def _sums(folder: Path) -> None:
     """Write the checksums of all files, for `sha256sum --check SHA256SUMS`."""
-    files = sorted(path for path in folder.iterdir() if path.is_file() and path.name != "SHA256SUMS")
+    files = sorted(path for path in folder.iterdir() if path.is_file())
+    files = [path for path in files if path.name != "SHA256SUMS"]
     lines = [f"{hashlib.sha256(path.read_bytes()).hexdigest()}  {path.name}\n" for path in files]
     (folder / "SHA256SUMS").write_text("".join(lines), encoding="utf-8")
 

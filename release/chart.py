@@ -30,12 +30,12 @@ def generated() -> dict[str, str]:
         "curvePreferences": list(map(str, tls.CURVES)),
         "minVersion": list(filter(None, tls.VERSIONS)),
     }
-    return {f"manifests/{path.name}": path.read_text(encoding="utf-8") for path in shared} | {
-        "defaults.yaml": "# Written by `make generate` from values.yaml; see templates/_values.tpl.\n"
-        + yaml.safe_dump(yaml.safe_load(values), sort_keys=False),
-        "tls.yaml": "# Written by `make generate`: what the daemons accept in these values.\n" + yaml.safe_dump(accepted),
-        "values.schema.json": json.dumps(schema, indent=1) + "\n",
-    }
+    defaults = yaml.safe_dump(yaml.safe_load(values), sort_keys=False)
+    files = {f"manifests/{path.name}": path.read_text(encoding="utf-8") for path in shared}
+    files["defaults.yaml"] = "# Written by `make generate` from values.yaml; see templates/_values.tpl.\n" + defaults
+    files["tls.yaml"] = "# Written by `make generate`: what the daemons accept in these values.\n" + yaml.safe_dump(accepted)
+    files["values.schema.json"] = json.dumps(schema, indent=1) + "\n"
+    return files
 
 
 def _schema(section: yaml.Node | None, lines: Sequence[str], name: str = "") -> dict[str, Any]:

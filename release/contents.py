@@ -44,21 +44,21 @@ def contents(architecture: str, cache: Path) -> Contents:
     Raises:
         SystemExit: a part cannot be downloaded, or cannot be compiled here.
     """
-    found = debian.packages(architecture, cache / architecture)
-    system = debian.system(found)
-    python = next(file.link for path, file in system.items() if path == "usr/bin/python3").removeprefix("python")
+    packages = debian.packages(architecture, cache / architecture)
+    system = debian.system(packages)
+    python = system["usr/bin/python3"].link.removeprefix("python")
     ours = f"{sys.version_info.major}.{sys.version_info.minor}"
     if python != ours:
         raise SystemExit(
             f"the package sources have Python {python}, but this is {ours}: run it with the distribution's own python3"
         )
     libraries = wheels.wheels(architecture, python, cache / architecture)
-    layers = {
-        "system": system,
-        "libraries": {path: file for files in libraries.values() for path, file in files.items()},
-        "program": program(),
-    }
-    return Contents({name: tree | compiled(tree) for name, tree in layers.items()}, tuple(found), libraries)
+    library_layer: Tree = {}
+    for files in libraries.values():
+        library_layer |= files
+    sources = {"system": system, "libraries": library_layer, "program": program()}
+    layers = {name: tree | compiled(tree) for name, tree in sources.items()}
+    return Contents(layers, tuple(packages), libraries)
 
 
 def program() -> Tree:

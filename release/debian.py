@@ -60,24 +60,37 @@ def packages(architecture: str, folder: Path, *, sources: Path | None = None) ->
     """Return the current packages and their files. `sources` is a directory that replaces the host's apt sources."""
     with file_lock(folder, "apt"):
         environment = os.environ | {"APT_CONFIG": str(_apt_configuration(architecture, folder, sources)), "LC_ALL": "C"}
-        read = folder / "read"  # Its mtime is that of the package lists, which are reused for an hour so that builds agree.
-        if not read.exists() or time.time() - read.stat().st_mtime > LISTS_MAX_AGE_S:
+        stamp = folder / "read"  # Its mtime is that of the package lists, which are reused for an hour so that builds agree.
+        lists_are_fresh = stamp.exists() and time.time() - stamp.stat().st_mtime <= LISTS_MAX_AGE_S
+        if not lists_are_fresh:
             _run("apt-get", "update", "--quiet=2", environment=environment)
-            read.touch()
+            stamp.touch()
         plan = _run("apt-get", "install", "--simulate", "--quiet", *WANTED, environment=environment).decode()
-    planned = {re.split("[ :]", line)[1]: line for line in plan.splitlines() if line.startswith("Inst ")}
-    chosen = [line for name, line in planned.items() if NEEDED.fullmatch(name) or LIBRARY.fullmatch(name)]
+    # A line of the plan is like "Inst libc6:arm64 (2.36-9 Debian:12/stable [arm64])".
+    installations = [line for line in plan.splitlines() if line.startswith("Inst ")]
+    planned = {re.split("[ :]", line)[1]: line for line in installations}
+    chosen = [line for name, line in planned.items() if _may_be_needed(name)]
 
     def download(to: Path) -> None:
-        _run("apt-get", "download", "--quiet=2", *(line.split()[1] for line in chosen), environment=environment, at=to)
+        names = [line.split()[1] for line in chosen]
+        _run("apt-get", "download", "--quiet=2", *names, environment=environment, at=to)
 
     archives = cached_dir(folder, "archives", "\n".join(chosen).encode(), download)
-    return _with_libraries({_package(archive): _files(archive) for archive in sorted(archives.glob("*.deb"))})
+    available = {_package(archive): _files(archive) for archive in sorted(archives.glob("*.deb"))}
+    return _with_libraries(available)
+
+
+def _may_be_needed(name: str) -> bool:
+    return bool(NEEDED.fullmatch(name) or LIBRARY.fullmatch(name))
 
 
 def _with_libraries(available: Mapping[Package, Tree]) -> dict[Package, Tree]:
     """Return the needed packages and those with the shared libraries that they load, which differ between distributions."""
-    provider = {path.rpartition("/")[2]: package for package, files in available.items() for path in files}
+    provider: dict[str, Package] = {}
+    for package, files in available.items():
+        for path in files:
+            _, _, file_name = path.rpartition("/")
+            provider[file_name] = package
     chosen = [package for package in available if NEEDED.fullmatch(package.name)]
     for package in chosen:  # Grows during iteration.
         for path, file in available[package].items():
@@ -118,8 +131,9 @@ def _package(archive: Path) -> Package:
 
 def _files(archive: Path) -> Tree:
     """Return the files of a package that the image needs, in the merged layout."""
-    found: Tree = {}
-    with tarfile.open(fileobj=io.BytesIO(_run("dpkg-deb", "--fsys-tarfile", str(archive)))) as content:
+    tree: Tree = {}
+    data = _run("dpkg-deb", "--fsys-tarfile", str(archive))
+    with tarfile.open(fileobj=io.BytesIO(data)) as content:
         for entry in content:
             path = entry.name.removeprefix("./").rstrip("/")
             if path in MERGED:
@@ -129,22 +143,30 @@ def _files(archive: Path) -> Tree:
             if entry.isdir() or UNUSED.match(path):
                 continue
             if entry.issym():
-                found[path] = File(link=entry.linkname)
+                tree[path] = File(link=entry.linkname)
             else:
-                read = content.extractfile(entry)  # For a hard link this reads the file it leads to.
-                assert read is not None, path
-                found[path] = File(read.read(), mode=entry.mode & 0o755)
-    return found
+                member = content.extractfile(entry)  # For a hard link this reads the file it leads to.
+                assert member is not None, path
+                tree[path] = File(member.read(), mode=entry.mode & 0o755)
+    return tree
 
 
-def system(found: Mapping[Package, Tree]) -> Tree:
+def system(installed: Mapping[Package, Tree]) -> Tree:
     """Return the files of all packages, plus those that their maintainer scripts would create."""
-    tree = {path: file for files in found.values() for path, file in files.items()}
+    tree: Tree = {}
+    for files in installed.values():
+        tree |= files
     certificates = [path for path in sorted(tree) if path.startswith("usr/share/ca-certificates/")]
-    bundle = b"".join((tree.pop(path).content or b"").strip() + b"\n" for path in certificates)
+    bundle = b""
+    for path in certificates:
+        certificate = tree.pop(path).content or b""
+        bundle += certificate.strip() + b"\n"
+    for name in MERGED:
+        if any(path.startswith(f"usr/{name}/") for path in tree):
+            tree[name] = File(link=f"usr/{name}")
+    for package in installed:
+        tree[f"var/lib/dpkg/status.d/{package.name}"] = File(package.control.encode())  # Scanners look here.
     return tree | {
-        **{name: File(link=f"usr/{name}") for name in MERGED if any(path.startswith(f"usr/{name}/") for path in tree)},
-        **{f"var/lib/dpkg/status.d/{one.name}": File(one.control.encode()) for one in found},  # Scanners look here.
         "etc/ssl/certs/ca-certificates.crt": File(bundle),
         "usr/lib/ssl/cert.pem": File(link="/etc/ssl/certs/ca-certificates.crt"),
         "etc/passwd": File(b"root:x:0:0:root:/:/sbin/nologin\nnobody:x:65534:65534:nobody:/:/sbin/nologin\n"),
@@ -162,9 +184,9 @@ def _run(*command: str, environment: Mapping[str, str] | None = None, at: Path |
         SystemExit: it failed; the message includes its stderr.
     """
     try:
-        done = subprocess.run(command, env=environment, cwd=at, capture_output=True, check=False)
+        result = subprocess.run(command, env=environment, cwd=at, capture_output=True, check=False)
     except FileNotFoundError:
         raise SystemExit(f"{command[0]} is missing: the image is made of Debian packages, on Debian or Ubuntu") from None
-    if done.returncode:
-        raise SystemExit(f"{' '.join(command[:2])} failed: {done.stderr.decode(errors='replace').strip()}")
-    return done.stdout
+    if result.returncode:
+        raise SystemExit(f"{' '.join(command[:2])} failed: {result.stderr.decode(errors='replace').strip()}")
+    return result.stdout

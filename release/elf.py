@@ -15,12 +15,16 @@ def needed(content: bytes) -> set[str]:
     if not content.startswith(_MAGIC):
         return set()
     table, entry_size, count = struct.unpack_from("<40xQ10xHH", content)
+    # Each section header yields its type, offset and size, and the index of its string table.
     sections = [struct.unpack_from("<4xI16xQQI", content, table + index * entry_size) for index in range(count)]
-    starts = [
-        sections[string_table][1] + value
-        for kind, offset, size, string_table in sections
-        if kind == _SHT_DYNAMIC
-        for tag, value in struct.iter_unpack("<qQ", content[offset : offset + size])
-        if tag == _DT_NEEDED
-    ]
-    return {content[start : content.index(0, start)].decode() for start in starts}
+    sonames = set()
+    for kind, offset, size, string_table in sections:
+        if kind != _SHT_DYNAMIC:
+            continue
+        _, strings_offset, _, _ = sections[string_table]
+        for tag, value in struct.iter_unpack("<qQ", content[offset : offset + size]):
+            if tag == _DT_NEEDED:
+                start = strings_offset + value
+                end = content.index(0, start)
+                sonames.add(content[start:end].decode())
+    return sonames

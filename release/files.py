@@ -38,8 +38,10 @@ _KEEPS_DOCSTRINGS = "/config/kinds/"
 
 def with_parents(tree: Mapping[str, File]) -> Tree:
     """Return the tree with all parent directories added, sorted by path."""
-    above = {str(parent) for path in tree for parent in PurePosixPath(path).parents if str(parent) != "."}
-    return dict(sorted((dict.fromkeys(above, DIRECTORY) | dict(tree)).items()))
+    parents = {str(parent) for path in tree for parent in PurePosixPath(path).parents}
+    parents.discard(".")
+    complete = dict.fromkeys(parents, DIRECTORY) | dict(tree)
+    return dict(sorted(complete.items()))
 
 
 def compiled(tree: Mapping[str, File]) -> Tree:
@@ -47,7 +49,7 @@ def compiled(tree: Mapping[str, File]) -> Tree:
 
     This process must run the same version of Python as the image.
     """
-    found = {}
+    bytecode = {}
     for path, file in sorted(tree.items()):
         if not path.endswith(".py") or file.content is None:
             continue
@@ -58,13 +60,12 @@ def compiled(tree: Mapping[str, File]) -> Tree:
             code = compile(module, f"/{path}", "exec", dont_inherit=True)
         except (SyntaxError, ValueError):  # Templates and examples in libraries, which nobody imports.
             continue
-        at = PurePosixPath(path)
-        name = f"{at.parent}/__pycache__/{at.stem}.{_TAG}.pyc"
+        source = PurePosixPath(path)
+        name = f"{source.parent}/__pycache__/{source.stem}.{_TAG}.pyc"
         unchecked = (1).to_bytes(4, "little")  # PEP 552
-        found[name] = File(
-            importlib.util.MAGIC_NUMBER + unchecked + importlib.util.source_hash(file.content) + marshal.dumps(code)
-        )
-    return found
+        header = importlib.util.MAGIC_NUMBER + unchecked + importlib.util.source_hash(file.content)
+        bytecode[name] = File(header + marshal.dumps(code))
+    return bytecode
 
 
 def _blank_docstrings(node: ast.AST) -> None:
@@ -86,9 +87,12 @@ def tar(tree: Mapping[str, File], *, timestamp: int) -> bytes:
     with tarfile.open(fileobj=written, mode="w", format=tarfile.PAX_FORMAT) as archive:
         for path, file in with_parents(tree).items():
             entry = tarfile.TarInfo(path)
-            entry.mtime, entry.mode = timestamp, file.mode
+            entry.mtime = timestamp
+            entry.mode = file.mode
             if file.link:
-                entry.type, entry.linkname, entry.mode = tarfile.SYMTYPE, file.link, 0o777
+                entry.type = tarfile.SYMTYPE
+                entry.linkname = file.link
+                entry.mode = 0o777
             elif file.content is None:
                 entry.type = tarfile.DIRTYPE
             else:
@@ -116,8 +120,10 @@ def write(tree: dict[str, File], folder: Path) -> None:
 
 def package_files(root: Path, packages: Iterable[str]) -> Tree:
     """Return the modules of our packages and their data files, by their paths below `root`."""
-    paths = sorted(path for package in packages for path in (root / package).rglob("*") if path.suffix in _SHIPPED)
-    return {str(path.relative_to(root)): File(path.read_bytes()) for path in paths}
+    paths: list[Path] = []
+    for package in packages:
+        paths += [path for path in (root / package).rglob("*") if path.suffix in _SHIPPED]
+    return {str(path.relative_to(root)): File(path.read_bytes()) for path in sorted(paths)}
 
 
 def compressed(content: bytes) -> bytes:
@@ -150,4 +156,5 @@ def cached_dir(folder: Path, name: str, key: bytes, download: Callable[[Path], N
 
 def size(trees: Iterable[Mapping[str, File]]) -> int:
     """Return the total size of the files in bytes."""
-    return sum(len(file.content or b"") for tree in trees for file in tree.values())
+    contents = (file.content for tree in trees for file in tree.values())
+    return sum(len(content) for content in contents if content)

@@ -35,14 +35,12 @@ def lbctl(cache: Path) -> bytes:
     """Return the zipapp, with a shebang so that it is executable."""
     files: Tree = {}
     for wheel in download(SYSTEMS["linux-x86_64"], PYTHONS[0], cache / "pure").values():
-        files |= {
-            path: file for path, file in wheel.items() if path.startswith(PURE) and not path.endswith((".so", "METADATA"))
-        }
+        files |= {path: file for path, file in wheel.items() if _is_needed_and_pure(path)}
     files |= package_files(ROOT, OURS)
     for system, platforms in SYSTEMS.items():
         for python in PYTHONS:
-            found = download(platforms, python, cache / f"msgspec-{system}-{python}", only="msgspec")
-            for name, wheel in found.items():
+            msgspec_wheels = download(platforms, python, cache / f"msgspec-{system}-{python}", only="msgspec")
+            for name, wheel in msgspec_wheels.items():
                 native = f"native/{name}-{system}-{python}"
                 files |= {f"{native}/{path}": file for path, file in wheel.items() if ".dist-info/" not in path}
     files["__main__.py"] = File((ROOT / "release" / "start_lbctl.py").read_bytes())
@@ -52,3 +50,7 @@ def lbctl(cache: Path) -> bytes:
         for path, file in sorted(files.items()):
             archive.writestr(zipfile.ZipInfo(path), file.content or b"", zipfile.ZIP_DEFLATED)
     return written.getvalue()
+
+
+def _is_needed_and_pure(path: str) -> bool:
+    return path.startswith(PURE) and not path.endswith((".so", "METADATA"))

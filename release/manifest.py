@@ -12,7 +12,9 @@ MANIFESTS: Final = ROOT / "manifests"
 
 def combined_manifest(release: Product) -> str:
     """Return everything that `kubectl apply -k manifests/` installs, in that order."""
-    listed = (MANIFESTS / "kustomization.yaml").read_text(encoding="utf-8")
-    parts = [(MANIFESTS / name).read_text(encoding="utf-8") for name in re.findall(r"^- (\S+\.yaml)$", listed, re.MULTILINE)]
+    kustomization = (MANIFESTS / "kustomization.yaml").read_text(encoding="utf-8")
+    names = re.findall(r"^- (\S+\.yaml)$", kustomization, re.MULTILINE)
+    parts = [(MANIFESTS / name).read_text(encoding="utf-8") for name in names]
+    documents = "---\n".join(part.removeprefix("---\n") for part in parts)
     header = f"# metallb-py {release.version}: kubectl apply -f metallb-py.yaml\n"
-    return header + "---\n".join(part.removeprefix("---\n") for part in parts).replace(product().image, release.image)
+    return header + documents.replace(product().image, release.image)

@@ -60,7 +60,8 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> Iterator[str]:
     yield f"| {' | '.join(head)} |"
     yield f"|{'---|' * len(head)}"
     for row in rows:
-        yield "| " + " | ".join(cell.replace("|", "\\|").replace("\n", " ") for cell in row) + " |"
+        cells = [cell.replace("|", "\\|").replace("\n", " ") for cell in row]
+        yield f"| {' | '.join(cells)} |"
 
 
 def page(source: str, *lines: str) -> str:
@@ -85,12 +86,14 @@ def differences_page() -> str:
 def annotations_page() -> str:
     """Return the page about annotations."""
 
-    def section(kind: str, some: Iterable[Annotation]) -> Iterator[str]:
-        yield from ("", f"## {kind}", "")
-        rows = (
-            (f"`{one.name}`", f"`{one.value}`", one.meaning + (" Set by metallb-py." if one.managed else "")) for one in some
-        )
-        yield from table(("annotation", "example", "meaning"), rows)
+    def row(annotation: Annotation) -> Sequence[str]:
+        note = " Set by metallb-py." if annotation.managed else ""
+        return f"`{annotation.name}`", f"`{annotation.value}`", annotation.meaning + note
+
+    sections: list[str] = []
+    for kind, of_kind in ANNOTATIONS.items():
+        sections += ["", f"## {kind}", ""]
+        sections += table(("annotation", "example", "meaning"), map(row, of_kind))
 
     return page(
         "config/known_annotations.py",
@@ -100,28 +103,36 @@ def annotations_page() -> str:
         "",
         "`metallb.io/` annotations are MetalLB's. The deprecated prefix `metallb.universe.tf/` still works, with a warning Event. Misspelled",
         "names are reported by an Event on the Service and by `lbctl check FILE`.",
-        *(line for kind, some in ANNOTATIONS.items() for line in section(kind, some)),
+        *sections,
     )
+
+
+def _code_list(names: Iterable[str]) -> str:
+    """Return the names that are not empty as Markdown code, separated by commas."""
+    return ", ".join(f"`{name}`" for name in names if name)
 
 
 def flags_page() -> str:
     """Return the page about the daemons' flags and environment variables."""
 
     def names(flag: Flag) -> str:
-        return ", ".join(f"`{name}`" for name in (flag.name and f"--{flag.name}", flag.env) if name)
+        option = f"--{flag.name}" if flag.name else ""
+        return _code_list((option, flag.env))
 
-    def rows(some: Iterable[Flag]) -> Iterator[Sequence[str]]:
-        for one in some:
-            default = str(one.default).lower() if isinstance(one.default, bool) else str(one.default)
-            allowed = f" One of {', '.join(f'`{choice}`' for choice in one.choices if choice)}." if one.choices else ""
-            if not one.no_effect:
-                yield names(one), f"`{default}`" if default else "", one.help + allowed
+    def rows(flags: Iterable[Flag]) -> Iterator[Sequence[str]]:
+        for flag in flags:
+            if flag.no_effect:
+                continue
+            default = str(flag.default).lower() if isinstance(flag.default, bool) else str(flag.default)
+            allowed = f" One of {_code_list(flag.choices)}." if flag.choices else ""
+            yield names(flag), _code_list([default]), flag.help + allowed
 
-    def ignored(some: Iterable[Flag]) -> str:
-        return ", ".join(names(one) for one in some if one.no_effect)
+    def ignored(flags: Iterable[Flag]) -> str:
+        return ", ".join(names(flag) for flag in flags if flag.no_effect)
 
     heads = ("flag, variable", "default", "meaning")
-    controller, speaker = list(rows(controller_settings.FLAGS)), list(rows(speaker_settings.FLAGS))
+    controller = list(rows(controller_settings.FLAGS))
+    speaker = list(rows(speaker_settings.FLAGS))
     return page(
         "the settings.py of controller, speaker and api_ip",
         "# Flags and environment variables",
@@ -162,27 +173,19 @@ def flags_page() -> str:
 
 def metrics_page() -> str:
     """Return the page about Prometheus metrics."""
-    both = (Failures(get_logger("manual")), StaleViews(lambda: {"Service": 0}))
-    restarts = CollectorRegistry()
-    restart_counter(restarts).labels(task="informer")
-    shared = [family for one in (*both, restarts) for family in one.collect()]
-    names = {one.name for one in shared}
+    shared = _shared_metrics()
+    shared_names = {family.name for family in shared}
     heads = ("metric", "type", "labels", "meaning")
 
-    def rows(some: Iterable[Metric]) -> Iterator[Sequence[str]]:
-        for one in sorted(some, key=lambda family: family.name):
-            assert one.samples, f"{one.name} needs a sample here, because its labels are read from that"
-            kind = "counter" if one.type == "unknown" else one.type
-            name = f"{one.name}_total" if one.type == "counter" else one.name
-            labels = dict.fromkeys(label for sample in one.samples for label in sample.labels if label != "le")
-            yield f"`{name}`", kind, ", ".join(f"`{label}`" for label in labels), one.documentation
+    def rows(families: Iterable[Metric]) -> Iterator[Sequence[str]]:
+        for family in sorted(families, key=lambda family: family.name):
+            assert family.samples, f"{family.name} needs a sample here, because its labels are read from that"
+            kind = "counter" if family.type == "unknown" else family.type
+            name = f"{family.name}_total" if family.type == "counter" else family.name
+            labels = dict.fromkeys(label for sample in family.samples for label in sample.labels)
+            labels.pop("le", None)  # The bucket of a histogram.
+            yield f"`{name}`", kind, _code_list(labels), family.documentation
 
-    bgp = [Metric(name, text, kind) for name, (kind, text, _) in session_metrics.SERIES.items()]
-    bgp += (Metric(name, text, session_metrics.GAUGE) for name, text in session_metrics.EXTRA_GAUGES.items())
-    bfd = [Metric(name, text, "gauge" if name.endswith("_up") else "unknown") for name, (text, _) in bfd_metrics.SERIES.items()]
-    for series, labels in ((bgp, ("peer",)), (bfd, ("peer", "vrf"))):
-        for one in series:
-            one.add_sample(one.name, dict.fromkeys((*labels, *session_metrics.EXTRA_LABELS.get(one.name, ())), ""), 0)
     return page(
         "the collectors of both daemons",
         "# Metrics",
@@ -193,20 +196,47 @@ def metrics_page() -> str:
         "",
         "## Controller",
         "",
-        *table(heads, rows(one for one in _controller_metrics() if one.name not in names)),
+        *table(heads, rows(family for family in _controller_metrics() if family.name not in shared_names)),
         "",
         "## Speaker",
         "",
-        *table(heads, rows(one for one in _speaker_metrics() if one.name not in names)),
+        *table(heads, rows(family for family in _speaker_metrics() if family.name not in shared_names)),
         "",
         "## BGP and BFD sessions",
         "",
-        *table(heads, rows([*bgp, *bfd])),
+        *table(heads, rows(_session_metrics())),
         "",
         "## Both",
         "",
         *table(heads, rows(shared)),
     )
+
+
+def _shared_metrics() -> list[Metric]:
+    """Return the metrics that both daemons have."""
+    failures = Failures(get_logger("manual"))
+    stale_views = StaleViews(lambda: {"Service": 0})
+    restarts = CollectorRegistry()
+    restart_counter(restarts).labels(task="informer")
+    return [*failures.collect(), *stale_views.collect(), *restarts.collect()]
+
+
+def _session_metrics() -> Iterator[Metric]:
+    """Yield the metrics of BGP and BFD sessions."""
+
+    def with_sample(name: str, text: str, kind: str, labels: Sequence[str]) -> Metric:
+        family = Metric(name, text, kind)
+        all_labels = (*labels, *session_metrics.EXTRA_LABELS.get(name, ()))
+        family.add_sample(name, dict.fromkeys(all_labels, ""), 0)
+        return family
+
+    for name, (kind, text, _) in session_metrics.SERIES.items():
+        yield with_sample(name, text, kind, ["peer"])
+    for name, text in session_metrics.EXTRA_GAUGES.items():
+        yield with_sample(name, text, session_metrics.GAUGE, ["peer"])
+    for name, (text, _) in bfd_metrics.SERIES.items():
+        kind = "gauge" if name.endswith("_up") else "unknown"
+        yield with_sample(name, text, kind, ["peer", "vrf"])
 
 
 def _controller_metrics() -> Iterable[Metric]:
@@ -216,13 +246,14 @@ def _controller_metrics() -> Iterable[Metric]:
     ledger.claim(ServiceKey("default/web"), (ip_address("192.0.2.1"),))
     webhooks = controller_metrics.WebhookCounters(certificate_expiry=0)
     webhooks.count("IPAddressPool", "CREATE", controller_metrics.WebhookResult.ALLOWED)
-    standing = controller_metrics.Gauges(failures={"Service": 1})
-    return controller_metrics.Metrics(controller_metrics.Counters(), lambda: ledger, lambda: standing, webhooks).collect()
+    gauges = controller_metrics.Gauges(failures={"Service": 1})
+    return controller_metrics.Metrics(controller_metrics.Counters(), lambda: ledger, lambda: gauges, webhooks).collect()
 
 
 def _speaker_metrics() -> Iterable[Metric]:
     """Return the metrics of a speaker that announces one IP."""
-    registry, address = CollectorRegistry(), ip_address("192.0.2.1")
+    registry = CollectorRegistry()
+    address = ip_address("192.0.2.1")
     metrics = speaker_metrics.Metrics(registry, NodeName("n1"))
     metrics.announced(ServiceKey("default/web"), [address])
     for count in (metrics.request_received, metrics.response_sent, metrics.gratuitous_sent):
@@ -242,41 +273,69 @@ def events_page() -> str:
     return with_generated_end("events.md", "kube/event_reasons.py", lines)
 
 
+def _arguments(parser: argparse.ArgumentParser) -> list[argparse.Action]:
+    return parser._actions  # noqa: SLF001 - argparse has no other way to list them
+
+
+def _option_names(parser: argparse.ArgumentParser) -> list[str]:
+    return [name for argument in _arguments(parser) for name in argument.option_strings]
+
+
 def _subparsers(parser: argparse.ArgumentParser) -> Mapping[str, argparse.ArgumentParser]:
     """Return the parsers of the subcommands, by name."""
-    return next((one.choices for one in parser._actions if isinstance(one, argparse._SubParsersAction)), {})  # noqa: SLF001
+    for argument in _arguments(parser):
+        if isinstance(argument, argparse._SubParsersAction):  # noqa: SLF001
+            return argument.choices
+    return {}
 
 
 def _options(parser: argparse.ArgumentParser, known: Iterable[str] = ()) -> Iterator[Sequence[str]]:
     """Yield a table row for each argument of a parser, except --help and the `known` flags."""
-    for one in parser._actions:  # noqa: SLF001 - argparse has no other way to list them
-        if isinstance(one, argparse._SubParsersAction):  # noqa: SLF001
+    omitted = {"--help", *known}
+    for argument in _arguments(parser):
+        if isinstance(argument, argparse._SubParsersAction):  # noqa: SLF001
             continue
-        if "--help" in one.option_strings or set(one.option_strings) & set(known):
+        if omitted.intersection(argument.option_strings):
             continue
-        if not one.help or one.help == argparse.SUPPRESS:
+        if not argument.help or argument.help == argparse.SUPPRESS:
             continue
-        shown = one.metavar or ("" if one.nargs == 0 else "|".join(one.choices or ()) or one.dest.upper())
-        names = ", ".join(one.option_strings)
-        yield f"`{names} {shown}`".replace(" `", "`") if names else f"`{shown}`", one.help.replace("%%", "%")
+        names = ", ".join(argument.option_strings)
+        usage = f"{names} {_placeholder(argument)}".strip()
+        yield f"`{usage}`", argument.help.replace("%%", "%")
+
+
+def _placeholder(argument: argparse.Action) -> str:
+    """Return what stands for an argument's value; empty for a switch."""
+    if argument.metavar:
+        return str(argument.metavar)
+    if argument.nargs == 0:
+        return ""
+    if argument.choices:
+        return "|".join(argument.choices)
+    return argument.dest.upper()
 
 
 def lbctl_flags_page() -> str:
     """Return the page about lbctl's flags."""
     shared = argparse.ArgumentParser()
     add_common_flags(shared, "")
-    known = [name for one in shared._actions for name in one.option_strings]  # noqa: SLF001
+    known = _option_names(shared)
     access = argparse.ArgumentParser()
     add_connection_flags(access)
-    connection = [name for one in access._actions for name in one.option_strings]  # noqa: SLF001
+    connection = _option_names(access)
     examples: list[str] = []
     arguments: list[Sequence[str]] = []
     for command in SUBCOMMANDS:
-        parser = _subparsers(build_parser([command]))[command]
-        for one in _subparsers(parser).values() or [parser]:
-            if rows := list(_options(one, known)):
-                examples.append(f"    {(one.epilog or '').removeprefix('example: ')}")
-                arguments += ((f"`{one.prog.removeprefix('lbctl ')}`", *row) for row in rows)
+        command_parser = _subparsers(build_parser([command]))[command]
+        parsers = list(_subparsers(command_parser).values()) or [command_parser]
+        for parser in parsers:
+            rows = list(_options(parser, known))
+            if not rows:
+                continue
+            epilog = parser.epilog or ""
+            examples.append(f"    {epilog.removeprefix('example: ')}")
+            subcommand = parser.prog.removeprefix("lbctl ")
+            arguments += [(f"`{subcommand}`", *row) for row in rows]
     return page(
         "the parsers of cli/",
         "# lbctl flags",
@@ -298,24 +357,28 @@ def values_page() -> str:
     schema = json.loads((CHART / "values.schema.json").read_text(encoding="utf-8"))
     defaults = yaml.safe_load((CHART / "values.yaml").read_text(encoding="utf-8"))
 
-    def rows(path: str, one: Mapping[str, Any], default: object) -> Iterator[Sequence[str]]:
-        meaning = one.get("description", "")
-        members = one.get("properties", {})
+    def rows(path: str, value_schema: Mapping[str, Any], default: object) -> Iterator[Sequence[str]]:
+        meaning = value_schema.get("description", "")
+        members = value_schema.get("properties", {})
         if members and not meaning:
+            member_defaults = default if isinstance(default, dict) else {}
             for name, member in members.items():
-                yield from rows(f"{path}.{name}", member, default.get(name) if isinstance(default, dict) else None)
+                yield from rows(f"{path}.{name}", member, member_defaults.get(name))
             return
-        allowed = ", ".join(f"`{choice}`" for choice in one.get("enum", ()) if choice)
-        text = "" if default in (None, "", {}, []) else f"`{json.dumps(default) if not isinstance(default, str) else default}`"
-        yield path, text, " ".join(filter(None, (meaning, f"One of {allowed}." if allowed else "")))
+        allowed = _code_list(value_schema.get("enum", ()))
+        if allowed:
+            meaning = f"{meaning} One of {allowed}.".lstrip()
+        yield path, _default_cell(default), meaning
 
     sections: dict[str, list[Sequence[str]]] = {"General": [], "Controller and speaker": [], "Prometheus": []}
-    for name, one in schema["properties"].items():
-        heading = next((heading for heading in sections if name in heading.lower().split()), "General")
-        sections[heading] += rows(name, one, defaults.get(name))
+    for name, value_schema in schema["properties"].items():
+        headings_with_name = (heading for heading in sections if name in heading.lower().split())
+        heading = next(headings_with_name, "General")
+        sections[heading] += rows(name, value_schema, defaults.get(name))
     lines: list[str] = []
-    for heading, found in sections.items():
-        lines += ["", f"## {heading}", "", *table(("value", "default", "meaning"), _merge_siblings(found))]
+    for heading, section_rows in sections.items():
+        lines += ["", f"## {heading}", ""]
+        lines += table(("value", "default", "meaning"), _merge_siblings(section_rows))
     return page(
         "charts/metallb-py",
         "# Helm values",
@@ -327,6 +390,13 @@ def values_page() -> str:
     )
 
 
+def _default_cell(default: object) -> str:
+    if default in (None, "", {}, []):
+        return ""
+    text = default if isinstance(default, str) else json.dumps(default)
+    return f"`{text}`"
+
+
 def _merge_siblings(rows: Iterable[Sequence[str]]) -> Iterator[Sequence[str]]:
     """Merge rows that differ only in their parent key into one, such as `{controller,speaker}.affinity`."""
     parents: dict[tuple[str, ...], list[str]] = {}
@@ -336,7 +406,8 @@ def _merge_siblings(rows: Iterable[Sequence[str]]) -> Iterator[Sequence[str]]:
         parents.setdefault((prefix, key, default, meaning), []).append(parent)
     for (prefix, key, default, meaning), names in parents.items():
         parent = names[0] if len(names) == 1 else "{" + ",".join(names) + "}"
-        yield f"`{'.'.join(filter(None, (prefix, parent, key)))}`", default, meaning
+        path = ".".join(part for part in (prefix, parent, key) if part)
+        yield f"`{path}`", default, meaning
 
 
 def main() -> None:
@@ -348,10 +419,13 @@ def main() -> None:
     check = parser.parse_args().check
     changed = {name: text for name, text in files().items() if not _is_current(REFERENCE / name, text)}
     for name, text in changed.items():
-        print(f"docs/reference/{name}: {'not up to date; run `make generate`' if check else 'written'}")
-        if not check:
+        if check:
+            print(f"docs/reference/{name}: not up to date; run `make generate`")
+        else:
+            print(f"docs/reference/{name}: written")
             (REFERENCE / name).write_text(text, encoding="utf-8")
-    sys.exit(1 if check and changed else 0)
+    failed = check and changed
+    sys.exit(1 if failed else 0)
 
 
 def _is_current(path: Path, text: str) -> bool:

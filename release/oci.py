@@ -50,23 +50,18 @@ def archive(product: Product, architecture: str, layers: Sequence[Tree]) -> tupl
     packed = [blob(compressed(layer), "layer.v1.tar+gzip") for layer in plain]
     created = datetime.fromtimestamp(product.timestamp, UTC).isoformat().replace("+00:00", "Z")
     container: dict[str, Any] = {**RUN, "Labels": labels(product)}
-    config = blob(
-        _json(
-            {
-                "created": created,
-                "architecture": architecture,
-                "os": "linux",
-                "config": container,
-                "rootfs": {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}" for layer in plain]},
-                "history": [{"created": created, "created_by": "release"} for _ in layers],
-            }
-        ),
-        "config.v1+json",
-    )
-    manifest = blob(
-        _json({"schemaVersion": 2, "mediaType": f"{TYPES}.manifest.v1+json", "config": config, "layers": packed}),
-        "manifest.v1+json",
-    )
+    diff_ids = [f"sha256:{hashlib.sha256(layer).hexdigest()}" for layer in plain]
+    config_document = {
+        "created": created,
+        "architecture": architecture,
+        "os": "linux",
+        "config": container,
+        "rootfs": {"type": "layers", "diff_ids": diff_ids},
+        "history": [{"created": created, "created_by": "release"} for _ in layers],
+    }
+    config = blob(_json(config_document), "config.v1+json")
+    manifest_document = {"schemaVersion": 2, "mediaType": f"{TYPES}.manifest.v1+json", "config": config, "layers": packed}
+    manifest = blob(_json(manifest_document), "manifest.v1+json")
     names = {"io.containerd.image.name": product.image, "org.opencontainers.image.ref.name": product.image}
     index = {**manifest, "annotations": names, "platform": {"architecture": architecture, "os": "linux"}}
     for_docker = {"Config": _path(config), "RepoTags": [product.image], "Layers": [_path(layer) for layer in packed]}

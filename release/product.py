@@ -31,12 +31,12 @@ def product(image: str = "") -> Product:
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
     project = settings["project"]
     name = image or f"{settings['tool']['metallb-py']['image']}:v{project['version']}"
-    if ":" not in name.rpartition("/")[2]:
+    _, _, last_component = name.rpartition("/")  # A colon before that belongs to the registry's port.
+    if ":" not in last_component:
         name = f"{name}:v{project['version']}"
-    revision, _, timestamp = _git("log", "-1", "--format=%H %ct").partition(" ")
-    return Product(
-        project["version"], name, project["description"], revision, int(os.environ.get("SOURCE_DATE_EPOCH") or timestamp or 0)
-    )
+    revision, _, commit_time = _git("log", "-1", "--format=%H %ct").partition(" ")
+    timestamp = int(os.environ.get("SOURCE_DATE_EPOCH") or commit_time or 0)
+    return Product(project["version"], name, project["description"], revision, timestamp)
 
 
 def _git(*arguments: str) -> str:

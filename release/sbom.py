@@ -16,7 +16,8 @@ def sbom(image: Contents) -> Mapping[str, Any]:
     """Return the document. Scanners look up advisories by distribution and source package, so it names both."""
     os_release = (image.layers["system"]["usr/lib/os-release"].content or b"").decode()
     fields = dict(re.findall(r'^(\w+)="?(.*?)"?$', os_release, re.MULTILINE))
-    name, version = fields["ID"], fields.get("VERSION_ID") or fields["VERSION_CODENAME"]
+    name = fields["ID"]
+    version = fields.get("VERSION_ID") or fields["VERSION_CODENAME"]
     system = {"bom-ref": name, "type": "operating-system", "name": name, "version": version}
     debs = [_deb(package, name, version) for package in image.packages]
     return {
@@ -29,8 +30,13 @@ def sbom(image: Contents) -> Mapping[str, Any]:
 
 
 def _deb(package: Package, distribution: str, release: str) -> Mapping[str, Any]:
-    named = re.search(r"^Source: (\S+)(?: \((.+)\))?", package.control, re.MULTILINE)
-    source, source_version = (named[1], named[2] or package.version) if named else (package.name, package.version)
+    # The control file names the source package, and its version, only if they differ from the binary one's.
+    source = package.name
+    source_version = package.version
+    source_field = re.search(r"^Source: (\S+)(?: \((.+)\))?", package.control, re.MULTILINE)
+    if source_field:
+        source = source_field[1]
+        source_version = source_field[2] or package.version
     qualifiers = urlencode({"arch": package.architecture, "distro": f"{distribution}-{release}", "upstream": source})
     purl = f"pkg:deb/{distribution}/{package.name}@{quote(package.version, safe=':')}?{qualifiers}"
     properties = [
@@ -41,11 +47,16 @@ def _deb(package: Package, distribution: str, release: str) -> Mapping[str, Any]
 
 
 def _wheel(files: Tree) -> Mapping[str, Any]:
-    metadata = next(file.content or b"" for path, file in files.items() if path.endswith(".dist-info/METADATA")).decode()
-    fields = dict(re.findall(r"^(Name|Version|License-Expression): (.*?)\r?$", metadata.partition("\n\n")[0], re.MULTILINE))
-    name, version = fields["Name"], fields["Version"]
-    component = _library(name, version, f"pkg:pypi/{name.lower().replace('_', '-')}@{version}")
-    if expression := fields.get("License-Expression"):
+    metadata_file = next(file for path, file in files.items() if path.endswith(".dist-info/METADATA"))
+    metadata = (metadata_file.content or b"").decode()
+    headers, _, _ = metadata.partition("\n\n")
+    fields = dict(re.findall(r"^(Name|Version|License-Expression): (.*?)\r?$", headers, re.MULTILINE))
+    name = fields["Name"]
+    version = fields["Version"]
+    normalized_name = name.lower().replace("_", "-")
+    component = _library(name, version, f"pkg:pypi/{normalized_name}@{version}")
+    expression = fields.get("License-Expression")
+    if expression:
         component["licenses"] = [{"expression": expression}]
     return component
 

@@ -37,9 +37,9 @@ def smoke_test(layers: Iterable[Tree], architecture: str, commands: Iterable[Seq
         for layer in layers:
             write(layer, Path(root))
         for command in commands:
-            done = subprocess.run(
+            result = subprocess.run(
                 [*chroot, root, *command], env={"PATH": "/usr/bin"}, capture_output=True, text=True, check=False
             )
-            if done.returncode:
-                raise SystemExit(f"the image is broken: `{' '.join(command)}` failed in it:\n{done.stderr}")
+            if result.returncode:
+                raise SystemExit(f"the image is broken: `{' '.join(command)}` failed in it:\n{result.stderr}")
     return "its programs start"

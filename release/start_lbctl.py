@@ -21,10 +21,11 @@ def unpack(archive: Path, caches: Path) -> str:
     """Extract msgspec for this interpreter and return its directory; "" if the archive has none."""
     suffix = f"-{platform.system()}-{platform.machine()}-{sys.version_info.major}.{sys.version_info.minor}".lower()
     with zipfile.ZipFile(archive) as content:
-        files = [name for name in content.namelist() if name.startswith("native/") and name.split("/")[1].endswith(suffix)]
+        bundled = [name for name in content.namelist() if name.startswith("native/")]
+        files = [name for name in bundled if _build_of(name).endswith(suffix)]
         if not files:
             return ""
-        place = caches / "lbctl" / files[0].split("/")[1]
+        place = caches / "lbctl" / _build_of(files[0])
         if not place.is_dir():
             place.parent.mkdir(parents=True, exist_ok=True)
             new = Path(tempfile.mkdtemp(dir=place.parent))
@@ -35,13 +36,20 @@ def unpack(archive: Path, caches: Path) -> str:
         return str(place)
 
 
+def _build_of(name: str) -> str:
+    """Return the directory below native/ that a file of the archive is in."""
+    return name.split("/")[1]
+
+
 def start() -> int:
     """Run lbctl; return the exit status."""
     if sys.version_info < (3, 11):  # noqa: UP036 - this file is started by whatever python3 the user has
         sys.exit(f"lbctl: needs Python 3.11 or newer, this is {platform.python_version()}")
     archive = Path(__file__).parent
     try:
-        if native := unpack(archive, Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")):
+        caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
+        native = unpack(archive, caches)
+        if native:
             sys.path.insert(1, native)
     except OSError as error:
         sys.exit(f"lbctl: {error}; set XDG_CACHE_HOME to a writable directory")

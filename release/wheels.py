@@ -25,15 +25,19 @@ UNUSED: Final = re.compile(
 
 def host_architecture() -> str:
     """Return Debian's name for this machine's architecture, or the kernel's if no image is built for it."""
-    return next((name for name, machine in MACHINES.items() if machine == platform.machine()), platform.machine())
+    architectures = {machine: name for name, machine in MACHINES.items()}
+    return architectures.get(platform.machine(), platform.machine())
 
 
 def wheels(architecture: str, python: str, folder: Path) -> dict[str, Tree]:
     """Return the wheels for an architecture and a version of Python (as 3.11): name and version → their files below PACKAGES."""
     machine = MACHINES[architecture]
-    platforms = [f"manylinux_2_{minor}_{machine}" for minor in range(36, 16, -1)] + [f"manylinux2014_{machine}"]
-    found = download(platforms, python, folder / "wheels")
-    return {name: {f"{PACKAGES}/{path}": file for path, file in files.items()} for name, files in found.items()}
+    platforms = [f"manylinux_2_{minor}_{machine}" for minor in range(36, 16, -1)]
+    platforms.append(f"manylinux2014_{machine}")
+    installed = {}
+    for name, files in download(platforms, python, folder / "wheels").items():
+        installed[name] = {f"{PACKAGES}/{path}": file for path, file in files.items()}
+    return installed
 
 
 def download(platforms: Sequence[str], python: str, folder: Path, *, only: str = "") -> dict[str, Tree]:
@@ -58,15 +62,21 @@ def download(platforms: Sequence[str], python: str, folder: Path, *, only: str =
         if subprocess.run(command, check=False).returncode:
             raise SystemExit(f"pip could not get the wheels of requirements/runtime.txt for {platforms[0]}, Python {python}")
 
-    found = cached_dir(folder.parent, folder.name, (lock + " ".join(arguments)).encode(), get)
-    return {"-".join(wheel.name.split("-")[:2]): _files(wheel) for wheel in sorted(found.glob("*.whl"))}
+    cache_key = (lock + " ".join(arguments)).encode()
+    downloads = cached_dir(folder.parent, folder.name, cache_key, get)
+    return {_name_and_version(wheel): _files(wheel) for wheel in sorted(downloads.glob("*.whl"))}
+
+
+def _name_and_version(wheel: Path) -> str:
+    name, version, *_ = wheel.name.split("-")
+    return f"{name}-{version}"
 
 
 def _files(wheel: Path) -> Tree:
-    found = {}
+    tree = {}
     with zipfile.ZipFile(wheel) as content:
         for entry in content.infolist():
             if not entry.is_dir() and not UNUSED.match(entry.filename):
                 path = re.sub(r"^[^/]+\.data/(purelib|platlib)/", "", entry.filename)
-                found[path] = File(content.read(entry))
-    return found
+                tree[path] = File(content.read(entry))
+    return tree
