@@ -21,13 +21,17 @@ async def get(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, path: 
     writer.write(b"GET %b HTTP/1.1\r\nHost: localhost\r\n%b\r\n" % (path.encode(), headers))
     try:
         head = await reader.readuntil(b"\r\n\r\n")
-        return Response(int(head.partition(b" ")[2][:3]), await _read_body(reader, head.lower()))
+        _, _, after_version = head.partition(b" ")
+        status = int(after_version[:3])
+        body = await _read_body(reader, head.lower())
     except (EOFError, ValueError, asyncio.LimitOverrunError) as error:
         raise OSError(f"invalid HTTP response: {error}") from error
+    return Response(status, body)
 
 
 async def _read_body(reader: asyncio.StreamReader, head: bytes) -> bytes:
-    if length := re.search(rb"\ncontent-length: *(\d+)", head):
+    length = re.search(rb"\ncontent-length: *(\d+)", head)
+    if length:
         return await reader.readexactly(_limited(int(length[1])))
     body = b""
     if re.search(rb"\ntransfer-encoding: *chunked", head):

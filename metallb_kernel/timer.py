@@ -21,11 +21,14 @@ class Timer:
             return
         if self._handle is not None:
             self._handle.cancel()
-        self.at, self._handle = at, None if at is None else asyncio.get_running_loop().call_at(at, self._fire)
+        self._handle = None if at is None else asyncio.get_running_loop().call_at(at, self._fire)
+        self.at = at
 
     def no_later_than(self, at: float | None) -> None:
         """Keep an earlier time. That is cheaper on a busy path, and the callback sets the timer again."""
-        if at is not None and (self.at is None or at < self.at):
+        if at is None:
+            return
+        if self.at is None or at < self.at:
             self.set(at)
 
     def cancel(self) -> None:
@@ -33,7 +36,8 @@ class Timer:
         self.set(None)
 
     def _fire(self) -> None:
-        self.at = self._handle = None
+        self.at = None
+        self._handle = None
         self._callback()
 
 

@@ -22,10 +22,18 @@ from metallb_kernel.netlink import client
 from metallb_kernel.timer import Timer
 
 # linux/rtnetlink.h and linux/if_addr.h.
-RTM_NEWADDR, RTM_DELADDR, RTM_GETADDR = 20, 21, 22
-RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR = 0x10, 0x100
-IFA_ADDRESS, IFA_LOCAL, IFA_RT_PRIORITY = 1, 2, 9
-IFA_F_TEMPORARY, IFA_F_DADFAILED, IFA_F_DEPRECATED, IFA_F_TENTATIVE = 0x01, 0x08, 0x20, 0x40
+RTM_NEWADDR: Final = 20
+RTM_DELADDR: Final = 21
+RTM_GETADDR: Final = 22
+RTMGRP_IPV4_IFADDR: Final = 0x10
+RTMGRP_IPV6_IFADDR: Final = 0x100
+IFA_ADDRESS: Final = 1
+IFA_LOCAL: Final = 2
+IFA_RT_PRIORITY: Final = 9
+IFA_F_TEMPORARY: Final = 0x01
+IFA_F_DADFAILED: Final = 0x08
+IFA_F_DEPRECATED: Final = 0x20
+IFA_F_TENTATIVE: Final = 0x40
 _IFADDRMSG: Final = struct.Struct("=BBBxI")
 
 API_IP_METRIC: Final = struct.pack("=I", 6443)
@@ -51,6 +59,9 @@ class AddressChange(msgspec.Struct, frozen=True):
     """Whether it is the API server's IP. That moves between nodes, so it is never usable as this node's address."""
 
 
+_Entry = tuple[AddressChange, InterfaceAddress]
+
+
 def read_change(kind: int, payload: bytes) -> AddressChange | None:
     """Decode a message about an IP address; None for any other."""
     if kind not in {RTM_NEWADDR, RTM_DELADDR}:
@@ -62,7 +73,8 @@ def read_change(kind: int, payload: bytes) -> AddressChange | None:
         return None
     usable = kind == RTM_NEWADDR and not flags & (IFA_F_TENTATIVE | IFA_F_DADFAILED)
     api_ip = prefix_length == 8 * len(packed) and attributes.get(IFA_RT_PRIORITY) == API_IP_METRIC
-    deprecated, temporary = bool(flags & IFA_F_DEPRECATED), bool(flags & IFA_F_TEMPORARY)
+    deprecated = bool(flags & IFA_F_DEPRECATED)
+    temporary = bool(flags & IFA_F_TEMPORARY)
     return AddressChange(index, (packed, prefix_length), usable and not api_ip, deprecated, temporary, api_ip)
 
 
@@ -73,7 +85,7 @@ class AddressWatch:
         self.api_ips: frozenset[IPAddress] = frozenset()
         """The API server's IPs that this node holds. They are not among the published addresses."""
         self._publish = publish
-        self._known: dict[int, dict[tuple[bytes, int], tuple[AddressChange, InterfaceAddress]]] = {}
+        self._known: dict[int, dict[tuple[bytes, int], _Entry]] = {}
         self._timer = Timer(self._flush)
 
     async def run(self) -> None:
@@ -95,13 +107,16 @@ class AddressWatch:
             if not consistent:
                 return
             async for kind, _, payload in client.receive(notifications):
-                if self._apply(kind, read_change(kind, payload)) and self._timer.at is None:
+                changed = self._apply(kind, read_change(kind, payload))
+                if changed and self._timer.at is None:
                     delay_s = BATCH_S_PER_ADDRESS * sum(map(len, self._known.values()))
                     self._timer.set(asyncio.get_running_loop().time() + delay_s)
 
     async def _list(self) -> bool:
         """Read all addresses; return False if they changed meanwhile, so that the kernel may have skipped some."""
-        self._known, self.api_ips, consistent = {}, frozenset(), True
+        self._known = {}
+        self.api_ips = frozenset()
+        consistent = True
         async for kind, flags, payload in client.long_dump(RTM_GETADDR, bytes(_IFADDRMSG.size)):
             consistent &= not flags & client.NLM_F_DUMP_INTR
             self._apply(kind, read_change(kind, payload))
@@ -111,13 +126,18 @@ class AddressWatch:
         """Return whether to publish. The API server's IP is renewed twice a second, which changes nothing."""
         if change is None:
             return False
+        packed, _ = change.address
         if change.api_ip:
-            before, ip = self.api_ips, {ip_address(change.address[0])}
-            self.api_ips = before | ip if kind == RTM_NEWADDR else before - ip
+            before = self.api_ips
+            if kind == RTM_NEWADDR:
+                self.api_ips = before | {ip_address(packed)}
+            else:
+                self.api_ips = before - {ip_address(packed)}
             return self.api_ips != before
         known = self._known.setdefault(change.index, {})
         if change.usable:
-            known[change.address] = change, (IPv4Interface if len(change.address[0]) == 4 else IPv6Interface)(change.address)
+            address_type = IPv4Interface if len(packed) == 4 else IPv6Interface
+            known[change.address] = (change, address_type(change.address))
         else:
             known.pop(change.address, None)
             if not known:
@@ -125,11 +145,15 @@ class AddressWatch:
         return True
 
     def _flush(self) -> None:
-        ranked = {
-            index: sorted(known.values(), key=lambda entry: (entry[0].deprecated, entry[0].temporary))
-            for index, known in self._known.items()
-        }
-        self._publish(
-            {index: tuple(address for _, address in some) for index, some in ranked.items()},
-            frozenset(address for some in ranked.values() for change, address in some if change.deprecated),
-        )
+        by_index = {}
+        deprecated: set[InterfaceAddress] = set()
+        for index, known in self._known.items():
+            ranked = sorted(known.values(), key=_preferred_first)
+            by_index[index] = tuple(address for _, address in ranked)
+            deprecated.update(address for change, address in ranked if change.deprecated)
+        self._publish(by_index, frozenset(deprecated))
+
+
+def _preferred_first(entry: _Entry) -> tuple[bool, bool]:
+    change, _ = entry
+    return (change.deprecated, change.temporary)

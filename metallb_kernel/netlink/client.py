@@ -15,11 +15,23 @@ from contextlib import contextmanager, suppress
 from typing import Final, TypeAlias
 
 # linux/netlink.h, linux/rtnetlink.h and linux/if_link.h.
-NLM_F_REQUEST, NLM_F_ACK, NLM_F_DUMP_INTR, NLM_F_DUMP = 0x1, 0x4, 0x10, 0x300
-NLM_F_REPLACE, NLM_F_CREATE = 0x100, 0x400
-IFLA_ADDRESS, IFLA_MASTER, RTM_GETLINK = 1, 10, 18
-_NLMSG_ERROR, _NLMSG_DONE, _NLM_F_ACK_TLVS, _NLMSGERR_ATTR_MSG = 2, 3, 0x200, 1
-_SOL_NETLINK, _CAP_ACK, _EXT_ACK, _GET_STRICT_CHK = 270, 10, 11, 12
+NLM_F_REQUEST: Final = 0x1
+NLM_F_ACK: Final = 0x4
+NLM_F_DUMP_INTR: Final = 0x10
+NLM_F_DUMP: Final = 0x300
+NLM_F_REPLACE: Final = 0x100
+NLM_F_CREATE: Final = 0x400
+IFLA_ADDRESS: Final = 1
+IFLA_MASTER: Final = 10
+RTM_GETLINK: Final = 18
+_NLMSG_ERROR: Final = 2
+_NLMSG_DONE: Final = 3
+_NLM_F_ACK_TLVS: Final = 0x200
+_NLMSGERR_ATTR_MSG: Final = 1
+_SOL_NETLINK: Final = 270
+_CAP_ACK: Final = 10
+_EXT_ACK: Final = 11
+_GET_STRICT_CHK: Final = 12
 _NLMSGHDR: Final = struct.Struct("=IHH8x")
 _RTATTR: Final = struct.Struct("=HH")
 IFINFOMSG: Final = struct.Struct("=xxHiI4x")
@@ -84,7 +96,8 @@ async def receive(netlink: socket.socket) -> AsyncIterator[Message]:
     """Yield notifications until cancelled."""
     while True:
         for _ in range(MESSAGES_PER_TURN):
-            for message in _split(await asyncio.get_running_loop().sock_recv(netlink, 1 << 16)):
+            datagram = await asyncio.get_running_loop().sock_recv(netlink, 1 << 16)
+            for message in _split(datagram):
                 yield message
         await asyncio.sleep(0)
 
@@ -98,7 +111,8 @@ def link(index: int) -> tuple[int, int, dict[int, bytes]]:
 
 def read_attributes(data: bytes) -> dict[int, bytes]:
     """Return the values of consecutive attributes, by type."""
-    values, offset = {}, 0
+    values = {}
+    offset = 0
     while offset < len(data):
         length, kind = _RTATTR.unpack_from(data, offset)
         values[kind] = data[offset + _RTATTR.size : offset + length]
@@ -108,7 +122,8 @@ def read_attributes(data: bytes) -> dict[int, bytes]:
 
 def attribute(kind: int, value: bytes) -> bytes:
     """Return an attribute for a request."""
-    return _RTATTR.pack(_RTATTR.size + len(value), kind) + value.ljust(aligned(len(value)), b"\0")
+    header = _RTATTR.pack(_RTATTR.size + len(value), kind)
+    return header + value.ljust(aligned(len(value)), b"\0")
 
 
 def aligned(length: int) -> int:
@@ -125,7 +140,15 @@ def _split(datagram: bytes) -> Iterator[Message]:
 
 
 def _raise_error(kind: int, flags: int, payload: bytes) -> None:
-    if number := -struct.unpack_from("=i", payload)[0]:
+    """Raise OSError if the last message of a reply reports one."""
+    (negative_errno,) = struct.unpack_from("=i", payload)
+    if not negative_errno:
+        return
+    number = -negative_errno
+    explanation = None
+    if flags & _NLM_F_ACK_TLVS:
         start = 4 + _NLMSGHDR.size if kind == _NLMSG_ERROR else 4  # An acknowledgment quotes the request's header.
-        text = read_attributes(payload[start:]).get(_NLMSGERR_ATTR_MSG) if flags & _NLM_F_ACK_TLVS else None
-        raise OSError(number, text.rstrip(b"\0").decode(errors="replace") if text else os.strerror(number))
+        explanation = read_attributes(payload[start:]).get(_NLMSGERR_ATTR_MSG)
+    if explanation:
+        raise OSError(number, explanation.rstrip(b"\0").decode(errors="replace"))
+    raise OSError(number, os.strerror(number))

@@ -18,10 +18,18 @@ from metallb_kernel.netlink.client import FAMILIES, aligned, connect, long_dump,
 from metallb_kernel.netlink.model import Route
 
 # linux/rtnetlink.h.
-RTM_NEWROUTE, RTM_DELROUTE, RTM_GETROUTE = 24, 25, 26
-RTMGRP_IPV4_ROUTE, RTMGRP_IPV6_ROUTE = 0x40, 0x400
-RTA_DST, RTA_OIF, RTA_GATEWAY, RTA_MULTIPATH, RTA_TABLE = 1, 4, 5, 9, 15
-RTMSG_SIZE, RT_TABLE_MAIN = 12, 254
+RTM_NEWROUTE: Final = 24
+RTM_DELROUTE: Final = 25
+RTM_GETROUTE: Final = 26
+RTMGRP_IPV4_ROUTE: Final = 0x40
+RTMGRP_IPV6_ROUTE: Final = 0x400
+RTA_DST: Final = 1
+RTA_OIF: Final = 4
+RTA_GATEWAY: Final = 5
+RTA_MULTIPATH: Final = 9
+RTA_TABLE: Final = 15
+RTMSG_SIZE: Final = 12
+RT_TABLE_MAIN: Final = 254
 _RTNEXTHOP: Final = struct.Struct("=HxxI")
 
 Gateways = frozenset[tuple[int, IPAddress]]
@@ -30,19 +38,25 @@ Gateways = frozenset[tuple[int, IPAddress]]
 
 def read_gateways(kind: int, payload: bytes) -> Gateways:
     """Return the next hops in a message about a default route; none for any other."""
-    if kind not in {RTM_NEWROUTE, RTM_DELROUTE} or payload[0] not in {socket.AF_INET, socket.AF_INET6} or payload[1]:
+    if kind not in {RTM_NEWROUTE, RTM_DELROUTE}:
         return frozenset()
-    hops = ((index, ip_address(packed)) for index, packed in _next_hops(read_attributes(payload[RTMSG_SIZE:])) if packed)
+    family, prefix_length = payload[:2]
+    if family not in {socket.AF_INET, socket.AF_INET6} or prefix_length != 0:
+        return frozenset()
+    attributes = read_attributes(payload[RTMSG_SIZE:])
+    hops = ((index, ip_address(packed)) for index, packed in _next_hops(attributes) if packed)
     return frozenset((index, address) for index, address in hops if not address.is_link_local)
 
 
 def _next_hops(attributes: dict[int, bytes]) -> Iterator[tuple[int, bytes | None]]:
     if RTA_OIF in attributes:
-        yield struct.unpack("=I", attributes[RTA_OIF])[0], attributes.get(RTA_GATEWAY)
+        (index,) = struct.unpack("=I", attributes[RTA_OIF])
+        yield index, attributes.get(RTA_GATEWAY)
     rest = attributes.get(RTA_MULTIPATH, b"")
     while rest:
         length, index = _RTNEXTHOP.unpack_from(rest)
-        yield index, read_attributes(rest[_RTNEXTHOP.size : length]).get(RTA_GATEWAY)
+        of_hop = read_attributes(rest[_RTNEXTHOP.size : length])
+        yield index, of_hop.get(RTA_GATEWAY)
         rest = rest[aligned(max(length, _RTNEXTHOP.size)) :]
 
 
@@ -51,10 +65,12 @@ async def follow(publish: Callable[[Gateways], None]) -> None:
     with connect(groups=RTMGRP_IPV4_ROUTE | RTMGRP_IPV6_ROUTE) as notifications:
         known: Gateways = frozenset()
         while True:
-            routes = long_dump(RTM_GETROUTE, bytes(RTMSG_SIZE))
-            found = [hop async for kind, _, route in routes for hop in read_gateways(kind, route)]
-            versions = {gateway.version for _, gateway in found}
-            known = frozenset((*found, *(hop for hop in known if hop[1].version not in versions)))
+            current: list[tuple[int, IPAddress]] = []
+            async for kind, _, route in long_dump(RTM_GETROUTE, bytes(RTMSG_SIZE)):
+                current += read_gateways(kind, route)
+            versions = {gateway.version for _, gateway in current}
+            outlived = [(index, gateway) for index, gateway in known if gateway.version not in versions]
+            known = frozenset(current + outlived)
             publish(known)
             try:
                 async for kind, _, data in receive(notifications):
@@ -68,8 +84,12 @@ async def follow(publish: Callable[[Gateways], None]) -> None:
 async def routes_through(links: Container[int], version: int) -> AsyncIterator[Route]:
     """Yield the routes of all tables that have a gateway behind one of these interfaces."""
     async for _, _, route in long_dump(RTM_GETROUTE, bytes(RTMSG_SIZE)):
-        attributes = read_attributes(route[RTMSG_SIZE:]) if route[0] == FAMILIES[version] else {}
+        family, prefix_length = route[:2]
+        if family != FAMILIES[version]:
+            continue
+        attributes = read_attributes(route[RTMSG_SIZE:])
         for index, gateway in _next_hops(attributes):
             if gateway and index in links:
-                network = ip_network((attributes.get(RTA_DST, bytes(len(gateway))), route[1]))
-                yield Route(struct.unpack("=I", attributes[RTA_TABLE])[0], network, index, ip_address(gateway))
+                destination = attributes.get(RTA_DST, bytes(len(gateway)))  # A default route has none.
+                (table,) = struct.unpack("=I", attributes[RTA_TABLE])
+                yield Route(table, ip_network((destination, prefix_length)), index, ip_address(gateway))

@@ -28,11 +28,23 @@ LINKS_PER_TURN: Final = 16
 """How many links to parse before ARP replies and memberlist get their turn."""
 
 # linux/neighbour.h, linux/rtnetlink.h, linux/if_link.h, linux/if_bridge.h and linux/ip.h.
-NUD_REACHABLE, NUD_STALE, NUD_NOARP, NUD_PERMANENT, NUD_VALID, NTF_USE = 0x02, 0x04, 0x40, 0x80, 0xDE, 0x1
-NUD_PROBE = 0x10
-RTMGRP_LINK, RTM_SETLINK, RTN_UNICAST, RT_SCOPE_LINK, RTNH_F_ONLINK = 1, 19, 1, 253, 4
-IFLA_AF_SPEC, IFLA_INET_CONF, IPV4_DEVCONF_SRC_VMARK = 26, 1, 24
-RTEXT_FILTER_BRVLAN_COMPRESSED, PVID_AND_UNTAGGED = 4, 0x2 | 0x4
+NUD_REACHABLE: Final = 0x02
+NUD_STALE: Final = 0x04
+NUD_NOARP: Final = 0x40
+NUD_PERMANENT: Final = 0x80
+NUD_VALID: Final = 0xDE
+NTF_USE: Final = 0x1
+NUD_PROBE: Final = 0x10
+RTMGRP_LINK: Final = 1
+RTM_SETLINK: Final = 19
+RTN_UNICAST: Final = 1
+RT_SCOPE_LINK: Final = 253
+RTNH_F_ONLINK: Final = 4
+IFLA_AF_SPEC: Final = 26
+IFLA_INET_CONF: Final = 1
+IPV4_DEVCONF_SRC_VMARK: Final = 24
+RTEXT_FILTER_BRVLAN_COMPRESSED: Final = 4
+PVID_AND_UNTAGGED: Final = 0x2 | 0x4
 RTPROT_KERNEL: Final = 2
 """The protocol of our rules and routes, because systemd-networkd deletes all others that it has not made."""
 _VERSIONS: Final = {family: version for version, family in FAMILIES.items()}
@@ -67,7 +79,9 @@ async def _call(kind: str, command: str, *, strict_check: bool = False, **fields
     """Do what `ip KIND COMMAND` does. Each call has its own socket, so that an error cannot affect the next."""
     async with connect(ext_ack=True, strict_check=strict_check) as netlink, asyncio.timeout(TIMEOUT_S):
         replies = await getattr(netlink, kind)(command, **fields)
-        return [reply async for reply in replies] if command == "dump" else list(replies)
+        if command == "dump":
+            return [reply async for reply in replies]
+        return list(replies)
 
 
 async def add(entry: Rule | Route) -> None:
@@ -83,51 +97,81 @@ async def delete(entry: Rule | Route) -> None:
 
 
 async def _change(command: str, entry: Rule | Route) -> None:
-    fields: dict[str, Any]
     if isinstance(entry, Rule):
-        target = "goto" if entry.action == Action.GOTO else "table"
-        fields = {target: entry.target, "fwmark": entry.mark, "fwmask": entry.mask, "iifname": entry.incoming}
-        fields["ip_proto"] = entry.ip_protocol
-        fields = {name: value for name, value in fields.items() if value} | {"action": entry.action}
-        await _call("rule", command, family=FAMILIES[entry.version], priority=entry.priority, protocol=RTPROT_KERNEL, **fields)
+        await _change_rule(command, entry)
     else:
+        await _change_route(command, entry)
+
+
+async def _change_rule(command: str, rule: Rule) -> None:
+    target = "goto" if rule.action == Action.GOTO else "table"
+    optional = {
+        target: rule.target,
+        "fwmark": rule.mark,
+        "fwmask": rule.mask,
+        "iifname": rule.incoming,
+        "ip_proto": rule.ip_protocol,
+    }
+    fields: dict[str, Any] = {name: value for name, value in optional.items() if value}
+    fields["action"] = rule.action
+    await _call("rule", command, family=FAMILIES[rule.version], priority=rule.priority, protocol=RTPROT_KERNEL, **fields)
+
+
+async def _change_route(command: str, route: Route) -> None:
+    fields: dict[str, Any]
+    if route.gateway:
         # For IPv6, Linux 6.1 rejects `onlink` if the main table has the gateway elsewhere. The route's own table must have it.
-        flags = RTNH_F_ONLINK if entry.network.version == 4 else 0
-        fields = {"gateway": str(entry.gateway), "flags": flags} if entry.gateway else {"scope": RT_SCOPE_LINK}
-        await _call("route", command, dst=str(entry.network), table=entry.table, oif=entry.link, proto=RTPROT_KERNEL, **fields)
+        flags = RTNH_F_ONLINK if route.network.version == 4 else 0
+        fields = {"gateway": str(route.gateway), "flags": flags}
+    else:
+        fields = {"scope": RT_SCOPE_LINK}
+    await _call("route", command, dst=str(route.network), table=route.table, oif=route.link, proto=RTPROT_KERNEL, **fields)
 
 
 async def rules() -> AsyncIterator[Rule]:
     """Yield all rules."""
     for rule in await _call("rule", "dump"):
         if rule["family"] in _VERSIONS:
-            target = rule.get("goto") or rule.get("table")
-            selector = rule.get("fwmark", 0), rule.get("fwmask", 0), rule.get("iifname", ""), rule.get("ip_proto", 0)
             source = ip_network((rule.get("src"), rule["src_len"]), strict=False) if rule["src_len"] else None
-            by_kernel = rule.get("protocol") == RTPROT_KERNEL
-            yield Rule(_VERSIONS[rule["family"]], rule.get("priority", 0), rule["action"], target, *selector, source, by_kernel)
+            yield Rule(
+                version=_VERSIONS[rule["family"]],
+                priority=rule.get("priority", 0),
+                action=rule["action"],
+                target=rule.get("goto") or rule.get("table"),
+                mark=rule.get("fwmark", 0),
+                mask=rule.get("fwmask", 0),
+                incoming=rule.get("iifname", ""),
+                ip_protocol=rule.get("ip_proto", 0),
+                source=source,
+                by_kernel=rule.get("protocol") == RTPROT_KERNEL,
+            )
 
 
 async def routes(table: int) -> AsyncIterator[Route]:
     """Yield the unicast routes of a table. The kernel must select them, or pyroute2 would parse those of all tables."""
     for route in await _call("route", "dump", strict_check=True, dump_filter=None, family=socket.AF_UNSPEC, table=table):
         if route["family"] in _VERSIONS and route["type"] == RTN_UNICAST:
-            first = route.get("dst") or bytes(4 if route["family"] == socket.AF_INET else 16)
-            yield Route(route.get("table"), ip_network((first, route["dst_len"])), *_next_hop(route))
+            unspecified = bytes(4 if route["family"] == socket.AF_INET else 16)
+            destination = route.get("dst") or unspecified  # A default route has none.
+            link, gateway = _next_hop(route)
+            yield Route(route.get("table"), ip_network((destination, route["dst_len"])), link, gateway)
 
 
 async def look_up(client: IPAddress, mark: int = 0) -> tuple[int, IPAddress | None] | None:
     """Return the interface index and the gateway of the route to a client; None if there is no route."""
     try:
-        return _next_hop(*await _call("route", "get", dst=str(client), mark=mark))
+        (route,) = await _call("route", "get", dst=str(client), mark=mark)
     except OSError as error:
         if error.errno in _NO_ROUTE:
             return None
         raise
+    return _next_hop(route)
 
 
 def _next_hop(route: Any) -> tuple[int, IPAddress | None]:
-    return route.get("oif", 0), ip_address(gateway) if (gateway := route.get("gateway")) else None
+    text = route.get("gateway")
+    gateway = ip_address(text) if text else None
+    return route.get("oif", 0), gateway
 
 
 async def return_route(client: IPAddress, *, in_doubt: bool = False) -> ReturnRoute:
@@ -135,7 +179,8 @@ async def return_route(client: IPAddress, *, in_doubt: bool = False) -> ReturnRo
 
     The kernel trusts an entry for up to 45 s. With `in_doubt` it asks again now, and a later call has the result.
     """
-    if (route := await look_up(client)) is None:
+    route = await look_up(client)
+    if route is None:
         return ReturnRoute.MISSING
     link, gateway = route
     if gateway is None:
@@ -162,8 +207,10 @@ class Neighbor:
             (entry,) = await self._call("get")
         except FileNotFoundError:
             return 0, b""
-        mac = str(entry.get("lladdr"))  # On a tunnel, it is empty or an IP address.
-        return entry["state"], bytes.fromhex(mac.replace(":", "")) if re.fullmatch(r"(\w\w:){5}\w\w", mac) else b""
+        link_address = str(entry.get("lladdr"))  # On a tunnel, it is empty or an IP address.
+        is_mac = re.fullmatch(r"(\w\w:){5}\w\w", link_address)
+        mac = bytes.fromhex(link_address.replace(":", "")) if is_mac else b""
+        return entry["state"], mac
 
     async def is_resolved(self) -> bool:
         """Return whether the kernel can send to the address."""
@@ -208,16 +255,19 @@ async def links() -> AsyncIterator[Any]:
 
 async def bridge_pvids() -> dict[int, int]:
     """Return the VLAN that `bridge vlan` shows as "PVID Egress Untagged", by interface index."""
-    return {
-        link["index"]: vlan["vid"]
-        for link in await _call("link", "dump", family=socket.AF_BRIDGE, ext_mask=RTEXT_FILTER_BRVLAN_COMPRESSED)
-        for vlans in link.get_attrs("IFLA_AF_SPEC")
-        for vlan in vlans.get_attrs("IFLA_BRIDGE_VLAN_INFO")
-        if vlan["flags"] & PVID_AND_UNTAGGED == PVID_AND_UNTAGGED
-    }
+    pvids = {}
+    for link in await _call("link", "dump", family=socket.AF_BRIDGE, ext_mask=RTEXT_FILTER_BRVLAN_COMPRESSED):
+        for vlans in link.get_attrs("IFLA_AF_SPEC"):
+            for vlan in vlans.get_attrs("IFLA_BRIDGE_VLAN_INFO"):
+                if vlan["flags"] & PVID_AND_UNTAGGED == PVID_AND_UNTAGGED:
+                    pvids[link["index"]] = vlan["vid"]
+    return pvids
 
 
 def set_src_valid_mark(interface: str, *, on: bool) -> None:
     """Let reverse path filtering on an interface see the mark. pyroute2 cannot, and /proc/sys is read-only in a container."""
-    setting = attribute(socket.AF_INET, attribute(IFLA_INET_CONF, attribute(IPV4_DEVCONF_SRC_VMARK, struct.pack("=I", on))))
-    request(RTM_SETLINK, IFINFOMSG.pack(0, socket.if_nametoindex(interface), 0) + attribute(IFLA_AF_SPEC, setting))
+    setting = attribute(IPV4_DEVCONF_SRC_VMARK, struct.pack("=I", on))
+    for container in (IFLA_INET_CONF, socket.AF_INET, IFLA_AF_SPEC):  # From the inside out.
+        setting = attribute(container, setting)
+    header = IFINFOMSG.pack(0, socket.if_nametoindex(interface), 0)
+    request(RTM_SETLINK, header + setting)
