@@ -16,7 +16,6 @@ from speaker.health.traces import TraceSender
 ROUND_S: Final = 1.0
 PERIOD_S: Final = 4.0
 """The length of two rounds while no path is urgent. Nothing is sent in the second."""
-_FAULTY: Final = frozenset({State.FAILING, State.SILENT})
 
 
 class Prober:
@@ -63,8 +62,8 @@ class Prober:
                 if is_awaited or path.is_urgent or (path.is_observer and not self._even):
                     effects += path.probe(group, world, self._macs)
                 self.calm &= not (is_awaited or path.is_urgent)
-            elif group is None or node in group.peers or node not in world.cluster.nodes or path.state not in _FAULTY:
-                del self._paths[scope, node]  # A faulty path waits for a speaker that has crashed, and forgotten its verdict.
+            elif group is None or node in group.peers or node not in world.cluster.nodes or path.state is not State.FAILING:
+                del self._paths[scope, node]  # A failing path waits for a speaker that has crashed, and forgotten its verdict.
         if not self._even:
             effects += self._traces.traces(world, groups.values(), self._macs)
         return effects

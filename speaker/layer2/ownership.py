@@ -20,7 +20,7 @@ from speaker.decide.world import Link, Speakers
 from speaker.gossip.membership import Membership
 from speaker.gossip.sticky import StickyTable
 from speaker.layer2.defense import Claim, ConflictReport, Defend, Defense, Effect, Lost
-from speaker.layer2.handover import AnnouncementReceived, Begin, Cancel, Cause, Handover, Release
+from speaker.layer2.handover import WAIT_S, AnnouncementReceived, Begin, Cancel, Cause, Handover, Release
 from speaker.layer2.responder import engine
 from speaker.layer2.responder.engine import Engine
 from speaker.layer2.responder.state_machine import Claimed
@@ -174,7 +174,18 @@ class Ownership:
     def _start_handover(self, handovers: Begin) -> None:
         self._engine.stop_announcing(handovers.to)
         self._release(self.handover.handle(handovers, self._loop.time()))
-        self._timer.no_later_than(self.handover.wake_at())
+        self._wake_for_handovers()
+
+    def _wake_for_handovers(self) -> None:
+        if self.handover:
+            self._timer.no_later_than(self.handover.wake_at())
+            self._timer.no_later_than(self._loop.time() + WAIT_S)
+
+    def _remind_successors(self) -> None:
+        """After a partition, a silent successor may not know that this node has announced its IPs."""
+        if self._memberlist is not None:
+            for node in sorted(set(self.handover.successors.values())):
+                self._memberlist.send_info(node)
 
     async def hand_over(self, successors: Mapping[IPAddress, NodeName]) -> None:
         """Hand these IPs over; return when each is announced or has timed out. Replies for other IPs continue until close()."""
@@ -248,9 +259,6 @@ class Ownership:
                 cause=one.cause.value,
                 waited_s=round(one.waited_s, 4),
             )
-        for node in sorted({one.to for one in released if one.cause is Cause.SUCCESSOR_SILENT}):
-            if self._memberlist is not None:  # After a partition, it may not know that this node has announced its IPs.
-                self._memberlist.send_info(node)
         if not self.handover:
             self._handed_over.set()
 
@@ -272,10 +280,11 @@ class Ownership:
     def _tick(self) -> None:
         """Run the timers of all state machines."""
         now = self._loop.time()
+        self._remind_successors()
         self._release(self.handover.tick(now))
         self._defend(self.defense.handle(self._gossip.speakers, now))
         if settled := self.sticky_table.settled(now):  # Claim only those for which this node is still preferred.
             preferred = {one.sticky_ips[0] for one in self._plan.decisions.values() if one.preferred == self.sticky_table.me}
             self._claim_sticky([address for address in settled if address in preferred])
-        self._timer.no_later_than(self.handover.wake_at())
+        self._wake_for_handovers()
         self._timer.no_later_than(self.sticky_table.wake_at())

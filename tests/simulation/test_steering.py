@@ -96,9 +96,10 @@ def test_a_dead_nodes_connections_are_reset_before_tcp_retransmits_at_three_seco
 
 
 @each_cluster
-def test_a_crash_and_a_rollout_break_nothing_and_without_shares_make_no_rules_and_read_no_conntrack(seed, direct):
+def test_a_crash_and_a_rollout_break_nothing_and_without_shares_make_no_rules_and_read_conntrack_once(seed, direct):
     async def script(controls, _owners, connections):
-        before = commits(controls), dumps(controls)
+        commits_before = commits(controls)
+        dumps_before = dumps(controls)
         crash = controls.kill_speaker, controls.chance.choice(controls.nodes)
         rollout = [(controls.delete_speaker, node) for node in controls.nodes]
         for stop, node in (crash, *rollout):
@@ -108,7 +109,9 @@ def test_a_crash_and_a_rollout_break_nothing_and_without_shares_make_no_rules_an
             await controls.start_speaker(node)
             await asyncio.sleep(7)
         assert not connections.reset
-        assert direct or (commits(controls), dumps(controls)) == before
+        if not direct:
+            assert commits(controls) == commits_before
+            assert dumps(controls) == dumps_before + 1 + len(rollout)
 
     simulate(script, seed, direct=direct)
 

@@ -161,10 +161,14 @@ def _next_in_ring(me: NodeName, others: Iterable[NodeName], holder: NodeName, ab
 
     A node without a speaker has outdated rules or none, so it comes after all other nodes that drain.
     """
-    in_order = sorted(others, key=lambda node: (node < me, node))
+
+    def distance(node: NodeName) -> tuple[bool, NodeName]:
+        return node <= me, node
+
+    in_order = sorted(others, key=distance)
     running = [node for node in in_order if node not in absent]
     absent_draining = [node for node in in_order if node in absent and node != holder]
-    ends_lap = not running or running[0] == holder
+    ends_lap = not running or distance(holder) <= distance(running[0])
     if ends_lap and absent_draining:
         return absent_draining[0]
     return next(iter(running or in_order), None)
