@@ -32,11 +32,10 @@ from config.model import IPAddress, NodeName, ServiceKey
 from config.problem import Problem, Severity
 from speaker.admission.runner import Admission
 from speaker.bgp.announcer import Announcer
-from speaker.decide import election
+from speaker.decide import election, serving
 from speaker.decide.backlog import Backlog
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.reason import Reason
-from speaker.decide.serving import serves
 from speaker.decide.world import Speakers, World
 from speaker.health import status as health_status
 from speaker.health.monitor import HealthMonitor
@@ -280,12 +279,14 @@ class Reconciler:
         world = self.world
         if after is None or after.winner is None or after.winner == world.me:
             return
-        for address in before.addresses:
-            if address in after.addresses:
-                batch.successors[address] = after.winner
-        # The winner may wait for its kube-proxy, or its speaker may have crashed. While this node serves, there is time.
-        if any(serves(world.me, address, world) for address in after.addresses):
-            batch.slow_handovers.update(after.addresses)
+        for address in set(before.addresses).intersection(after.addresses):
+            obstacle = serving.obstacle(world.me, address, world, serving.Via.ANY)
+            if obstacle is serving.Obstacle.NO_ENDPOINT:  # A reply would only draw clients away from the winner.
+                continue
+            batch.successors[address] = after.winner
+            # The winner may wait for its kube-proxy, or its speaker may have crashed. While this node serves, there is time.
+            if obstacle is None:
+                batch.slow_handovers.add(address)
 
     def _apply(self, batch: _Batch, speakers: Speakers) -> None:
         failures = self._observer.failures

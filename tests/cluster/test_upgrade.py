@@ -235,6 +235,29 @@ def test_upgrade_and_rollback_with_direct_server_return(
             assert not held.broken()
 
 
+@pytest.mark.parametrize("recommended", [True], indirect=True, ids=["recommended"])
+def test_upgrade_and_rollback_keep_the_connections_of_a_draining_node(
+    previous_release: Release, empty_cluster: Cluster, *, recommended: bool
+) -> None:
+    cluster = empty_cluster
+    install(cluster, previous_release.source, previous_release.image, recommended=recommended)
+    cluster.deploy_web()
+    upgrade_step = (REPO_ROOT, product().image, "Local")
+    # When it starts, a speaker of 0.8 can forget the draining node of a Local Service, whatever release it replaces.
+    rollback_step = (previous_release.source, previous_release.image, "Cluster")
+    for source, image, policy in (upgrade_step, rollback_step):
+        ip = steering.expose(cluster, policy.lower(), {}, externalTrafficPolicy=policy)
+        draining = owner(cluster, ip)
+        with unbroken_connections(cluster, ip):
+            cluster.lbctl("maintenance", "start", draining)
+            interim = owner(cluster, ip, other_than=draining)
+            with unbroken_connections(cluster, ip):
+                install(cluster, source, image, recommended=recommended)
+                assert running_images(cluster) == {image}
+                cluster.lbctl("maintenance", "stop", draining)
+                owner(cluster, ip, other_than=interim)
+
+
 def test_mixed_versions_agree_on_owners_and_fail_over(
     previous_release: Release, empty_cluster: Cluster, *, recommended: bool
 ) -> None:

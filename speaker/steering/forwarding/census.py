@@ -12,6 +12,7 @@ import msgspec
 
 from config.model import IPAddress, NodeName
 from speaker.decide.buckets import ALL
+from speaker.decide.promises import RULES_LEASE_S
 from speaker.steering.forwarding.moves import Holders
 
 CENSUS_S: Final = 2.0
@@ -108,6 +109,7 @@ class Census:
         self._handing_over: Container[IPAddress] = ()
         self._counts: dict[IPAddress, Counter[int]] = {}
         self._running: Container[NodeName] = ()
+        self._now = 0.0
 
     def follow_handovers(self, addresses: Container[IPAddress]) -> None:
         """Watch the IPs for which this node still answers until their new owner announces them. It may get connections yet."""
@@ -169,6 +171,7 @@ class Census:
         That node's rules stay as they are, so they still send packets here that must be passed on.
         """
         self._running = running
+        self._now = now
         for holders in self._holders.values():
             own = holders.draining.get(self._me)
             if own is None:
@@ -212,16 +215,19 @@ class Census:
                     counts[str(address)] = self._connections(address, to if len(holders.rings) > 1 else None)
         buckets = {str(ip): f"{mask:x}" for ip, mask in masks.items()}
         others -= {self._me, to}
-        absent = self._absent(others, asked) if joining else {}
-        self.outbox.append((to, Answer(self._me, counts, buckets, tuple(sorted(others)), absent)))
+        self.outbox.append((to, Answer(self._me, counts, buckets, tuple(sorted(others)), self._absent(others, masks))))
 
     def _absent(self, nodes: Iterable[NodeName], addresses: Iterable[IPAddress]) -> dict[NodeName, dict[str, str]]:
-        """Return the buckets in which those of these nodes that have no speaker are known to drain."""
+        """Return the buckets in which those of these nodes that have no speaker, but still work, are known to drain."""
         absent: dict[NodeName, dict[str, str]] = defaultdict(dict)
         for node in sorted(node for node in nodes if node not in self._running):
             for address in addresses:
                 holders = self._holders.get(address)
-                if holders is not None and node in holders.draining and holders.draining[node].confirmed:
+                drain = None if holders is None else holders.draining.get(node)
+                if holders is None or drain is None or not drain.confirmed or drain.fault:
+                    continue
+                # Without a limit, the speakers would keep reminding each other of a node whose speaker never returns.
+                if self._now < drain.heard_at + RULES_LEASE_S:
                     absent[node][str(address)] = f"{holders.drained_by(node):x}"
         return dict(absent)
 

@@ -217,6 +217,8 @@ class Forwarder:
     def _add_absent(self, node: NodeName, masks: Mapping[IPAddress, int], now: float) -> None:
         """Take another speaker's word for a node that drains, but has no speaker to say so."""
         for address in masks.keys() & self.placement.holders.keys():
+            if node in self._hosts.members or self._fault(node, address):
+                continue
             holders = self.placement.holders[address]
             holders.add(node, masks[address], now)
             if node in holders.draining:

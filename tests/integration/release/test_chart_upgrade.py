@@ -16,7 +16,15 @@ from release.product import ROOT
 from tests.integration.release.helm import helm, ignored, template
 from tests.ports import free_port
 
-RELEASED = {"0.2": "367ed3f", "0.3": "b9672030", "0.4": "16ee58ec", "0.5": "532db756", "0.6": "6623d3ac", "0.7": "96110a78"}
+RELEASED = {
+    "0.2": "367ed3f",
+    "0.3": "b9672030",
+    "0.4": "16ee58ec",
+    "0.5": "532db756",
+    "0.6": "6623d3ac",
+    "0.7": "96110a78",
+    "0.8": "2098e9de",
+}
 DOUBTFUL = (
     "speaker.wanConfig=true",
     "speaker.securityContext.runAsNonRoot=true",
