@@ -163,6 +163,7 @@ def compile_config(
     collector = _Collector()
     problems = collector.problems
     candidates: dict[str, list[_Candidate]] = {kind: [] for kind in STRUCTS}
+    for_other_nodes: list[BGPAdvertisement] = []
     names: set[tuple[str, str]] = set()
     for ref, metadata, document in sorted(_identify(objects, problems), key=_order):
         if (ref.kind, ref.name) in names:
@@ -179,8 +180,11 @@ def compile_config(
         if applies:
             last = _last_valid(last_valid.get(ref), metadata)
             candidates[ref.kind].append(_Candidate(ref, metadata, current, last))
+        elif isinstance(current, BGPAdvertisement):
+            for_other_nodes.append(current)
 
     config, active = _config(candidates, namespaces, context, collector)
+    config = _with_advertisements(config, for_other_nodes, _labels_of_pools(candidates))
     replaced: set[ObjectRef] = set()
     for kind in STRUCTS:
         for candidate in candidates[kind]:
@@ -198,6 +202,13 @@ def _applies_to_node(revision: ConfigObject | None, context: ValidationContext) 
     if isinstance(revision, BGPPeer | BGPAdvertisement):
         return context.selects_this_node(revision.spec.node_selectors)
     return True
+
+
+def _with_advertisements(config: Config, for_other_nodes: Iterable[BGPAdvertisement], pools: Mapping[str, Labels]) -> Config:
+    """Add the BGPAdvertisements of other nodes, whose speakers validate them. A node must know where its traffic can go."""
+    models = [to_model.bgp_advertisement(revision, pools, config.communities) for revision in for_other_nodes]
+    by_name = sorted((*config.bgp_advertisements, *models), key=lambda advertisement: advertisement.name)
+    return msgspec.structs.replace(config, bgp_advertisements=tuple(by_name))
 
 
 def _order(item: tuple[ObjectRef, ObjectMeta, object]) -> tuple[str, str, str, str]:

@@ -446,9 +446,14 @@ class Forwarder:
         udp = self._me in holders.draining or bypass.nodes != others or bool(bypass.by_ports)
         shared = self.placement.holders_have_rules(address)
         in_rings = holders.nodes() if holders.draining else ()
-        absent = frozenset(node for node in in_rings if node != self._me and node not in self._hosts.members)
+        absent = frozenset(node for node in in_rings if node != self._me and self._has_outdated_rules(node))
         policy = self.neighbors.policy(address, holders, shared=shared, udp=udp, bypass=bypass, absent=absent)
         return replace(policy, returning=False) if policy and without_rules else policy
+
+    def _has_outdated_rules(self, node: NodeName) -> bool:
+        """Return whether a node has no speaker, or one that has yet to replace the rules that it inherited."""
+        health = self._world.cluster.health.get(node, NodeHealth())
+        return node not in self._hosts.members or health.steers is Steers.LOADING
 
     def _udp_bypass(self, address: IPAddress, holders: Holders, without_rules: frozenset[NodeName]) -> UdpBypass:
         """UDP has no SYN, so new flows go round the ring too, and a node `without_rules` would keep them."""
