@@ -15,7 +15,7 @@ Routes reach the router as commands to ExaBGP, which acknowledges or rejects eac
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 import msgspec
 from msgspec.structs import replace
@@ -71,8 +71,8 @@ class State(msgspec.Struct):
     """How often in a row ExaBGP has rejected each prefix."""
     retry_at: dict[Prefix, float] = msgspec.field(default_factory=dict)
     """When to send each rejected prefix again."""
-    graceful_until: float | None = None
-    """Until this time, removed routes are tagged GRACEFUL_SHUTDOWN instead of withdrawn."""
+    draining_until: dict[Prefix, float] = msgspec.field(default_factory=dict)
+    """Until when each removed route is tagged GRACEFUL_SHUTDOWN instead of withdrawn, earliest first."""
 
     @property
     def keeps_routes(self) -> bool:
@@ -93,12 +93,23 @@ class State(msgspec.Struct):
         if route is not None:
             self.sent[prefix] = route
 
+    def update_draining(self, changed: Iterable[Prefix], until: float | None) -> None:
+        """Drain those of the changed prefixes that are no longer desired; with `until` None, none starts to drain.
+
+        A route that drains already keeps its deadline, or a stream of withdrawals would hold all of them back.
+        """
+        for prefix in changed:
+            if prefix in self.desired:
+                self.draining_until.pop(prefix, None)
+            elif until is not None:
+                self.draining_until.setdefault(prefix, until)
+
     def due(self, prefix: Prefix) -> Route | None:
         """Return the route that the router should have for a prefix now; None if it should have none."""
         wanted = self.desired.get(prefix)
         route = None if wanted is None else self.sendable(prefix, wanted)
         being_withdrawn = route is None and prefix in self.sent
-        if being_withdrawn and self.graceful_until is not None:
+        if being_withdrawn and prefix in self.draining_until:
             return with_graceful_shutdown(self.sent[prefix])
         return route
 

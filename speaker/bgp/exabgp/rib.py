@@ -148,8 +148,8 @@ class Sessions:
         """Replace the neighbors and their routes; `complete` says that all initial routes are among them.
 
         A caller that edits its route tables in place can list the changed prefixes in `touched`, so
-        that only those are compared. Until `graceful_until`, removed routes are tagged
-        GRACEFUL_SHUTDOWN instead of withdrawn.
+        that only those are compared. Until `graceful_until`, the routes that this call removes are
+        tagged GRACEFUL_SHUTDOWN instead of withdrawn.
         """
         self.complete = complete
         by_key = {neighbor.key: neighbor for neighbor in neighbors}
@@ -165,11 +165,11 @@ class Sessions:
             edited_in_place = state.desired is desired
             state.neighbor = neighbor
             state.desired = desired
-            if graceful_until:
-                state.graceful_until = graceful_until
             if edited_in_place and touched is not None:
+                state.update_draining(touched, graceful_until)
                 self._mark_dirty(state, touched)
             else:
+                state.update_draining(state.sent, graceful_until)
                 self._mark_all_dirty(state)
         return self._issue_commands()
 
@@ -209,7 +209,7 @@ class Sessions:
                 continue
             self.ending.append(state)
             state.desired = {}
-            state.graceful_until = now + GRACEFUL_SHUTDOWN_S
+            state.update_draining(state.sent, now + GRACEFUL_SHUTDOWN_S)
             self._mark_all_dirty(state)
         return self._issue_commands()
 
@@ -380,21 +380,18 @@ class Sessions:
         for state in self._states.values():
             if state.up:
                 deadlines.extend(state.retry_at.values())
-            if state.graceful_until is not None:
-                deadlines.append(state.graceful_until)
+            deadlines.extend(islice(state.draining_until.values(), 1))  # The first is the earliest.
         return min(deadlines, default=None)
 
     def tick(self, now: float) -> list[Effect]:
         """Retry rejected prefixes, and withdraw routes whose graceful shutdown period is over."""
         for state in self._states.values():
-            if state.graceful_until is not None and state.graceful_until <= now:
-                state.graceful_until = None
-                self._mark_all_dirty(state)
-            due = [prefix for prefix, at in state.retry_at.items() if at <= now]
-            for prefix in due:
-                del state.retry_at[prefix]
-            if due:
-                self._mark_dirty(state, due)
+            for deadlines in (state.draining_until, state.retry_at):
+                due = [prefix for prefix, at in deadlines.items() if at <= now]
+                for prefix in due:
+                    del deadlines[prefix]
+                if due:
+                    self._mark_dirty(state, due)
         return self._issue_commands()
 
     def _issue_commands(self) -> list[Effect]:
@@ -447,7 +444,7 @@ class Sessions:
             if prefix in state.retry_at:
                 del state.dirty[prefix]  # tick() marks it again after the backoff.
                 continue
-            # What the router should have now. Until `graceful_until`, a removed route is still due, with its tag.
+            # What the router should have now. While it drains, a removed route is still due, with its tag.
             route = state.due(prefix)
             if route is None and state.router_may_have(prefix):
                 batch.withdraw.append(prefix)
@@ -468,7 +465,7 @@ class Sessions:
 
     def _clear_if_nothing_desired(self, state: State, effects: list[Effect]) -> None:
         """Withdraw all routes with a single command, which is faster than one for each."""
-        must_wait = state.graceful_until is not None or state.in_flight
+        must_wait = state.draining_until or state.in_flight
         if state.desired or must_wait:
             return
         advertised = state.sent.keys() | state.uncertain

@@ -48,13 +48,13 @@ async def test_node_exclusion_is_graceful_but_service_removal_is_not(tmp_path: P
     (state,) = stage.supervisor.sessions.states.values()
     stage.decide(WEB, None)
     stage.announcer.flush(all_decided=True)
-    assert (state.desired, state.graceful_until) == ({}, None)
+    assert (state.desired, state.draining_until) == ({}, {})
     stage.decide(WEB, web())
     stage.cluster = a_cluster(an_ad(aggregation_length=24), node=Node(ME, excluded=True))
     stage.decide(WEB, web())
     stage.announcer.flush(all_decided=True)
     assert state.desired == {}
-    assert state.graceful_until is not None
+    assert state.draining_until
 
 
 async def test_graceful_withdrawal_does_not_delay_a_later_one(tmp_path: Path) -> None:
@@ -68,7 +68,7 @@ async def test_graceful_withdrawal_does_not_delay_a_later_one(tmp_path: Path) ->
     stage.decide(OTHER, None)
     stage.announcer.flush(all_decided=True)
     (state,) = stage.supervisor.sessions.states.values()
-    assert (state.desired, state.graceful_until) == ({}, None)
+    assert (state.desired, state.draining_until) == ({}, {})
 
 
 async def test_peerings_are_passed_to_bfd(tmp_path: Path) -> None:

@@ -131,4 +131,4 @@ async def test_terminating_endpoint_triggers_graceful_shutdown(tmp_path: Path, a
     assert state.desired
     stage.decide(WEB, after)
     stage.announcer.flush(all_decided=True)
-    assert (state.desired, state.graceful_until is not None) == ({}, noticed)
+    assert (state.desired, bool(state.draining_until)) == ({}, noticed)

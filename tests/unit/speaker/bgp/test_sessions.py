@@ -191,6 +191,30 @@ def test_graceful_shutdown_precedes_withdrawal() -> None:
     assert machine.wake_at() is None
 
 
+@pytest.mark.parametrize("in_place", [False, True])
+def test_each_drained_route_has_its_own_deadline(*, in_place: bool) -> None:
+    routes = table(ONE, TWO)
+    machine = running(ROUTER, router=routes)
+    answer_all(machine, up(machine))
+    for removed, deadline in ((ONE, 5.0), (TWO, 5.1)):
+        if not in_place:
+            routes = dict(routes)
+        del routes[removed.prefix]
+        answer_all(machine, machine.want([ROUTER], {KEY: routes}, [removed.prefix], graceful_until=deadline))
+    for removed, deadline in ((ONE, 5.0), (TWO, 5.1)):
+        assert machine.wake_at() == deadline
+        effects = machine.tick(deadline)
+        assert lines(effects) == [f"withdraw route {removed.prefix}"]
+        answer_all(machine, effects)
+
+
+def test_drained_route_does_not_delay_a_plain_withdrawal() -> None:
+    machine = running(ROUTER, router=table(ONE, TWO))
+    answer_all(machine, up(machine))
+    answer_all(machine, machine.want([ROUTER], {KEY: table(TWO)}, graceful_until=5.0))
+    assert lines(machine.want([ROUTER], {KEY: {}})) == [f"withdraw route {TWO.prefix}"]
+
+
 def test_restored_route_cancels_graceful_shutdown() -> None:
     machine = running(ROUTER, router=table(ONE))
     answer_all(machine, up(machine))
