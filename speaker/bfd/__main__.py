@@ -1,7 +1,10 @@
 """The BFD process: `python -m speaker.bfd`, started by child.py.
 
 It reads commands from stdin and writes notifications to stdout (messages.py), one JSON object per line. At the end of its input
-it sends AdminDown to all peers and exits with 0, so it never outlives the speaker. It exits with 1 if its ports are in use.
+it exits with 0, so it never outlives the speaker. It exits with 1 if its ports are in use.
+
+Only a session that a command has removed sends AdminDown. The input also ends when the speaker is killed, and ExaBGP may then
+still be running. FRR 8.4 answers AdminDown by ending an established BGP session with a Cease, which rules out a graceful restart.
 """
 
 from __future__ import annotations
@@ -52,7 +55,7 @@ async def _run() -> int:
         _emit(Ready(os.getpid()))
         async for line in await _stdin_reader():
             _handle_command(engine, line)
-        await engine.shutdown(SHUTDOWN_TIMEOUT_S)
+        await engine.wait_for_sessions_to_end(SHUTDOWN_TIMEOUT_S)
     finally:
         engine.close()
     return 0

@@ -75,9 +75,10 @@ class BfdProcess:
 
     async def leave(self) -> None:
         """Send AdminDown to all peers and stop the process."""
+        self._send(Sessions(()))
         self._leaving = True
         if self._writer is not None:
-            self._writer.close()  # The process shuts down at the end of its input.
+            self._writer.close()  # The process exits at the end of its input, once the peers have been notified.
             await wait_until(self._exited, asyncio.get_running_loop().time() + SHUTDOWN_TIMEOUT_S)
 
     def _on_lost(self, reason: str, delay_s: float, is_new_reason: bool) -> None:  # noqa: FBT001 - as restart_with_backoff() calls it

@@ -134,9 +134,8 @@ class Engine:
         self.sync_vrfs()
         self._apply_effects(effects)
 
-    async def shutdown(self, timeout_s: float) -> None:
-        """End all sessions; return when all peers have been notified, or after `timeout_s`."""
-        self.apply(())
+    async def wait_for_sessions_to_end(self, timeout_s: float) -> None:
+        """Return when all sessions are removed and their peers have been notified, or after `timeout_s`."""
         await wait_until(self._no_sessions, asyncio.get_running_loop().time() + timeout_s)
 
     def catch_up(self) -> None:

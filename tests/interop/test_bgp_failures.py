@@ -25,6 +25,7 @@ pytestmark = [pytest.mark.needs("root", "vtysh", "bird", "nft")]
 PLAIN = {"hold_time_s": 9}
 GRACEFUL = PLAIN | {"graceful_restart_s": 120}
 BEYOND_BFD_S = 4
+SPAWNER_DELAY_S = 0.3
 
 
 @pytest.fixture
@@ -78,6 +79,10 @@ async def test_graceful_restart_keeps_routes_for_the_next_speaker(made: Sessions
             if end == "replaced":
                 await us.supervisor.leave(restarting=True)
                 await bfd.leave()
+            else:
+                # A killed speaker's pipes close at once. On a busy host the spawner kills ExaBGP only later.
+                bfd._process._writer.close()
+                await asyncio.sleep(SPAWNER_DELAY_S)
             await first.aclose()
             await asyncio.sleep(BEYOND_BFD_S)
             await second.enter_async_context(speaker(made, tmp_path / "second"))

@@ -1,19 +1,23 @@
-"""A BFD process that keeps hanging, and is slow to exit, is always restarted."""
+"""The BFD process is restarted whenever it hangs, and sends AdminDown only when the speaker stops on purpose."""
 
 from __future__ import annotations
 
 import os
 import signal
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from lab.waiting import until
 from speaker.bfd import child as module
+from speaker.bfd import messages
 from speaker.bfd.child import BfdProcess
-from speaker.bfd.messages import SessionSpec
+from speaker.bfd.messages import Notification, Sessions, SessionSpec, StateChanged
 from speaker.processes import child as children
 from speaker.processes.child import Spawner
+from tests.patience import PATIENCE_S
 from tests.wires import Lines, at_work
 
 pytestmark = pytest.mark.needs("root")
@@ -41,3 +45,29 @@ async def test_a_process_that_never_gets_ready_is_started_again(tmp_path: Path, 
         child.want((SessionSpec(peer="127.0.0.2", local="127.0.0.1"),))
         await until(lambda: child.restarts, "it is noticed")
         assert child.problem == "no response within 0 s"
+
+
+def states(notifications: list[Notification]) -> list[str]:
+    return [change.state for change in notifications if isinstance(change, StateChanged)]
+
+
+async def test_planned_stop_sends_admin_down(tmp_path: Path) -> None:
+    notifications: list[Notification] = []
+    child = BfdProcess(Lines(), notifications.append, Spawner(tmp_path, user=None))
+    async with at_work(child.run()):
+        child.want((SessionSpec(peer="127.0.0.2", local="127.0.0.1", passive=True),))
+        await until(lambda: child.pid, "it is ready")
+        await child.leave()
+        await until(lambda: states(notifications) == ["admin_down"], "the session is disabled")
+
+
+def test_end_of_input_alone_sends_no_admin_down() -> None:
+    """That is all that the process sees of a killed speaker."""
+    command = Sessions((SessionSpec(peer="127.0.0.2", local="127.0.0.1", passive=True),))
+    commands = messages.encode(command) + b"\n" + messages.encode(messages.StatusRequest()) + b"\n"
+    process = subprocess.run(
+        [sys.executable, "-m", "speaker.bfd"], input=commands, capture_output=True, check=True, timeout=PATIENCE_S
+    )
+    notifications = [messages.decode_notification(line) for line in process.stdout.splitlines()]
+    assert states(notifications) == []
+    assert [session.state for session in notifications[-1].sessions] == ["down"]

@@ -242,7 +242,6 @@ class _Bfd:
 
     def end_of_input(self) -> None:
         self._is_ending = True
-        self._end.apply(())
         self._exit_if_done()
 
     def _report(self, effect: Report | Forget) -> None:
