@@ -410,13 +410,6 @@ class Reconciler:
             return ""
         return self.world.join_wait or "applying the first plan"
 
-    def bgp_pending(self) -> str:
-        """Return what BGP waits for; empty if all sessions are established."""
-        if not self._observer.stores.bgp_known:
-            return "waiting for the BGP configuration"
-        down = [peer for peer, up in self.bgp_sessions().items() if not up]
-        return f"waiting for BGP sessions: {', '.join(down)}" if down else ""
-
     def bgp_sessions(self) -> Mapping[str, bool]:
         """Return for each BGPPeer of this node whether its session is established."""
         if self._bgp is None:

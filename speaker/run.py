@@ -28,6 +28,7 @@ from speaker.reconcile import Reconciler
 from speaker.settings import Settings
 from speaker.subsystems.api import ApiSubsystem
 from speaker.subsystems.bgp import BgpSubsystem
+from speaker.subsystems.bgp_readiness import BgpReadiness
 from speaker.subsystems.context import Context, Tasks
 from speaker.subsystems.layer2 import Layer2Subsystem
 from speaker.subsystems.membership import MembershipSubsystem
@@ -76,7 +77,8 @@ class Speaker:
             direct_return=self.layer2.direct_return,
             steering=self.steering.steering,
         )
-        self.telemetry = TelemetrySubsystem(context, self.layer2, self.bgp, self.reconciler, self.report)
+        bgp_readiness = BgpReadiness(context, self.api.observer, self.bgp.announcer, self.membership.health.predecessor)
+        self.telemetry = TelemetrySubsystem(context, self.layer2, self.bgp, bgp_readiness, self.reconciler, self.report)
 
     async def serve(self, stop: asyncio.Event) -> None:
         """Run until `stop` is set, and then shut down."""

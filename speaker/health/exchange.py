@@ -26,6 +26,8 @@ class HealthExchange:
     def __init__(self, me: NodeName, membership: Membership, dirty: asyncio.Event) -> None:
         self.me = me
         self.reports: dict[NodeName, Report | None] = {}
+        self.predecessor: Report | None = None
+        """The last report of this node's previous speaker. Its stand-in publishes that only for a few seconds more."""
         self.on_message: list[Callable[[NodeName, messages.Message], None]] = []
         self.membership = membership
         self._dirty = dirty
@@ -71,7 +73,10 @@ class HealthExchange:
         self.membership.set_meta(meta)
 
     def _learn(self, node: NodeName, meta: bytes) -> None:
-        self.reports[node] = report.decode(meta)
+        learned = report.decode(meta)
+        self.reports[node] = learned
+        if learned is not None and learned.stands_in_for is not None and learned.stands_in_for[0] == self.me:
+            self.predecessor = learned.stands_in_for[1]
         self._invalidate()
 
     def _invalidate(self) -> None:

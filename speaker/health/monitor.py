@@ -25,7 +25,7 @@ from speaker.health.exchange import HealthExchange
 from speaker.health.from_api import ApiMembership
 from speaker.health.probe_sockets import DataPathSockets
 from speaker.health.proxy_client import ProxyClient
-from speaker.health.report import PEERS_DOWN_MAX
+from speaker.health.report import PEERS_DOWN_MAX, Report
 from speaker.health.restart import StandIns
 from speaker.health.traces import Reach
 from speaker.inputs.observe import Observer
@@ -113,6 +113,10 @@ class HealthMonitor:
             self._exchange.update(bgp=usable, peers_down=tuple(down[:PEERS_DOWN_MAX]), bgp_starting=starting)
         own = world.cluster.health.get(world.me)
         self._report(() if own is None else own.faults)
+
+    def predecessor(self) -> Report | None:
+        """Return the last report of this node's previous speaker, if a stand-in has passed it on."""
+        return None if self._exchange is None else self._exchange.predecessor
 
     def follow_proxy(self, listener: ProxyListener) -> bool:
         """Pass the checks of kube-proxy to a listener; return False if none are made."""

@@ -6,18 +6,21 @@ from collections.abc import Callable
 from typing import Final
 
 BGP_WAIT_S: Final = 30.0
-"""How long readiness waits for BGP. A router that is down must not block a rollout."""
+"""How long readiness waits for any BGP session. A peer that never worked must not block a rollout."""
 
 
 class Readiness:
-    """Waits for the speaker's first decisions, and then for a limited time for BGP.
+    """Waits for the speaker's first decisions, for a limited time for BGP, and without a limit for sessions that are lost.
 
-    The callbacks `plan` and `bgp` return what they still wait for, or an empty string.
+    The callbacks `plan`, `bgp` and `lost` return what they still wait for, or an empty string.
     """
 
-    def __init__(self, plan: Callable[[], str], bgp: Callable[[], str], clock: Callable[[], float]) -> None:
+    def __init__(
+        self, plan: Callable[[], str], bgp: Callable[[], str], lost: Callable[[], str], clock: Callable[[], float]
+    ) -> None:
         self._plan_pending = plan
         self._bgp_pending = bgp
+        self._lost_sessions = lost
         self._clock = clock
         self._planned_at: float | None = None
         self._ready = False
@@ -42,5 +45,6 @@ class Readiness:
             if pending:
                 return pending
 
-        self._ready = True
-        return ""
+        lost = self._lost_sessions()
+        self._ready = not lost
+        return lost

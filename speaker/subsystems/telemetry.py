@@ -12,6 +12,7 @@ from speaker.bgp.sessions.bfd_metrics import PathMetrics
 from speaker.bgp.sessions.session_metrics import SessionMetrics
 from speaker.reconcile import Reconciler
 from speaker.subsystems.bgp import BgpSubsystem
+from speaker.subsystems.bgp_readiness import BgpReadiness
 from speaker.subsystems.context import Context, Tasks
 from speaker.subsystems.layer2 import Layer2Subsystem
 from speaker.subsystems.readiness import Readiness
@@ -27,6 +28,7 @@ class TelemetrySubsystem:
         context: Context,
         layer2: Layer2Subsystem,
         bgp: BgpSubsystem,
+        bgp_readiness: BgpReadiness,
         reconciler: Reconciler,
         status: Callable[[], Mapping[str, Any]],
     ) -> None:
@@ -45,12 +47,13 @@ class TelemetrySubsystem:
             cert_dir=settings.metrics_cert_dir,
             tls=settings.tls,
         )
-        readiness = Readiness(reconciler.plan_pending, reconciler.bgp_pending, time.monotonic)
+        self._bgp_readiness = bgp_readiness
+        readiness = Readiness(reconciler.plan_pending, bgp_readiness.pending, bgp_readiness.lost, time.monotonic)
         access_reviewer = AccessReviewer(context.client, clock=asyncio.get_running_loop().time)
         self._server = context.edges.http_server(
             listeners,
             registry=registry,
-            status=status,
+            status=lambda: {**status(), "not_ready": readiness.why_not()},
             not_ready=readiness.why_not,
             authorize=access_reviewer.authorize,
             ask=layer2.probe_api.handle,
@@ -58,4 +61,4 @@ class TelemetrySubsystem:
 
     def tasks(self) -> Tasks:
         """Return the tasks."""
-        return {"telemetry": self._server.run}
+        return {"telemetry": self._server.run, "bgp-readiness": self._bgp_readiness.run}

@@ -13,7 +13,7 @@ from yarl import URL
 
 from kube.client import KubeClient, PatchKind
 from metallb_kernel.timer import wait_until
-from tests.fake_api import ApiError, FakeApi, Watcher
+from tests.fake_api import NO_QUERY, ApiError, FakeApi, Query, Watcher
 from tests.simulation.cluster.plan import Document
 from tests.simulation.cluster.switch import Host, Switch
 from tests.simulation.cluster.world import Process, World
@@ -30,6 +30,8 @@ class ApiServer(FakeApi):
         super().__init__()
         self.up = True
         self.starts = 0
+        self.forbidden: list[str] = []
+        """The collections that no client may list. Running watches go on."""
         self.world = world
         self._switch = switch
 
@@ -58,6 +60,11 @@ class ApiServer(FakeApi):
     def create(self, collection: str, document: Document) -> bytes:
         self.now_s = self.world.now
         return super().create(collection, document)
+
+    def execute(self, method: str, path: str, query: Query = NO_QUERY, body: bytes | None = None, media: str = "") -> bytes:
+        if method == "GET" and path in self.forbidden:
+            raise ApiError(403, f"{path} is forbidden", "Forbidden")
+        return super().execute(method, path, query, body, media)
 
     def document(self, path: str) -> Document:
         return msgspec.json.decode(self.get(path))

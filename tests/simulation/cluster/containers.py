@@ -115,6 +115,9 @@ class SpeakerContainer:
     def exited(self) -> bool:
         return self.process.exited
 
+    def why_not_ready(self) -> str:
+        return self._not_ready()
+
     def is_ready(self) -> bool:
         return not self.process.closed and not self._not_ready()
 

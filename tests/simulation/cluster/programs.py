@@ -50,7 +50,7 @@ class Sidecar:
 
     async def connect(self, neighbor: Neighbor, timeout_s: float) -> ConnectResult:
         router = self.routers[neighbor.peer]
-        if not router.reaches(self.place.node):
+        if not router.reaches(self.place.node) or self.place.node in router.refuses:
             await asyncio.sleep(timeout_s)
             return ConnectResult.SILENT
         await asyncio.sleep(ROUND_TRIP_S)
@@ -188,7 +188,7 @@ class _ExaBgp:
         router = neighbor.router
         if not neighbor.is_wanted:
             return
-        if not router.reaches(self._place.node):
+        if not router.reaches(self._place.node) or self._place.node in router.refuses:
             process.after(REDIAL_S, self._dial, neighbor)
             return
         neighbor.session = router.accept(self._place.node, lambda: process.soon(self._lost, neighbor))

@@ -55,6 +55,8 @@ class Router:
         self.peer = peer
         self.network = network
         self.next_hops: dict[IPAddress, list[Node]] = {}
+        self.refuses: list[Node] = []
+        """The nodes from which it accepts no new session, as with a wrong password. Established ones go on."""
         self._world = world
         self._switch = switch
         self._host = switch.outsiders[peer.router]

@@ -1,0 +1,128 @@
+"""A rollout stops at its first node if new speakers lose a BGP session, and only then."""
+
+import asyncio
+
+import pytest
+
+from speaker.subsystems.readiness import BGP_WAIT_S
+from tests.simulation.cluster import plan
+from tests.simulation.cluster.pods import SPEAKER, SYSTEM
+from tests.simulation.cluster.story import Ip, Layout
+from tests.simulation.scripts.controls import run
+
+BGP_IP = Ip(host=70, mode="bgp", policy="Cluster", workloads=("mail",))
+LAYER2_IP = Ip(host=71, mode="layer2", policy="Cluster", workloads=("dns",))
+LAYOUT = Layout(nodes=3, recommended=False, ips=(BGP_IP, LAYER2_IP), web_on=())
+SECRETS = f"/api/v1/namespaces/{SYSTEM}/secrets"
+STATES = f"/apis/metallb.io/v1beta1/namespaces/{SYSTEM}/configurationstates"
+SECRET = {
+    "apiVersion": "v1",
+    "kind": "Secret",
+    "metadata": {"name": "password"},
+    "type": "kubernetes.io/basic-auth",
+    "data": {"password": "ZXhhbXBsZQ=="},
+}
+FIRST_REVISION = 0
+WITH_SECRET = {"passwordSecret": {"name": "password"}}
+PEER = next(document for document in plan.configuration(LAYOUT) if document["kind"] == "BGPPeer")
+PEER_NAME = PEER["metadata"]["name"]
+
+
+def write_peer(controls, name=PEER_NAME, **spec):
+    controls.cluster.configure(PEER | {"metadata": {"name": name}, "spec": PEER["spec"] | spec})
+
+
+def router_of(controls):
+    return controls.cluster.pools["bgp"].router
+
+
+async def start_rollout(controls):
+    await controls.wait_for_pods()
+    await asyncio.sleep(5)  # The speakers publish their sessions.
+    controls.cluster.control_plane.revisions[SPEAKER] += 1
+    controls.cluster.control_plane.sync_soon()
+
+
+async def stops_at_first_node(controls):
+    """Roll out, and return why the only new speaker is not ready."""
+    await start_rollout(controls)
+    await asyncio.sleep(2 * BGP_WAIT_S)
+    (replaced,) = [node for node in controls.nodes if node.speaker.pod.revision != FIRST_REVISION]
+    assert [node for node in controls.nodes if not router_of(controls).has_session(node)] == [replaced]
+    return replaced.speaker.why_not_ready()
+
+
+@pytest.mark.parametrize("flags", [(), ("--ml-bindaddr=",)], ids=["memberlist", "no memberlist"])
+def test_deleted_secret_stops_the_rollout_until_it_returns(flags):
+    async def script(controls):
+        api = controls.cluster.api
+        api.create(SECRETS, SECRET)
+        write_peer(controls, **WITH_SECRET)
+        await controls.wait_for_pods()
+        api.delete(f"{SECRETS}/password")
+        reason = await stops_at_first_node(controls)
+        assert reason == f"no session with BGPPeer {PEER_NAME}, which other speakers still have: Secret 'password' not found"
+        api.create(SECRETS, SECRET)
+        await controls.wait_for_pods()
+        assert all(router_of(controls).has_session(node) for node in controls.nodes)
+
+    run(LAYOUT, script, flags=flags)
+
+
+def test_router_that_refuses_new_sessions_stops_the_rollout_and_layer2_goes_on():
+    async def script(controls):
+        await controls.wait_for_pods()
+        router_of(controls).refuses[:] = controls.nodes
+        reason = await stops_at_first_node(controls)
+        assert reason.startswith(f"no session with BGPPeer {PEER_NAME}, which the previous speaker had: port 179 does not")
+
+        (replaced,) = [node for node in controls.nodes if node.speaker.why_not_ready()]
+        controls.set_maintenance(*(node for node in controls.nodes if node is not replaced))
+        await asyncio.sleep(15)
+        assert replaced.speaker.speaker.layer2.ownership.owned().keys() == set(plan.external_ips(LAYER2_IP))
+
+        router_of(controls).refuses.clear()
+        await controls.wait_for_pods()
+
+    run(LAYOUT, script)
+
+
+def test_unreadable_configuration_stops_the_rollout():
+    async def script(controls):
+        await controls.wait_for_pods()
+        forbidden = controls.cluster.api.forbidden
+        forbidden += [SECRETS, STATES]
+        assert await stops_at_first_node(controls) == "reading the BGP sessions of the other speakers"
+        forbidden.remove(STATES)
+        await asyncio.sleep(BGP_WAIT_S)
+        assert {node.speaker.why_not_ready() for node in controls.nodes} == {"", "waiting for the BGP configuration"}
+        forbidden.clear()
+        await controls.wait_for_pods()
+
+    run(LAYOUT, script)
+
+
+async def router_never_accepts_one_node(controls):
+    router_of(controls).refuses.append(controls.node("n3"))
+
+
+async def peer_was_never_valid(controls):
+    write_peer(controls, "typo", myASN=64999, **WITH_SECRET)
+
+
+async def router_goes_down_for_everybody(controls):
+    """The old speakers notice that only after the first has been replaced."""
+    await controls.wait_for_pods()
+    router = router_of(controls)
+    controls.world.after(5, setattr, router, "reaches", lambda _: False)
+
+
+@pytest.mark.parametrize("fault", [router_never_accepts_one_node, peer_was_never_valid, router_goes_down_for_everybody])
+def test_rollout_completes_if_it_loses_no_session(fault):
+    async def script(controls):
+        await fault(controls)
+        await start_rollout(controls)
+        await controls.wait_for_pods()
+        assert all(node.speaker.pod.revision != FIRST_REVISION for node in controls.nodes)
+
+    run(LAYOUT, script)
