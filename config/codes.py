@@ -423,7 +423,7 @@ _ALL: Final = (
     Code(
         "LB054",
         "Speaker not ready",
-        "Its node announces nothing; other nodes take over its IPs.",
+        "Its node announces nothing, and other nodes take over its IPs; or it only lacks a BGP session. A rollout stops at it.",
         "Check `kubectl get pods -n metallb-system -o wide` and the Pod's log. If a node has no Pod, check the DaemonSet's "
         "tolerations and nodeSelector.",
         Symptom.UNANNOUNCED | Symptom.SPEAKER_MISSING,

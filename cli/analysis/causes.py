@@ -74,7 +74,8 @@ def _why_not_ready(pod: Daemon, facts: Facts) -> str:
     if unsynced := ", ".join(status.get("world", {}).get("waiting_for", ())):
         return f"it cannot list {unsynced}"
     hold: str = status.get("gossip", {}).get("hold", "")
-    return hold
+    not_ready: str = status.get("not_ready", "")
+    return hold or not_ready
 
 
 def bind_errors(facts: Facts) -> list[Finding]:

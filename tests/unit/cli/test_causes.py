@@ -110,6 +110,11 @@ CAUSES: dict[str, tuple[str, str, Facts]] = {
         with_third(*pods(failing("speaker", state={"waiting": {"reason": "ErrImageNeverPull"}}))),
     ),
     "a Pod that is not scheduled": ("LB054", "(n3) is not ready: it cannot be scheduled", with_third(*pods(pending()))),
+    "a speaker that has lost a BGP session": (
+        "LB054",
+        "no session with BGPPeer tor",
+        with_third(*UNREADY, own=speaker("n3") | {"gossip": {"members": []}, "not_ready": "no session with BGPPeer tor"}),
+    ),
     "a speaker without the API server": (
         "LB054",
         "it cannot list Service",
