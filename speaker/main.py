@@ -10,12 +10,13 @@ import resource
 import sys
 from functools import partial
 
+from bootstrap.fast_imports import importing
 from bootstrap.flags import FlagError, exit_on_error, exit_with_error
 from bootstrap.sockets import require_sockets
 from config.text import LINE_MAX, sanitize
 from kube.auth import Credentials, CredentialsError
 from speaker import settings as speaker_settings
-from speaker.run import run
+from speaker.processes.preload import loading_exabgp
 from telemetry import tasks
 from telemetry.log import configure, get_logger
 
@@ -37,6 +38,10 @@ def main() -> int:
     if not namespace:
         exit_with_error(PROGRAM, FlagError("the namespace is not set: use --namespace or METALLB_NAMESPACE"))
     configure(settings.log_level, component=PROGRAM, plain=partial(sanitize, longest=LINE_MAX))
+
+    with loading_exabgp(settings.bgp_starter, credentials, namespace), importing():
+        from speaker.run import run  # noqa: PLC0415 - The rest of the speaker loads at the same time as ExaBGP.
+
     log = get_logger(PROGRAM)
     log.info("speaker_started", node=settings.node_name, namespace=namespace, server=credentials.access.server)
     for flag in settings.not_in_effect:

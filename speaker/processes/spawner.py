@@ -25,9 +25,11 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.realpath(__file__))))
 """The directory that holds our packages."""
-REQUESTS: Mapping[bytes, int] = {b"configure": 1, b"exabgp": 1, b"bfd": 3}
+PRELOAD = b"preload"
+REQUESTS: Mapping[bytes, int] = {PRELOAD: 0, b"configure": 1, b"exabgp": 1, b"bfd": 3}
 """Request → the number of file descriptors that it carries.
 
+preload: none. ExaBGP does its imports, because a request for it will probably follow, on another connection.
 configure: a socket from which ExaBGP's configuration is read until EOF; the response on it is `done` or an error.
 exabgp: its standard error.
 bfd: its standard input, output and error."""
@@ -99,10 +101,10 @@ class _ConnectionClosedError(Exception):
 
 
 class _ExaBgp:
-    """Starts ExaBGP, and preloads the next instance when one exits.
+    """Starts ExaBGP, and preloads the next instance on request, or when one exits.
 
-    After a speaker restart or an ExaBGP crash another instance will be needed. The preloaded one has finished its imports, and
-    waits for GO and its stderr.
+    After a speaker restart or an ExaBGP crash another instance will be needed. The preloaded one does its imports, and waits for
+    GO and its stderr. It exits if that takes too long.
     """
 
     def __init__(self, folder: str) -> None:
@@ -112,7 +114,7 @@ class _ExaBgp:
 
     def start(self, stderr: int) -> int:
         """Start the waiting ExaBGP; return its process id."""
-        child, ours = self._waiting or self._preload(stderr)
+        child, ours = self._waiting or self._spawn_waiting(stderr)
         self._waiting = None
         with ours, contextlib.suppress(ConnectionError):  # It has already exited, which is handled like any other exit.
             socket.send_fds(ours, [GO], [stderr])
@@ -126,11 +128,16 @@ class _ExaBgp:
         if self._waiting is not None and self._waiting[0] in children:
             self._waiting[1].close()
             self._waiting = None
-        if gone and again and self._waiting is None:
-            with contextlib.suppress(_ConnectionClosedError):
-                self._waiting = self._preload(2)
+        if gone and again:
+            self.preload()
 
-    def _preload(self, stderr: int) -> tuple[int, socket.socket]:
+    def preload(self) -> None:
+        """Let an ExaBGP wait for the next start()."""
+        if self._waiting is None:
+            with contextlib.suppress(_ConnectionClosedError):
+                self._waiting = self._spawn_waiting(2)
+
+    def _spawn_waiting(self, stderr: int) -> tuple[int, socket.socket]:
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with theirs:
             return _spawn(self._command, [theirs.fileno(), stderr, stderr]), ours
@@ -166,7 +173,9 @@ def _handle_request(speaker: socket.socket, child: int | None, folder: str, exab
         message, descriptors, _, _ = socket.recv_fds(speaker, 64, 3, socket.MSG_CMSG_CLOEXEC)
         if not is_valid_request(message, len(descriptors), started=child is not None):
             raise _ConnectionClosedError
-        if message == b"configure":
+        if message == PRELOAD:
+            exabgp.preload()
+        elif message == b"configure":
             _configure(descriptors[0], folder)
         elif message == b"exabgp":
             child = exabgp.start(descriptors[0])

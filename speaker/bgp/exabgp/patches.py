@@ -7,6 +7,7 @@ It imports everything and then waits for GO on its standard input, so that ExaBG
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
 import os
 import socket
@@ -14,7 +15,6 @@ import sys
 import time
 from collections import Counter, defaultdict
 from copy import copy
-from itertools import islice
 from types import SimpleNamespace
 from typing import Any
 
@@ -32,6 +32,10 @@ from exabgp.rib import outgoing
 from speaker.bgp.exabgp.dialing import DialingPeer
 from speaker.processes.spawner import GO
 
+UNUSED_MAX_S = 60.0
+"""How long to wait for GO. A node that no BGPPeer selects then gets its memory back."""
+SHORT_SLEEPS = 40
+SHORT_SLEEP_MS = 5
 DECONFIGURED = 6, 3
 """Cease, Peer De-configured (RFC 4486 section 4)."""
 SEND_TRIES = 100
@@ -56,7 +60,10 @@ _original_unpack_capabilities = Capabilities.unpack
 _original_remove_self = Neighbor.remove_self
 _original_eq = Neighbor.__eq__
 _original_remove = Peer.remove
+_original_wait_for_io = loop.Reactor._wait_for_io  # noqa: SLF001 - As below.
 _original_close = Peer._close  # noqa: SLF001 - ExaBGP has no hook for this; its version is pinned.
+
+_sleeps = itertools.count()
 
 _KEY_FIELDS = ("peer-address", "local-address", "local-as", "router-id")
 _unreported_counts: defaultdict[tuple[str, ...], Counter[str]] = defaultdict(Counter)
@@ -97,9 +104,19 @@ def remove(peer: Peer) -> None:
     if peer.proto is not None:
         with contextlib.suppress(NetworkError):
             sending = peer.proto.new_notification(Notify(*DECONFIGURED))
-            for _ in islice(sending, SEND_TRIES):  # Each step of the generator tries to write.
+            for _ in itertools.islice(sending, SEND_TRIES):  # Each step of the generator tries to write.
                 pass
     _original_remove(peer)
+
+
+def wait_for_io(reactor: loop.Reactor, sleep_ms: int) -> Any:
+    """Shorten the first sleeps of ExaBGP's loop.
+
+    Nothing wakes the loop for a connection that is being opened, so each session would wait for two or three whole sleeps.
+    """
+    if sleep_ms and next(_sleeps) < SHORT_SLEEPS:
+        sleep_ms = min(sleep_ms, SHORT_SLEEP_MS)
+    return _original_wait_for_io(reactor, sleep_ms)
 
 
 def decode_capability(code: int, earlier: dict[int, Any], value: bytes) -> Any:
@@ -167,8 +184,10 @@ def report_counters(_api: API, reactor: Any, service: str, *_: object) -> bool:
 
 
 def wait_for_go() -> None:
-    """Wait for spawner.py's GO, which brings a new standard error; exit when the spawner has closed the connection."""
-    with socket.socket(fileno=os.dup(0)) as spawner:
+    """Wait for spawner.py's GO, which brings a new standard error; exit if none comes."""
+    descriptors: list[int] = []
+    with socket.socket(fileno=os.dup(0)) as spawner, contextlib.suppress(TimeoutError):
+        spawner.settimeout(UNUSED_MAX_S)
         _, descriptors, _, _ = socket.recv_fds(spawner, len(GO), 1)
     if not descriptors:
         sys.exit()
@@ -191,6 +210,7 @@ def run() -> None:
 
     # Change how sessions start and end.
     loop.Peer = DialingPeer
+    loop.Reactor._wait_for_io = wait_for_io  # noqa: SLF001 - As above.
     Neighbor.__eq__ = is_unchanged
     Peer.remove = remove
 

@@ -21,7 +21,7 @@ import pytest
 from lab.waiting import until
 from speaker.processes import child as children
 from speaker.processes.child import CANNOT_CHANGE_USER, NOBODY, LostError, Spawner
-from speaker.processes.spawner import CONFIGURATION
+from speaker.processes.spawner import CONFIGURATION, PRELOAD
 from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.needs("root")
@@ -236,6 +236,22 @@ async def test_the_next_exabgp_waits_for_the_next_speaker(container: Container) 
         (waits,) = children_of(container.process.pid)
         pids.append(waits)
     assert [pids[1], pids[3]] == [pids[2], pids[4]]
+
+
+@pytest.mark.parametrize("container", [True], indirect=True)
+async def test_one_exabgp_is_preloaded_on_request_and_then_used(container: Container) -> None:
+    await until(container.at.exists, "it listens")
+    assert children_of(container.process.pid) == set()
+    for _ in range(2):
+        with await container.connected() as speaker:
+            speaker.send(PRELOAD)
+            speaker.shutdown(socket.SHUT_WR)
+            speaker.recv(64)  # The spawner has handled the request.
+    (preloaded,) = children_of(container.process.pid)
+    async with container.spawner.child() as child:
+        await child.configure("routes")
+        child.start(b"exabgp")
+        assert await container.exabgp() == preloaded
 
 
 def children_of(pid: int) -> set[int]:

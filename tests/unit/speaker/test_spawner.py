@@ -16,7 +16,7 @@ def test_a_request_is_a_known_word_with_all_its_descriptors(message: bytes) -> N
 
 def test_a_connection_has_one_child_and_its_configuration_may_change() -> None:
     again = {message: is_valid_request(message, count, started=True) for message, count in REQUESTS.items()}
-    assert again == {b"configure": True, b"exabgp": False, b"bfd": False}
+    assert again == {b"preload": False, b"configure": True, b"exabgp": False, b"bfd": False}
 
 
 @pytest.mark.parametrize("message", [b"", b"sh", b"exabgp; sh", b"EXABGP", b"\xff" * 64])

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import itertools
 import socket
+import subprocess
+import sys
 from collections import defaultdict
 from copy import deepcopy
+from types import SimpleNamespace
 
 from exabgp.bgp.message import Action
 from exabgp.bgp.message.update.attribute import Attributes
@@ -22,6 +26,7 @@ from exabgp.rib import outgoing
 from exabgp.rib.change import Change
 
 from speaker.bgp.exabgp import patches
+from tests.patience import PATIENCE_S
 
 
 def a_route(next_hop: object) -> Change:
@@ -73,3 +78,31 @@ def test_removed_neighbor_gets_a_cease() -> None:
             marker, _, kind, *what = heard.read(16), heard.read(2), *heard.read()
     assert (marker, kind, tuple(what[:2])) == (b"\xff" * 16, 3, patches.DECONFIGURED)
     patches.remove(peer)  # There is no connection to send it on.
+
+
+def test_only_the_first_sleeps_are_short(monkeypatch) -> None:
+    monkeypatch.setattr(patches, "_sleeps", itertools.count())
+    slept_ms = []
+    poller = SimpleNamespace(poll=lambda sleep_ms: slept_ms.append(sleep_ms) or ())
+    for sleep_ms in [0, *[70] * patches.SHORT_SLEEPS, 70]:
+        list(patches.wait_for_io(SimpleNamespace(_poller=poller), sleep_ms))
+    assert slept_ms == [0, *[patches.SHORT_SLEEP_MS] * patches.SHORT_SLEEPS, 70]
+
+
+UNUSED = """
+import sys
+sys.addaudithook(lambda event, _: print(event) if event.startswith(("socket.gethostby", "socket.getaddrinfo")) else None)
+from speaker.bgp import exabgp_main
+from speaker.bgp.exabgp import patches
+patches.UNUSED_MAX_S = 0.01
+exabgp_main.run()
+"""
+
+
+def test_preloaded_exabgp_asks_no_dns_and_exits_if_unused() -> None:
+    spawner, stdin = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    with spawner, stdin:
+        ended = subprocess.run(
+            [sys.executable, "-c", UNUSED], stdin=stdin, capture_output=True, check=False, timeout=PATIENCE_S
+        )
+    assert (ended.returncode, ended.stdout, ended.stderr) == (0, b"", b"")

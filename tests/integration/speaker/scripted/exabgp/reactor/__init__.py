@@ -3,4 +3,4 @@
 from types import SimpleNamespace
 
 delay = SimpleNamespace()
-loop = SimpleNamespace()
+loop = SimpleNamespace(Reactor=SimpleNamespace(_wait_for_io=None))
