@@ -11,6 +11,7 @@ import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from types import SimpleNamespace
 from typing import Any, Final
 
 CA_FILE_VARIABLE: Final = "SSL_CERT_FILE"
@@ -18,6 +19,7 @@ YOUNG_OBJECTS_ONLY: Final = (5_000, 1_000_000, 1_000_000)
 """Thresholds of the garbage collector at which it never gets to the older generations."""
 RICH: Final = "rich"
 PYROUTE2: Final = "pyroute2"
+UNITTEST: Final = "unittest"
 
 
 @contextmanager
@@ -28,6 +30,7 @@ def importing() -> Iterator[None]:
     - aiohttp would load all system CA certificates for a default context that we never use.
     - structlog would import rich, if installed, to colour tracebacks.
     - pyroute2's __init__ imports everything, including a database. An empty stub loads only the submodules imported by name.
+    - pyroute2 imports unittest for one Mock in its synchronous IPRSocket, which we do not use.
     """
     modules: dict[str, Any] = sys.modules
     ca_file = os.environ.get(CA_FILE_VARIABLE)
@@ -39,6 +42,8 @@ def importing() -> Iterator[None]:
             modules[PYROUTE2] = importlib.util.module_from_spec(spec)
     os.environ[CA_FILE_VARIABLE] = os.devnull
     modules.setdefault(RICH, None)  # Importing it now raises ImportError.
+    unittest_stub = SimpleNamespace(mock=SimpleNamespace(Mock=object))
+    modules.setdefault(UNITTEST, unittest_stub)
     thresholds = gc.get_threshold()
     gc.set_threshold(*YOUNG_OBJECTS_ONLY)
     try:
@@ -48,6 +53,8 @@ def importing() -> Iterator[None]:
         gc.set_threshold(*thresholds)
         if not had_rich:
             del modules[RICH]
+        if modules[UNITTEST] is unittest_stub:
+            del modules[UNITTEST]
         if not had_pyroute2:  # Later imports get the full package.
             modules.pop(PYROUTE2, None)
         if ca_file is None:

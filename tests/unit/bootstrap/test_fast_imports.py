@@ -9,6 +9,9 @@ from bootstrap.fast_imports import importing
 with importing():
     from metallb_kernel.netlink import routing
 assert "pyroute2.ndb" not in sys.modules and "pyroute2" not in sys.modules
+assert "unittest" not in sys.modules and "unittest.mock" not in sys.modules
+import unittest.mock
+assert unittest.mock.Mock is not object
 import pyroute2
 assert pyroute2.NDB and pyroute2.AsyncIPRoute is routing.AsyncIPRoute
 """
