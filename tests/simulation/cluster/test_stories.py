@@ -15,13 +15,9 @@ SEEDS = range(24)
 
 # The stored story that looks like the same fault. Remove a seed when its fault is fixed.
 FAILING_SEEDS = {
-    1: "new-speaker-uses-a-silent-nodes-pod",
-    5: "ipv6-prefix-change-stops-arp",
-    12: "resumed-node-answers-while-its-pod-is-marked",
     15: "partition-marks-a-serving-pod",
     17: "update-in-a-partition-routes-to-a-stopped-pod",
     20: "share-moves-after-a-long-replacement",
-    22: "speaker-rollout-during-an-update",
 }
 
 

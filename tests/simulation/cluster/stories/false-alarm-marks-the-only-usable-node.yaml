@@ -1,5 +1,4 @@
 about: Only one node has the advertisement's interface. The others lose sight of it, and mark its Pod as not ready.
-fails_with: 'layer 2 request fails: the node has no endpoint'
 seed: 0
 layout:
   nodes: 3

@@ -1,5 +1,4 @@
 about: A restarted speaker rejoins. The others stop forwarding the connections that its node still has.
-fails_with: 'layer 2 connection breaks: reaches a node that does not have it'
 seed: 3109
 layout:
   nodes: 3

@@ -1,5 +1,4 @@
 about: After a change of a pool's IPv6 prefix, nobody answers ARP for the unchanged IPv4 address for some seconds.
-fails_with: 'layer 2 request fails: nobody answers ARP or NDP'
 seed: 5
 layout:
   nodes: 3

@@ -1,5 +1,4 @@
 about: After a change of a pool's IPv6 prefix, the route to the unchanged IPv4 address is withdrawn for some seconds.
-fails_with: 'BGP request fails: the router has no route'
 seed: 105
 layout:
   nodes: 3

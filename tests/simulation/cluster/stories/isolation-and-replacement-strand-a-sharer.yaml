@@ -1,5 +1,4 @@
 about: With graceful restart, one node is isolated while another's speaker is replaced. The router keeps a node that lacks an endpoint.
-fails_with: 'BGP request fails: the node has no endpoint'
 seed: 2296
 layout:
   nodes: 3

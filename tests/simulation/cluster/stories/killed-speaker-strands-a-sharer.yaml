@@ -1,5 +1,4 @@
 about: A speaker is down for more than ten seconds. A shared IP moves to a node that serves only one of its Services.
-fails_with: 'layer 2 request fails: the node has no endpoint'
 seed: 341
 layout:
   nodes: 3

@@ -1,5 +1,4 @@
 about: A new speaker does not know the connections that its node already has. They break when the IP next leaves the node.
-fails_with: 'layer 2 connection breaks: reaches a node that does not have it'
 seed: 44
 layout:
   nodes: 3

@@ -1,5 +1,4 @@
 about: A speaker starts after another node has fallen silent. Its node keeps sending traffic to that node's Pod.
-fails_with: 'BGP request fails: sent to a Pod on a silent node'
 seed: 1
 layout:
   nodes: 3

@@ -1,5 +1,4 @@
 about: The speaker of the only node on the second network is replaced. Nobody answers ARP there meanwhile.
-fails_with: 'layer 2 request fails: nobody answers ARP or NDP'
 seed: 2409
 layout:
   nodes: 3

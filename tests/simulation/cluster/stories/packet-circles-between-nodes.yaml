@@ -1,5 +1,4 @@
 about: With direct server return, a dead link, an update and two speaker restarts make a packet circle between the nodes.
-fails_with: 'layer 2 request fails: the node has no endpoint'
 seed: 180
 layout:
   nodes: 3

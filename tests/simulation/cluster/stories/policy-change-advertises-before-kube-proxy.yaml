@@ -1,5 +1,4 @@
 about: A Service changes from Local to Cluster. Nodes advertise it by BGP while their kube-proxy still has the rules for Local.
-fails_with: 'BGP request fails: the node has no endpoint'
 seed: 69
 layout:
   nodes: 3

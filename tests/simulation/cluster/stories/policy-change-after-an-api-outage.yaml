@@ -1,6 +1,5 @@
 about: A Service changes from Local to Cluster soon after an outage of the API server. Nodes advertise it before their kube-proxy
   watches again.
-fails_with: 'BGP request fails: the node has no endpoint'
 seed: 69
 layout:
   nodes: 3

@@ -1,5 +1,4 @@
 about: A Service changes from Local to Cluster. Its IP moves to a node whose kube-proxy still has the rules for Local.
-fails_with: 'layer 2 request fails: the node has no endpoint'
 seed: 445
 layout:
   nodes: 3

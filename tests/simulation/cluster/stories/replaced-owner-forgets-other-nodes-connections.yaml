@@ -1,5 +1,4 @@
 about: The new speaker on an IP's node deletes the rules that forward open connections to another node.
-fails_with: 'layer 2 connection breaks: reaches a node that does not have it'
 seed: 168
 layout:
   nodes: 4

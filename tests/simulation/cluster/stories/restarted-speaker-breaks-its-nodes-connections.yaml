@@ -1,5 +1,4 @@
 about: A speaker exits and restarts in the same Pod. Connections through its node break, although node and Pod stay.
-fails_with: 'layer 2 connection breaks: reaches a node that does not have it'
 seed: 62
 layout:
   nodes: 3

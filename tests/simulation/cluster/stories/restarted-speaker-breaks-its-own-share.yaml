@@ -1,5 +1,4 @@
 about: With direct server return, a speaker exits and restarts in the same Pod. The connections of its own share go to another node.
-fails_with: 'layer 2 connection breaks: reaches a node that does not have it'
 seed: 62
 layout:
   nodes: 3

@@ -1,5 +1,4 @@
 about: While a speaker restarts in the same Pod, a shared IP moves to a node that serves only one of its Services.
-fails_with: 'layer 2 request fails: the node has no endpoint'
 seed: 225
 layout:
   nodes: 3

@@ -1,5 +1,4 @@
 about: A node resumes from a pause of two seconds. It answers for the IP while its Pod is still marked as not ready.
-fails_with: 'layer 2 request fails: the node has no endpoint'
 seed: 12
 layout:
   nodes: 3

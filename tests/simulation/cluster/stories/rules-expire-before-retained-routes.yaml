@@ -1,5 +1,4 @@
 about: The router retains the routes of a node whose speaker is being replaced for longer than the node keeps its steering rules.
-fails_with: 'BGP connection breaks: reaches a node that does not have it'
 seed: 33
 layout:
   nodes: 3

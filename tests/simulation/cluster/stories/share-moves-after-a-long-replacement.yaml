@@ -1,5 +1,4 @@
 about: With direct server return, a node is deselected just after a long replacement of another node's speaker. A connection breaks.
-fails_with: 'BGP connection breaks: reaches a node that does not have it'
 seed: 20
 layout:
   nodes: 4

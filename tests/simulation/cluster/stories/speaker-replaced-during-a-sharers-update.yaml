@@ -1,5 +1,4 @@
 about: With graceful restart, a speaker is replaced while a Pod on a shared IP is updated. The router keeps a node without an endpoint.
-fails_with: 'BGP request fails: the node has no endpoint'
 seed: 36
 layout:
   nodes: 3

@@ -1,5 +1,4 @@
 about: A speaker restarts just after a Pod has moved to its node. The IP goes back to the old Pod, and stays after that has stopped.
-fails_with: 'layer 2 request fails: sent to a stopped Pod'
 seed: 85
 layout:
   nodes: 3

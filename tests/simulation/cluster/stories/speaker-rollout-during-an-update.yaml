@@ -1,5 +1,4 @@
 about: A Pod moves during a rollout of the speakers. Nobody answers ARP for a while.
-fails_with: 'layer 2 request fails: nobody answers ARP or NDP'
 seed: 22
 layout:
   nodes: 3

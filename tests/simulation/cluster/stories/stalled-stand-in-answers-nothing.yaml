@@ -1,5 +1,4 @@
 about: A speaker stalls while it answers for a node whose speaker is being replaced. Nobody else answers ARP.
-fails_with: 'layer 2 request fails: nobody answers ARP or NDP'
 seed: 0
 layout:
   nodes: 3

@@ -1,5 +1,4 @@
 about: A Pod moves to a node whose speaker is being replaced. The IP follows before that node's kube-proxy has the endpoint.
-fails_with: 'layer 2 request fails: the node has no endpoint'
 seed: 3062
 layout:
   nodes: 4
