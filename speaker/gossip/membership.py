@@ -111,9 +111,11 @@ class Membership:
         log: Logger,
         detected: Callable[[float], None] = lambda _: None,
         on_key_mismatch: Callable[[NodeName, str], None] = lambda *_: None,
+        is_only_node: Callable[[], bool] = lambda: False,
         transport: MakeSockets = Transport,
     ) -> None:
         self._transport = transport
+        self._is_only_node = is_only_node
         self._macs = macs
         self._sticky_table = sticky_table
         self._published_holders: Mapping[IPAddress, NodeName] = MappingProxyType({})
@@ -318,6 +320,8 @@ class Membership:
             group.create_task(self._partition.run(), name="read own node")
             while not self._may_move():
                 self._publish_local_info(agent)
+                if self._is_only_node():  # No other speaker can appear, so there is nothing to wait for.
+                    self._joiner.release_if_alone()
                 self._joiner.sync(agent, group)
                 if self._joiner.released:
                     self.joined.set()

@@ -5,7 +5,7 @@ The reflectors fill the stores, and set `dirty` when an object's fingerprint cha
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from ipaddress import ip_address
@@ -206,6 +206,17 @@ def other_speakers(
         if other is None or not other.status.conditions or is_not_ready(other):
             del found[address]
     return found
+
+
+def ready_nodes(nodes: Store[objects.Node], names: Iterable[NodeName]) -> Mapping[NodeName, IPAddress]:
+    """Return those of the named Nodes that are Ready, each with its first InternalIP."""
+    ready = {}
+    for name in names:
+        view = nodes.get(ObjectKey(name))
+        addresses = internal_ips(nodes, name)
+        if view is not None and addresses and not is_not_ready(view):
+            ready[name] = addresses[0]
+    return ready
 
 
 def ready_speakers(pods: Store[objects.Pod], me: NodeName) -> Mapping[NodeName, IPAddress]:

@@ -13,7 +13,6 @@ import msgspec
 from config.model import IPAddress, NodeName
 from kube import resources
 from kube.informer import Reflector
-from kube.objects import ObjectKey
 from kube.store import Store
 from speaker.decide.world import World
 from speaker.failover.hosts import Hosts
@@ -25,7 +24,7 @@ from speaker.gossip.own_address import own_address
 from speaker.gossip.sticky import StickyTable
 from speaker.health import blocked_port
 from speaker.health.monitor import HealthMonitor
-from speaker.inputs.stores import internal_ips, is_not_ready, other_speakers, pod_fingerprint, ready_speakers
+from speaker.inputs.stores import internal_ips, other_speakers, pod_fingerprint, ready_nodes, ready_speakers
 from speaker.layer2.ownership import SpeakerSource
 from speaker.reporting import node_events
 from speaker.subsystems.api import ApiSubsystem
@@ -71,6 +70,7 @@ class MembershipSubsystem:
             context.me,
             context.settings.gossip,
             others=self._other_speakers,
+            is_only_node=self._is_only_node,
             read_own_node=self._api.read_own_node,
             detected=context.metrics.death_detected,
             macs=lambda: peers.macs_of(context.links.links),
@@ -85,6 +85,9 @@ class MembershipSubsystem:
     def _other_speakers(self) -> Mapping[IPAddress, NodeName] | None:
         nodes = self._api.observer.world.cluster.nodes
         return other_speakers(self._pods, self._context.me, nodes, self._api.stores.nodes)
+
+    def _is_only_node(self) -> bool:
+        return self._api.observer.world.cluster.nodes.keys() == {self._context.me}
 
     def _warn_of_key_mismatch(self, node: NodeName, message: str) -> None:
         node_events.warn(self._api.recorder, node, "GossipKeyDiffers", message)
@@ -175,14 +178,7 @@ class MembershipSubsystem:
     async def _watch_lost_hosts(self, memberlist: Membership, hosts: Hosts) -> None:
         """A speaker learns nothing from memberlist about a node that died before it started."""
         await memberlist.joined.wait()
-        stores = self._api.stores
-        expected: dict[NodeName, IPAddress] = {}
-        for node in sorted(self._nodes_with_pods()):
-            view = stores.nodes.get(ObjectKey(node))
-            addresses = internal_ips(stores.nodes, node)
-            if view is not None and addresses and not is_not_ready(view):
-                expected[node] = addresses[0]
-        hosts.expect(expected)
+        hosts.expect(ready_nodes(self._api.stores.nodes, self._nodes_with_pods()))
 
     def _nodes_with_pods(self) -> set[NodeName]:
         """Return the other nodes that have a speaker Pod which is not being deleted."""
