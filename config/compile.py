@@ -163,7 +163,7 @@ def compile_config(
     collector = _Collector()
     problems = collector.problems
     candidates: dict[str, list[_Candidate]] = {kind: [] for kind in STRUCTS}
-    for_other_nodes: list[BGPAdvertisement] = []
+    for_other_nodes: list[ConfigObject] = []
     names: set[tuple[str, str]] = set()
     for ref, metadata, document in sorted(_identify(objects, problems), key=_order):
         if (ref.kind, ref.name) in names:
@@ -180,11 +180,11 @@ def compile_config(
         if applies:
             last = _last_valid(last_valid.get(ref), metadata)
             candidates[ref.kind].append(_Candidate(ref, metadata, current, last))
-        elif isinstance(current, BGPAdvertisement):
+        elif current is not None:
             for_other_nodes.append(current)
 
     config, active = _config(candidates, namespaces, context, collector)
-    config = _with_advertisements(config, for_other_nodes, _labels_of_pools(candidates))
+    config = _with_other_nodes(config, for_other_nodes, _labels_of_pools(candidates))
     replaced: set[ObjectRef] = set()
     for kind in STRUCTS:
         for candidate in candidates[kind]:
@@ -204,11 +204,17 @@ def _applies_to_node(revision: ConfigObject | None, context: ValidationContext) 
     return True
 
 
-def _with_advertisements(config: Config, for_other_nodes: Iterable[BGPAdvertisement], pools: Mapping[str, Labels]) -> Config:
-    """Add the BGPAdvertisements of other nodes, whose speakers validate them. A node must know where its traffic can go."""
-    models = [to_model.bgp_advertisement(revision, pools, config.communities) for revision in for_other_nodes]
-    by_name = sorted((*config.bgp_advertisements, *models), key=lambda advertisement: advertisement.name)
-    return msgspec.structs.replace(config, bgp_advertisements=tuple(by_name))
+def _with_other_nodes(config: Config, revisions: Iterable[ConfigObject], pools: Mapping[str, Labels]) -> Config:
+    """Add the BGP configuration of other nodes, whose speakers validate it. A node must know where its traffic can go."""
+    advertisements = list(config.bgp_advertisements)
+    peers = []
+    for revision in revisions:
+        if isinstance(revision, BGPAdvertisement):
+            advertisements.append(to_model.bgp_advertisement(revision, pools, config.communities))
+        elif isinstance(revision, BGPPeer):
+            peers.append(to_model.peer(revision, config.bfd_profiles))
+    advertisements.sort(key=lambda advertisement: advertisement.name)
+    return msgspec.structs.replace(config, bgp_advertisements=tuple(advertisements), other_nodes_peers=tuple(peers))
 
 
 def _order(item: tuple[ObjectRef, ObjectMeta, object]) -> tuple[str, str, str, str]:

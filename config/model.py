@@ -263,6 +263,13 @@ class Config(msgspec.Struct, frozen=True):
     bgp_advertisements: tuple[BgpAdvertisement, ...] = ()
     bfd_profiles: Mapping[str, BfdProfile] = msgspec.field(default_factory=lambda: MappingProxyType({}))
     communities: Mapping[str, Community] = msgspec.field(default_factory=lambda: MappingProxyType({}))
+    other_nodes_peers: tuple[Peer, ...] = ()
+    """In a speaker, the BGPPeers that do not select its node. They are not in `peers`."""
+
+    @property
+    def all_peers(self) -> tuple[Peer, ...]:
+        """The BGPPeers of all nodes."""
+        return self.peers + self.other_nodes_peers
 
     def pool_of(self, addresses: tuple[IPAddress, ...]) -> Pool | None:
         """Return the pool that contains all the addresses, or None (pools do not overlap)."""

@@ -78,7 +78,7 @@ def _has_lost_speaker(node: NodeName, world: World, via: Via) -> bool:
 
 def routers_have_routes(node: NodeName, cluster: Cluster) -> bool:
     """Return whether a node that reports its health has an established session, or routes that outlast its speaker."""
-    return cluster.health[node].bgp or any(routes_are_retained(node, peer, cluster) for peer in cluster.config.peers)
+    return cluster.health[node].bgp or any(routes_are_retained(node, peer, cluster) for peer in cluster.config.all_peers)
 
 
 def routes_are_retained(node: NodeName, peer: Peer, cluster: Cluster) -> bool:

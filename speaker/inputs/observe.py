@@ -351,7 +351,7 @@ def _reindexed(
 def _selected_labels(config: Config) -> frozenset[str]:
     """Return the Node labels that a selector names. No other label can affect a decision."""
     selectors = [preference.selector for one in config.l2_advertisements for preference in one.preferences]
-    for kind in (config.l2_advertisements, config.bgp_advertisements, config.peers):
+    for kind in (config.l2_advertisements, config.bgp_advertisements, config.all_peers):
         selectors += [selector for one in kind for selector in one.node_selectors]
     return frozenset(requirement.key for selector in selectors for requirement in selector.requirements)
 

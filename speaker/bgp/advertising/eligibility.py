@@ -139,8 +139,16 @@ def includes_peer(advertisements: Iterable[BgpAdvertisement], peer: PeerName) ->
     return False
 
 
-@lru_cache(maxsize=4)
 def peers_of_node(cluster: Cluster, node: NodeName) -> tuple[Peer, ...]:
     """Return the BGPPeers whose nodeSelectors match a node."""
-    labels = _node_or_blank(cluster, node).labels
-    return tuple(peer for peer in cluster.config.peers if selects(peer.node_selectors, labels))
+    known = _peers_by_node(cluster)
+    if node not in known:
+        labels = _node_or_blank(cluster, node).labels
+        known[node] = tuple(peer for peer in cluster.config.all_peers if selects(peer.node_selectors, labels))
+    return known[node]
+
+
+@lru_cache(maxsize=4)
+def _peers_by_node(_cluster: Cluster) -> dict[NodeName, tuple[Peer, ...]]:
+    """Return the cache of peers_of_node(). There may be a BGPPeer for each node."""
+    return {}

@@ -225,11 +225,12 @@ class TestPeersOfOneNode:
         assert [name for name, _, _ in errors(after)] == ["b"]
 
 
-def test_peers_for_other_nodes_are_left_out_but_their_advertisements_are_known() -> None:
+def test_objects_for_other_nodes_are_known_but_not_validated() -> None:
     around = ValidationContext(nodes=NODES, node="a")
     result = compiled(a_peer("a", nodeSelectors=ON_A), a_peer("b", nodeSelectors=ON_B, bfdProfile="nowhere"), an_ad(nodeSelectors=ON_B), around=around)  # fmt: skip
     assert not result.problems
     assert [peer.name for peer in result.config.peers] == ["a"]
+    assert [peer.name for peer in result.config.other_nodes_peers] == ["b"]
     assert len(result.config.bgp_advertisements) == 1
 
 

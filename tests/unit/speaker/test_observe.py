@@ -15,6 +15,7 @@ from kube.error_isolation import Failures
 from kube.objects import ObjectKey, View
 from kube.resources import L2_ADVERTISEMENTS, resource_of
 from kube.store import Store
+from speaker.bgp.advertising.eligibility import peers_of_node
 from speaker.decide import interfaces, plan
 from speaker.decide.backlog import Changes
 from speaker.decide.world import Node, Speakers, TrafficPolicy
@@ -488,3 +489,36 @@ def test_a_renamed_node_does_not_wait_for_its_own_old_pod(conditions, waits) -> 
     pods.replace([view(objects.Pod, metadata={"name": "s"}, spec={"nodeName": "old"}, status=status)], id)
     views.replace([node("old", **conditions)], id)
     assert other_speakers(pods, "a", {"a": Node("a", addresses=(own,))}, views) == ({own: "old"} if waits else {})
+
+
+def test_a_service_remembers_its_health_check_port_after_a_change_to_cluster() -> None:
+    harness = ObserverHarness()
+    harness.services(service("web", "192.0.2.10", spec={"externalTrafficPolicy": "Local", "healthCheckNodePort": 31000}))
+    harness.observe()
+    harness.services(service("web", "192.0.2.10", spec={"externalTrafficPolicy": "Cluster"}))
+    harness.observe()
+    harness.slices(endpoints("b"))
+    harness.observe()
+    web = harness.observer.world.services[WEB]
+    assert (web.health_port, web.former_health_port) == (0, 31000)
+
+
+def test_a_speaker_knows_the_bgp_peer_of_another_node() -> None:
+    harness = ObserverHarness()
+    harness.put(harness.stores.nodes, node("a", {"rack": "a"}), node("b", {"rack": "b"}), by=node_fingerprint)
+    for rack in "ab":
+        spec = {
+            "myASN": 65000,
+            "peerASN": 65001,
+            "peerAddress": "192.0.2.1",
+            "nodeSelectors": [{"matchLabels": {"rack": rack}}],
+        }
+        metadata = {"name": f"rack-{rack}", "namespace": "metallb-system", "generation": 1}
+        peer = resource_of("BGPPeer").from_mapping(
+            {"apiVersion": "metallb.io/v1beta2", "kind": "BGPPeer", "metadata": metadata, "spec": spec}
+        )
+        harness.put(harness.stores.bgp["BGPPeer"], peer, by=config_fingerprint)
+    harness.observe()
+    cluster = harness.observer.world.cluster
+    assert [peer.name for peer in peers_of_node(cluster, "a")] == ["rack-a"]
+    assert [peer.name for peer in peers_of_node(cluster, "b")] == ["rack-b"]
