@@ -190,9 +190,11 @@ class Ownership:
     async def hand_over(self, successors: Mapping[IPAddress, NodeName]) -> None:
         """Hand these IPs over; return when each is announced or has timed out. Replies for other IPs continue until close()."""
         self._handed_over.clear()
-        self._start_handover(
-            Begin({address: successor for address, successor in successors.items() if address in self._engine.owned()})
-        )
+        owned = self._engine.owned()
+        to = {address: successor for address, successor in successors.items() if address in owned}
+        running = self.handover.successors  # They start again, because a speaker that stops cannot be patient.
+        self.handover.handle(Cancel(frozenset(running)), self._loop.time())
+        self._start_handover(Begin({**to, **running}))
         if self.handover:
             await self._handed_over.wait()
 
