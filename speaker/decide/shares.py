@@ -82,7 +82,7 @@ def obstacle(service: Service, announcer: NodeName, world: World) -> str:
     if announcer not in world.cluster.health:
         return NEEDS_HEALTH
     if world.cluster.health[announcer].steers is Steers.NO:
-        return f"traffic steering is off or does not work on {announcer}; turn it on, and see lbctl doctor"
+        return f"traffic steering is off or does not work on {announcer}; lbctl doctor says why"
     unproven = _evidence(world.cluster).get(announcer, Evidence()).unproven
     if any(covers(unproven, one, world.cluster.config) for one in service.addresses):
         return f"no probe has shown that the network lets {announcer} forward to other nodes; see lbctl doctor"

@@ -100,7 +100,7 @@ def _obstacle(address: IPAddress, inputs: Inputs) -> str:
     if sharing.rules_in_effect(inputs.cluster) < Rules.ROUTED_SHARES:
         return "a speaker runs an older release; finish the rollout"
     if health.steers is Steers.NO or health.evidence is None:
-        return "traffic steering is off or does not work; turn it on, and see lbctl doctor"
+        return "traffic steering is off or does not work; lbctl doctor says why"
     if not _subnets(address, inputs):
         return f"it needs an Ethernet interface to the router that has an IPv{address.version} subnet and is in no VRF"
     if conflict := _policy_conflict(address, inputs):
