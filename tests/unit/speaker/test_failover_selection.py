@@ -127,6 +127,7 @@ def bgp(*uplink_on: str) -> Config:
         (layer2("n1", "n3"), "Local", {}, "in layer 2"),  # It has no endpoint.
         (layer2("n1", "n9"), "Local", {}, "in layer 2"),  # It is unreachable too.
         (layer2("n1", "n2"), "Local", {"n2": NodeHealth((Fault(Check.NO_CARRIER),))}, "in layer 2"),
+        (layer2("n1", "n2"), "Local", {"n2": NodeHealth((Fault(Check.NO_INTERFACE, "0.0.0.0/0", "default"),))}, "in layer 2"),
         (layer2("n1", "n2"), "Local", {}, ""),
         (layer2("n3"), "Local", {}, ""),  # n1 never announced it.
         (layer2("n1"), "Cluster", {}, ""),
