@@ -17,7 +17,6 @@ SEEDS = range(24)
 FAILING_SEEDS = {
     15: "partition-marks-a-serving-pod",
     17: "update-in-a-partition-routes-to-a-stopped-pod",
-    20: "share-moves-after-a-long-replacement",
 }
 
 
