@@ -39,24 +39,27 @@ class HostProber:
         """Return how many rounds a probe of these nodes waits."""
         now = time.monotonic()
         self._slow = {node: (rounds, until) for node, (rounds, until) in self._slow.items() if until > now}
-        return max((self._slow[node][0] for node in nodes if node in self._slow), default=ROUNDS)
+        remembered_rounds = [self._slow[node][0] for node in nodes if node in self._slow]
+        return max(remembered_rounds, default=ROUNDS)
 
     async def measure(self, node: str, addresses: Collection[IPAddress]) -> bool:
         """Return whether a host replies to ICMP or on the kubelet's port, however late.
 
         It takes two late replies in a row to count as slow: a host that returns from a fault answers what was queued for it.
         """
-        taken: list[int] = []
+        late_rounds: list[int] = []
         with suppress(OSError):  # No socket could be opened.
-            while len(taken) < 2 and (
-                rounds := await self._rounds_to_reply(addresses, (KUBELET_PORT,), lambda: LATE_ROUNDS, next(_IDENTIFIERS))
-            ):
-                if 2 * rounds <= ROUNDS:
+            while len(late_rounds) < 2:
+                rounds = await self._rounds_to_reply(addresses, (KUBELET_PORT,), lambda: LATE_ROUNDS, next(_IDENTIFIERS))
+                if not rounds:
+                    break
+                well_in_time = 2 * rounds <= ROUNDS
+                if well_in_time:
                     return True
-                taken.append(rounds)
-        if len(taken) == 2:
-            self._slow[node] = (2 * min(taken), time.monotonic() + SLOW_S)
-        return bool(taken)
+                late_rounds.append(rounds)
+        if len(late_rounds) == 2:
+            self._slow[node] = (2 * min(late_rounds), time.monotonic() + SLOW_S)
+        return bool(late_rounds)
 
     async def probe(
         self,

@@ -16,6 +16,8 @@ from config.model import IPAddress
 
 _FAMILY: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 _ICMP: Final = {4: socket.IPPROTO_ICMP, 6: socket.IPPROTO_ICMPV6}
+_ECHO_REQUEST_V4: Final = 8
+_ECHO_REQUEST_V6: Final = 128
 
 
 class Pings(Protocol):
@@ -56,7 +58,8 @@ class PingSockets:
             self._sent[tcp] = address
 
     def _open(self, address: IPAddress, kind: int, protocol: int = 0) -> socket.socket:
-        return self._opened.enter_context(socket.socket(_FAMILY[address.version], kind | socket.SOCK_NONBLOCK, protocol))
+        sock = socket.socket(_FAMILY[address.version], kind | socket.SOCK_NONBLOCK, protocol)
+        return self._opened.enter_context(sock)
 
     def answered(self) -> bool:
         """Return whether any request has got a reply."""
@@ -68,9 +71,10 @@ class PingSockets:
 
 
 def _echo_request(version: int, identifier: int) -> bytes:
-    """The kernel computes the checksum for ICMPv6."""
-    kind, checksum = (8, 0xF7FF - identifier) if version == 4 else (128, 0)
-    return struct.pack("!BxHHxx", kind, checksum, identifier)
+    if version == 6:
+        return struct.pack("!BxHHxx", _ECHO_REQUEST_V6, 0, identifier)  # The kernel computes the checksum.
+    checksum = 0xFFFF - (_ECHO_REQUEST_V4 << 8) - identifier  # All other fields are zero.
+    return struct.pack("!BxHHxx", _ECHO_REQUEST_V4, checksum, identifier)
 
 
 def _has_reply(sock: socket.socket, host: IPAddress, identifier: int) -> bool:
@@ -79,8 +83,10 @@ def _has_reply(sock: socket.socket, host: IPAddress, identifier: int) -> bool:
     try:
         while sock.type == socket.SOCK_RAW:  # An empty socket ends the loop with an error.
             packet, (sender, *_) = sock.recvfrom(128)
-            if socket.inet_pton(sock.family, sender) == host.packed and packet.endswith(suffix):
+            from_host = socket.inet_pton(sock.family, sender) == host.packed
+            if from_host and packet.endswith(suffix):
                 return True
-        return sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == errno.ECONNREFUSED or bool(sock.getpeername())
+        refused = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == errno.ECONNREFUSED
+        return refused or bool(sock.getpeername())  # getpeername() fails unless the connection was accepted.
     except OSError:
         return False

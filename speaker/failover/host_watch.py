@@ -32,6 +32,8 @@ TOLD_PER_SECOND: Final = 50
 """Findings are repeated so rarely that a checker sends about this many a second."""
 MESSAGE_MAX: Final = 1000
 """The bytes of node names in one message."""
+ENTRY_BYTES: Final = 18
+"""What a host takes in a message beside its name: its state and the punctuation."""
 PAUSE_S: Final = 0.25
 """Between two probes of a host; once its speaker is lost, between those of all checkers together."""
 TURN_S: Final = 1.0
@@ -47,9 +49,8 @@ class HostState(StrEnum):
 
     ALIVE = "alive"
     SILENT = "silent"
-    UNCONFIRMED = (
-        "unconfirmed"  # Silent, but a firewall could be the cause: no live host answers except on the memberlist port.
-    )
+    # Silent, but a firewall could be the cause: no live host answers except on the memberlist port.
+    UNCONFIRMED = "unconfirmed"
     UNKNOWN = "unknown"  # Live members' hosts do not answer either.
 
 
@@ -120,10 +121,11 @@ class HostWatch:
     @property
     def alone(self) -> bool:
         """Whether all other hosts are silent, or all other members are missing and none of their hosts answers."""
-        if self.silent_since and self.view.others.keys() <= self.silent_since.keys():
+        if self.silent_since and self._all_others_silent():
             return True
-        states = {one.state for one in self.watches.values()} - {None}
-        return bool(states) and HostState.ALIVE not in states and self.view.others.keys() <= self.watches.keys()
+        states = {watch.state for watch in self.watches.values()} - {None}
+        none_answers = bool(states) and HostState.ALIVE not in states
+        return none_answers and self.view.others.keys() <= self.watches.keys()
 
     @property
     def repeat_s(self) -> int:
@@ -145,8 +147,9 @@ class HostWatch:
         """Return the two responding members after this one, which spreads control probes over the nodes."""
         order = self.responding()
         rank = bisect_left(order, self.view.me)
-        after = (order[(rank + step) % len(order)] for step in range(1, min(3, len(order))))
-        return tuple(self.view.others[name] for name in after if name in self.view.others)
+        steps = range(1, min(3, len(order)))
+        successors = [order[(rank + step) % len(order)] for step in steps]
+        return tuple(self.view.others[name] for name in successors if name in self.view.others)
 
     def handle(self, event: MemberEvent, now: float) -> bool:
         """Handle a memberlist event that `view` has seen; return whether it mattered."""
@@ -158,7 +161,8 @@ class HostWatch:
                 # Probing starts with the suspicion, so that the result is ready at the declaration.
                 watch = self.watches.setdefault(NodeName(member.name), Watch(member, now))
                 if isinstance(event, effects.Left):
-                    watch.lost_at, watch.ends_at = now, now + LINGER_S
+                    watch.lost_at = now
+                    watch.ends_at = now + LINGER_S
                 self._order = None
             case effects.MessageReceived(payload=payload):
                 return self._receive(payload, now)
@@ -168,7 +172,8 @@ class HostWatch:
 
     def lost_earlier(self, member: Member, now: float) -> None:
         """Watch the host of a member that was lost before this speaker joined."""
-        self.watches.setdefault(NodeName(member.name), Watch(member, now, lost_at=now, ends_at=now + LINGER_S))
+        watch = Watch(member, now, lost_at=now, ends_at=now + LINGER_S)
+        self.watches.setdefault(NodeName(member.name), watch)
         self._order = None
 
     def keep(self, needed: Container[str | None], now: float) -> None:
@@ -188,70 +193,104 @@ class HostWatch:
         It is as old as the probe, less the `extra_s` that a slow host was given.
         """
         watch, started_at = self._probing.pop(probe)
-        if watch is not self.watches.get(NodeName(probe.target.name)) and watch not in self.followed:
+        still_watched = watch is self.watches.get(NodeName(probe.target.name))
+        if not still_watched and watch not in self.followed:
             return False
-        before, watch.own, watch.probed_at = watch.own, state, min(now, started_at + extra_s)
-        watch.probe_at = now + PAUSE_S * (min(CHECKERS, len(self.responding())) if watch.lost else 0.5 if watch.address else 1)
-        self._found(watch, state, watch.probed_at, now)
-        return state is not before
+        previous = watch.own
+        watch.own = state
+        watch.probed_at = min(now, started_at + extra_s)
+        watch.probe_at = now + self._pause_s(watch)
+        self._record(watch, state, watch.probed_at, now)
+        return state is not previous
 
     def tick(self, now: float) -> list[Effect]:
         """Do what is due."""
         rank = bisect_left(self.responding(), self.view.me) if self.watches else 0
-        wanted, checked, times = list(self.followed), [], [math.inf]
+        to_probe = list(self.followed)
+        to_tell = []
+        deadlines = [math.inf]
         for node, watch in list(self.watches.items()):
             if now >= watch.ends_at:
                 if node not in self._needed:
                     self._forget(node)
                     continue
                 watch.ends_at = now + LINGER_S
-            word, at = self._word(node, now)
+            word, said_at = self._word(node, now)
             if word is not None:
-                watch.waiting_since = at + self.fresh_s
+                watch.waiting_since = said_at + self.fresh_s
             turn_at = watch.waiting_since + TURN_S * (rank // CHECKERS)
-            if rank < CHECKERS or now >= turn_at:
-                wanted.append(watch)
-                checked.append(watch)
-            elif rank < WITNESSES and (word is None or word is not watch.own):
-                wanted.append(watch)
+            is_checker = rank < CHECKERS or now >= turn_at
+            agrees_with_word = word is not None and word is watch.own
+            if is_checker:
+                to_probe.append(watch)
+                to_tell.append(watch)
+            elif rank < WITNESSES and not agrees_with_word:
+                to_probe.append(watch)
             elif word is not None:
-                self._found(watch, word, at, now)
-            times += [watch.ends_at, turn_at if now < turn_at else math.inf]
-        due = [*self._probe(wanted, now), *self._tell(checked, now)]
-        self._wake_at = min(times + [one.probe_at for one in wanted if one.probe_at > now])
-        return due
+                self._record(watch, word, said_at, now)
+            deadlines.append(watch.ends_at)
+            if now < turn_at:
+                deadlines.append(turn_at)
+        probes = self._probe(to_probe, now)
+        findings = self._tell(to_tell, now)
+        deadlines += [watch.probe_at for watch in to_probe if watch.probe_at > now]
+        self._wake_at = min(deadlines)
+        return probes + findings
 
     def wake_at(self) -> float | None:
         """Return when tick() is due next."""
         return self._wake_at if self._wake_at < math.inf else None
 
-    def _probe(self, wanted: list[Watch], now: float) -> list[Effect]:
+    def _pause_s(self, watch: Watch) -> float:
+        """Return how long to wait between two probes of a host."""
+        if watch.lost:
+            checkers = min(CHECKERS, len(self.responding()))
+            return PAUSE_S * checkers
+        return PAUSE_S / 2 if watch.address else PAUSE_S
+
+    def _probe(self, watches: list[Watch], now: float) -> list[Effect]:
+        """Start the probes that are due: those of followed addresses first, then the most overdue."""
+        due = [watch for watch in watches if now >= watch.probe_at]
+        due.sort(key=lambda watch: (not watch.address, watch.probe_at))
         probes: list[Effect] = []
-        for watch in sorted((one for one in wanted if now >= one.probe_at), key=lambda one: (not one.address, one.probe_at)):
-            probe = Probe(watch.member, () if watch.address else self.controls(), watch.address)
+        for watch in due:
+            controls = () if watch.address else self.controls()
+            probe = Probe(watch.member, controls, watch.address)
             if len(self._probing) < PROBES_MAX and probe not in self._probing:
-                watch.probe_at, self._probing[probe] = math.inf, (watch, now)
+                watch.probe_at = math.inf  # Until probed() sets the next time.
+                self._probing[probe] = (watch, now)
                 probes.append(probe)
         return probes
 
     def _tell(self, checked: list[Watch], now: float) -> list[Effect]:
         """Tell all members at once what has changed, and everything again after a while."""
-        found = [one for one in checked if one.own is not None and now - one.probed_at <= FRESH_S]
-        if any(one.probed_at > self._told_at + max(2 * PAUSE_S, self.repeat_s) for one in found):
+        probed = [watch for watch in checked if watch.own is not None]
+        to_tell = [watch for watch in probed if now - watch.probed_at <= FRESH_S]
+        repeat_at = self._told_at + max(2 * PAUSE_S, self.repeat_s)
+        if any(watch.probed_at > repeat_at for watch in to_tell):
             self._told_at = now
         else:
-            found = [one for one in found if one.own is not one.told]
+            to_tell = [watch for watch in to_tell if watch.own is not watch.told]
         messages: list[dict[NodeName, HostState]] = []
-        for watch in found:
+        for watch in to_tell:
             assert watch.own is not None
-            if not messages or sum(len(name) + 18 for name in messages[-1]) > MESSAGE_MAX:
+            if not messages or _is_full(messages[-1]):
                 messages.append({})
-            messages[-1][NodeName(watch.member.name)] = watch.told = watch.own
+            messages[-1][NodeName(watch.member.name)] = watch.own
+            watch.told = watch.own
         if not messages:
             return []
-        after = (self.view.others.get(name) for name in self.responding() if name > self.view.me)
-        to = tuple(Endpoint(one.address, one.port) for one in after if one is not None)
-        return [Send(to, msgspec.json.encode(Findings(self.view.me, hosts))) for hosts in messages if to]
+        recipients = self._recipients()
+        if not recipients:
+            return []
+        payloads = [msgspec.json.encode(Findings(self.view.me, hosts)) for hosts in messages]
+        return [Send(recipients, payload) for payload in payloads]
+
+    def _recipients(self) -> tuple[Endpoint, ...]:
+        """Return the responding members after this one. A speaker believes only those before it."""
+        later_names = [name for name in self.responding() if name > self.view.me]
+        members = [self.view.others[name] for name in later_names if name in self.view.others]
+        return tuple(Endpoint(member.address, member.port) for member in members)
 
     def _receive(self, payload: bytes, now: float) -> bool:
         try:
@@ -261,19 +300,24 @@ class HostWatch:
         if findings.checker in self.view.others and findings.checker < self.view.me:
             for node, state in findings.hosts.items():
                 if node in self.watches or node in self.view.others:  # The suspicion may still be on its way.
-                    self._words.setdefault(node, {})[findings.checker] = state, now
+                    words = self._words.setdefault(node, {})
+                    words[findings.checker] = (state, now)
         return True
 
     def _word(self, node: NodeName, now: float) -> tuple[HostState | None, float]:
         """Return what the checkers before this speaker say about a host, and when they last said it."""
-        words = [word for checker, word in self._words.get(node, {}).items() if checker not in self.watches]
+        by_checker = self._words.get(node, {})
+        words = [word for checker, word in by_checker.items() if checker not in self.watches]
+        fresh_words = [(state, at) for state, at in words if now < at + self.fresh_s]
         for wanted in HostState:
-            if times := [at for state, at in words if state is wanted and now < at + self.fresh_s]:
+            times = [at for state, at in fresh_words if state is wanted]
+            if times:
                 return wanted, max(times)
         return None, now
 
-    def _found(self, watch: Watch, state: HostState, at: float, now: float) -> None:
-        watch.state, watch.checked_at = state, at
+    def _record(self, watch: Watch, state: HostState, checked_at: float, now: float) -> None:
+        watch.state = state
+        watch.checked_at = checked_at
         if state is HostState.ALIVE:
             watch.replied_at = now
         else:
@@ -284,12 +328,21 @@ class HostWatch:
             elif state is not HostState.UNKNOWN:
                 self.silent_since.setdefault(NodeName(watch.member.name), now)
 
+    def _all_others_silent(self) -> bool:
+        return self.view.others.keys() <= self.silent_since.keys()
+
     def _heard(self, node: NodeName) -> None:
-        if node in self.silent_since and self.view.others.keys() <= self.silent_since.keys():
+        if node in self.silent_since and self._all_others_silent():
             self.silent_since.clear()  # This node may have been cut off, so the others' silence must be shown again.
         self.silent_since.pop(node, None)
 
     def _forget(self, node: NodeName) -> None:
-        for known in (self.watches, self.silent_since, self._words):
-            known.pop(node, None)
+        self.watches.pop(node, None)
+        self.silent_since.pop(node, None)
+        self._words.pop(node, None)
         self._order = None
+
+
+def _is_full(message: dict[NodeName, HostState]) -> bool:
+    size = sum(len(name) + ENTRY_BYTES for name in message)
+    return size > MESSAGE_MAX

@@ -57,12 +57,12 @@ class Hosts:
     @property
     def missing(self) -> Mapping[NodeName, Member]:
         """The members that are suspected, or gone and still watched."""
-        return {node: one.member for node, one in self.watch.watches.items()}
+        return {node: watch.member for node, watch in self.watch.watches.items()}
 
     @property
     def answering(self) -> set[NodeName]:
         """The missing members whose host answered the last probe."""
-        return {node for node, one in self.watch.watches.items() if one.state is HostState.ALIVE}
+        return {node for node, watch in self.watch.watches.items() if watch.state is HostState.ALIVE}
 
     @property
     def alone(self) -> bool:
@@ -76,10 +76,12 @@ class Hosts:
     def expect(self, speakers: Mapping[NodeName, IPAddress]) -> None:
         """After the first join, watch those of these hosts that are no members. Kubernetes takes their Nodes for ready."""
         missing = sorted(speakers.keys() - self.members.keys())
-        if not self._enabled or len(missing) > 1 + len(self.members):  # Then the fault is probably here.
+        most_are_missing = len(missing) > 1 + len(self.members)  # Then the fault is probably here.
+        if not self._enabled or most_are_missing:
             return
         for node in missing:
-            self.watch.lost_earlier(Member(node, speakers[node], self._membership.port, b"", State.DEAD, 0), self._now())
+            member = Member(node, speakers[node], self._membership.port, b"", State.DEAD, 0)
+            self.watch.lost_earlier(member, self._now())
         self._wake.set()
 
     def follow(self, member: Member, addresses: Collection[IPAddress]) -> list[Watch]:
@@ -117,7 +119,8 @@ class Hosts:
             self._wake.set()
 
     def _addresses(self, member: Member) -> list[IPAddress]:
-        return list(dict.fromkeys((member.address, *self._node_addresses(NodeName(member.name)))))
+        addresses = [member.address, *self._node_addresses(NodeName(member.name))]
+        return list(dict.fromkeys(addresses))
 
     async def _send(self, send: Send) -> None:
         for number, to in enumerate(send.to, start=1):
@@ -126,7 +129,8 @@ class Hosts:
                 await asyncio.sleep(0)
 
     async def _probe(self, probe: Probe) -> None:
-        patience = partial(self._prober.patience, probe.target.name, *(one.name for one in probe.controls))
+        control_names = [control.name for control in probe.controls]
+        patience = partial(self._prober.patience, probe.target.name, *control_names)
         state = HostState.UNKNOWN
         try:
             if probe.address is not None:
@@ -135,18 +139,21 @@ class Hosts:
                 state = await self._compare(probe, patience)
         finally:
             extra_s = patience() * host_probe.ROUND_S
-            if self.watch.probed(probe, state, self._now(), extra_s=extra_s) and probe.address is None:
+            changed = self.watch.probed(probe, state, self._now(), extra_s=extra_s)
+            if changed and probe.address is None:
                 self._log.info("host_probed", member=probe.target.name, result=state.value)
             self._wake.set()
 
     async def _compare(self, probe: Probe, patience: Callable[[], int]) -> HostState:
         """The first control shows that no firewall drops the probes; the last, that this node is not cut off."""
-        control = self._addresses(probe.controls[0]) if probe.controls else ()
-        state, *last = await asyncio.gather(
-            self._prober.probe(self._addresses(probe.target), control, probe.target.port, patience),
-            *(self._prober.probe([one.address], (), one.port, patience) for one in probe.controls[-1:]),
-        )
-        return HostState.UNCONFIRMED if state is HostState.UNKNOWN and last in ([], [HostState.ALIVE]) else state
+        first_control = self._addresses(probe.controls[0]) if probe.controls else ()
+        target_probe = self._prober.probe(self._addresses(probe.target), first_control, probe.target.port, patience)
+        control_probes = [self._prober.probe([last.address], (), last.port, patience) for last in probe.controls[-1:]]
+        state, *control_states = await asyncio.gather(target_probe, *control_probes)
+        cut_off = any(control_state is not HostState.ALIVE for control_state in control_states)
+        if state is HostState.UNKNOWN and not cut_off:
+            return HostState.UNCONFIRMED
+        return state
 
     async def _await_late_reply(self, member: Member) -> None:
         """Outlast a probe of the member's host, to learn whether it is only slow."""

@@ -47,7 +47,7 @@ class Outcome(msgspec.Struct):
 
 
 def _conditions(pod: Pod) -> list[tuple[str, str]]:
-    return [(one.type, one.status) for one in pod.status.conditions or ()]
+    return [(condition.type, condition.status) for condition in pod.status.conditions or ()]
 
 
 async def check_permission(client: KubeClient, namespace: str) -> None:
@@ -88,23 +88,29 @@ class Marker:
         others = self._selection.affected(cached, scope) - ours
         if len(others) > CONCURRENCY:
             routed = await routed_services(self._client)
-            await self._mark_behind({key for key in others if key in routed or self._selection.opts_in(key)}, scope)
+            routed_or_annotated = {key for key in others if key in routed or self._selection.opts_in(key)}
+            await self._mark_behind(routed_or_annotated, scope)
         await self._mark_behind(others, scope)
         return self._outcome
 
     async def _mark_behind(self, services: AbstractSet[ObjectKey], scope: Scope) -> None:
-        async def mark_in(namespace: str) -> None:
-            if namespace not in self._unmarked:
-                self._unmarked[namespace] = set()
-                slices: list[EndpointSlice] = []
-                async with self._requests(f"EndpointSlices in {namespace}", count=1):
-                    slices, _ = await self._client.list(resources.ENDPOINT_SLICES, namespace=namespace)
-                self._unmarked[namespace] = await choose(self._selection, slices, scope)
-            due = {one for one in self._unmarked[namespace] if one.services & services and one.uid not in self._mark.written}
-            self._unmarked[namespace] -= due
-            await asyncio.gather(*map(self._mark_pod, sorted(due, key=lambda one: one.name)))
+        namespaces = {key.partition("/")[0] for key in services}
+        marks = [self._mark_in(namespace, services, scope) for namespace in sorted(namespaces)]
+        await asyncio.gather(*marks)
 
-        await asyncio.gather(*map(mark_in, sorted({key.partition("/")[0] for key in services})))
+    async def _mark_in(self, namespace: str, services: AbstractSet[ObjectKey], scope: Scope) -> None:
+        """Mark a namespace's Pods behind these Services. Its EndpointSlices are read once per attempt."""
+        if namespace not in self._unmarked:
+            self._unmarked[namespace] = set()
+            slices: list[EndpointSlice] = []
+            async with self._requests(f"EndpointSlices in {namespace}", count=1):
+                slices, _ = await self._client.list(resources.ENDPOINT_SLICES, namespace=namespace)
+            self._unmarked[namespace] = await choose(self._selection, slices, scope)
+        behind_services = [candidate for candidate in self._unmarked[namespace] if candidate.services & services]
+        due = {candidate for candidate in behind_services if candidate.uid not in self._mark.written}
+        self._unmarked[namespace] -= due
+        by_name = sorted(due, key=lambda candidate: candidate.name)
+        await asyncio.gather(*map(self._mark_pod, by_name))
 
     async def _mark_pod(self, candidate: Candidate) -> None:
         key = f"{candidate.namespace}/{candidate.name}"
@@ -116,7 +122,8 @@ class Marker:
             self._outcome.deferred = True
             return
         async with self._requests(f"Pod {key}", count=2):
-            if (pod := await self._read_if_ready(candidate)) is None:
+            pod = await self._read_if_ready(candidate)
+            if pod is None:
                 return
             if objection := pod_objection(candidate, pod):
                 self._outcome.skipped[key] = objection
@@ -134,14 +141,16 @@ class Marker:
 
     async def _read_if_ready(self, candidate: Candidate) -> Pod | None:
         path = resources.PODS.path(namespace=candidate.namespace, name=candidate.name, subresource="status")
-        pod = decode_object(resources.PODS, await self._client.call(Request("GET", path)))
-        return (
-            pod if pod.uid == candidate.uid and pod.spec.node_name == self._mark.node and _READY in _conditions(pod) else None
-        )
+        body = await self._client.call(Request("GET", path))
+        pod = decode_object(resources.PODS, body)
+        is_same_pod = pod.uid == candidate.uid and pod.spec.node_name == self._mark.node
+        is_ready = _READY in _conditions(pod)
+        return pod if is_same_pod and is_ready else None
 
     async def _write(self, pod: Pod, index: int) -> None:
         """Replace the Ready condition, on the precondition that the Pod has not changed since it was read."""
-        mark, meta = self._mark, pod.metadata
+        mark = self._mark
+        meta = pod.metadata
         message = f"{mark.votes} of {mark.speakers} metallb-py speakers cannot reach node {mark.node}"
         condition = {
             "type": "Ready",

@@ -52,14 +52,19 @@ Effect: TypeAlias = Send | Mark
 
 
 class _Incident(msgspec.Struct):
+    """The vote on one lost member, from its loss until it is back or no longer watched."""
+
     watch: Watch
     speakers: int = 0
+    """The size of the cluster, counted once; 0 until it is known."""
     voted: Vote | None = None
     voted_at: float = -math.inf
     mark_at: float | None = None
     failures: int = 0
     deferred: bool = False
+    """Whether the last attempt left Pods for later, because the node may only be paused."""
     handled: bool = False
+    """Whether this or another speaker has finished marking."""
     written: set[str] = msgspec.field(default_factory=set)
 
 
@@ -82,7 +87,8 @@ class Quorum:
         self._incidents: dict[NodeName, _Incident] = {}
         self._votes: dict[NodeName, dict[NodeName, tuple[Vote, float]]] = {}
         self._marking: _Incident | None = None
-        self._first: tuple[frozenset[NodeName], list[NodeName]] = frozenset(), []
+        self._coordinator_names: list[NodeName] = []
+        self._coordinators_chosen_from: frozenset[NodeName] = frozenset()
 
     def receive(self, payload: bytes, now: float) -> list[Effect] | None:
         """Handle a memberlist user message; None if it is no vote. Whoever still votes on a finished incident is told so."""
@@ -90,14 +96,19 @@ class Quorum:
             vote = msgspec.json.decode(payload, type=Vote)
         except (msgspec.DecodeError, UnicodeDecodeError):
             return None
-        if vote.voter not in self._view.others or not (vote.node in self._hosts.watches or vote.node in self._view.others):
+        from_member = vote.voter in self._view.others
+        about_known_node = vote.node in self._hosts.watches or vote.node in self._view.others
+        if not from_member or not about_known_node:
             return None
-        self._votes.setdefault(vote.node, {})[vote.voter] = (vote, now)
-        incident = self._incidents.get(vote.node)
-        if incident is None or incident.watch is not self._hosts.watches.get(vote.node):
+        votes = self._votes.setdefault(vote.node, {})
+        votes[vote.voter] = (vote, now)
+        incident = self._current_incident(vote.node)
+        if incident is None:
             return []
         incident.handled |= vote.handled
-        return [self._send([vote.voter], self._ballot(incident))] if incident.handled and not vote.handled else []
+        if incident.handled and not vote.handled:
+            return [self._send([vote.voter], self._ballot(incident))]
+        return []
 
     def forget(self, node: NodeName) -> None:
         """Discard the votes on a member that is back."""
@@ -105,101 +116,173 @@ class Quorum:
 
     def marked(self, now: float, *, complete: bool, deferred: bool = False) -> None:
         """Handle the result of a Mark. An incomplete one is retried with backoff while the majority holds."""
-        incident, self._marking = self._marking, None
+        incident = self._marking
+        self._marking = None
         assert incident is not None
-        incident.mark_at = now + (0 if complete else TURN_S * incident.failures)
-        incident.failures += not complete
-        incident.deferred = complete and deferred
-        incident.handled |= complete and not deferred
+        if complete:
+            incident.mark_at = now
+            incident.deferred = deferred
+            incident.handled |= not deferred
+        else:
+            incident.mark_at = now + TURN_S * incident.failures
+            incident.deferred = False
+            incident.failures += 1
 
     def tick(self, now: float) -> list[Effect]:
         """Do what is due."""
         watches = self._watches(now)
-        for node in [node for node, one in self._incidents.items() if watches.get(node) is not one.watch]:
+        ended = [node for node, incident in self._incidents.items() if watches.get(node) is not incident.watch]
+        for node in ended:
             del self._incidents[node]
             self.forget(node)
         due: list[Effect] = []
         for node, watch in watches.items():
             if watch.lost:
                 incident = self._incidents.setdefault(node, _Incident(watch))
-                marks = self._mark(node, incident, now)
-                due += [*self._vote(incident, now), *marks]
+                marks = self._mark(node, incident, now)  # Before the vote, which says whether this speaker is marking.
+                due += self._vote(incident, now)
+                due += marks
         return due
 
     def wake_at(self) -> float | None:
         """Return when tick() is due next."""
-        times = (one.mark_at for one in self._incidents.values() if one.mark_at is not None and self._marking is None)
+        if self._marking is not None:
+            return None
+        times = [incident.mark_at for incident in self._incidents.values() if incident.mark_at is not None]
         return min(times, default=None)
 
     def unreachable(self, now: float) -> frozenset[str]:
         """Return the suspected and lost nodes whose host is not known to be alive."""
-        return frozenset(node for node, one in self._watches(now).items() if one.state is not HostState.ALIVE)
+        watches = self._watches(now)
+        return frozenset(node for node, watch in watches.items() if watch.state is not HostState.ALIVE)
 
     def majority(self, node: NodeName, now: float) -> int:
         """Return how many speakers find the node's host dead, or 0 if that does not allow marking its Pods now."""
-        incident, votes = self._incidents.get(node), self._votes.get(node, {})
-        if incident is None or (watch := incident.watch) is not self._hosts.watches.get(node):
+        incident = self._current_incident(node)
+        if incident is None:
             return 0
-        if watch.own is not HostState.SILENT or now - watch.probed_at > FRESH_S:
+
+        # The others' votes are not enough: this speaker must have just found the host silent itself.
+        watch = incident.watch
+        own_probe_is_stale = now - watch.probed_at > FRESH_S
+        if watch.own is not HostState.SILENT or own_probe_is_stale:
             return 0
-        if not incident.speakers and (listed := self._speaker_nodes()) is not None:
-            incident.speakers = len({*listed, *self._view.names, *self._watches(now)})
-        if not 0 < incident.speakers < 2 * (len(votes) + 1) or len(self.unreachable(now)) > DEAD_NODES_MAX:
+
+        if not incident.speakers:
+            incident.speakers = self._count_speakers(now)
+        if not incident.speakers:
             return 0
-        since = now - self._hosts.fresh_s
-        found = [vote.host for vote, at in votes.values() if at >= since and vote.voter in self._view.others]
-        silent = 1 + found.count(HostState.SILENT)
-        return silent if 2 * silent > max(incident.speakers, len(self._view.names)) and HostState.ALIVE not in found else 0
+
+        voters = 1 + len(self._votes.get(node, {}))
+        too_few_voters = 2 * voters <= incident.speakers
+        if too_few_voters or len(self.unreachable(now)) > DEAD_NODES_MAX:
+            return 0
+
+        # One speaker that reaches the host outweighs any majority.
+        host_states = self._voted_states(node, now)
+        if HostState.ALIVE in host_states:
+            return 0
+
+        silent_votes = 1 + host_states.count(HostState.SILENT)
+        speakers = max(incident.speakers, len(self._view.names))  # Members may have joined since they were counted.
+        return silent_votes if 2 * silent_votes > speakers else 0
 
     def coordinates(self) -> bool:
         """Return whether this speaker is one of those that mark Pods."""
         return self._me in self._coordinators()
 
+    def _current_incident(self, node: NodeName) -> _Incident | None:
+        """Return a node's incident, unless its watch has ended since the last tick()."""
+        incident = self._incidents.get(node)
+        if incident is None or incident.watch is not self._hosts.watches.get(node):
+            return None
+        return incident
+
+    def _count_speakers(self, now: float) -> int:
+        """Return the size of the cluster, including its lost members; 0 while the speaker Pods are unknown."""
+        nodes_with_pod = self._speaker_nodes()
+        if nodes_with_pod is None:
+            return 0
+        return len({*nodes_with_pod, *self._view.names, *self._watches(now)})
+
+    def _voted_states(self, node: NodeName, now: float) -> list[HostState]:
+        """Return what the fresh votes of the other members say about a host."""
+        fresh_since = now - self._hosts.fresh_s
+        votes = self._votes.get(node, {})
+        fresh_votes = [vote for vote, received_at in votes.values() if received_at >= fresh_since]
+        return [vote.host for vote in fresh_votes if vote.voter in self._view.others]
+
     def _watches(self, now: float) -> dict[NodeName, Watch]:
-        return {node: one for node, one in self._hosts.watches.items() if now < one.lost_at + LINGER_S}
+        """Return the watches, without those of hosts lost so long ago that Kubernetes has noticed."""
+        return {node: watch for node, watch in self._hosts.watches.items() if now < watch.lost_at + LINGER_S}
 
     def _coordinators(self) -> list[NodeName]:
-        if self._first[0] is not self._view.names:
-            self._first = self._view.names, heapq.nsmallest(CHECKERS, self._view.names)
-        return self._first[1]
+        names = self._view.names
+        if self._coordinators_chosen_from is not names:
+            self._coordinator_names = heapq.nsmallest(CHECKERS, names)
+            self._coordinators_chosen_from = names
+        return self._coordinator_names
 
     def _ballot(self, incident: _Incident) -> Vote:
-        state = incident.watch.state
-        host = state if state in {HostState.ALIVE, HostState.SILENT} else None
-        marking = incident is self._marking or (incident.deferred and host is HostState.SILENT)
-        return Vote(self._me, NodeName(incident.watch.member.name), host or HostState.UNKNOWN, incident.handled, marking)
+        node = NodeName(incident.watch.member.name)
+        host = incident.watch.state
+        if host is not HostState.ALIVE and host is not HostState.SILENT:
+            host = HostState.UNKNOWN  # An abstention.
+        will_mark_rest = incident.deferred and host is HostState.SILENT
+        marking = incident is self._marking or will_mark_rest
+        return Vote(self._me, node, host, incident.handled, marking)
 
     def _send(self, nodes: Iterable[NodeName], vote: Vote) -> Send:
-        members = (self._view.others[name] for name in nodes if name != self._me)
-        return Send(tuple(Endpoint(one.address, one.port) for one in members), msgspec.json.encode(vote))
+        members = [self._view.others[name] for name in nodes if name != self._me]
+        recipients = tuple(Endpoint(member.address, member.port) for member in members)
+        return Send(recipients, msgspec.json.encode(vote))
 
     def _vote(self, incident: _Incident, now: float) -> list[Effect]:
-        """Vote after each own probe. What a speaker was only told is sent if it is, or was, a reason to mark."""
-        watch, vote, before = incident.watch, self._ballot(incident), incident.voted
-        if now - watch.checked_at > self._hosts.fresh_s or (incident.handled and not self.coordinates()):
+        vote = self._ballot(incident)
+        if not self._is_due(vote, incident, now):
             return []
-        probed = watch.probed_at > incident.voted_at and now - watch.probed_at <= FRESH_S
-        told_again = watch.checked_at >= incident.voted_at + max(TURN_S / 2, self._hosts.repeat_s)
-        silent = vote.host is HostState.SILENT
-        changed = silent if before is None else vote != before
-        if not (changed or (not incident.handled and (probed or (silent and told_again)))):
-            return []
-        incident.voted, incident.voted_at = vote, now
+        incident.voted = vote
+        incident.voted_at = now
         return [self._send(self._coordinators(), vote)]
 
+    def _is_due(self, vote: Vote, incident: _Incident, now: float) -> bool:
+        """Vote after each own probe. What a speaker was only told is sent if it is, or was, a reason to mark."""
+        watch = incident.watch
+        finding_is_stale = now - watch.checked_at > self._hosts.fresh_s
+        if finding_is_stale:
+            return False
+        silent = vote.host is HostState.SILENT
+        is_news = silent if incident.voted is None else vote != incident.voted
+        if incident.handled:
+            return is_news and self.coordinates()
+        probed_again = watch.probed_at > incident.voted_at and now - watch.probed_at <= FRESH_S
+        told_again = watch.checked_at >= incident.voted_at + max(TURN_S / 2, self._hosts.repeat_s)
+        return is_news or probed_again or (silent and told_again)
+
+    def _others_at_work(self, node: NodeName, now: float) -> bool:
+        """Return whether another coordinator has just said that it marks the node's Pods, or has finished."""
+        votes = self._votes.get(node, {})
+        coordinator_votes = [votes[name] for name in self._coordinators() if name in votes]
+        fresh_votes = [vote for vote, received_at in coordinator_votes if now - received_at <= FRESH_S]
+        return any(vote.marking or vote.handled for vote in fresh_votes)
+
     def _mark(self, node: NodeName, incident: _Incident, now: float) -> list[Effect]:
-        coordinators = self._coordinators()
-        theirs = (one for name in coordinators if (one := self._votes.get(node, {}).get(name)) is not None)
-        others_at_work = any((vote.marking or vote.handled) and now - at <= FRESH_S for vote, at in theirs)
-        may_be_paused = incident.watch.probed_at - self._hosts.silent_since.get(node, now) <= promises.PAUSE_S
-        waits = others_at_work or (may_be_paused and (incident.deferred or self._patient()))
-        votes = 0 if incident.handled or waits or self._me not in coordinators else self.majority(node, now)
+        """Start marking the node's Pods if a majority allows it and it is this speaker's turn."""
+        silent_for_s = incident.watch.probed_at - self._hosts.silent_since.get(node, now)
+        may_be_paused = silent_for_s <= promises.PAUSE_S
+        waits_out_pause = may_be_paused and (incident.deferred or self._patient())
+        left_to_others = not self.coordinates() or self._others_at_work(node, now)
+        holds_back = incident.handled or waits_out_pause or left_to_others
+        votes = 0 if holds_back else self.majority(node, now)
         if not votes:
             incident.mark_at = None
             return []
         if incident.mark_at is None:
-            incident.mark_at = now + (0 if incident.deferred else TURN_S * coordinators.index(self._me))
+            # A speaker that has deferred Pods has already waited for its turn.
+            turns = 0 if incident.deferred else self._coordinators().index(self._me)
+            incident.mark_at = now + TURN_S * turns
         if now < incident.mark_at or self._marking is not None:
             return []
         self._marking = incident
-        return [Mark(node, votes, incident.speakers, incident.failures + 1, incident.written, may_be_paused)]
+        attempt = incident.failures + 1
+        return [Mark(node, votes, incident.speakers, attempt, incident.written, may_be_paused)]

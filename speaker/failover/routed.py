@@ -23,7 +23,7 @@ TIMEOUT_S: Final = 0.5
 
 async def routed_services(client: KubeClient) -> set[ObjectKey]:
     """Return the backends of all routes that can be read in time."""
-    found: set[ObjectKey] = set()
+    services: set[ObjectKey] = set()
 
     async def read(resource: Resource[RawObject]) -> None:
         with suppress(KubeError, TimeoutError):
@@ -37,10 +37,11 @@ async def routed_services(client: KubeClient) -> set[ObjectKey]:
                     remedy="grant list on it with the fast-failover-all-services component or fastFailover.scope",
                 )
             else:
-                found.update(key for one in listing.items for key in backends(one))
+                for route in listing.items:
+                    services.update(backends(route))
 
     await asyncio.gather(read(INGRESSES), read(HTTP_ROUTES))
-    return found
+    return services
 
 
 def backends(route: RawObject) -> Iterator[ObjectKey]:
@@ -48,7 +49,10 @@ def backends(route: RawObject) -> Iterator[ObjectKey]:
     spec = route.document.get("spec") or {}
     references: list[Any] = [spec.get("defaultBackend", {}).get("service")]
     for rule in spec.get("rules") or ():
-        references += (path["backend"].get("service") for path in rule.get("http", {}).get("paths") or ())
-        references += (one for one in rule.get("backendRefs") or () if one.get("kind", "Service") == "Service")
-    for one in filter(None, references):
-        yield ObjectKey(f"{one.get('namespace', route.metadata.namespace)}/{one['name']}")
+        ingress_paths = rule.get("http", {}).get("paths") or ()
+        references += [path["backend"].get("service") for path in ingress_paths]
+        route_backends = rule.get("backendRefs") or ()
+        references += [backend for backend in route_backends if backend.get("kind", "Service") == "Service"]
+    for reference in filter(None, references):
+        namespace = reference.get("namespace", route.metadata.namespace)
+        yield ObjectKey(f"{namespace}/{reference['name']}")

@@ -78,9 +78,11 @@ class FastFailover:
         hosts.listeners.append(self._wake.set)
 
     def _on_event(self, event: MemberEvent) -> None:
-        if isinstance(event, MessageReceived) and (due := self._quorum.receive(event.payload, self._now())) is not None:
-            self._pending += due
-            self._wake.set()
+        if isinstance(event, MessageReceived):
+            replies = self._quorum.receive(event.payload, self._now())
+            if replies is not None:
+                self._pending += replies
+                self._wake.set()
         elif isinstance(event, Joined | Refuted):
             self._quorum.forget(NodeName(event.member.name))
             if isinstance(event, Joined):
@@ -93,7 +95,8 @@ class FastFailover:
             group.create_task(self._check_probes(), name="check host probes")
             while True:
                 self._wake.clear()
-                due, self._pending = self._pending + self._quorum.tick(self._now()), []
+                due = self._pending + self._quorum.tick(self._now())
+                self._pending = []
                 for effect in due:
                     if isinstance(effect, Send):
                         for to in effect.to:
@@ -103,13 +106,15 @@ class FastFailover:
                 await wait_until(self._wake, self._quorum.wake_at())
 
     def _speaker_nodes(self) -> set[str] | None:
-        pods = self._speaker_pods
-        return {pod.spec.node_name for pod in pods.snapshot().values()} - {""} if pods.synced else None
+        pods = self._speaker_pods.snapshot().values()
+        nodes = {pod.spec.node_name for pod in pods if pod.spec.node_name}
+        return nodes if self._speaker_pods.synced else None
 
     def report(self) -> SelfCheck:
         """Return what would keep this speaker from acting, for /status."""
-        controls = {one.name for one in self._hosts.watch.controls()}
-        return SelfCheck(self._permitted, None if self._unanswered is None else sorted(self._unanswered & controls))
+        controls = {control.name for control in self._hosts.watch.controls()}
+        unanswered = None if self._unanswered is None else sorted(self._unanswered & controls)
+        return SelfCheck(self._permitted, unanswered)
 
     async def _check_permission(self) -> None:
         """Check at startup. Only coordinators check again without cause, since every check is a write in the audit log."""
@@ -117,11 +122,10 @@ class FastFailover:
         while True:
             if not self._permitted or self._quorum.coordinates():
                 with suppress(KubeError):  # The API server is unavailable; the last result stands.
-                    before, self._permitted = (
-                        self._permitted,
-                        not await rbac.lacks_permission(self._client, self._namespace, check),
-                    )
-                    if not self._permitted and before is not False:
+                    already_warned = self._permitted is False
+                    forbidden = await rbac.lacks_permission(self._client, self._namespace, check)
+                    self._permitted = not forbidden
+                    if forbidden and not already_warned:
                         self._log.warning(
                             "fast_failover_forbidden",
                             consequence="Pods of a dead node stay ready until Kubernetes marks them",
@@ -135,21 +139,25 @@ class FastFailover:
             self._joined.clear()
             controls = self._hosts.watch.controls()
             replies = await asyncio.gather(*map(self._hosts.replies, controls))
-            self._unanswered = {one.name for one, replied in zip(controls, replies, strict=True) if not replied}
-            await wait_until(self._joined, asyncio.get_running_loop().time() + SELF_CHECK_S)
+            self._unanswered = {control.name for control, replied in zip(controls, replies, strict=True) if not replied}
+            await wait_until(self._joined, self._now() + SELF_CHECK_S)
             await asyncio.sleep(1)  # Members join in bursts.
 
     async def _mark(self, mark: Mark) -> None:
         def still_dead() -> bool:
             return bool(self._quorum.majority(mark.node, self._now()))
 
-        complete = deferred = False
+        complete = False
+        deferred = False
         try:
-            services, slices = self._stores.services.snapshot(), self._stores.slices.snapshot().values()
+            services = self._stores.services.snapshot()
+            slices = self._stores.slices.snapshot().values()
             unreachable = self._quorum.unreachable(self._now())
             selection = Selection(mark.node, unreachable, services, self._observer.world, self._lb_class)
-            outcome = await Marker(self._client, selection, mark, still_dead).run(slices, self._scope)
-            complete, deferred = not outcome.errors, outcome.deferred
+            marker = Marker(self._client, selection, mark, still_dead)
+            outcome = await marker.run(slices, self._scope)
+            complete = not outcome.errors
+            deferred = outcome.deferred
             self._record(mark, outcome)
         finally:
             self._quorum.marked(self._now(), complete=complete, deferred=deferred)
@@ -176,4 +184,5 @@ class FastFailover:
 def _summarize(items: Iterable[str]) -> str:
     ordered = sorted(items)
     more = len(ordered) - PODS_SHOWN
-    return "; ".join(ordered[:PODS_SHOWN]) + (f"; and {more} more" if more > 0 else "")
+    shown = "; ".join(ordered[:PODS_SHOWN])
+    return f"{shown}; and {more} more" if more > 0 else shown

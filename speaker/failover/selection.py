@@ -65,11 +65,13 @@ class _Served(NamedTuple):
 
 
 def _served_by(group: Group, _world: World, node: NodeName) -> _Served | None:
-    served = [service for service in group.services if service.policy is TrafficPolicy.LOCAL and node in service.ready_nodes]
+    local_services = [service for service in group.services if service.policy is TrafficPolicy.LOCAL]
+    served = [service for service in local_services if node in service.ready_nodes]
     if not served:
         return None
     lasting = [frozenset(service.ready_nodes) - service.terminating_nodes for service in served]
-    return _Served(frozenset(service.key for service in served), frozenset.intersection(*lasting))
+    keys = frozenset(service.key for service in served)
+    return _Served(keys, also_on=frozenset.intersection(*lasting))
 
 
 class Selection:
@@ -84,12 +86,11 @@ class Selection:
 
     def affected(self, slices: Iterable[EndpointSlice], scope: Scope) -> set[ObjectKey]:
         """Return the Services in scope that have a ready endpoint on the node."""
-        return {
-            _service_key(one)
-            for one in slices
-            if any(endpoint.node_name == self._node for endpoint in _ready(one))
-            and self._in_scope(self._services.get(_service_key(one)), scope)
-        }
+        on_node = {_service_key(endpoint_slice) for endpoint_slice in slices if self._is_ready_on_node(endpoint_slice)}
+        return {key for key in on_node if self._in_scope(self._services.get(key), scope)}
+
+    def _is_ready_on_node(self, endpoint_slice: EndpointSlice) -> bool:
+        return any(endpoint.node_name == self._node for endpoint in _ready(endpoint_slice))
 
     def opts_in(self, service: ObjectKey) -> bool:
         """Return whether a Service asks for fast failover with its annotation."""
@@ -99,14 +100,15 @@ class Selection:
         """Yield the node's Pods behind Services in scope."""
         selected_by: dict[tuple[str, str, str], set[ObjectKey]] = defaultdict(set)
         surviving: set[ObjectKey] = set()
-        for one in slices:
-            for endpoint in _ready(one):
+        for endpoint_slice in slices:
+            for endpoint in _ready(endpoint_slice):
                 pod = endpoint.target_ref
                 if endpoint.node_name not in self._lost:
-                    surviving.add(_service_key(one))
+                    surviving.add(_service_key(endpoint_slice))
                 elif endpoint.node_name == self._node and pod is not None and pod.kind == "Pod":
                     # The slice's namespace, not the reference's: a hand-written slice must not reach into another one.
-                    selected_by[one.metadata.namespace, pod.name, pod.uid].add(_service_key(one))
+                    identity = (endpoint_slice.metadata.namespace, pod.name, pod.uid)
+                    selected_by[identity].add(_service_key(endpoint_slice))
         # Many Pods may have the same Services, so each Service is judged once.
         judge = cache(lambda key: self._judge(self._services[key], surviving))
         for identity, keys in sorted(selected_by.items()):
@@ -140,7 +142,8 @@ class Selection:
         """Under internalTrafficPolicy Local no other endpoint can take a Pod's clients, so such a Service gains nothing."""
         if service is None:
             return False
-        return self._is_ours(service) or (scope is Scope.ALL and service.spec.internal_traffic_policy != "Local")
+        may_gain = service.spec.internal_traffic_policy != "Local"
+        return self._is_ours(service) or (scope is Scope.ALL and may_gain)
 
     def _is_ours(self, service: Service) -> bool:
         return service.spec.type == "LoadBalancer" and serves_class(self._lb_class, service.spec.load_balancer_class)
@@ -159,7 +162,8 @@ class Selection:
 
     def _announces_alone(self, key: ServiceKey) -> str:
         """Return where a mark would leave a Local Service or its sharers unannounced if the node is alive after all, or ""."""
-        service, cluster = self._world.services.get(key), self._world.cluster
+        service = self._world.services.get(key)
+        cluster = self._world.cluster
         if service is None or service.policy is not TrafficPolicy.LOCAL:
             return ""
         # The IP moves as a whole, so its next node must serve all that this one does.
@@ -176,7 +180,8 @@ class Selection:
             return all(serves(node, address, self._world, via) for address in service.addresses)
 
         # replacements() checks the session with each router itself.
-        for peer, replacement in replacements(service, cluster, self._node, partial(takes_over, Via.ANY)).items():
+        replacement_by_peer = replacements(service, cluster, self._node, partial(takes_over, Via.ANY))
+        for peer, replacement in replacement_by_peer.items():
             if replacement is None:
                 return f"to BGPPeer {peer}{together}"
         match = election.match_advertisements(service, cluster)
@@ -191,7 +196,8 @@ class Selection:
 def pod_objection(candidate: Candidate, pod: Pod) -> str:
     """Return why the Pod itself rules out marking it, or "". Database operators start a failover when a Pod turns not ready."""
     in_stateful_set = any(owner.kind == "StatefulSet" for owner in pod.metadata.owner_references or ())
-    has_claim = any(one.persistent_volume_claim is not None or one.ephemeral is not None for one in pod.spec.volumes or ())
+    volumes = pod.spec.volumes or ()
+    has_claim = any(volume.persistent_volume_claim is not None or volume.ephemeral is not None for volume in volumes)
     if candidate.opted_in or not (in_stateful_set or has_claim):
         return ""
     what = "belongs to a StatefulSet" if in_stateful_set else "has a volume claim"
@@ -199,16 +205,19 @@ def pod_objection(candidate: Candidate, pod: Pod) -> str:
 
 
 def _has_udp_flows(service: Service) -> bool:
-    return any(port.protocol == "UDP" and port.port != DNS_PORT for port in service.spec.ports or ())
+    ports = service.spec.ports or ()
+    return any(port.protocol == "UDP" and port.port != DNS_PORT for port in ports)
 
 
 def _setting(service: Service) -> str | None:
-    return (service.metadata.annotations or {}).get(ANNOTATION)
+    annotations = service.metadata.annotations or {}
+    return annotations.get(ANNOTATION)
 
 
-def _service_key(one: EndpointSlice) -> ObjectKey:
-    return ObjectKey(f"{one.metadata.namespace}/{one.service_name}")
+def _service_key(endpoint_slice: EndpointSlice) -> ObjectKey:
+    return ObjectKey(f"{endpoint_slice.metadata.namespace}/{endpoint_slice.service_name}")
 
 
-def _ready(one: EndpointSlice) -> Iterable[Endpoint]:
-    return (endpoint for endpoint in one.endpoints or () if endpoint.is_ready)
+def _ready(endpoint_slice: EndpointSlice) -> Iterable[Endpoint]:
+    endpoints = endpoint_slice.endpoints or ()
+    return (endpoint for endpoint in endpoints if endpoint.is_ready)
