@@ -38,13 +38,16 @@ async def watch(
     warn_at: float | None = None
     while True:
         missing = _missing(membership, ready_speakers())
-        if not missing or not await _any_host_answers(missing, open_pings) or await read_own_node():
+        host_answers = bool(missing) and await _any_host_answers(missing, open_pings)
+        seems_blocked = host_answers and not await read_own_node()
+        if not seems_blocked:
             warn_at = None
         elif warn_at is None:
             warn_at = loop.time() + CONFIRM_S
         elif loop.time() >= warn_at:
+            nodes = join_limited(sorted(missing), PEERS_MAX)
             warn(
-                f"this node's speaker cannot reach the ready speakers on {join_limited(sorted(missing), PEERS_MAX)}, so failover "
+                f"this node's speaker cannot reach the ready speakers on {nodes}, so failover "
                 f"is slow and two nodes may announce the same IP; open TCP and UDP port {membership.port} between the nodes"
             )
             warn_at = loop.time() + REPEAT_S
@@ -55,7 +58,10 @@ def _missing(membership: Membership, ready: Mapping[NodeName, IPAddress]) -> Map
     """Return the ready speakers that are no members; none if they are a minority, or if another cause is known."""
     members = membership.view.names
     missing = {node: address for node, address in ready.items() if node not in members}
-    return missing if len(missing) >= len(members) and not membership.has_known_obstacle else {}
+    are_minority = len(missing) < len(members)
+    if are_minority or membership.has_known_obstacle:
+        return {}
+    return missing
 
 
 async def _any_host_answers(hosts: Mapping[NodeName, IPAddress], open_pings: OpenPings) -> bool:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import closing
 from typing import Any, Final, TypeAlias
 
 from config.model import InterfaceAddress, NodeName
+from config.networks import Network
 from kube.objects import ObjectKey
 from metallb_kernel.timer import Timer, wait_until
 from speaker.decide.health import Check, Fault, parse_network
@@ -60,6 +61,7 @@ class HealthChecker:
         self._exchange = exchange
         self._observer = observer
         self._links = links
+        self._dirty = dirty
         self._proxy_client = proxy
         self._open_sockets = open_sockets
         self._loop = asyncio.get_running_loop()
@@ -71,33 +73,41 @@ class HealthChecker:
         self._probed: set[str] = set()
         self._suspected = asyncio.Event()
         self._damper = Damper()
-        self._seen: tuple[object, ...] = ()
+        self._checked_inputs: tuple[object, ...] = ()
         self._local_faults: frozenset[Fault] = frozenset()
         self._gateways = gateways.GatewayFaults()
         self._verdicts = Verdicts()
         self._scopes: Mapping[str, InterfaceAddress] = {}
         self._addresses: Mapping[InterfaceAddress, Link] = {}
         self._groups: Mapping[str, targets.ProbeGroup] | None = {}
+        """None when they must be built again."""
         self._timer = Timer(self._publish)
         exchange.on_message.append(self._received)
-        observer.stores.nodes.follow(is_not_ready, lambda node: dirty.set() if node == ObjectKey(exchange.me) else None)
+        observer.stores.nodes.follow(is_not_ready, self._on_readiness_changed)
+
+    def _on_readiness_changed(self, node: ObjectKey) -> None:
+        if node == ObjectKey(self._exchange.me):
+            self._dirty.set()
 
     def sync(self) -> None:
         """Repeat the local checks if their inputs have changed."""
-        world, addresses = self._observer.world, self._links.addresses
+        world = self._observer.world
+        addresses = self._links.addresses
         node = self._observer.stores.nodes.get(ObjectKey(world.me))
         ready = node is not None and not is_not_ready(node)
-        seen = world.cluster, ready, world.links, [addresses.get(link.name) for link in world.links if link.subnets]
-        if seen != self._seen:
-            self._seen, self._groups = seen, None
+        link_addresses = [addresses.get(link.name) for link in world.links if link.subnets]
+        inputs = (world.cluster, ready, world.links, link_addresses)
+        if inputs != self._checked_inputs:
+            self._checked_inputs = inputs
+            self._groups = None
             self._boot.follow(world)
             self._local_faults = self._local.failing(world, ready=ready)
-            dead = (one.network for one in self._local_faults if one.check is Check.NO_CARRIER and not one.advertisement)
-            self._exchange.membership.set_dead_networks(map(parse_network, dead))
+            self._exchange.membership.set_dead_networks(_dead_networks(self._local_faults))
             self._addresses = local.own_addresses(world, addresses)
             self._scopes = targets.scopes(world, self._addresses)
             macs = local.macs(world, self._scopes.values(), self._addresses)
-            self._exchange.update(addresses=tuple(sorted(map(report.pack, self._addresses))), macs=macs)
+            packed_addresses = sorted(report.pack(address) for address in self._addresses)
+            self._exchange.update(addresses=tuple(packed_addresses), macs=macs)
             self._publish()
         if self._verdicts.forget_obsolete(world, self._scopes):
             self._publish()
@@ -105,7 +115,8 @@ class HealthChecker:
     def follow_gateways(self, states: gateways.States) -> None:
         """Take the states of the L2Advertisements' gateways."""
         before = self._gateways.failing
-        self._gateways.update(states, [other.gateways for other in self._exchange.others()], self._loop.time())
+        published_by_others = [other.gateways for other in self._exchange.others()]
+        self._gateways.update(states, published_by_others, self._loop.time())
         self._exchange.update(gateways=self._gateways.published(states))
         if self._gateways.failing != before:
             self._publish()
@@ -122,9 +133,10 @@ class HealthChecker:
     async def poll_kube_proxy(self) -> None:
         """Check kube-proxy until cancelled."""
         while True:
-            began, was_failing = self._loop.time(), self._proxy.failing
+            began = self._loop.time()
+            was_failing = self._proxy.failing
             result = await self._proxy_client.get_healthz()
-            elsewhere = any(one.proxy is KubeProxyState.SYNCED for one in self._exchange.others())
+            elsewhere = any(other.proxy is KubeProxyState.SYNCED for other in self._exchange.others())
             self._proxy.polled(result, self._loop.time(), endpoints=self._observer.endpoint_changes, works_elsewhere=elsewhere)
             for listener in self.proxy_listeners:
                 listener(result, self._proxy.state is KubeProxyState.STARTING)
@@ -142,11 +154,12 @@ class HealthChecker:
                 await asyncio.sleep(self._proxy.interval_s)
 
     def _other_proxy_fails(self) -> bool:
-        return any(one.proxy is not KubeProxyState.SYNCED for one in self._exchange.others())
+        return any(other.proxy is not KubeProxyState.SYNCED for other in self._exchange.others())
 
     async def probe(self) -> None:
         """Probe other nodes until cancelled."""
-        logged, sent_at = "", 0.0
+        logged_error = ""
+        sent_at = 0.0
         while True:
             try:
                 with closing(self._open_sockets()) as sockets:
@@ -155,30 +168,32 @@ class HealthChecker:
                         if self._prober.resting:
                             self._suspected.clear()
                             await wait_until(self._suspected, sent_at + PERIOD_S)
+                        elif self._prober.calm:
+                            sent_at = self._loop.time()
+                            await wait_until(sockets.all_answered, sent_at + ROUND_S)
                         else:
                             sent_at = self._loop.time()
-                            await (
-                                wait_until(sockets.all_answered, sent_at + ROUND_S)
-                                if self._prober.calm
-                                else asyncio.sleep(ROUND_S)
-                            )
+                            await asyncio.sleep(ROUND_S)
             except OSError as error:  # As without CAP_NET_RAW.
-                if logged != str(error):
-                    logged = str(error)
-                    get_logger("health").info("data_path_probes_not_sent", error=logged, retry_s=RETRY_S)
+                if logged_error != str(error):
+                    logged_error = str(error)
+                    get_logger("health").info("data_path_probes_not_sent", error=logged_error, retry_s=RETRY_S)
             self._prober = Prober()
             await asyncio.sleep(RETRY_S)
 
     def _round(self, sockets: DataPathSockets) -> None:
-        world, replies = self._observer.world, sockets.collect()
+        world = self._observer.world
+        replies = sockets.collect()
         if self._groups is None:
             self._groups = targets.groups(world, self._addresses)
             sockets.keep(self._groups.values())
-        probes = []
-        for scope in sorted({syn.group.scope for syn in replies.answered} - self._probed):
+        answered_scopes = {syn.group.scope for syn in replies.answered}
+        for scope in sorted(answered_scopes - self._probed):
             self._probed.add(scope)
             get_logger("health").info("data_path_probes_pass", network=scope)
-        for effect in self._prober.round(world, self._groups, replies, self._exchange.membership.speakers.node_of):
+        node_of = self._exchange.membership.speakers.node_of
+        probes = []
+        for effect in self._prober.round(world, self._groups, replies, node_of):
             if isinstance(effect, Notify):
                 self._exchange.send(effect.node, effect.message)
             else:
@@ -214,14 +229,33 @@ class HealthChecker:
 
     def _publish(self) -> None:
         now = self._loop.time()
-        proxy = [Fault(Check.KUBE_PROXY_FAILING)] if self._proxy.failing else []
-        failing = self._local_faults.union(self._verdicts.failing(now), proxy, self._gateways.failing, self._boot.failing(now))
-        others = list(self._exchange.others())
-        everywhere = {fault for fault in failing if others and all(fault in one.faults for one in others)}
+        proxy_faults = [Fault(Check.KUBE_PROXY_FAILING)] if self._proxy.failing else []
+        failing = self._local_faults.union(
+            self._verdicts.failing(now),
+            proxy_faults,
+            self._gateways.failing,
+            self._boot.failing(now),
+        )
+        everywhere = self._shared_with_all_others(failing)
         membership = self._exchange.membership
-        delay_s, cut_off = membership.patience_s, membership.is_cut_off(now)
-        self._exchange.update(faults=self._damper.update(failing, now, everywhere, carrier_delay_s=delay_s, cut_off=cut_off))
-        if self._seen and not self._damper.is_undecided(now):
+        delay_s = membership.patience_s
+        cut_off = membership.is_cut_off(now)
+        faults = self._damper.update(failing, now, everywhere, carrier_delay_s=delay_s, cut_off=cut_off)
+        self._exchange.update(faults=faults)
+        if self._checked_inputs and not self._damper.is_undecided(now):
             self.carrier_known.set()
-        wake_times = self._damper.wake_at(now), self._verdicts.wake_at(), self._boot.wake_at()
-        self._timer.set(min((at for at in wake_times if at is not None), default=None))
+        wake_times = [self._damper.wake_at(now), self._verdicts.wake_at(), self._boot.wake_at()]
+        deadlines = [at for at in wake_times if at is not None]
+        self._timer.set(min(deadlines, default=None))
+
+    def _shared_with_all_others(self, faults: frozenset[Fault]) -> frozenset[Fault]:
+        faults_of_others = [other.faults for other in self._exchange.others()]
+        if not faults_of_others:
+            return frozenset()
+        return faults.intersection(*faults_of_others)
+
+
+def _dead_networks(faults: Iterable[Fault]) -> list[Network]:
+    """Return the subnets that have lost carrier. The fault of an L2Advertisement names no real subnet."""
+    carrier_faults = [fault for fault in faults if fault.check is Check.NO_CARRIER]
+    return [parse_network(fault.network) for fault in carrier_faults if not fault.advertisement]

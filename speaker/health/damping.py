@@ -28,6 +28,14 @@ class _Raised:
     hold_down_s: float
     clears_at: float | None = None
 
+    def is_cleared(self, now: float) -> bool:
+        """Return whether the fault is over, and its hold-down too."""
+        return self.clears_at is not None and now >= self.clears_at
+
+    def is_stable(self, now: float) -> bool:
+        """Return whether the fault has stayed away for so long that its return would be no flap."""
+        return self.clears_at is not None and now >= self.clears_at + STABLE_S
+
 
 class Damper:
     """A state machine: update() takes the failing checks, and must be called again at wake_at()."""
@@ -54,25 +62,29 @@ class Damper:
         if cut_off or self._was_cut_off:
             self._raises_at.clear()
         self._was_cut_off = cut_off
-        self._raises_at = {
-            one: self._raises_at.get(one, now + (carrier_delay_s if one.check is Check.NO_CARRIER else 0.0)) for one in failing
-        }
-        self._raised = {
-            fault: one for fault, one in self._raised.items() if one.clears_at is None or now < one.clears_at + STABLE_S
-        }
-        for fault in (one for one, at in self._raises_at.items() if at <= now):
-            known = self._raised.setdefault(fault, _Raised(HOLD_DOWN_S))
-            if known.clears_at is not None and known.clears_at <= now:
-                known.hold_down_s = min(max(2 * known.hold_down_s, HOLD_DOWN_S), HOLD_DOWN_MAX_S)
+        raises_at = {}
+        for fault in failing:
+            delay_s = carrier_delay_s if fault.check is Check.NO_CARRIER else 0.0
+            raises_at[fault] = self._raises_at.get(fault, now + delay_s)
+        self._raises_at = raises_at
+        self._raised = {fault: raised for fault, raised in self._raised.items() if not raised.is_stable(now)}
+
+        due = [fault for fault, at in self._raises_at.items() if at <= now]
+        for fault in due:
+            raised = self._raised.setdefault(fault, _Raised(HOLD_DOWN_S))
+            if raised.is_cleared(now):  # It is back soon after its hold-down.
+                doubled_s = max(2 * raised.hold_down_s, HOLD_DOWN_S)
+                raised.hold_down_s = min(doubled_s, HOLD_DOWN_MAX_S)
             if fault.check in _UNDAMPED or fault in everywhere:
-                known.hold_down_s = 0.0
-            known.clears_at = None
+                raised.hold_down_s = 0.0
+            raised.clears_at = None
+
         published = []
-        for fault, known in self._raised.items():
-            if known.clears_at is None and fault not in failing:
-                known.clears_at = now + known.hold_down_s
-            if known.clears_at is None or now < known.clears_at:
-                published.append(replace(fault, recovering=known.clears_at is not None))
+        for fault, raised in self._raised.items():
+            if raised.clears_at is None and fault not in failing:
+                raised.clears_at = now + raised.hold_down_s
+            if not raised.is_cleared(now):
+                published.append(replace(fault, recovering=raised.clears_at is not None))
         return tuple(sorted(published))
 
     def is_undecided(self, now: float) -> bool:
@@ -81,8 +93,9 @@ class Damper:
 
     def wake_at(self, now: float) -> float | None:
         """Return when the result may change although the failing checks do not."""
-        clearing = [one.clears_at for one in self._raised.values() if one.clears_at is not None]
-        return min((at for at in (*self._raises_at.values(), *clearing) if at > now), default=None)
+        times = list(self._raises_at.values())
+        times += [raised.clears_at for raised in self._raised.values() if raised.clears_at is not None]
+        return min((at for at in times if at > now), default=None)
 
 
 class CommonFaults:
@@ -97,19 +110,27 @@ class CommonFaults:
 
     def apply(self, health: Health, now: float) -> Health:
         """Return `health`, in which a common fault lasts until all have recovered, or for COMMON_RECOVERY_S after the first."""
-        counts = Counter(fault for one in health.values() for fault in one.faults)
+        counts = Counter(fault for node_health in health.values() for fault in node_health.faults)
         for fault, count in counts.items():
-            if count == len(health) > 1 and fault.check not in _UNDAMPED:
+            is_common = len(health) > 1 and count == len(health)
+            if is_common and fault.check not in _UNDAMPED:
                 self._nodes[fault] = frozenset(health)
                 self._ends_at.pop(fault, None)
             elif fault in self._nodes:
                 self._ends_at.setdefault(fault, now + COMMON_RECOVERY_S)
-        for fault in [one for one in self._nodes if one not in counts or now >= self._ends_at.get(one, now + 1)]:
-            del self._nodes[fault]
-            self._ends_at.pop(fault, None)
+
+        for fault in list(self._nodes):
+            all_recovered = fault not in counts
+            waited_enough = fault in self._ends_at and now >= self._ends_at[fault]
+            if all_recovered or waited_enough:
+                del self._nodes[fault]
+                self._ends_at.pop(fault, None)
+
         for fault in self._ends_at:
-            recovered = {node: health[node] for node in self._nodes[fault] & health.keys() if fault not in health[node].faults}
-            health = {**health, **{node: replace(one, faults=(*one.faults, fault)) for node, one in recovered.items()}}
+            affected = self._nodes[fault] & health.keys()
+            recovered = [node for node in affected if fault not in health[node].faults]
+            held_back = {node: replace(health[node], faults=(*health[node].faults, fault)) for node in recovered}
+            health = {**health, **held_back}
         return health
 
     def wake_at(self) -> float | None:

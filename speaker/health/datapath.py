@@ -126,21 +126,28 @@ class Path:
             self._several_ips = False
         if state is not State.SILENT:
             self._vouched_probes = OPINION_PROBES if state is State.DISPUTED else 0
-        self.state, self._bursts, self._in_vain = state, 0, 0
+        self.state = state
+        self._bursts = 0
+        self._in_vain = 0
         self._misses = 2 if state is State.SUSPECT else 0
 
     # Replies
 
     def settle(self, group: ProbeGroup, world: World, replies: Replies, node_of: Mapping[bytes, NodeName]) -> list[Notify]:
         """Evaluate the replies of the last round. `node_of` has the node of each known MAC address."""
-        probed, before = self._sent[-1], self.state
+        probed = self._sent[-1]
+        previous_state = self.state
         passed, controls = self._attribute(group, world, replies, node_of)
         self._sent.append([])
         self._reachability.settle(group, replies, forwards=bool(passed))
-        answers = sum(one.service == self._canary for one in passed)
-        self._answers = [*self._answers[-EVIDENCE:], answers] if answers and self._cross_check_rounds else []
+        canary_replies = [syn for syn in passed if syn.service == self._canary]
+        if canary_replies and self._cross_check_rounds:
+            self._answers = [*self._answers[-EVIDENCE:], len(canary_replies)]
+        else:
+            self._answers = []
         if passed:
-            self._canary = next((one for one in passed if one.service == self._canary), passed[0]).service
+            answered = canary_replies or passed  # The canary stays for as long as it is answered.
+            self._canary = answered[0].service
             self._proven_with = frozenset(world.services[self._canary].ready_nodes)
             self._ambiguous.clear()
             self._enter(State.PASSING)
@@ -149,9 +156,12 @@ class Path:
         elif self.state is not State.SILENT and (probed or controls):
             self._missed(group, world, probed, controls)
         messages = list(self._good_news(group, forwards=bool(passed)))
-        if passed and before is State.INCONCLUSIVE and not self._has_control:  # This was the other node's missing control.
-            messages.append(Notify(self._node, ProbeRequest(Fault(Check.NOT_FORWARDING, group.scope), world.me)))
-        if self.is_observer and (verdict := self._verdict(group, world, probed)):
+        was_missing_control = previous_state is State.INCONCLUSIVE and not self._has_control
+        if passed and was_missing_control:  # The other node can now judge this one.
+            request = ProbeRequest(Fault(Check.NOT_FORWARDING, group.scope), world.me)
+            messages.append(Notify(self._node, request))
+        verdict = self._verdict(group, world, probed) if self.is_observer else None
+        if verdict is not None:
             messages.append(Notify(self._node, verdict))
         return messages
 
@@ -160,37 +170,53 @@ class Path:
     ) -> tuple[list[Syn], list[Syn]]:
         """Return the probes and the controls that were answered through the node they were sent to."""
         if group is not self._group:  # IPs may have moved, and with them the detours.
-            self._group, self._ambiguous = group, set()
-        direct, detours = [], []
-        for one in chain.from_iterable(self._sent):
-            if one not in replies.answered or (service := world.services.get(one.service)) is None:
+            self._group = group
+            self._ambiguous = set()
+        direct = []
+        detours = []
+        for syn in chain.from_iterable(self._sent):
+            service = world.services.get(syn.service)
+            if service is None or syn not in replies.answered:
                 continue
-            mac = replies.answered[one]
-            if mac != one.mac and mac not in node_of and has_gateway(one.address, world):
+            mac = replies.answered[syn]
+            from_unknown_host = mac != syn.mac and mac not in node_of
+            if from_unknown_host and has_gateway(syn.address, world):
                 continue  # The node has routed the SYN on to the IP's owner.
-            replier = one.via if mac == one.mac else node_of.get(mac, one.via)  # Unknown: a router on the return path.
-            if replier == one.via:
-                direct.append(one)
-            elif service.policy is TrafficPolicy.CLUSTER and replier in service.ready_nodes:  # Otherwise it cannot be DSR.
-                detours.append(one)
-                if one.via == self._node and self._node not in service.ready_nodes:
-                    self._ambiguous.add(one.service)
-        if {one.via == self._node for one in detours} == {True, False}:
+            # An unknown host is a router on the return path.
+            replier = syn.via if mac == syn.mac else node_of.get(mac, syn.via)
+            may_be_dsr = service.policy is TrafficPolicy.CLUSTER and replier in service.ready_nodes
+            if replier == syn.via:
+                direct.append(syn)
+            elif may_be_dsr:
+                detours.append(syn)
+                if syn.via == self._node and self._node not in service.ready_nodes:
+                    self._ambiguous.add(syn.service)
+
+        probe_made_detour = any(syn.via == self._node for syn in detours)
+        control_made_detour = any(syn.via != self._node for syn in detours)
+        if probe_made_detour and control_made_detour:
             self._dsr_with_faulty = group.faulty
-        answered = direct + detours if self._dsr_with_faulty == group.faulty else direct
-        controls = [one for one in answered if one.via != self._node and one.service not in self._ambiguous]
-        return [one for one in answered if one.via == self._node], controls
+        uses_dsr = self._dsr_with_faulty == group.faulty
+        answered = direct + detours if uses_dsr else direct
+        probes = [syn for syn in answered if syn.via == self._node]
+        controls = [syn for syn in answered if syn.via != self._node]
+        telling_controls = [syn for syn in controls if syn.service not in self._ambiguous]
+        return probes, telling_controls
 
     def _missed(self, group: ProbeGroup, world: World, probed: list[Syn], controls: list[Syn]) -> None:
         self._misses += 1
-        self._evidence.update((one.service, one.address) for one in controls)
-        self._evidence = Counter({key: count for key, count in self._evidence.items() if key[0] not in self._ambiguous})
+        self._evidence.update((syn.service, syn.address) for syn in controls)
+        ambiguous = [(service, address) for service, address in self._evidence if service in self._ambiguous]
+        for target in ambiguous:
+            del self._evidence[target]
         if self._evidence:
-            (self._canary, address), _ = self._evidence.most_common(1)[0]
-            others = sum(count for (_, one), count in self._evidence.items() if one != address)
-            self._several_ips |= others >= EVIDENCE_OTHER_IPS
+            best_target, _ = self._evidence.most_common(1)[0]
+            self._canary, canary_address = best_target
+            for_other_ips = sum(count for (_, address), count in self._evidence.items() if address != canary_address)
+            self._several_ips |= for_other_ips >= EVIDENCE_OTHER_IPS
         elif not self._has_control:
-            self._several_ips |= len({one.address for one in probed}) > 1
+            probed_ips = {syn.address for syn in probed}
+            self._several_ips |= len(probed_ips) > 1
         match self.state:
             case State.UNTESTED | State.PASSING if self._misses > 1:
                 self._suspect(group)
@@ -206,7 +232,8 @@ class Path:
 
     def _suspect(self, group: ProbeGroup) -> None:
         by_design = group.except_in and not self._should_work(group)  # Routed traffic may be meant for another interface.
-        self._enter(State.SUSPECT if self.is_observer and not by_design else State.INCONCLUSIVE)
+        may_judge = self.is_observer and not by_design
+        self._enter(State.SUSPECT if may_judge else State.INCONCLUSIVE)
 
     def _judge(self, group: ProbeGroup, world: World, *, confirmed: bool) -> None:
         self._bursts += 1
@@ -216,20 +243,28 @@ class Path:
             if self._misses >= rounds and self._evidence.total() >= EVIDENCE:
                 self._enter(State.FAILING)
         elif not self._needs_cross_check(group, world):  # The application is down, or does not admit this node.
-            self._in_vain, self._misses = self._in_vain + 1, 1
+            self._in_vain += 1
+            self._misses = 1
             self._evidence.clear()
         elif (self._node, Check.NOT_FORWARDING) in group.accused:  # The node's cross-check has confirmed it.
             self._enter(State.FAILING)
         if self._in_vain >= BURSTS_IN_VAIN or self._bursts >= BURSTS_MAX:
             self._enter(State.INCONCLUSIVE)
 
+    def _canary_service(self, world: World) -> Service | None:
+        return None if self._canary is None else world.services.get(self._canary)
+
     def _needs_cross_check(self, group: ProbeGroup, world: World) -> bool:
         """Return whether the node must be its own control, because no third node can."""
-        canary = None if self._canary is None else world.services.get(self._canary)
-        if self._has_control or canary is None or canary.key in self._ambiguous or not self._should_work(group):
+        if self._has_control or not self._should_work(group):
+            return False
+        canary = self._canary_service(world)
+        if canary is None or canary.key in self._ambiguous:
             return False
         # With DSR or eBPF, the reply of a Pod on this node never reaches the wire.
-        return canary.ready_nodes.keys() != {world.me} or self._proven_with == frozenset({world.me})
+        has_pods_elsewhere = canary.ready_nodes.keys() != {world.me}
+        local_pods_have_replied = self._proven_with == frozenset({world.me})
+        return has_pods_elsewhere or local_pods_have_replied
 
     # Messages
 
@@ -240,27 +275,41 @@ class Path:
                 return None
             return ProbeFailed(Fault(Check.UNREACHABLE, group.scope), confirmed=left <= 0, until_passed=True)
         failing = self.state is State.FAILING
-        if not (failing or (self.state is State.SUSPECT and self._needs_cross_check(group, world))):
+        awaits_cross_check = self.state is State.SUSPECT and self._needs_cross_check(group, world)
+        if not (failing or awaits_cross_check):
             return None
-        address = next((one.address for one in probed if one.service == self._canary), None)
-        if address is None:
+        canary_addresses = [syn.address for syn in probed if syn.service == self._canary]
+        if not canary_addresses:
             return None
-        narrow = not self._several_ips and any(group.address_of(one) not in {None, address} for one in world.services.values())
-        narrowed = Fault(Check.NOT_FORWARDING, str(ip_network(address))) if narrow else None
+        narrowed = self._narrowed_fault(canary_addresses[0], group, world)
         fault = Fault(Check.NOT_FORWARDING, group.scope)
         return ProbeFailed(fault, self._canary, failing, self._misses, until_passed=True, narrowed=narrowed)
 
+    def _narrowed_fault(self, address: IPAddress, group: ProbeGroup, world: World) -> Fault | None:
+        """Return a fault for this IP alone, if the scope has other IPs and the evidence does not cover them."""
+        if self._several_ips:
+            return None
+        scope_addresses = (group.address_of(service) for service in world.services.values())
+        has_other_ips = any(scope_address not in {None, address} for scope_address in scope_addresses)
+        return Fault(Check.NOT_FORWARDING, str(ip_network(address))) if has_other_ips else None
+
     def _good_news(self, group: ProbeGroup, *, forwards: bool) -> Iterator[Notify]:
         """Tell the node what this round disproves if it waits for that, and the speakers that asked for a second opinion."""
-        for check, disproved in (Check.UNREACHABLE, self._reachability.answered), (Check.NOT_FORWARDING, forwards):
-            asking = [node for node, (request, _) in self._requests.items() if request.fault.check is check]
-            is_awaited = check is Check.NOT_FORWARDING and self._node in group.starting
-            if is_awaited or (self._node, check) in group.accused:
-                asking.insert(0, self._node)
-            for node in asking if disproved else ():
-                self._requests.pop(node, None)
-                yield Notify(node, ProbePassed(Fault(check, group.scope), self._node))
+        if self._reachability.answered:
+            yield from self._disprove(Check.UNREACHABLE, group)
+        if forwards:
+            yield from self._disprove(Check.NOT_FORWARDING, group)
         self._requests = {node: (request, left) for node, (request, left) in self._requests.items() if left}
+
+    def _disprove(self, check: Check, group: ProbeGroup) -> Iterator[Notify]:
+        recipients = [node for node, (request, _) in self._requests.items() if request.fault.check is check]
+        is_awaited = check is Check.NOT_FORWARDING and self._node in group.starting
+        is_accused = (self._node, check) in group.accused
+        if is_awaited or is_accused:
+            recipients.insert(0, self._node)
+        for node in recipients:
+            self._requests.pop(node, None)
+            yield Notify(node, ProbePassed(Fault(check, group.scope), self._node))
 
     def requested(self, sender: NodeName, request: ProbeRequest, group: ProbeGroup) -> None:
         """Give a second opinion; or judge again, if the node itself asks."""
@@ -279,14 +328,15 @@ class Path:
 
     def cross_check(self, report: ProbeFailed) -> bool:
         """Be the control for probes that fail in the opposite direction; return whether there is enough evidence."""
-        if self._canary != report.service or report.failed_rounds <= self._reported_rounds:
-            self._canary, self._answers = report.service, []
-        self._reported_rounds, self._cross_check_rounds = report.failed_rounds, 2 * CROSS_CHECK_ROUNDS
-        return (
-            report.failed_rounds >= FAILED_ROUNDS
-            and len(self._answers) >= CROSS_CHECK_ROUNDS
-            and sum(self._answers) >= EVIDENCE
-        )
+        is_new_suspicion = self._canary != report.service or report.failed_rounds <= self._reported_rounds
+        if is_new_suspicion:
+            self._canary = report.service
+            self._answers = []
+        self._reported_rounds = report.failed_rounds
+        self._cross_check_rounds = 2 * CROSS_CHECK_ROUNDS
+        fails_there = report.failed_rounds >= FAILED_ROUNDS
+        passes_here = len(self._answers) >= CROSS_CHECK_ROUNDS and sum(self._answers) >= EVIDENCE
+        return fails_there and passes_here
 
     # Probes
 
@@ -300,24 +350,37 @@ class Path:
         if self.state is State.SILENT or mac is None:
             return [*self._reachability.probe(group, mac), *self._ask_opinions(group)]
         compared = bursting or self.state in {State.INCONCLUSIVE, State.FAILING}
-        counts = BURST if bursting else (1, 1) if compared else (1,)
+        counts = _syn_counts(bursting=bursting, compared=compared)
         targets = list(islice(self._targets(group, world), len(counts)))
         if not targets:
             self._enter(State.UNTESTED)
             return [*self._reachability.probe(group, mac)]
-        wanted = {group.peers[one] for one in group.controls(self._node)}
+        needed_ips = {group.peers[control] for control in group.controls(self._node)}
         if compared or self._misses:
-            self._has_control = bool(group.controls(self._node, targets[0][0]))
+            first_service, _ = targets[0]
+            self._has_control = bool(group.controls(self._node, first_service))
         for (service, address), count in zip(targets, counts, strict=False):
             controls = group.controls(self._node, service) if compared else []
-            wanted.update(group.peers[one] for one in controls)
-            turns = [[one, self._node] for one in controls if group.peers[one] in macs] or [[self._node]]
-            for via in chain.from_iterable(islice(cycle(turns), count)):  # In turns, so that a full queue loses both alike.
-                self._sent[-1].append(Syn(group, via, macs[group.peers[via]], service.key, address, service.probe_port))
-        resolves = [Resolve(group, one) for one in wanted if one not in macs or self._in_vain]
+            needed_ips.update(group.peers[control] for control in controls)
+            resolved_controls = [control for control in controls if group.peers[control] in macs]
+            for via in self._in_turns(resolved_controls, count):
+                via_mac = macs[group.peers[via]]
+                self._sent[-1].append(Syn(group, via, via_mac, service.key, address, service.probe_port))
+        # After a burst in vain, a control's known MAC address may be outdated.
+        to_resolve = [ip for ip in needed_ips if ip not in macs or self._in_vain]
+        resolves = [Resolve(group, ip) for ip in to_resolve]
         if self.state is not State.PASSING or self._misses:
             resolves += self._reachability.probe(group, mac)
         return [*resolves, *self._sent[-1], *self._ask_opinions(group)]
+
+    def _in_turns(self, controls: list[NodeName], count: int) -> list[NodeName]:
+        """Return the node `count` times, each after a control, so that a full queue loses probes and controls alike."""
+        if not controls:
+            return [self._node] * count
+        order = []
+        for control in islice(cycle(controls), count):
+            order += [control, self._node]
+        return order
 
     def _ask_opinions(self, group: ProbeGroup) -> list[Notify]:
         undoubted = self.state in {State.UNTESTED, State.PASSING} and not self._misses
@@ -325,19 +388,33 @@ class Path:
             return []
         check = Check.UNREACHABLE if self.state is State.SILENT else Check.NOT_FORWARDING
         request = ProbeRequest(Fault(check, group.scope), self._node, self._canary)
-        return [Notify(one, request) for one in group.controls(self._node)]
+        return [Notify(control, request) for control in group.controls(self._node)]
 
     def _targets(self, group: ProbeGroup, world: World) -> Iterator[_Target]:
         """Yield the canary, then other suitable Services in turn."""
-        canary = None if self._canary is None else world.services.get(self._canary)
-        if canary is not None and serves(self._node, canary) and (address := group.address_of(canary)):
-            yield canary, address
+        canary = self._canary_service(world)
+        canary_address = None if canary is None else self._probed_address(canary, group)
+        if canary is not None and canary_address is not None:
+            yield canary, canary_address
         elif self._canary is not None:
-            self._canary = self._proven_with = None
+            self._canary = None
+            self._proven_with = None
             self._enter(State.PASSING if self.state is State.PASSING else State.UNTESTED)
         services = tuple(world.services.values())
         for _ in range(min(SCAN, len(services))):
             self._cursor += 1
             service = services[self._cursor % len(services)]
-            if service is not canary and serves(self._node, service) and (address := group.address_of(service)):
+            address = self._probed_address(service, group)
+            if service is not canary and address is not None:
                 yield service, address
+
+    def _probed_address(self, service: Service, group: ProbeGroup) -> IPAddress | None:
+        """Return the IP at which a Service can be probed through the node, if it suits."""
+        return group.address_of(service) if serves(self._node, service) else None
+
+
+def _syn_counts(*, bursting: bool, compared: bool) -> tuple[int, ...]:
+    """Return how many probes a round sends for each Service, the canary first."""
+    if bursting:
+        return BURST
+    return (1, 1) if compared else (1,)

@@ -45,7 +45,8 @@ class HealthExchange:
         plain = self.membership.speakers
         if plain is not self._derived_from:
             now = asyncio.get_running_loop().time()
-            health = self._common.apply(report.cluster_health(plain.members or (), self.reports), now)
+            published = report.cluster_health(plain.members or (), self.reports)
+            health = self._common.apply(published, now)
             self._timer.set(self._common.wake_at())
             self._derived_from = plain
             all_ours = plain.all_ours or agreed_rules(health) > Rules.FIRST  # With fixed timings, members have no marker.
@@ -54,7 +55,8 @@ class HealthExchange:
 
     def others(self) -> Iterator[Report]:
         """Yield the reports of the other members."""
-        return (one for node, one in self.reports.items() if one is not None and node != self.me)
+        reports = (published for node, published in self.reports.items() if node != self.me)
+        return (published for published in reports if published is not None)
 
     def update(self, **fields: object) -> None:
         """Change fields of this speaker's report."""
@@ -75,8 +77,10 @@ class HealthExchange:
     def _learn(self, node: NodeName, meta: bytes) -> None:
         learned = report.decode(meta)
         self.reports[node] = learned
-        if learned is not None and learned.stands_in_for is not None and learned.stands_in_for[0] == self.me:
-            self.predecessor = learned.stands_in_for[1]
+        if learned is not None and learned.stands_in_for is not None:
+            restarting_node, last_report = learned.stands_in_for
+            if restarting_node == self.me:
+                self.predecessor = last_report
         self._invalidate()
 
     def _invalidate(self) -> None:
@@ -89,6 +93,7 @@ class HealthExchange:
                 self._learn(NodeName(member.name), member.meta)
             case effects.Left(member=member) if member.name != self.me:
                 self.reports.pop(NodeName(member.name), None)
-            case effects.MessageReceived(payload=payload) if found := messages.decode(payload):
+            case effects.MessageReceived(payload=payload) if decoded := messages.decode(payload):
+                sender, message = decoded
                 for receive in self.on_message:  # Not from within memberlist, which an exception would stop.
-                    asyncio.get_running_loop().call_soon(receive, *found)
+                    asyncio.get_running_loop().call_soon(receive, sender, message)

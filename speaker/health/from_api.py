@@ -25,16 +25,24 @@ _ROLE_LABELS: Final = ("app", "component", "app.kubernetes.io/component", "app.k
 
 def speaker_nodes(own: objects.Pod, pods: Sequence[objects.Pod]) -> frozenset[NodeName] | None:
     """Return the nodes of the speakers; None if they differ in image or arguments, and so may elect differently."""
-
-    def role(pod: objects.Pod) -> list[str | None]:
-        return [(pod.metadata.labels or {}).get(name) for name in _ROLE_LABELS]
-
-    speakers = [
-        one for one in pods if role(one) == role(own) and one.spec.node_name and one.status.phase not in {"Failed", "Succeeded"}
-    ]
-    if any(one.spec.containers != own.spec.containers for one in speakers):
+    own_role = _role(own)
+    speakers = [pod for pod in pods if _role(pod) == own_role and _occupies_node(pod)]
+    if any(pod.spec.containers != own.spec.containers for pod in speakers):
         return None
-    return frozenset(NodeName(one.spec.node_name) for one in speakers)
+    return frozenset(NodeName(pod.spec.node_name) for pod in speakers)
+
+
+def _role(pod: objects.Pod) -> list[str | None]:
+    labels = pod.metadata.labels or {}
+    return [labels.get(name) for name in _ROLE_LABELS]
+
+
+def _occupies_node(pod: objects.Pod) -> bool:
+    return bool(pod.spec.node_name) and pod.status.phase not in {"Failed", "Succeeded"}
+
+
+def _node_state(node: objects.Node) -> tuple[bool, bool]:
+    return is_not_ready(node), is_draining(node)
 
 
 class ApiMembership:
@@ -52,7 +60,7 @@ class ApiMembership:
     async def run(self, changed: asyncio.Event) -> None:
         """Keep `speakers` up to date. `changed` is set when Pods change."""
         loop = asyncio.get_running_loop()
-        self._nodes.follow(lambda node: (is_not_ready(node), is_draining(node)), lambda _: changed.set())
+        self._nodes.follow(_node_state, lambda _: changed.set())
         with suppress(TimeoutError):
             async with asyncio.timeout(LIST_S):
                 while not self._pods.synced:
@@ -77,5 +85,9 @@ class ApiMembership:
 
     def _health(self, name: NodeName) -> NodeHealth:
         node = self._nodes.get(ObjectKey(name))
-        checks = {Check.NODE_NOT_READY: is_not_ready, Check.NODE_DRAINING: is_draining}
-        return NodeHealth(tuple(Fault(check) for check, fails in checks.items() if node is not None and fails(node)))
+        faults = []
+        if node is not None and is_not_ready(node):
+            faults.append(Fault(Check.NODE_NOT_READY))
+        if node is not None and is_draining(node):
+            faults.append(Fault(Check.NODE_DRAINING))
+        return NodeHealth(tuple(faults))

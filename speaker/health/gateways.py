@@ -34,13 +34,16 @@ class GatewayFaults:
         """Compare this node's states with what the others have published."""
 
         def is_worse(fault: Fault) -> bool:
+            gateway_id = _id(fault)
             if states[fault] is GatewayState.SILENT:
-                return any(_id(fault) in other for other in others)
-            return states[fault] is GatewayState.LOST and any(other.get(_id(fault)) for other in others)
+                return any(gateway_id in published for published in others)
+            answers_elsewhere = any(published.get(gateway_id) for published in others)
+            return states[fault] is GatewayState.LOST and answers_elsewhere
 
-        self._worse_since = {fault: self._worse_since.get(fault, now) for fault in filter(is_worse, states)}
-        lasting = self.failing & {fault for fault, state in states.items() if state <= GatewayState.LOST}
-        self.failing = lasting.union(fault for fault, since in self._worse_since.items() if now - since >= CONFIRM_S)
+        self._worse_since = {fault: self._worse_since.get(fault, now) for fault in states if is_worse(fault)}
+        unheard = {fault for fault, state in states.items() if state <= GatewayState.LOST}
+        confirmed = {fault for fault, since in self._worse_since.items() if now - since >= CONFIRM_S}
+        self.failing = (self.failing & unheard) | confirmed
 
     def published(self, states: States) -> dict[int, bool]:
         """Return the gateways that may work here, by a short ID, and whether each is known to."""

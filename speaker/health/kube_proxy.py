@@ -48,8 +48,9 @@ def parse(status: int, content: bytes) -> Result:
         return Result.REFUSED  # Some other program has the port.
     if status == 503 and body.node_eligible:
         return Result.STALE
-    never = body.last_updated.startswith("0001-") or (body.healthy is not None and not body.status)
-    if never:
+    has_zero_time = body.last_updated.startswith("0001-")  # How Go writes a time that was never set.
+    lists_no_family = body.healthy is not None and not body.status
+    if has_zero_time or lists_no_family:
         return Result.NOT_SYNCED
     has_both_families = isinstance(body.status, dict) and len(body.status) > 1
     return Result.BOTH_SYNCED if has_both_families else Result.SYNCED
@@ -73,28 +74,44 @@ class ProxyCheck:
         if result is Result.BOTH_SYNCED:
             self._starting_until = now
             result = Result.SYNCED
-        self.seen |= result in {Result.SYNCED, Result.STALE, Result.TIMEOUT}
-        self._has_synced |= result is Result.SYNCED
-        self.seen &= self._has_synced or result is not Result.NOT_SYNCED  # It was only slow to start.
-        self._stuck_polls = self._stuck_polls + 1 if result in {Result.TIMEOUT, Result.STALE} else 0
+        synced = result is Result.SYNCED
+        stuck = result in {Result.TIMEOUT, Result.STALE}
+        self._has_synced |= synced
+        self._stuck_polls = self._stuck_polls + 1 if stuck else 0
+        if synced or stuck:
+            self.seen = True
+        elif result is Result.NOT_SYNCED and not self._has_synced:
+            self.seen = False  # It was only slow to start.
         if not self.seen:
-            startup_s = LATE_STARTUP_S if works_elsewhere else STARTUP_S
-            booting = result is Result.NOT_SYNCED or (result is Result.REFUSED and now - self._good_at < startup_s)
-            self.state = KubeProxyState.STARTING if booting else KubeProxyState.UNKNOWN
-            if booting:
-                self._starting_until = now + self.interval_s + OTHER_FAMILY_S
+            self._await_start(result, now, works_elsewhere=works_elsewhere)
             return
         if works_elsewhere and now < self._starting_until:
             return
-        self.state = KubeProxyState.SYNCED if result is Result.SYNCED else KubeProxyState.UNKNOWN
-        if result is Result.SYNCED or not works_elsewhere:  # Otherwise the last node to notice a common failure gets all IPs.
-            self.failing &= result is not Result.SYNCED
-            self._good_at, self._endpoints = now, endpoints
+        self.state = KubeProxyState.SYNCED if synced else KubeProxyState.UNKNOWN
+        if synced:
+            self.failing = False
+        # A failure everywhere is no fault, or the last node to notice it would get all IPs.
+        if synced or not works_elsewhere:
+            self._good_at = now
+            self._endpoints = endpoints
             if self._has_synced:  # If not, this speaker has just started, and has not heard from the others yet.
                 self._stuck_polls = 0
             return
         outdated = result is Result.STALE or endpoints != self._endpoints or not self._has_synced
-        self.failing |= (outdated and self._stuck_polls >= STUCK_POLLS) or now - self._good_at >= DOWN_S
+        hangs = outdated and self._stuck_polls >= STUCK_POLLS
+        down_for_long = now - self._good_at >= DOWN_S
+        if hangs or down_for_long:
+            self.failing = True
+
+    def _await_start(self, result: Result, now: float, *, works_elsewhere: bool) -> None:
+        """Tell a kube-proxy that is starting from a node that has none."""
+        startup_s = LATE_STARTUP_S if works_elsewhere else STARTUP_S
+        may_yet_listen = result is Result.REFUSED and now - self._good_at < startup_s
+        if result is Result.NOT_SYNCED or may_yet_listen:
+            self.state = KubeProxyState.STARTING
+            self._starting_until = now + self.interval_s + OTHER_FAMILY_S
+        else:
+            self.state = KubeProxyState.UNKNOWN
 
     def is_current(self, endpoints: int) -> bool:
         """Return whether kube-proxy has been found healthy since endpoints last changed."""

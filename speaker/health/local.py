@@ -23,6 +23,10 @@ def _uplinks(world: World) -> list[Link]:
     return [link for link in world.links if not _DOCKER.fullmatch(link.name)]
 
 
+def _usable_uplinks(world: World) -> list[Link]:
+    return [link for link in _uplinks(world) if interfaces.unusable_reason(link) is None]
+
+
 def is_live(link: Link) -> bool:
     """Return whether an interface is up and has carrier."""
     return link.up and link.carrier
@@ -32,24 +36,34 @@ def own_addresses(
     world: World, addresses: Mapping[InterfaceName, Sequence[InterfaceAddress]]
 ) -> Mapping[InterfaceAddress, Link]:
     """Return one address in each subnet with its interface; if there are too many, subnets with a pool come first."""
-    found = [
-        (address, link)
-        for link in _uplinks(world)
-        if link.subnets and interfaces.unusable_reason(link) is None
-        for address in addresses.get(link.name, ())
-        if address.network in link.subnets
-    ]
+    candidates = []
+    for link in _usable_uplinks(world):
+        link_addresses = addresses.get(link.name, ())
+        candidates += [(address, link) for address in link_addresses if address.network in link.subnets]
     best: dict[Network, tuple[InterfaceAddress, Link]] = {}
-    for address, link in sorted(found, key=lambda one: (not one[1].carrier, one[0].network in one[1].routed_elsewhere)):
+    for address, link in sorted(candidates, key=_drawbacks):
         best.setdefault(address.network, (address, link))
-    order = sorted(best, key=lambda network: (not has_pool(network, world.cluster.config), str(network)))
-    return dict(best[network] for network in order[:ADDRESSES_MAX])
+
+    def pools_first(network: Network) -> tuple[bool, str]:
+        return not has_pool(network, world.cluster.config), str(network)
+
+    networks = sorted(best, key=pools_first)
+    return dict(best[network] for network in networks[:ADDRESSES_MAX])
+
+
+def _drawbacks(candidate: tuple[InterfaceAddress, Link]) -> tuple[bool, bool]:
+    """Rank the interfaces in a subnet: first by carrier, then by whether the kernel routes the subnet through them."""
+    address, link = candidate
+    return not link.carrier, address.network in link.routed_elsewhere
 
 
 def macs(world: World, probed: Iterable[InterfaceAddress], own: Mapping[InterfaceAddress, Link]) -> Mapping[bytes, bytes]:
     """Return NodeHealth.macs."""
-    several = len({link.mac for link in _uplinks(world) if interfaces.unusable_reason(link) is None}) > 1
-    return {address.packed: own[address].mac for address in probed if several and address.version == 4}
+    own_macs = {link.mac for link in _usable_uplinks(world)}
+    if len(own_macs) <= 1:
+        return {}
+    # Only ARP is answered on interfaces other than the one that has the address.
+    return {address.packed: own[address].mac for address in probed if address.version == 4}
 
 
 class LocalChecks:
@@ -64,15 +78,22 @@ class LocalChecks:
 
         A Node that is not `ready` may still lack its CNI. Once it has been, NotReady says little: it forwards without a kubelet.
         """
+        subnets = {}
+        live_subnets: set[Network] = set()
+        dead_subnets: set[Network] = set()
         links = _uplinks(world)
-        self._subnets = {
-            link.name: frozenset(link.subnets).union(() if is_live(link) else self._subnets.get(link.name, ()))
-            for link in links
-        }
-        # A second interface in a subnet is no substitute while the kernel routes the replies through the dead one.
-        live = {one for link in links if is_live(link) for one in link.subnets if one not in link.routed_elsewhere}
-        dead = {one for link in links if not is_live(link) for one in self._subnets[link.name]} - live
-        faults = {Fault(Check.NO_CARRIER, str(network)) for network in dead if has_pool(network, world.cluster.config, live)}
+        for link in links:
+            subnets[link.name] = frozenset(link.subnets)
+            if is_live(link):
+                # A second interface in a subnet is no substitute while the kernel routes the replies through the dead one.
+                live_subnets.update(subnet for subnet in link.subnets if subnet not in link.routed_elsewhere)
+            else:
+                subnets[link.name] |= self._subnets.get(link.name, frozenset())
+                dead_subnets |= subnets[link.name]
+        self._subnets = subnets
+        lost_subnets = dead_subnets - live_subnets
+        config = world.cluster.config
+        faults = {Fault(Check.NO_CARRIER, str(subnet)) for subnet in lost_subnets if has_pool(subnet, config, live_subnets)}
         node = world.cluster.nodes.get(world.me)
         self._was_ready |= node is not None and ready
         if node is not None and not self._was_ready:
@@ -83,14 +104,20 @@ class LocalChecks:
 
 
 def _unusable_advertisements(world: World) -> Iterator[Fault]:
-    config, reach = world.cluster.config, election.cluster_index(world.cluster).selected_nodes
-    for one in config.l2_advertisements:
-        if world.me not in reach[one.name]:
+    config = world.cluster.config
+    selected_nodes = election.cluster_index(world.cluster).selected_nodes
+    for advertisement in config.l2_advertisements:
+        if world.me not in selected_nodes[advertisement.name]:
             continue
-        names, links = one.interfaces or None, world.links if one.interfaces else _uplinks(world)
+        names = advertisement.interfaces or None
+        links = world.links if advertisement.interfaces else _uplinks(world)
         live = [link for link in links if is_live(link)]
         repaired = [replace(link, up=True, carrier=True) for link in links if not is_live(link)]
-        for version in {span.first.version for pool in one.pools & config.pools.keys() for span in config.pools[pool].ranges}:
+        pools = [config.pools[name] for name in advertisement.pools & config.pools.keys()]
+        versions = {span.first.version for pool in pools for span in pool.ranges}
+        for version in versions:
             if not interfaces.select(live, names, version).usable:
-                check = Check.NO_CARRIER if interfaces.select(repaired, names, 4).usable else Check.NO_INTERFACE
-                yield Fault(check, OFF_LINK[version], one.name)
+                # Asked for IPv4, because a dead interface has lost the link-local address that IPv6 requires.
+                only_lacks_carrier = interfaces.select(repaired, names, 4).usable
+                check = Check.NO_CARRIER if only_lacks_carrier else Check.NO_INTERFACE
+                yield Fault(check, OFF_LINK[version], advertisement.name)

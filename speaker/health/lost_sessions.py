@@ -100,4 +100,5 @@ def _is_down_for_everybody(
 def _router(peer: PeerName, specs: Mapping[PeerName, Mapping[str, Any]]) -> object:
     """Return a key for a peer's router. Each node may have a BGPPeer of its own for it."""
     spec = specs.get(peer, {})
-    return spec.get("peerAddress") or peer, spec.get("vrf", "")
+    address = spec.get("peerAddress") or peer
+    return address, spec.get("vrf", "")

@@ -21,6 +21,10 @@ from speaker.health.probes import LATE_ROUNDS, Replies, Resolve, Syn, Trace, Wat
 from speaker.health.targets import ProbeGroup
 
 _TCP_OFFSET: Final = {4: 34, 6: 54}
+_DESTINATION_PORT_OFFSET: Final = 2
+_ACKNOWLEDGMENT_OFFSET: Final = 8
+"""These two count from the start of the TCP header."""
+_UNICAST: Final = (bpf.LOAD_WORD, bpf.PACKET_TYPE, socket.PACKET_HOST)
 _FRAMES_MAX: Final = 1024
 _MIN_TTL: Final = {4: (socket.IPPROTO_IP, 21), 6: (socket.IPPROTO_IPV6, 73)}
 """IP_MINTTL and IPV6_MINHOPCOUNT. A filter on a TCP socket would need CAP_NET_ADMIN on recent kernels."""
@@ -88,7 +92,8 @@ class ProbeSockets:
 
     def keep(self, groups: Collection[ProbeGroup]) -> None:
         """Close the sockets that these groups do not need."""
-        for key in self._ports.keys() - {(group.link, group.source.version) for group in groups}:
+        needed = {(group.link, group.source.version) for group in groups}
+        for key in self._ports.keys() - needed:
             self._ports.pop(key).close()
 
     def collect(self) -> Replies:
@@ -124,9 +129,10 @@ class _Port:
         self._answered: dict[Syn, bytes] = {}
         self._asked: dict[bytes, Resolve] = {}
         self._received: str | None = None
+        """The interface's count of received packets after the last round, if a request was unanswered."""
         self._watching: tuple[socket.socket, socket.socket] | None = None
         with ExitStack() as stack:
-            acknowledges = bpf.LOAD_WORD, _TCP_OFFSET[version] + 8, self._sequence + 1
+            acknowledges = (bpf.LOAD_WORD, _TCP_OFFSET[version] + _ACKNOWLEDGMENT_OFFSET, self._sequence + 1)
             if version == 4:
                 self._tcp = self._open(stack, IP_ETHERTYPE[4], acknowledges)
                 self._neighbors = self._open(stack, arp.ETHERTYPE_ARP, (bpf.LOAD_HALF, bpf.OPCODE_OFFSET, arp.REPLY))
@@ -155,8 +161,8 @@ class _Port:
 
     def _open(self, stack: ExitStack, ethertype: int, *fields: tuple[int, int, int]) -> socket.socket:
         """Open a socket for the unicast frames that have these values at these offsets."""
-        unicast = bpf.LOAD_WORD, bpf.PACKET_TYPE, socket.PACKET_HOST
-        return stack.enter_context(sockets.listen(self._link.name, ethertype, bpf.matching(*fields, unicast)))
+        program = bpf.matching(*fields, _UNICAST)
+        return stack.enter_context(sockets.listen(self._link.name, ethertype, program))
 
     def connect(self, probe: Syn) -> None:
         # Each SYN has a new port, or conntrack would pin all to one endpoint. A listener that demands TTL 255 keeps this
@@ -168,7 +174,8 @@ class _Port:
             listener.bind((str(probe.group.source), 0))
             listener.listen(0)
             stack.pop_all()
-        flow = syn.Flow(self._link.mac, probe.mac, probe.group.source, probe.address, listener.getsockname()[1], probe.port)
+        source_port = listener.getsockname()[1]
+        flow = syn.Flow(self._link.mac, probe.mac, probe.group.source, probe.address, source_port, probe.port)
         self._pending[flow.source_port] = _Pending(probe, flow, listener)
         _send(self._tcp, syn.syn_frame(flow, self._sequence))
 
@@ -176,12 +183,14 @@ class _Port:
         if not self._asked:
             list(sockets.waiting(self._neighbors, _FRAMES_MAX))  # Old replies, to the kernel's own requests.
         self._asked[probe.address.packed] = probe
-        source, target = probe.group.source.packed, probe.address.packed
+        source = probe.group.source.packed
+        target = probe.address.packed
         if self._version == 4:
             frame = arp.request(self._link.mac, IPv4Address(source), IPv4Address(target))
         else:
             frame = ndp.solicitation(self._link.mac, IPv6Address(source), IPv6Address(target))
-        _send(self._neighbors, (probe.mac or frame[:6]) + frame[6:])
+        destination_mac = probe.mac or frame[:6]
+        _send(self._neighbors, destination_mac + frame[6:])
 
     def send_trace(self, probe: Trace) -> None:
         flow = syn.Flow(self._link.mac, probe.mac, probe.group.source, probe.address, trace.SOURCE_PORT, probe.port)
@@ -190,8 +199,8 @@ class _Port:
     def watch(self) -> Watched:
         """Linux gives a frame to taps, then to the tc and nftables hooks, and then to the sockets for its EtherType."""
         if self._watching is None:
-            unicast = bpf.LOAD_WORD, bpf.PACKET_TYPE, socket.PACKET_HOST
-            program = bpf.restrict_to_link(bpf.matching(*trace.signature(self._version), unicast), self._link.index)
+            is_trace = bpf.matching(*trace.signature(self._version), _UNICAST)
+            program = bpf.restrict_to_link(is_trace, self._link.index)
             after_hooks = self._opened.enter_context(sockets.listen(self._link.name, IP_ETHERTYPE[self._version], program))
             before_hooks = self._opened.enter_context(sockets.tap(self._link.name, program))
             self._watching = before_hooks, after_hooks
@@ -203,13 +212,17 @@ class _Port:
         return [sighting for sighting in sightings if sighting is not None]
 
     def _read_tcp(self) -> None:
-        at = _TCP_OFFSET[self._version] + 2
+        port_offset = _TCP_OFFSET[self._version] + _DESTINATION_PORT_OFFSET
         for frame in sockets.waiting(self._tcp, _FRAMES_MAX):
-            port = int.from_bytes(frame[at : at + 2])
+            port = int.from_bytes(frame[port_offset : port_offset + 2])
             pending = self._pending.get(port)
-            if pending is not None and not pending.answered and (reply := syn.read(frame, port)):
-                pending.answered, self._answered[pending.probe] = True, frame[6:12]
-                if reply[2] is syn.Outcome.ACCEPTED:
+            is_awaited = pending is not None and not pending.answered
+            reply = syn.read(frame, port) if is_awaited else None
+            if pending is not None and reply:
+                pending.answered = True
+                self._answered[pending.probe] = frame[6:12]  # The source MAC address.
+                _, _, outcome = reply
+                if outcome is syn.Outcome.ACCEPTED:
                     with suppress(OSError):
                         self._tcp.send(syn.rst_frame(pending.flow, self._sequence))
         self._on_reply()
@@ -221,20 +234,39 @@ class _Port:
         if self.is_waiting:
             self._read_tcp()
         replies.answered |= self._answered
-        for frame in sockets.waiting(self._neighbors, _FRAMES_MAX) if self._asked else ():
-            match arp.read(frame) if self._version == 4 else ndp.read(frame):
-                case arp.ArpReply(sender_ip=packed, sender_mac=mac) | ndp.Advertisement(target=packed, mac=mac):
-                    asked = self._asked.get(packed)
-                    if asked and (asked.address not in replies.macs or mac == asked.group.macs.get(asked.address)):
-                        replies.macs[asked.address] = mac
-        unanswered = any(asked.address not in replies.macs for asked in self._asked.values())
-        before, self._received = self._received, _received_packets(self._link.name) if unanswered else None
-        if before and self._received and before != self._received:
-            replies.receiving.add(self._link.name)
-        self._answered, self._asked = {}, {}
+        if self._asked:
+            self._read_neighbors(replies)
+        self._note_other_traffic(replies)
+        self._answered = {}
+        self._asked = {}
         for pending in self._pending.values():
             pending.rounds_left -= 1
-        self._release([port for port, pending in self._pending.items() if pending.answered or not pending.rounds_left])
+        finished = [port for port, pending in self._pending.items() if pending.answered or not pending.rounds_left]
+        self._release(finished)
+
+    def _read_neighbors(self, replies: Replies) -> None:
+        read = arp.read if self._version == 4 else ndp.read
+        for frame in sockets.waiting(self._neighbors, _FRAMES_MAX):
+            match read(frame):
+                case arp.ArpReply(sender_ip=packed, sender_mac=mac) | ndp.Advertisement(target=packed, mac=mac):
+                    asked = self._asked.get(packed)
+                    if asked is not None and _is_best_reply(asked, mac, replies):
+                        replies.macs[asked.address] = mac
+
+    def _note_other_traffic(self, replies: Replies) -> None:
+        """While a request is unanswered, record whether the interface receives anything else."""
+        unanswered = any(asked.address not in replies.macs for asked in self._asked.values())
+        before = self._received
+        self._received = _received_packets(self._link.name) if unanswered else None
+        if before and self._received and before != self._received:
+            replies.receiving.add(self._link.name)
+
+
+def _is_best_reply(asked: Resolve, mac: bytes, replies: Replies) -> bool:
+    """Of several replies to a request, the first counts, unless another has the MAC address that the node has published."""
+    is_first = asked.address not in replies.macs
+    is_published = mac == asked.group.macs.get(asked.address)
+    return is_first or is_published
 
 
 def _send(through: socket.socket, frame: bytes) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
 from config.model import IPAddress, NodeName
@@ -37,45 +37,62 @@ class Prober:
 
     def observed(self) -> Iterator[tuple[str, NodeName, Path]]:
         """Yield the paths that this speaker judges, with scope and node."""
-        return ((*key, path) for key, path in self._paths.items() if path.is_observer)
+        return ((scope, node, path) for (scope, node), path in self._paths.items() if path.is_observer)
 
     def round(
         self, world: World, groups: Mapping[str, ProbeGroup], replies: Replies, node_of: Mapping[bytes, NodeName]
     ) -> list[Effect]:
         """Evaluate the last round and begin the next. `node_of` has the node of each MAC address that speakers publish."""
-        self._even = not self._even and replies.macs.keys() <= self._macs.keys()  # Probe a new node at once.
+        has_new_mac = not replies.macs.keys() <= self._macs.keys()
+        self._even = not self._even and not has_new_mac  # Probe a new node at once.
         self._macs |= replies.macs
-        if groups is not self._groups:  # A node that returns may have another NIC.
-            present = {one for group in groups.values() for one in group.peers.values()}
-            published = {ip: mac for group in groups.values() for ip, mac in group.macs.items()}
-            self._macs = {ip: mac for ip, mac in self._macs.items() if ip in present and published.get(ip, mac) == mac}
+        if groups is not self._groups:
+            self._forget_outdated_macs(groups.values())
             self._groups = groups
         observed = [(scope, node) for scope, group in groups.items() for node in group.successors()]
-        self._paths |= {key: Path(key[1]) for key in observed if key not in self._paths}
+        for scope, node in observed:
+            if (scope, node) not in self._paths:
+                self._paths[scope, node] = Path(node)
         effects: list[Effect] = []
         self.calm = True
         for (scope, node), path in list(self._paths.items()):
-            group, path.is_observer = groups.get(scope), (scope, node) in observed
-            if group is not None and node in group.peers and (path.is_observer or path.is_helping):
+            group = groups.get(scope)
+            path.is_observer = (scope, node) in observed
+            is_needed = path.is_observer or path.is_helping
+            if group is not None and node in group.peers and is_needed:
                 effects += path.settle(group, world, replies, node_of)
                 is_awaited = node in group.starting and not path.passes
-                if is_awaited or path.is_urgent or (path.is_observer and not self._even):
+                is_regular_turn = path.is_observer and not self._even
+                if is_awaited or path.is_urgent or is_regular_turn:
                     effects += path.probe(group, world, self._macs)
-                self.calm &= not (is_awaited or path.is_urgent)
-            elif group is None or node in group.peers or node not in world.cluster.nodes or path.state is not State.FAILING:
-                del self._paths[scope, node]  # A failing path waits for a speaker that has crashed, and forgotten its verdict.
+                if is_awaited or path.is_urgent:  # probe() may have changed that.
+                    self.calm = False
+                continue
+            # A failing path waits for a speaker that has crashed, and forgotten its verdict.
+            lacks_speaker = group is not None and node not in group.peers and node in world.cluster.nodes
+            if not (lacks_speaker and path.state is State.FAILING):
+                del self._paths[scope, node]
         if not self._even:
             effects += self._traces.traces(world, groups.values(), self._macs)
         return effects
 
+    def _forget_outdated_macs(self, groups: Collection[ProbeGroup]) -> None:
+        """A node that returns may have another NIC."""
+        peer_ips = {ip for group in groups for ip in group.peers.values()}
+        published = {ip: mac for group in groups for ip, mac in group.macs.items()}
+        of_peers = {ip: mac for ip, mac in self._macs.items() if ip in peer_ips}
+        self._macs = {ip: mac for ip, mac in of_peers.items() if published.get(ip, mac) == mac}
+
     def receive(self, sender: NodeName, message: ProbeRequest | ProbePassed) -> None:
         """Handle a request for a second opinion, or the answer to one."""
-        key, group = (message.fault.network, message.node), self._groups.get(message.fault.network)
+        key = (message.fault.network, message.node)
+        group = self._groups.get(message.fault.network)
         if isinstance(message, ProbePassed):
             if key in self._paths:
                 self._paths[key].vouched(message.fault.check)
         elif group is not None and message.node in group.peers:
-            self._paths.setdefault(key, Path(message.node)).requested(sender, message, group)
+            path = self._paths.setdefault(key, Path(message.node))
+            path.requested(sender, message, group)
 
     def accepts(self, sender: NodeName, message: ProbeFailed, world: World) -> bool:
         """Return whether another node's verdict about this one holds.
@@ -91,4 +108,5 @@ class Prober:
             return True
         if not serves(sender, service):
             return False
-        return self._paths.setdefault((message.fault.network, sender), Path(sender)).cross_check(message)
+        path = self._paths.setdefault((message.fault.network, sender), Path(sender))
+        return path.cross_check(message)

@@ -23,7 +23,8 @@ HttpGet: TypeAlias = Callable[[str, int, str], Awaitable[Response | Result]]
 
 async def http_get(host: str, port: int, path: str) -> Response | Result:
     """Return the response, or why there is none."""
-    loop, connected = asyncio.get_running_loop(), False
+    loop = asyncio.get_running_loop()
+    connected = False
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
         with socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as connection:

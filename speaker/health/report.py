@@ -54,8 +54,8 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag="health1"):
     stopping: Stopping = Stopping.NO
 
     def __post_init__(self) -> None:
-        for one in self.addresses:
-            unpack(one)  # Rejects a malformed report when it is decoded.
+        for address in self.addresses:
+            unpack(address)  # Rejects a malformed report when it is decoded.
 
 
 def pack(address: InterfaceAddress) -> bytes:
@@ -71,15 +71,19 @@ def unpack(packed: bytes) -> InterfaceAddress:
 
 def encode(report: Report) -> bytes:
     """Return the metadata. If it is too long, `macs` and `stands_in_for` are dropped, and then the worst fault stands for the node."""
-    return next(data for one in _shortened(report) if len(data := msgspec.msgpack.encode(one)) <= SIZE_MAX)
+    encodings = map(msgspec.msgpack.encode, _shortened(report))
+    return next(data for data in encodings if len(data) <= SIZE_MAX)
 
 
 def _shortened(report: Report) -> Iterator[Report]:
     yield report
-    yield (report := replace(report, macs={}))
-    yield replace(report, stands_in_for=None)
-    worst = max(report.faults, key=lambda one: one.penalty)
-    yield replace(report, stands_in_for=None, faults=(Fault(worst.check, recovering=worst.recovering),))
+    report = replace(report, macs={})
+    yield report
+    report = replace(report, stands_in_for=None)
+    yield report
+    worst = max(report.faults, key=lambda fault: fault.penalty)
+    node_wide = Fault(worst.check, recovering=worst.recovering)
+    yield replace(report, faults=(node_wide,))
 
 
 def decode(meta: bytes) -> Report | None:
@@ -92,10 +96,13 @@ def decode(meta: bytes) -> Report | None:
 
 def cluster_health(members: Collection[NodeName], reports: Mapping[NodeName, Report | None]) -> Health:
     """Return the health of the members and of the nodes they stand in for; IGNORED unless every member has a report."""
-    live = {node: report for node in sorted(members) if (report := reports.get(node)) is not None}
-    if len(live) < len(members):
-        return IGNORED
-    uses_kube_proxy = any(one.proxy is KubeProxyState.SYNCED for one in live.values())
+    live: dict[NodeName, Report] = {}
+    for node in sorted(members):
+        report = reports.get(node)
+        if report is None:
+            return IGNORED
+        live[node] = report
+    uses_kube_proxy = any(report.proxy is KubeProxyState.SYNCED for report in live.values())
     starting = Fault(Check.KUBE_PROXY_STARTING)
 
     def health_of(report: Report) -> NodeHealth:
@@ -122,12 +129,18 @@ def cluster_health(members: Collection[NodeName], reports: Mapping[NodeName, Rep
         if report.stands_in_for is None:
             continue
         node, last = report.stands_in_for
-        if node in live:  # The new speaker has not been sent the results of probes yet.
-            steers = max(health[node].steers, last.steers) if health[node].steers else Steers.NO  # Its rules have stayed.
-            health[node] = replace(health[node], faults=tuple(sorted({*health[node].faults, *last.faults})), steers=steers)
+        if node in live:
+            health[node] = _with_predecessor(health[node], last)
         else:
             health[node] = replace(health_of(last), bgp=False, stand_in=stand_in)
         had_all_sessions = last.bgp and not last.peers_down  # Its last report may be from before SIGTERM.
         keeps_share = (last.bgp_restarting or had_all_sessions) and last.stopping is not Stopping.MAY_SHUT_DOWN
         health[node] = replace(health[node], bgp_restarting=keeps_share)
     return health
+
+
+def _with_predecessor(health: NodeHealth, last: Report) -> NodeHealth:
+    """A new speaker has not been sent the results of probes yet, and its predecessor's steering rules have stayed."""
+    faults = sorted({*health.faults, *last.faults})
+    steers = max(health.steers, last.steers) if health.steers else Steers.NO
+    return replace(health, faults=tuple(faults), steers=steers)

@@ -15,42 +15,45 @@ from speaker.health.datapath import Path
 
 def write(health: Health) -> Mapping[str, Any]:
     """Return the health of each node; empty while elections ignore it."""
+    return {node: _write_node(node_health) for node, node_health in sorted(health.items())}
+
+
+def _write_node(health: NodeHealth) -> dict[str, Any]:
     return {
-        node: {
-            "faults": [{**msgspec.structs.asdict(fault), "message": str(fault)} for fault in one.faults],
-            "addresses": [str(address) for address in one.addresses],
-            "bgp": one.bgp,
-            "stand_in": one.stand_in,
-            "peers_down": list(one.peers_down),
-            "rules": int(one.rules),
-        }
-        for node, one in sorted(health.items())
+        "faults": [{**msgspec.structs.asdict(fault), "message": str(fault)} for fault in health.faults],
+        "addresses": [str(address) for address in health.addresses],
+        "bgp": health.bgp,
+        "stand_in": health.stand_in,
+        "peers_down": list(health.peers_down),
+        "rules": int(health.rules),
     }
 
 
 def write_probes(paths: Iterable[tuple[str, NodeName, Path]], *, ever_answered: bool) -> Mapping[str, Any]:
     """Return the state of the probes that this speaker sends. `ever_answered` shows that its SYNs can leave the node."""
-    return {
-        "ever_answered": ever_answered,
-        "paths": [
-            {"node": node, "network": scope, "state": one.state.value, "passes": one.passes} for scope, node, one in paths
-        ],
-    }
+    states = [{"node": node, "network": scope, "state": path.state.value, "passes": path.passes} for scope, node, path in paths]
+    return {"ever_answered": ever_answered, "paths": states}
 
 
 def read(status: Mapping[str, Any]) -> Health:
     """Return the health in a speaker's /status; IGNORED if there is none that this release understands."""
     try:
-        return {
-            NodeName(node): NodeHealth(
-                tuple(msgspec.convert([fault[name] for name in Fault.__struct_fields__], Fault) for fault in one["faults"]),
-                tuple(map(ip_interface, one["addresses"])),
-                one["bgp"],
-                one["stand_in"],
-                tuple(one.get("peers_down", ())),
-                one.get("rules", Rules.FIRST),
-            )
-            for node, one in status["health"].items()
-        }
+        return {NodeName(node): _read_node(written) for node, written in status["health"].items()}
     except (KeyError, ValueError, msgspec.ValidationError):
         return IGNORED
+
+
+def _read_node(written: Mapping[str, Any]) -> NodeHealth:
+    return NodeHealth(
+        faults=tuple(map(_read_fault, written["faults"])),
+        addresses=tuple(map(ip_interface, written["addresses"])),
+        bgp=written["bgp"],
+        stand_in=written["stand_in"],
+        peers_down=tuple(written.get("peers_down", ())),
+        rules=written.get("rules", Rules.FIRST),
+    )
+
+
+def _read_fault(written: Mapping[str, Any]) -> Fault:
+    values = [written[name] for name in Fault.__struct_fields__]
+    return msgspec.convert(values, Fault)

@@ -9,7 +9,7 @@ from itertools import islice
 from config.model import InterfaceAddress, IPAddress, NodeName
 from config.networks import Network
 from speaker.decide import election
-from speaker.decide.health import OFF_LINK, Check, Fault, parse_network
+from speaker.decide.health import OFF_LINK, Check, Fault, NodeHealth, parse_network
 from speaker.decide.penalties import has_pool
 from speaker.decide.world import Link, Service, TrafficPolicy, World
 from speaker.health.boot import STARTING
@@ -37,30 +37,35 @@ class ProbeGroup:
 
     def successors(self) -> Iterator[NodeName]:
         """Yield the next node, and the one after it if that node may be unable to probe."""
-        for node, _ in zip(self.peers, range(2), strict=False):
+        for node in islice(self.peers, 2):
             yield node
             if node not in self.faulty:
                 return
 
     def controls(self, suspect: NodeName, service: Service | None = None) -> list[NodeName]:
         """Return up to two nodes to compare a suspect with."""
-        healthy = (one for one in self.peers if one != suspect and one not in self.faulty)
-        return list(islice((one for one in healthy if service is None or serves(one, service)), 2))
+        third_nodes = (node for node in self.peers if node != suspect)
+        suitable = (node for node in third_nodes if node not in self.faulty)
+        if service is not None:
+            suitable = (node for node in suitable if serves(node, service))
+        return list(islice(suitable, 2))
 
     def address_of(self, service: Service) -> IPAddress | None:
         """Return the Service's IP in this scope."""
-        return next((one for one in service.addresses if _contains(self.scope, self.except_in, one)), None)
+        in_scope = (address for address in service.addresses if _contains(self.scope, self.except_in, address))
+        return next(in_scope, None)
 
 
 def _contains(scope: str, except_in: tuple[Network, ...], address: IPAddress) -> bool:
-    return address in parse_network(scope) and not any(address in other for other in except_in)
+    return address in parse_network(scope) and not _is_in_any(address, except_in)
 
 
 def serves(node: NodeName, service: Service) -> bool:
     """Return whether a SYN for the Service should be answered through the node."""
     if not service.probe_port or not service.ready or service.transfer is not None:
         return False
-    return service.policy is TrafficPolicy.CLUSTER or (node in service.ready_nodes and node not in service.terminating_nodes)
+    has_lasting_endpoint = node in service.ready_nodes and node not in service.terminating_nodes
+    return service.policy is TrafficPolicy.CLUSTER or has_lasting_endpoint
 
 
 def has_gateway(address: IPAddress, world: World) -> bool:
@@ -75,49 +80,74 @@ def scopes(world: World, own: Collection[InterfaceAddress]) -> Mapping[str, Inte
 
     Other pools, as with BGP, form an off-link scope, which is probed over the subnet of the Node's address.
     """
-    config, node = world.cluster.config, world.cluster.nodes.get(world.me)
-    starts = [span.first for pool in config.pools.values() for span in pool.ranges]
-    routed = {start.version for start in starts if not any(start in one.network for one in own)}
-    found: dict[str, InterfaceAddress] = {}
+    config = world.cluster.config
+    node = world.cluster.nodes.get(world.me)
+    node_ips = () if node is None else node.addresses
+    subnets = [address.network for address in own]
+    range_starts = [span.first for pool in config.pools.values() for span in pool.ranges]
+    off_link_versions = {start.version for start in range_starts if not _is_in_any(start, subnets)}
+    address_by_scope: dict[str, InterfaceAddress] = {}
     for address in own:
-        if has_pool(address.network, config, (one.network for one in own)):
-            found[str(address.network)] = address
-        if address.version in routed and node is not None and any(one in address.network for one in node.addresses):
-            found.setdefault(OFF_LINK[address.version], address)
-    return found
+        if has_pool(address.network, config, subnets):
+            address_by_scope[str(address.network)] = address
+        in_node_subnet = any(ip in address.network for ip in node_ips)
+        if in_node_subnet and address.version in off_link_versions:
+            address_by_scope.setdefault(OFF_LINK[address.version], address)
+    return address_by_scope
+
+
+def _is_in_any(address: IPAddress, subnets: Collection[Network]) -> bool:
+    return any(address in subnet for subnet in subnets)
 
 
 def groups(world: World, own: Mapping[InterfaceAddress, Link]) -> Mapping[str, ProbeGroup]:
     """Return a group for each scope whose interface has carrier."""
-    cluster, candidates = world.cluster, election.cluster_index(world.cluster).candidates
+    cluster = world.cluster
+    candidates = election.cluster_index(cluster).candidates
     if not cluster.health or world.me not in candidates:
         return {}
     place = candidates.index(world.me)
-    others = {node: cluster.health[node] for node in candidates[place + 1 :] + candidates[:place]}
-    found: dict[str, ProbeGroup] = {}
+    ring = candidates[place + 1 :] + candidates[:place]
+    others = {node: cluster.health[node] for node in ring}
+    group_by_scope: dict[str, ProbeGroup] = {}
     for scope, address in scopes(world, own).items():
-        if not own[address].carrier:
+        if own[address].carrier:
+            group_by_scope[scope] = _group(scope, address, own, others)
+    return group_by_scope
+
+
+def _group(
+    scope: str, address: InterfaceAddress, own: Mapping[InterfaceAddress, Link], others: Mapping[NodeName, NodeHealth]
+) -> ProbeGroup:
+    """Return the group of a scope that is probed from `address`."""
+    is_off_link = scope in OFF_LINK.values()
+    own_subnets = tuple(own_address.network for own_address in own)
+    except_in = own_subnets if is_off_link else ()
+    unplugged = Fault(Check.NO_CARRIER, str(address.network))
+    peers: dict[NodeName, IPAddress] = {}
+    macs: dict[IPAddress, bytes] = {}
+    faults: list[tuple[NodeName, Fault]] = []
+    for node, health in others.items():
+        peer_ip = health.address_in(address.network)
+        if peer_ip is None or peer_ip == address.ip or unplugged in health.faults:
             continue
-        unplugged = Fault(Check.NO_CARRIER, str(address.network))
-        peers = {
-            node: peer
-            for node, health in others.items()
-            if (peer := health.address_in(address.network)) and peer != address.ip and unplugged not in health.faults
-        }
-        except_in = tuple(one.network for one in own) if scope in OFF_LINK.values() else ()
-        faults = [(node, one) for node in peers for one in others[node].faults if _is_about(one, scope, except_in)]
-        accused = frozenset((node, one.check) for node, one in faults if not one.recovering)
-        macs = {peer: mac for node, peer in peers.items() if (mac := others[node].macs.get(peer.packed))}
-        faulty = frozenset(node for node, _ in faults)
-        starting = frozenset(node for node in peers if STARTING in others[node].faults)
-        found[scope] = ProbeGroup(scope, own[address], address.ip, peers, faulty, except_in, accused, macs, starting)
-    return found
+        peers[node] = peer_ip
+        if mac := health.macs.get(peer_ip.packed):
+            macs[peer_ip] = mac
+        faults += [(node, fault) for fault in health.faults if _is_about(fault, scope, except_in)]
+    faulty = frozenset(node for node, _ in faults)
+    accused = frozenset((node, fault.check) for node, fault in faults if not fault.recovering)
+    starting = frozenset(node for node in peers if STARTING in others[node].faults)
+    return ProbeGroup(scope, own[address], address.ip, peers, faulty, except_in, accused, macs, starting)
 
 
 def _is_about(fault: Fault, scope: str, except_in: tuple[Network, ...]) -> bool:
     """Return whether a fault is about this scope. A verdict may be published for one IP, or in a full report for all."""
     if fault.advertisement and fault.check is Check.UNREACHABLE:  # That is about a gateway.
         return False
-    if fault.network == scope or fault.check not in {Check.NOT_FORWARDING, Check.UNREACHABLE}:
-        return fault.network == scope
-    return not fault.network or (fault.single_ip is not None and _contains(scope, except_in, fault.single_ip))
+    if fault.network == scope:
+        return True
+    if fault.check not in {Check.NOT_FORWARDING, Check.UNREACHABLE}:
+        return False
+    is_about_all = not fault.network
+    return is_about_all or (fault.single_ip is not None and _contains(scope, except_in, fault.single_ip))

@@ -95,7 +95,8 @@ class TraceResults:
             if sighting.source not in senders:
                 continue
             is_intact = is_bridge or not sighting.translated
-            self._add(taken=not (is_intact and sighting in watched.passed))
+            reached_nftables = is_intact and sighting in watched.passed
+            self._add(taken=not reached_nftables)
 
     def _add(self, *, taken: bool) -> None:
         self._taken.append(taken)

@@ -30,18 +30,24 @@ class Verdicts:
     def __init__(self) -> None:
         self._held: dict[Fault, _Verdict] = {}
         self._heard: dict[Fault, tuple[float, float]] = {}
+        """When the first and the last of an unbroken series of reports arrived."""
 
     def failed(self, report: ProbeFailed, now: float, *, accepted: bool) -> bool:
         """Record a report, which Prober.accepts() has examined; return whether it is a new verdict."""
-        since, last = self._heard.get(report.fault, (now, now))
-        since = since if now - last <= REPEAT_S else now
-        self._heard[report.fault] = since, now
-        if not accepted or (report.fault.check is Check.UNREACHABLE and now - since < HEARD_S):
+        first_at, last_at = self._heard.get(report.fault, (now, now))
+        if now - last_at > REPEAT_S:
+            first_at = now
+        self._heard[report.fault] = (first_at, now)
+        may_be_outdated = report.fault.check is Check.UNREACHABLE and now - first_at < HEARD_S
+        if not accepted or may_be_outdated:
             return False
-        known = self._held.get(report.fault)
-        if known is None or known.report.narrowed or not report.narrowed:
-            self._held[report.fault] = _Verdict(report, inf if report.until_passed else now + REPEAT_S)
-        return known is None
+        held = self._held.get(report.fault)
+        # A verdict about the whole scope does not give way to one about a single IP.
+        holds_whole_scope = held is not None and not held.report.narrowed
+        if not (holds_whole_scope and report.narrowed):
+            expires_at = inf if report.until_passed else now + REPEAT_S
+            self._held[report.fault] = _Verdict(report, expires_at)
+        return held is None
 
     def passed(self, fault: Fault) -> None:
         """End a verdict."""
@@ -53,18 +59,21 @@ class Verdicts:
 
         def is_obsolete(report: ProbeFailed) -> bool:
             service = None if report.service is None else world.services.get(report.service)
-            return report.fault.network not in scopes or bool(report.narrowed and not (service and serves(world.me, service)))
+            is_served = service is not None and serves(world.me, service)
+            lost_its_service = report.narrowed is not None and not is_served
+            return report.fault.network not in scopes or lost_its_service
 
-        obsolete = [fault for fault, one in self._held.items() if is_obsolete(one.report)]
+        obsolete = [fault for fault, verdict in self._held.items() if is_obsolete(verdict.report)]
         for fault in obsolete:
             self.passed(fault)
         return bool(obsolete)
 
     def failing(self, now: float) -> list[Fault]:
         """Return the faults to publish."""
-        self._held = {fault: one for fault, one in self._held.items() if one.expires_at > now}
-        return [one.report.narrowed or fault for fault, one in self._held.items()]
+        self._held = {fault: verdict for fault, verdict in self._held.items() if verdict.expires_at > now}
+        return [verdict.report.narrowed or fault for fault, verdict in self._held.items()]
 
     def wake_at(self) -> float | None:
         """Return when the next verdict expires."""
-        return min((one.expires_at for one in self._held.values() if one.expires_at < inf), default=None)
+        expiries = [verdict.expires_at for verdict in self._held.values() if verdict.expires_at < inf]
+        return min(expiries, default=None)
