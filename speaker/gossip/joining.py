@@ -120,8 +120,11 @@ class JoinState:
         self._lost_at: dict[NodeName, float] = {}
         self._has_lost = False
         self._released = False
-        self._forming, self._search = False, True
-        self._largest, self._settles_at = 1, 0.0
+        self._forming = False
+        self._search = True
+        self._most_members = 1
+        self._settles_at = 0.0
+        """When the membership counts as settled, unless it grows again; 0 if it has not grown lately."""
         self.settled = False
         """Whether this speaker is released and the membership has once stopped growing."""
         self._alone_since: float | None = None
@@ -154,13 +157,15 @@ class JoinState:
             case PodsListed():
                 self._listed(event.others, now)
             case MembersChanged():
-                self._forming, self._search = event.forming, event.search
+                self._forming = event.forming
+                self._search = event.search
                 self._change_members(event.names, now)
             case JoinEnded():
                 self._in_flight.discard(event.seed)
                 if event.answered:
                     self._answers += 1
-                    self._answered_at = now if self._answered_at is None else self._answered_at
+                    if self._answered_at is None:
+                        self._answered_at = now
                 self._end_round(now)
             case _:
                 assert_never(event)
@@ -170,17 +175,17 @@ class JoinState:
         """Do everything that is due at `now`."""
         effects: list[Effect] = []
         if self._next_round_at is not None and now >= self._next_round_at:
-            missing = bool(self._missing())
-            self._next_round_at = None if missing else now + REJOIN_S
-            self._contacted, self._answers, self._next_batch_at = set(), 0, now if missing else None
+            self._begin_round(now)
         if self._next_batch_at is not None and now >= self._next_batch_at:
             effects += self._next_batch(now)
         if now >= self._settles_at:
             self._settles_at = 0.0
-        if not self._released and (released := self._release(now)) is not None:
+        release = None if self._released else self._release(now)
+        if release is not None:
             self._released = True
-            effects.append(released)
-        self.settled |= self._released and not self._settles_at
+            effects.append(release)
+        if self._released and not self._settles_at:
+            self.settled = True
         return effects
 
     def wake_at(self) -> float | None:
@@ -189,72 +194,107 @@ class JoinState:
         if self._settles_at:
             times.append(self._settles_at)
         if not self._released:
-            times += [
-                since + wait
-                for since, wait in (
-                    (self._alone_since, ALONE_S),
-                    (self._listed_since, JOIN_WAIT_MAX_S),
-                    (self._answered_at if self._next_batch_at is None else None, SETTLE_S),
-                )
-                if since is not None and (wait == ALONE_S or not self._is_growing())
-            ]
+            times += self._release_times()
         return min(times, default=None)
+
+    def _release_times(self) -> list[float]:
+        """Return the times at which waiting alone may release this speaker."""
+        times = []
+        if self._alone_since is not None:
+            times.append(self._alone_since + ALONE_S)
+        if self._is_growing():
+            return times
+        if self._listed_since is not None:
+            times.append(self._listed_since + JOIN_WAIT_MAX_S)
+        if self._answered_at is not None and self._next_batch_at is None:
+            times.append(self._answered_at + SETTLE_S)
+        return times
+
+    def _begin_round(self, now: float) -> None:
+        self._contacted = set()
+        self._answers = 0
+        if self._missing():
+            self._next_round_at = None
+            self._next_batch_at = now
+        else:
+            self._next_round_at = now + REJOIN_S
+            self._next_batch_at = None
 
     def _next_batch(self, now: float) -> list[Effect]:
         """Contact a few Pods that were not contacted in this round."""
         left = [address for address in self._missing() if address not in self._contacted]
-        room = max(0, min(SEEDS, IN_FLIGHT_MAX - len(self._in_flight)))
-        chosen = tuple(sorted(left, key=int) if len(left) <= room else self._rng.sample(left, room))
-        self._next_batch_at = now + BATCH_INTERVAL_S if len(left) > len(chosen) else None
+        free_sockets = max(0, IN_FLIGHT_MAX - len(self._in_flight))
+        room = min(SEEDS, free_sockets)
+        if len(left) <= room:
+            chosen = tuple(sorted(left, key=int))
+            self._next_batch_at = None
+        else:
+            chosen = tuple(self._rng.sample(left, room))
+            self._next_batch_at = now + BATCH_INTERVAL_S
         self._in_flight.update(chosen)
         self._contacted.update(chosen)
         self._end_round(now)
         if not chosen:
             return []
-        if self._next_batch_at is not None or len(self._contacted) > SEEDS:
+        is_one_of_many = self._next_batch_at is not None or len(self._contacted) > SEEDS
+        if is_one_of_many:
             return [Join(chosen, BATCH_JOIN_TIMEOUT_S)]
-        return [Join(chosen, LOST_JOIN_TIMEOUT_S if self._is_searching(now) else JOIN_TIMEOUT_S)]
+        limit_s = LOST_JOIN_TIMEOUT_S if self._is_searching(now) else JOIN_TIMEOUT_S
+        return [Join(chosen, limit_s)]
 
     def _end_round(self, now: float) -> None:
         """Stop contacting Pods once enough have answered or most are members; schedule the next round when all attempts end."""
         late = self._answered_at is not None and now >= self._answered_at + AFTER_ANSWER_S
-        if late or self._answers >= ANSWERS_NEEDED or 2 * len(self._members) > len(self._others or {}):
+        most_are_members = 2 * len(self._members) > len(self._others or {})
+        if late or self._answers >= ANSWERS_NEEDED or most_are_members:
             self._next_batch_at = None
         if not self._in_flight and self._next_batch_at is None:
             self._next_round_at = now + self._pause_s(now)
 
     def _listed(self, others: Mapping[IPAddress, NodeName], now: float) -> None:
-        before, self._others = self._others, others
-        if not others:
-            self._listed_since = None
-            self._alone_since = self._alone_since if before is not None and self._alone_since is not None else now
-        else:
+        previous = self._others or {}
+        self._others = others
+        if others:
             self._alone_since = None
-            self._listed_since = self._listed_since if self._listed_since is not None else now
-        if others.keys() - (before or {}).keys():
+            if self._listed_since is None:
+                self._listed_since = now
+        else:
+            self._listed_since = None
+            if self._alone_since is None:
+                self._alone_since = now
+        if others.keys() - previous.keys():
             self._next_round_at = now  # A new Pod is contacted at once.
 
     def _change_members(self, names: frozenset[NodeName], now: float) -> None:
         lost = self._members - names
         self._members = names
         self._has_lost |= bool(lost)
-        in_time = self._released or self._listed_since is None or now < self._listed_since + 2 * JOIN_WAIT_MAX_S
-        if len(names) > self._largest and in_time and not self.settled:
-            self._largest, self._settles_at = len(names), now + ALONE_S
-        known = self._lost_at | dict.fromkeys(lost, now)
-        self._lost_at = {node: at for node, at in known.items() if node not in names and now - at <= LOST_FOR_S}
+        # Growth must not hold back announcements for ever.
+        waited_too_long = self._listed_since is not None and now >= self._listed_since + 2 * JOIN_WAIT_MAX_S
+        may_wait = self._released or not waited_too_long
+        if len(names) > self._most_members and may_wait and not self.settled:
+            self._most_members = len(names)
+            self._settles_at = now + ALONE_S
+        losses = self._lost_at | dict.fromkeys(lost, now)
+        still_lost = {node: at for node, at in losses.items() if node not in names}
+        self._lost_at = {node: at for node, at in still_lost.items() if now - at <= LOST_FOR_S}
         if lost and not self._in_flight and self._recently_lost(now):
             self._next_round_at = now + LOST_RETRY_S
 
     def _recently_lost(self, now: float) -> bool:
         """Return whether a listed Pod was recently a member."""
-        nodes = (self._others or {}).values()
-        return any(now - self._lost_at.get(node, float("-inf")) <= LOST_FOR_S for node in nodes)
+        pods = self._others or {}
+        loss_times = (self._lost_at[node] for node in pods.values() if node in self._lost_at)
+        return any(now - lost_at <= LOST_FOR_S for lost_at in loss_times)
+
+    def _is_majority(self) -> bool:
+        speaker_count = 1 + len(self._others or {})
+        return 2 * len(self._members) > speaker_count
 
     def _is_searching(self, now: float) -> bool:
         """Return whether this speaker has lost members, either recently or so many that it may be the one cut off."""
-        minority = 2 * len(self._members) <= len(self._others or {}) + 1
-        return self._recently_lost(now) or (minority and self._has_lost)
+        may_be_cut_off = self._has_lost and not self._is_majority()
+        return self._recently_lost(now) or may_be_cut_off
 
     def _pause_s(self, now: float) -> float:
         if self._is_searching(now):
@@ -263,10 +303,12 @@ class JoinState:
 
     def _missing(self) -> list[IPAddress]:
         """Return the listed Pods that are neither members nor being contacted."""
-        others = self._others or {}
-        if self._released and not self._search and 2 * len(self._members) > len(others) + 1:
+        left_to_others = self._released and not self._search and self._is_majority()
+        if left_to_others:
             return []
-        return [address for address, node in others.items() if node not in self._members and address not in self._in_flight]
+        pods = self._others or {}
+        outside = [address for address, node in pods.items() if node not in self._members]
+        return [address for address in outside if address not in self._in_flight]
 
     def _is_growing(self) -> bool:
         return self._forming and bool(self._settles_at)
@@ -277,12 +319,14 @@ class JoinState:
         if self._others and not self._in_flight and not self._missing():
             return Released(ReleaseCause.JOINED, "all listed speakers are members")
         if self._is_growing():
-            everybody = self._members.issuperset(self._others.values())
-            return Released(ReleaseCause.JOINED, "all listed speakers are members") if everybody and self._others else None
+            all_joined = bool(self._others) and self._members.issuperset(self._others.values())
+            return Released(ReleaseCause.JOINED, "all listed speakers are members") if all_joined else None
         overdue = self._listed_since is not None and now >= self._listed_since + JOIN_WAIT_MAX_S
-        settled = self._answered_at is not None and (not self._in_flight or now >= self._answered_at + SETTLE_S)
-        settled |= len(self._members) > 1 and not self._settles_at  # The others have joined this speaker.
-        if settled and (self._next_batch_at is None or overdue):
+        waited_for_more_answers = self._answered_at is not None and now >= self._answered_at + SETTLE_S
+        answered_and_done = self._answered_at is not None and not self._in_flight
+        joined_by_others = len(self._members) > 1 and not self._settles_at
+        has_joined = waited_for_more_answers or answered_and_done or joined_by_others
+        if has_joined and (self._next_batch_at is None or overdue):
             return Released(ReleaseCause.JOINED, f"{len(self._members)} members")
         if self._alone_since is not None and now >= self._alone_since + ALONE_S:
             return Released(ReleaseCause.ALONE, f"no other speaker Pod was listed for {ALONE_S:g} s")

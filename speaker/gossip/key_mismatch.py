@@ -51,14 +51,16 @@ class KeyMismatches:
         mismatched = frozenset(self._nodes.values())
         if not mismatched:
             return mismatched
+        # Of equal sides, the one with the first name counts as larger.
         ours_is_larger = (len(members), min(mismatched)) > (len(mismatched), min(members))
         return mismatched if ours_is_larger else frozenset({self._me})
 
     def take_unreported(self, members: AbstractSet[NodeName]) -> tuple[NodeName, ...]:
         """Return the nodes that have not been reported yet. Call it when no join attempt is running."""
-        minority, before = self.minority(members), self._reported
+        minority = self.minority(members)
+        unreported = minority - self._reported
         self._reported = minority
-        return tuple(sorted(minority - before))
+        return tuple(sorted(unreported))
 
 
 def mismatch_message(node: NodeName) -> str:

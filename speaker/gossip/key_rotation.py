@@ -45,13 +45,15 @@ class KeyRotation:
         with contextlib.suppress(OSError):  # The keys in use stay.
             mounted = self._file.read_bytes()
             self._add(mounted)
-            self._followed = self._followed or [name for name, value in values.items() if value == mounted]
+            if not self._followed:
+                self._followed = [name for name, value in values.items() if value == mounted]
         for name in self._followed:
             self._add(values.get(name, b""))
 
     def _add(self, secret: bytes) -> None:
         keys = metallb_keyring(secret).keys
-        if not secret or self._full or set(keys) <= set(self._keyring.keys):
+        already_known = set(keys) <= set(self._keyring.keys)
+        if not secret or self._full or already_known:
             return
         if len(self._keyring) >= KEYS_MAX:
             self._full = True

@@ -25,8 +25,9 @@ class MemberView:
 
     def reset(self) -> None:
         """Forget all other members, for a new agent."""
-        for table in (self.others, self.suspected_at, self._foreign):
-            table.clear()
+        self.others.clear()
+        self.suspected_at.clear()
+        self._foreign.clear()
         self._names = None
 
     def __contains__(self, name: object) -> bool:
@@ -51,7 +52,10 @@ class MemberView:
             case effects.Joined(member=member) | effects.Updated(member=member):
                 name = NodeName(member.name)
                 self.others[name] = member
-                (self._foreign.discard if member.profile else self._foreign.add)(name)
+                if member.profile:
+                    self._foreign.discard(name)
+                else:
+                    self._foreign.add(name)
                 if name in self.died:
                     self.died = MappingProxyType({node: at for node, at in self.died.items() if node != name})
             case effects.Suspected(member=member):
@@ -65,6 +69,7 @@ class MemberView:
                 self._foreign.discard(name)
                 if cause is effects.Cause.FAILED:
                     self.died = MappingProxyType({**self.died, name: now})
-        if changed := before != (len(self.others), self.all_ours):
+        changed = before != (len(self.others), self.all_ours)
+        if changed:
             self._names = None
         return changed

@@ -68,10 +68,8 @@ def agent_config(settings: MemberlistSettings, me: NodeName) -> Config:
         if settings.overrides is None and not settings.wan:
             auto = FAST_PROFILE if settings.fast_failover else DEFAULT_PROFILE
             profile = auto if settings.profile == AUTO else settings.profile
-            return replace(
-                profiles.configured(profile, *where, safeguards=True, grants_patience=settings.profile == AUTO),
-                dead_reclaim_s=RECLAIM_S,
-            )
+            configured = profiles.configured(profile, *where, safeguards=True, grants_patience=settings.profile == AUTO)
+            return replace(configured, dead_reclaim_s=RECLAIM_S)
         preset = memberlist_config.wan if settings.wan else memberlist_config.lan
         chosen = preset(*where, dead_reclaim_s=RECLAIM_S)
         return chosen if settings.overrides is None else memberlist_config.from_json(settings.overrides, chosen)
@@ -167,27 +165,47 @@ class Membership:
     @property
     def speakers(self) -> Speakers:
         """The current snapshot; the same object as before if nothing has changed."""
-        before, members, all_ours = self._speakers, self._speakers.members, self._speakers.all_ours
-        unreached = self._joiner.deferral.unreached
-        lost_address = self._joiner.deferral.address_problem
-        if self._joiner.released and self._joiner.join_state.join_wait:  # After a restart, keep the old view until rejoined.
-            unreached, lost_address = unreached | before.unreached, lost_address or before.lost_address
+        previous = self._speakers
+        deferral = self._joiner.deferral
+        is_rejoining = self._joiner.released and self._joiner.join_state.join_wait
+        if is_rejoining:  # After a restart, keep the old view until rejoined.
+            members = previous.members
+            all_ours = previous.all_ours
+            unreached = deferral.unreached | previous.unreached
+            lost_address = deferral.address_problem or previous.lost_address
         else:
-            members, all_ours = self.view.names, bool(self._config.profile) and self.view.all_ours
-        isolation, macs, died = self._partition.guard.isolation, self._peers.macs, self.view.died
-        carrier, healed = self._partition.guard.carrier, self._peers.healed_partitions
-        found = Speakers(members, all_ours, self._join_wait, isolation, macs, died, healed, unreached, carrier)
-        found = replace(found, lost_address=lost_address)
-        if found != before:
-            self._speakers = found
+            members = self.view.names
+            all_ours = bool(self._config.profile) and self.view.all_ours
+            unreached = deferral.unreached
+            lost_address = deferral.address_problem
+        current = Speakers(
+            members,
+            all_ours,
+            self._join_wait,
+            self._partition.guard.isolation,
+            self._peers.macs,
+            self.view.died,
+            self._peers.healed_partitions,
+            unreached,
+            self._partition.guard.carrier,
+            lost_address=lost_address,
+        )
+        if current != previous:
+            self._speakers = current
         return self._speakers
+
+    @property
+    def _profile(self) -> str:
+        """The profile in effect; empty with fixed timings."""
+        return self._config.profile if self._agent is None else self._agent.profile
 
     @property
     def patient(self) -> bool:
         """Whether failure detection tolerates a pause now."""
-        profile = (self._config.profile if self._agent is None else self._agent.profile) or profile_fallback.CAREFUL
+        profile = self._profile or profile_fallback.CAREFUL
+        is_slow = profiles.slower(profile, profile_fallback.CAREFUL) == profile
         asked = self._config.grants_patience and bool(self._patience_reason)
-        return asked or profiles.slower(profile, profile_fallback.CAREFUL) == profile
+        return asked or is_slow
 
     @property
     def patience_s(self) -> float:
@@ -202,7 +220,8 @@ class Membership:
 
     def _publish_patience(self) -> None:
         if self._agent is not None and not self._left:
-            reason = self._patience_reason or ("" if self._settled else "the membership has not settled yet")
+            unsettled = "" if self._settled else "the membership has not settled yet"
+            reason = self._patience_reason or unsettled
             self._agent.be_patient(reason, ask_others=bool(self._patience_reason))
 
     def _is_forming(self) -> bool:
@@ -215,10 +234,12 @@ class Membership:
 
     def is_cut_off(self, now: float) -> bool:
         """Return whether this speaker seems to have no contact with the others."""
-        heard_at = None if self._agent is None or not self.view.others else self._agent.heard_at
-        return bool(self._partition.guard.isolation) or (
-            heard_at is not None and now - heard_at >= self.patience_s - IN_FLIGHT_S
-        )
+        if self._partition.guard.isolation:
+            return True
+        if not self.view.others:
+            return False
+        silent_for_s = now - self.heard_at()
+        return silent_for_s >= self.patience_s - IN_FLIGHT_S
 
     def set_dead_networks(self, networks: Iterable[Network]) -> None:
         """Record which subnets with a pool have no carrier. If memberlist uses one of them, this node is the one cut off."""
@@ -240,7 +261,8 @@ class Membership:
 
     def _defer_if_lost(self) -> None:
         moving = self._address.address != self._config.bind_address
-        self._joiner.defer_if_address_lost(self._address.lost or (f"it is moving to {self._address.address}" if moving else ""))
+        move = f"it is moving to {self._address.address}" if moving else ""
+        self._joiner.defer_if_address_lost(self._address.lost or move)
 
     def _may_move(self) -> bool:
         """Return whether to move to another address now. Peers accept that only after a leave or a death at the old one."""
@@ -265,32 +287,21 @@ class Membership:
     def report(self) -> Mapping[str, object]:
         """Return the state of memberlist for /status."""
         members = () if self._agent is None else self._agent.members()
+        nodes_with_other_key = self._joiner.key_mismatches.minority(self.view.names)
         return {
             "hold": self._join_wait,
             "address": str(self._config.bind_address),
             "lost_address": self._address.lost,
-            "bind_error": self._bind_error
-            and {"errno": errno.errorcode.get(self._bind_error.errno or 0, ""), "message": self._bind_error.strerror},
-            "profile": self._config.profile if self._agent is None else self._agent.profile,
+            "bind_error": None if self._bind_error is None else _describe_error(self._bind_error),
+            "profile": self._profile,
             "profile_configured": self._config.profile,
             "patience_requested": self._patience_reason,
             "isolated": self._partition.guard.active,
             "takeovers_held": self._partition.guard.isolation,
             "detection": {} if self._agent is None else self._agent.counters(),
             "refused": {} if self._agent is None else self._agent.rejections(),
-            "other_key": {
-                node: mismatch_message(node) for node in sorted(self._joiner.key_mismatches.minority(self.view.names))
-            },
-            "members": [
-                {
-                    "name": one.name,
-                    "address": str(one.address),
-                    "state": one.state.name.lower(),
-                    "incarnation": one.incarnation,
-                    "profile": one.profile,
-                }
-                for one in members
-            ],
+            "other_key": {node: mismatch_message(node) for node in sorted(nodes_with_other_key)},
+            "members": [_describe_member(member) for member in members],
         }
 
     async def run(self, caches_synced: asyncio.Event) -> None:
@@ -368,14 +379,17 @@ class Membership:
                     encrypted=self.keyring is not None,
                     profile=self._config.profile or "none",
                 )
-                self._agent, self._bind_error = agent, None
+                self._agent = agent
+                self._bind_error = None
                 return agent
 
     def _on_event(self, event: MemberEvent) -> None:
         """Handle a memberlist event; the agent calls this in order."""
-        line, now = log_line(event), asyncio.get_running_loop().time()
+        line = log_line(event)
+        now = asyncio.get_running_loop().time()
         if isinstance(event, effects.Left) and event.cause is effects.Cause.FAILED:
-            self._detected(now - self.view.suspected_at.get(NodeName(event.member.name), now))
+            suspected_at = self.view.suspected_at.get(NodeName(event.member.name), now)
+            self._detected(now - suspected_at)
         if self.view.handle(event, now):
             self._defer_if_lost()
             self._dirty.set()
@@ -383,7 +397,8 @@ class Membership:
         for listener in self.listeners:
             listener(event)
         if line is not None:
-            (self._log.warning if line.is_warning else self._log.info)(line.event, **line.fields)
+            emit = self._log.warning if line.is_warning else self._log.info
+            emit(line.event, **line.fields)
         match event:
             case effects.Joined(member=member):
                 if member.name in self._peers.missing:
@@ -414,7 +429,8 @@ class Membership:
     def send(self, to: effects.Endpoint, payload: bytes, *, reliably: bool = False) -> None:
         """Send a message to one member, by UDP or `reliably` by TCP."""
         if self._agent is not None:
-            (self._agent.send_reliably if reliably else self._agent.send)(to, payload)
+            send = self._agent.send_reliably if reliably else self._agent.send
+            send(to, payload)
 
     def send_to_node(self, node: NodeName, payload: bytes, *, reliably: bool = False) -> None:
         """Send a message to a node, if it is a member."""
@@ -460,3 +476,18 @@ class Membership:
             agent.set_user_state(b"\n".join((self._local_info.encoded, self._sticky_table.table())))
         if changed:
             agent.broadcast(self._local_info.encoded)
+
+
+def _describe_error(error: OSError) -> dict[str, object]:
+    name = errno.errorcode.get(error.errno or 0, "")
+    return {"errno": name, "message": error.strerror}
+
+
+def _describe_member(member: effects.Member) -> dict[str, object]:
+    return {
+        "name": member.name,
+        "address": str(member.address),
+        "state": member.state.name.lower(),
+        "incarnation": member.incarnation,
+        "profile": member.profile,
+    }

@@ -26,13 +26,27 @@ def own_address(
 ) -> OwnAddress:
     """Return the configured address, unless it is unusable and the Node has another in its place. `links` are all interfaces."""
 
+    def has_address(link: Link, address: IPAddress) -> bool:
+        return any(assigned.ip == address for assigned in addresses.get(link.name, ()))
+
     def problem(address: IPAddress) -> str:
-        holders = [link for link in links if any(one.ip == address for one in addresses.get(link.name, ()))]
-        if address.is_loopback or any(link.up and link.carrier for link in holders):
+        holders = [link for link in links if has_address(link, address)]
+        if address.is_loopback or _any_is_live(holders):
             return ""
-        return f"its address {address} is on {f'{holders[0].name}, which has no carrier' if holders else 'no interface'}"
+        if holders:
+            return f"its address {address} is on {holders[0].name}, which has no carrier"
+        return f"its address {address} is on no interface"
 
     node = world.cluster.nodes.get(world.me)
-    listed = [one for one in (node.addresses if node else ()) if one.version == configured.version]
-    address = listed[0] if listed and configured not in listed and problem(configured) else configured
-    return OwnAddress(address, problem(address) if any(link.up and link.carrier for link in world.links) else "")
+    node_addresses = node.addresses if node else ()
+    listed = [address for address in node_addresses if address.version == configured.version]
+    node_has_another = bool(listed) and configured not in listed
+    chosen = configured
+    if node_has_another and problem(configured):
+        chosen = listed[0]
+    clients_may_reach_node = _any_is_live(world.links)
+    return OwnAddress(chosen, problem(chosen) if clients_may_reach_node else "")
+
+
+def _any_is_live(links: Sequence[Link]) -> bool:
+    return any(link.up and link.carrier for link in links)

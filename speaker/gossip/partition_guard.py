@@ -122,7 +122,8 @@ class PartitionGuard:
             case IsolationEnded():
                 self._majority_back = True
                 if event.all_back or self.state is State.MINORITY:
-                    self.state, self._due_at = State.CONNECTED, None
+                    self.state = State.CONNECTED
+                    self._due_at = None
                 self._rejoin(now)
             case CarrierChanged():
                 self.carrier = event.carrier
@@ -150,7 +151,10 @@ class PartitionGuard:
 
     def wake_at(self) -> float | None:
         """Return when tick() is due next; None if only an event can change anything."""
-        return None if self.state is State.CUT_OFF and (self._reading or not self.carrier) else self._due_at
+        cannot_read = self._reading or not self.carrier
+        if self.state is State.CUT_OFF and cannot_read:
+            return None
+        return self._due_at
 
     def _lose(self, event: MemberLost, now: float) -> None:
         if event.alone and not self.active and not self.carrier:  # Of two members, only carrier shows which is cut off.
@@ -159,20 +163,34 @@ class PartitionGuard:
             self._cut_off(now)
 
     def _begin(self, event: IsolationBegan, now: float) -> None:
-        self._began, self._majority_back, self._saw_outage = event, False, not self.carrier
+        self._began = event
+        self._majority_back = False
+        self._saw_outage = not self.carrier
         self._cut_off(now)
 
     def _cut_off(self, now: float) -> None:
-        self.state, self._lost_at, self._error, self._due_at = State.CUT_OFF, now, "", now
+        self.state = State.CUT_OFF
+        self._lost_at = now
+        self._error = ""
+        self._due_at = now
 
     def _read_ended(self, event: NodeReadEnded, now: float) -> None:
         self._reading = False
-        if self.state is State.CUT_OFF:
-            self._error, self._due_at = event.error, now + (RETRY_S if event.error else 0.0)
-            self._saw_outage |= bool(event.error)
-            if not event.error and event.begun >= self._lost_at and self.carrier:
-                self._rejoin(now)
+        if self.state is not State.CUT_OFF:
+            return
+        self._error = event.error
+        if event.error:
+            self._saw_outage = True
+            self._due_at = now + RETRY_S
+            return
+        began_after_loss = event.begun >= self._lost_at  # An earlier read proves nothing about the network now.
+        if began_after_loss and self.carrier:
+            self._rejoin(now)
+        else:
+            self._due_at = now
 
     def _rejoin(self, now: float) -> None:
         if self.state is State.CUT_OFF:
-            self.state, self._due_at = State.REJOINING, now + (REJOIN_AFTER_OUTAGE_S if self._saw_outage else REJOIN_S)
+            wait_s = REJOIN_AFTER_OUTAGE_S if self._saw_outage else REJOIN_S
+            self.state = State.REJOINING
+            self._due_at = now + wait_s

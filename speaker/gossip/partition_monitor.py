@@ -55,7 +55,8 @@ class PartitionMonitor:
         self._dirty.set()
 
     async def _read_once(self) -> None:
-        begun, error = asyncio.get_running_loop().time(), "interrupted"
+        begun = asyncio.get_running_loop().time()
+        error = "interrupted"
         try:
             async with asyncio.timeout(NODE_READ_LIMIT_S):
                 error = await self._read()

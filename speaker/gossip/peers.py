@@ -51,7 +51,8 @@ class SpeakerInfo(msgspec.Struct, frozen=True):
 
 def macs_of(links: Iterable[Link]) -> tuple[bytes, ...]:
     """Return the MAC addresses that this node may announce with, the oldest interfaces first: those of Pods are newer."""
-    usable = sorted((link for link in links if interfaces.unusable_reason(link) is None), key=lambda link: link.index)
+    usable = [link for link in links if interfaces.unusable_reason(link) is None]
+    usable.sort(key=lambda link: link.index)
     return tuple(dict.fromkeys(link.mac for link in usable))
 
 
@@ -60,15 +61,16 @@ def encode(node: NodeName, macs: Iterable[bytes], *, announcing: bool, lost: Ite
 
     To fit into a datagram it drops MAC addresses first, because they matter less, and then lost members.
     """
-    hex_macs, named = tuple(mac.hex() for mac in macs)[:MACS_MAX], tuple(lost)[-LOST_MAX:]
-    while (
-        len(encoded := msgspec.json.encode(_InfoMessage(node, hex_macs, announcing, named, number))) > BROADCAST_MAX and named
-    ):
+    hex_macs = tuple(mac.hex() for mac in macs)[:MACS_MAX]
+    lost_names = tuple(lost)[-LOST_MAX:]
+    while True:
+        encoded = msgspec.json.encode(_InfoMessage(node, hex_macs, announcing, lost_names, number))
+        if len(encoded) <= BROADCAST_MAX or not lost_names:
+            return encoded
         if len(hex_macs) > MACS_MIN:
             hex_macs = hex_macs[:-MACS_MIN]
         else:
-            named = named[1:]
-    return encoded
+            lost_names = lost_names[1:]
 
 
 def decode(data: bytes) -> SpeakerInfo | None:
@@ -81,7 +83,8 @@ def decode(data: bytes) -> SpeakerInfo | None:
     except (msgspec.DecodeError, ValueError):
         return None
     lost = frozenset(NodeName(name) for name in info.lost)
-    return SpeakerInfo(NodeName(info.node), frozenset(mac for mac in macs if len(mac) == 6), info.announcing, lost, info.number)
+    valid_macs = frozenset(mac for mac in macs if len(mac) == 6)
+    return SpeakerInfo(NodeName(info.node), valid_macs, info.announcing, lost, info.number)
 
 
 class Peers:
@@ -122,14 +125,16 @@ class Peers:
         before = self._infos.get(info.node)
         returns = info.node in self._lost
         appears = before is None or returns
-        if before is not None and info.number < before.number and not appears:
+        is_outdated = before is not None and info.number < before.number
+        if is_outdated and not appears:
             return False
         self._infos[info.node] = info
         self.announcing |= info.announcing
         if before is None or info.macs != before.macs:
             self.macs = MappingProxyType({**self.macs, info.node: info.macs})
         self._lost.pop(info.node, None)
-        lost_us = self._me in info.lost and (before is None or self._me not in before.lost)
+        had_lost_us = before is not None and self._me in before.lost
+        lost_us = self._me in info.lost and not had_lost_us
         newcomer = before is None and info.node not in self.present_at_start
         if info.announcing and (returns or lost_us or newcomer):
             self.healed_partitions += 1
@@ -151,10 +156,10 @@ class LocalInfo:
 
     def update(self, macs: Collection[bytes], lost: Sequence[NodeName], *, announcing: bool) -> bool:
         """Set the content; return whether it needs to be broadcast."""
-        now = (macs, announcing, lost)
-        if now == self._published:
+        content = (macs, announcing, lost)
+        if content == self._published:
             return False
-        self._published = now
+        self._published = content
         self._number += 1
         self.encoded = encode(self._me, macs, announcing=announcing, lost=lost, number=self._number)
         return True

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import ip_address
-from itertools import takewhile
 from types import MappingProxyType
 
 import msgspec
@@ -47,31 +46,40 @@ class StickyTable:
 
     def take(self, addresses: Iterable[IPAddress]) -> Sequence[bytes]:
         """Record that this node starts announcing these IPs; return the messages to broadcast."""
-        mine = {address: self._taken.get(address, 0) + 1 for address in addresses if self.holders.get(address) != self.me}
-        self._taken |= mine
-        if mine:
-            self.holders = MappingProxyType({**self.holders, **dict.fromkeys(mine, self.me)})
-        entries = [(str(address), count) for address, count in mine.items()]
+        new_addresses = [address for address in addresses if self.holders.get(address) != self.me]
+        counts = {address: self._taken.get(address, 0) + 1 for address in new_addresses}
+        self._taken |= counts
+        if counts:
+            self.holders = MappingProxyType({**self.holders, **dict.fromkeys(counts, self.me)})
+        entries = [(str(address), count) for address, count in counts.items()]
         batches = (entries[start : start + ENTRIES_PER_MESSAGE] for start in range(0, len(entries), ENTRIES_PER_MESSAGE))
         return [msgspec.json.encode(_Table({self.me: dict(batch)})) for batch in batches]
 
     def table(self) -> bytes:
         """Return the whole table for a push/pull; empty if it has no entries."""
-        found: dict[str, dict[str, int]] = {}
+        by_node: dict[str, dict[str, int]] = {}
         for address, node in self.holders.items():
-            found.setdefault(node, {})[str(address)] = self._taken[address]
-        return msgspec.json.encode(_Table(found)) if found else b""
+            counts = by_node.setdefault(node, {})
+            counts[str(address)] = self._taken[address]
+        return msgspec.json.encode(_Table(by_node)) if by_node else b""
 
     def learn(self, data: bytes) -> bool:
         """Merge another speaker's entries; return whether anything changed. Other messages are ignored."""
         updates: dict[IPAddress, NodeName] = {}
         for address, node, taken in _entries(data):
             holder = updates.get(address, self.holders.get(address))
-            if holder is None or (taken, _rank(holder, address)) > (self._taken[address], _rank(node, address)):
-                updates[address], self._taken[address] = node, taken
+            if holder is None or self._supersedes(address, node, taken, holder):
+                updates[address] = node
+                self._taken[address] = taken
         if updates:
             self.holders = MappingProxyType({**self.holders, **updates})
         return bool(updates)
+
+    def _supersedes(self, address: IPAddress, node: NodeName, taken: int, holder: NodeName) -> bool:
+        """Return whether an entry wins against the known one: by its count, or else as in an election."""
+        if taken != self._taken[address]:
+            return taken > self._taken[address]
+        return _rank(node, address) < _rank(holder, address)
 
     def prefer(self, address: IPAddress, now: float, *, me: bool) -> None:
         """Record whether this node is currently preferred to the holder of an IP."""
@@ -82,7 +90,11 @@ class StickyTable:
 
     def settled(self, now: float) -> Sequence[IPAddress]:
         """Return the IPs that this node should take now, because it has been preferred for long enough."""
-        due = [address for address, _ in takewhile(lambda one: now - one[1] >= SETTLED_S, self._since.items())]
+        due = []
+        for address, since in self._since.items():
+            if now - since < SETTLED_S:
+                break
+            due.append(address)
         for address in due:
             del self._since[address]
         return due
