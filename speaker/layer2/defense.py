@@ -11,8 +11,8 @@ MetalLB's speakers publish none, so while one is a member or has just left, an u
 from __future__ import annotations
 
 from collections.abc import Mapping
-from itertools import islice, takewhile
-from typing import assert_never
+from itertools import islice
+from typing import TypeVar, assert_never
 
 import msgspec
 
@@ -39,6 +39,8 @@ FORGET_S = 3600.0
 """A conflict is no longer shown after this long without a claim."""
 CLAIMANTS_MAX = 16
 """How many claimants are tracked per IP; the least recent one is evicted."""
+
+_Key = TypeVar("_Key")
 
 
 class Claim(msgspec.Struct, frozen=True):
@@ -123,7 +125,9 @@ class Defense:
                     self._addresses.pop(address, None)
                     self._due.pop(address, None)
                 if self._unknown:
-                    self._unknown = {one: at for one, at in self._unknown.items() if one[0] not in event.addresses}
+                    self._unknown = {
+                        (address, mac): at for (address, mac), at in self._unknown.items() if address not in event.addresses
+                    }
             case Speakers():
                 self._observe(event, now)
             case _:
@@ -133,10 +137,10 @@ class Defense:
     def tick(self, now: float) -> list[Effect]:
         """Defend against the claims that are due, and report claimants that are still unknown."""
         effects: list[Effect] = []
-        for address in [address for address, _ in takewhile(lambda one: one[1] <= now, self._due.items())]:
+        for address in _expired(self._due, now):
             del self._due[address]
             effects += self._evaluate(address, self._addresses[address], now)
-        for address, mac in [one for one, _ in takewhile(lambda one: one[1] <= now, self._unknown.items())]:
+        for address, mac in _expired(self._unknown, now):
             del self._unknown[address, mac]
             if mac not in self._speakers.node_of:
                 effects += self._report(address, mac, now)
@@ -144,16 +148,17 @@ class Defense:
 
     def wake_at(self) -> float | None:
         """When tick() is due next; None if nothing is disputed."""
-        return min((at for queue in (self._due, self._unknown) for at in islice(queue.values(), 1)), default=None)
+        first_deadlines = [*islice(self._due.values(), 1), *islice(self._unknown.values(), 1)]
+        return min(first_deadlines, default=None)
 
     def conflicts(self, now: float) -> Mapping[IPAddress, Mapping[bytes, Conflict]]:
         """The claims of the last hour, by address and MAC address."""
-        found = {}
+        by_address = {}
         for address, known in self._addresses.items():
-            recent = {mac: one for mac, one in known.claimants.items() if now - one.last_s <= FORGET_S}
+            recent = {mac: conflict for mac, conflict in known.claimants.items() if now - conflict.last_s <= FORGET_S}
             if recent:
-                found[address] = recent
-        return found
+                by_address[address] = recent
+        return by_address
 
     def _record(self, claim: Claim, now: float) -> None:
         known = self._addresses.setdefault(claim.address, _Address())
@@ -162,23 +167,30 @@ class Defense:
             oldest = next(iter(known.claimants))  # The most recent claimant is last.
             del known.claimants[oldest]
             known.reported.pop(oldest, None)
-        count = 1 if before is None else before.count + 1
-        since_s = now if before is None or now - before.last_s > PAUSE_MAX_S else before.since_s
-        known.claimants[claim.mac] = Conflict(claim.interface, count, now, since_s, before is not None and before.foreign)
+        if before is None:
+            conflict = Conflict(claim.interface, count=1, last_s=now, since_s=now)
+        else:
+            has_paused = now - before.last_s > PAUSE_MAX_S
+            since_s = now if has_paused else before.since_s
+            conflict = Conflict(claim.interface, before.count + 1, now, since_s, before.foreign)
+        known.claimants[claim.mac] = conflict
         self._due.setdefault(claim.address, now + SETTLE_S)
 
     def _evaluate(self, address: IPAddress, known: _Address, now: float) -> list[Effect]:
         effects: list[Effect] = []
-        recent = {mac: one for mac, one in known.claimants.items() if one.last_s > now - 2 * SETTLE_S}
-        node_of, members = self._speakers.node_of, self._speakers.members or frozenset()
+        recent = {mac: conflict for mac, conflict in known.claimants.items() if conflict.last_s > now - 2 * SETTLE_S}
+        node_of = self._speakers.node_of
+        members = self._speakers.members or frozenset()
         members_only = all(node_of.get(mac) in members for mac in recent)
-        if now - known.defended_at >= (MEMBER_DEFEND_INTERVAL_S if members_only else DEFEND_INTERVAL_S):
+        interval_s = MEMBER_DEFEND_INTERVAL_S if members_only else DEFEND_INTERVAL_S
+        if now - known.defended_at >= interval_s:
             known.defended_at = now
             effects.append(Defend(address))
-        for mac, one in recent.items():
-            claiming_s = one.last_s - one.since_s
+        for mac, conflict in recent.items():
+            claiming_s = conflict.last_s - conflict.since_s
             if mac in node_of:
-                effects += self._report(address, mac, now) if claiming_s >= SPEAKER_REPORT_AFTER_S else ()
+                if claiming_s >= SPEAKER_REPORT_AFTER_S:
+                    effects += self._report(address, mac, now)
             elif claiming_s >= BESIDE_METALLB_AFTER_S or not self._may_be_metallb(now):
                 self._unknown.setdefault((address, mac), now + FOREIGN_AFTER_S)
         return effects
@@ -189,7 +201,8 @@ class Defense:
         members = speakers.members or frozenset()
         if not self._anonymous <= members:
             self._anonymous_left_at = now
-        self._speakers, self._anonymous = speakers, members.difference(speakers.macs, (self._me,))
+        self._speakers = speakers
+        self._anonymous = members.difference(speakers.macs, (self._me,))
 
     def _may_be_metallb(self, now: float) -> bool:
         """Return whether an unknown host may be a MetalLB speaker. One that stops still announces after it has left memberlist."""
@@ -197,12 +210,22 @@ class Defense:
 
     def _report(self, address: IPAddress, mac: bytes, now: float) -> list[Effect]:
         known = self._addresses[address]
-        one = known.claimants.get(mac)
+        conflict = known.claimants.get(mac)
         reported_at, reported_count = known.reported.get(mac, (float("-inf"), 0))
-        if one is None or now - reported_at < REPORT_INTERVAL_S:
+        if conflict is None or now - reported_at < REPORT_INTERVAL_S:
             return []
-        known.reported[mac] = now, one.count
-        known.claimants[mac] = msgspec.structs.replace(one, foreign=mac not in self._speakers.node_of)
-        return [
-            ConflictReport(address, mac, one.interface, self._speakers.node_of.get(mac), one.count, one.count - reported_count)
-        ]
+        speaker = self._speakers.node_of.get(mac)
+        known.reported[mac] = (now, conflict.count)
+        known.claimants[mac] = msgspec.structs.replace(conflict, foreign=speaker is None)
+        new_claims = conflict.count - reported_count
+        return [ConflictReport(address, mac, conflict.interface, speaker, conflict.count, new_claims)]
+
+
+def _expired(deadlines: Mapping[_Key, float], now: float) -> list[_Key]:
+    """Return the keys that are due, of a mapping in deadline order."""
+    keys = []
+    for key, deadline in deadlines.items():
+        if deadline > now:
+            break
+        keys.append(key)
+    return keys

@@ -88,7 +88,7 @@ class Handover:
     @property
     def successors(self) -> Mapping[IPAddress, NodeName]:
         """The successor of each IP that is being handed over."""
-        return {address: one.to for address, one in self._pending.items()}
+        return {address: pending.to for address, pending in self._pending.items()}
 
     def handle(self, event: Event, now: float) -> list[Release]:
         """Handle an event; return the IPs to release."""
@@ -99,8 +99,10 @@ class Handover:
                     known = self._pending.get(address)
                     if known is None or known.to != to:
                         self._pending[address] = _Pending(to, now, address in event.patient)
-                    at, by = self._announcements.get(address, (float("-inf"), None))
-                    if now - at <= EARLY_ANNOUNCEMENT_S and by in {to, None}:
+                    announced_at, announcer = self._announcements.get(address, (float("-inf"), None))
+                    just_announced = now - announced_at <= EARLY_ANNOUNCEMENT_S
+                    may_be_successor = announcer in {to, None}
+                    if just_announced and may_be_successor:
                         released.append(self._release(address, Cause.SUCCESSOR_HEARD, now))
             case Cancel():
                 for address in event.addresses:
@@ -117,9 +119,10 @@ class Handover:
 
     def tick(self, now: float) -> list[Release]:
         """Release the IPs whose successor has timed out."""
-        late = [address for address, one in self._pending.items() if now >= self._deadline(one)]
+        late = [address for address, pending in self._pending.items() if now >= self._deadline(pending)]
         released = [self._release(address, Cause.SUCCESSOR_SILENT, now) for address in late]
-        for address in [address for address, (at, _) in self._announcements.items() if now - at > EARLY_ANNOUNCEMENT_S]:
+        expired = [address for address, (at, _) in self._announcements.items() if now - at > EARLY_ANNOUNCEMENT_S]
+        for address in expired:
             del self._announcements[address]
         if not self._pending:
             self._progress.clear()
@@ -127,17 +130,20 @@ class Handover:
 
     def wake_at(self) -> float | None:
         """When tick() is due next; None if no handover is in progress."""
-        return min((self._deadline(one) for one in self._pending.values()), default=None)
+        return min(map(self._deadline, self._pending.values()), default=None)
 
-    def _deadline(self, one: _Pending) -> float:
-        if one.patient:
-            return one.at + MAX_WAIT_S
-        progress_at = self._progress.get(one.to, one.at)
-        return min(max(one.at, progress_at) + WAIT_S, one.at + MAX_WAIT_S)
+    def _deadline(self, pending: _Pending) -> float:
+        latest = pending.at + MAX_WAIT_S
+        if pending.patient:
+            return latest
+        # A successor with many IPs announces them one after another, so each of its announcements extends the wait.
+        progress_at = self._progress.get(pending.to, pending.at)
+        waiting_since = max(pending.at, progress_at)
+        return min(waiting_since + WAIT_S, latest)
 
     def _release(self, address: IPAddress, cause: Cause, now: float) -> Release:
-        one = self._pending.pop(address)
+        pending = self._pending.pop(address)
         self._announcements.pop(address, None)
         if cause is Cause.SUCCESSOR_HEARD:
-            self._progress[one.to] = now
-        return Release(address, one.to, cause, now - one.at)
+            self._progress[pending.to] = now
+        return Release(address, pending.to, cause, now - pending.at)
