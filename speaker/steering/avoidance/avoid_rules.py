@@ -40,30 +40,46 @@ def render(
     """
     if not backends:
         return Ruleset()
-    chains, maps, elements = {name: [EXPIRED] for name in _HOOKS}, dict[str, str](), defaultdict[str, list[str]](list)
+    chains = {name: [EXPIRED] for name in _HOOKS}
+    maps: dict[str, str] = {}
+    elements: defaultdict[str, list[str]] = defaultdict(list)
     for version, ip in ((4, "ip"), (6, "ip6")):
-        of_family = (front for front in backends if front.address.version == version)
-        keys = {front: f"{front.address} . {front.protocol} . {front.port}" for front in of_family}
-        if not keys:
+        frontends = [frontend for frontend in backends if frontend.address.version == version]
+        if not frontends:
             continue
-        match, choose = f"{ip} daddr . meta l4proto . th dport", f"choose-{ip}"
+        keys = {frontend: f"{frontend.address} . {frontend.protocol} . {frontend.port}" for frontend in frontends}
+        match = f"{ip} daddr . meta l4proto . th dport"
+
+        # Map n has the nth backend of each frontend. One chain tries the maps, from the last to the first.
         for frontend, key in keys.items():
             for n, (address, port) in enumerate(backends[frontend], 1):
                 elements[f"{ip}-{n}"].append(f"{key} : {_text(address)} . {port}")
-        slots = range(max(len(backends[front]) for front in keys), 0, -1)
-        maps |= {f"{ip}-{n}": f"typeof {match} : {ip} daddr . th dport" for n in slots}
-        chains[choose] = [
-            f"meta l4proto {{ tcp, udp }} numgen random mod {n} 0 dnat {ip} to {match} map @{ip}-{n}" for n in slots
-        ]
-        for chain, some in (("own", keys.values()), ("arriving", [keys[front] for front in keys.keys() - own_only])):
-            if some:
-                chains[chain].append(f"{match} {literal(some)} meta mark set meta mark | {MASQUERADE_MARK} goto {choose}")
-        ours = f"ct original {ip} daddr {literal({front.address for front in keys})}"
+        most_backends = max(len(backends[frontend]) for frontend in frontends)
+        choose = f"choose-{ip}"
+        chains[choose] = []
+        for n in range(most_backends, 0, -1):
+            maps[f"{ip}-{n}"] = f"typeof {match} : {ip} daddr . th dport"
+            chains[choose].append(f"meta l4proto {{ tcp, udp }} numgen random mod {n} 0 dnat {ip} to {match} map @{ip}-{n}")
+
+        mark_and_choose = f"meta mark set meta mark | {MASQUERADE_MARK} goto {choose}"
+        chains["own"].append(f"{match} {literal(keys.values())} {mark_and_choose}")
+        keys_for_clients = [keys[frontend] for frontend in keys.keys() - own_only]
+        if keys_for_clients:
+            chains["arriving"].append(f"{match} {literal(keys_for_clients)} {mark_and_choose}")
+        service_ips = {frontend.address for frontend in frontends}
+        ours = f"ct original {ip} daddr {literal(service_ips)}"
         chains["source-nat"].append(f"meta mark & {MASQUERADE_MARK} != 0 {ours} masquerade fully-random")
+
         local = keys.keys() & own_only
-        for pods in (network for network in pod_networks if local and network.version == version):
+        if not local:
+            continue
+        local_keys = [keys[frontend] for frontend in local]
+        local_backends = [address for frontend in local for address, _ in backends[frontend]]
+        family_networks = [network for network in pod_networks if network.version == version]
+        for pods in family_networks:
             # As with kube-proxy, a Pod keeps its source IP for network policies, unless it reaches itself.
-            chains["arriving"].append(f"{ip} saddr {pods} {match} {literal(keys[front] for front in local)} goto {choose}")
-            if hairpins := {f"{pod} . {pod}" for front in local for pod, _ in backends[front] if pod in pods}:
+            chains["arriving"].append(f"{ip} saddr {pods} {match} {literal(local_keys)} goto {choose}")
+            hairpins = {f"{pod} . {pod}" for pod in local_backends if pod in pods}
+            if hairpins:
                 chains["source-nat"].append(f"{ours} {ip} saddr . {ip} daddr {literal(hairpins)} masquerade fully-random")
     return Ruleset(chains, _HOOKS, maps=maps, elements=elements)

@@ -8,7 +8,7 @@ from typing import Final
 from config.model import IPAddress, NodeName, ServiceKey
 from kube.objects import Node
 from metallb_kernel.netfilter.flows import Frontend
-from speaker.decide.health import Check
+from speaker.decide.health import Check, Fault
 from speaker.decide.promises import FORWARD_TO_LOST_S, KEEP_UDP_FLOWS_S
 from speaker.decide.world import World
 from speaker.steering.avoidance import endpoints
@@ -48,34 +48,44 @@ class Avoider:
 
     def step(self, world: World, hosts: Presence, now: float) -> set[tuple[Frontend, IPAddress]]:
         """Update the redirects; return the endpoints whose flows must go."""
-        found = dict.fromkeys(not_forwarding(world), NOT_FORWARDING) | dict.fromkeys(hosts.silent, SILENT)
-        if found or hosts.missing:
-            self._follow(world, hosts, found)
+        reasons = dict.fromkeys(not_forwarding(world), NOT_FORWARDING)
+        reasons |= dict.fromkeys(hosts.silent, SILENT)
+        if reasons or hosts.missing:
+            self._follow(world, hosts, reasons)
         elif self._table is not None:
             self.reset()
-        self._since = {node: now if hosts.cut_off else self._since.get(node, now) for node in self.avoided}
-        ends = {(node, "udp"): at + UDP_AFTER_S[self.avoided[node]] for node, at in self._since.items()}
-        dead = (node for node, why in self.avoided.items() if why == SILENT and node not in hosts.members)
-        # The client's next packet then gets a reset.
-        ends |= {(node, "tcp"): self._since[node] + FORWARD_TO_LOST_S for node in dead}
-        self.wake_at = min((at for at in ends.values() if at > now), default=None)
-        return self._doomed_flows({end for end, at in ends.items() if at <= now})
+
+        # While this node is cut off, the others' silence does not count.
+        counted_since = {} if hosts.cut_off else self._since
+        self._since = {node: counted_since.get(node, now) for node in self.avoided}
+        delete_at: dict[tuple[NodeName, str], float] = {}
+        for node, reason in self.avoided.items():
+            delete_at[node, "udp"] = self._since[node] + UDP_AFTER_S[reason]
+            is_dead = reason == SILENT and node not in hosts.members
+            if is_dead:  # The client's next packet then gets a reset.
+                delete_at[node, "tcp"] = self._since[node] + FORWARD_TO_LOST_S
+        future_times = [at for at in delete_at.values() if at > now]
+        self.wake_at = min(future_times, default=None)
+        due = {flows for flows, at in delete_at.items() if at <= now}
+        return self._doomed_flows(due)
 
     @property
     def is_busy(self) -> bool:
         """Whether `redirects` is out of date, because the last step could not do all the work."""
         return self._table is not None and bool(self._table.pending)
 
-    def _follow(self, world: World, hosts: Presence, found: Mapping[NodeName, str]) -> None:
+    def _follow(self, world: World, hosts: Presence, reasons: Mapping[NodeName, str]) -> None:
         if self._table is None:
             self._table = RedirectTable(self._caches)
-        self.in_use = self._table.observe(world, self._changed, {*found, *hosts.missing})
+        self.in_use = self._table.observe(world, self._changed, {*reasons, *hosts.missing})
         self._changed = set()
-        working = 1 + len(hosts.members - found.keys())
-        majority = len(found.keys() & self.in_use) > working  # Then the fault is probably here.
-        self.avoided = {} if majority or world.me in found else found
+        working_count = 1 + len(hosts.members - reasons.keys())
+        broken_count = len(reasons.keys() & self.in_use)
+        fault_seems_here = broken_count > working_count or world.me in reasons
+        self.avoided = {} if fault_seems_here else reasons
         self._table.avoid(self.avoided.keys())
-        if (redirects := self._table.work()) is not None:
+        redirects = self._table.work()
+        if redirects is not None:
             redirects.pod_networks = endpoints.pod_networks(self._own_node()) if redirects.own_only else ()
             self.redirects = redirects
             self._doomed = None
@@ -95,15 +105,15 @@ class Avoider:
         """Return the flows to these nodes, each with a protocol."""
         if self._doomed is None or due != self._due:
             self._due = due
-            self._doomed = {flow for flow, node in self.redirects.flows.items() if (node, flow[0].protocol) in due}
+            flows = self.redirects.flows.items()
+            self._doomed = {(frontend, ip) for (frontend, ip), node in flows if (node, frontend.protocol) in due}
         return self._doomed
 
 
 def not_forwarding(world: World) -> list[NodeName]:
     """Return the nodes through which probes fail for more than one IP."""
-    return [
-        node
-        for node, health in world.cluster.health.items()
-        for fault in health.faults
-        if fault.check is Check.NOT_FORWARDING and not fault.recovering and fault.single_ip is None
-    ]
+    return [node for node, health in world.cluster.health.items() for fault in health.faults if _stops_forwarding(fault)]
+
+
+def _stops_forwarding(fault: Fault) -> bool:
+    return fault.check is Check.NOT_FORWARDING and not fault.recovering and fault.single_ip is None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
@@ -47,16 +47,26 @@ class Redirects(msgspec.Struct):
 
     def still_valid(self, wanted: Redirects) -> bool:
         """Return whether there are redirects, and all lead only to endpoints that are still wanted."""
-        return bool(self.backends) and all({*some} <= {*wanted.backends.get(key, ())} for key, some in self.backends.items())
+        for frontend, backends in self.backends.items():
+            wanted_backends = wanted.backends.get(frontend, ())
+            if not set(backends).issubset(wanted_backends):
+                return False
+        return bool(self.backends)
 
 
 def pod_networks(node: Node | None) -> tuple[Network, ...]:
     """Return the Pod CIDRs of a Node."""
-    found = []
-    for text in (node.spec.pod_cidrs or ()) if node else ():
+    cidrs = node.spec.pod_cidrs if node else None
+    networks = []
+    for cidr in cidrs or ():
         with suppress(ValueError):  # The API server accepts leading zeros.
-            found.append(ip_network(text, strict=False))
-    return tuple(found)
+            networks.append(ip_network(cidr, strict=False))
+    return tuple(networks)
+
+
+def _endpoints(slices: Iterable[EndpointSlice]) -> Iterator[Endpoint]:
+    for endpoint_slice in slices:
+        yield from endpoint_slice.endpoints or ()
 
 
 def _is_last_resort(endpoint: Endpoint) -> bool:
@@ -66,12 +76,7 @@ def _is_last_resort(endpoint: Endpoint) -> bool:
 
 def nodes_in_use(slices: Iterable[EndpointSlice]) -> set[str | None]:
     """Return the nodes that have an endpoint which kube-proxy may use."""
-    return {
-        endpoint.node_name
-        for part in slices
-        for endpoint in part.endpoints or ()
-        if endpoint.is_ready or _is_last_resort(endpoint)
-    }
+    return {endpoint.node_name for endpoint in _endpoints(slices) if endpoint.is_ready or _is_last_resort(endpoint)}
 
 
 class ServiceRedirects(msgspec.Struct, frozen=True):
@@ -85,8 +90,9 @@ class ServiceRedirects(msgspec.Struct, frozen=True):
 def _endpoint_counts(slices: Iterable[EndpointSlice]) -> Counter[str]:
     """Return the number of endpoints in each IP family. An empty slice counts as one, because it is searched for each port too."""
     counts: Counter[str] = Counter()
-    for part in slices:
-        counts[part.address_type] += len(part.endpoints or ()) or 1
+    for endpoint_slice in slices:
+        endpoints = endpoint_slice.endpoints or ()
+        counts[endpoint_slice.address_type] += max(len(endpoints), 1)
     return counts
 
 
@@ -109,8 +115,10 @@ def redirects_of(
 
     An endpoint that is no longer ready counts too, and so does one that was avoided `before` and is gone: kube-proxy may not know yet.
     """
-    earlier = {flow: node for flow, node in before.redirects.flows.items() if node in avoided} if before else {}
-    if not earlier and not any(endpoint.node_name in avoided for part in slices for endpoint in part.endpoints or ()):
+    flows_before = before.redirects.flows if before else {}
+    earlier = {flow: node for flow, node in flows_before.items() if node in avoided}
+    has_avoided_endpoint = any(endpoint.node_name in avoided for endpoint in _endpoints(slices))
+    if not earlier and not has_avoided_endpoint:
         return None
     key = ServiceKey(service.key)
     meta = service.metadata
@@ -118,42 +126,45 @@ def redirects_of(
     if objection := _objection(service):
         return ServiceRedirects(Redirects(skipped={key: objection}), 0, reference)
     endpoint_counts = _endpoint_counts(slices)
-    size = len(service.spec.ports or ()) * endpoint_counts.total()
+    ports = service.spec.ports or ()
+    size = len(ports) * endpoint_counts.total()
     if limit := _exceeded_limit(endpoint_counts, size):
         return ServiceRedirects(Redirects(skipped={key: limit}, over_limit={key: reference}), 0, reference)
 
-    found = Redirects()
+    redirects = Redirects()
     for address in addresses:
-        parts = [_read(part, avoided) for part in slices if part.address_type == f"IPv{address.version}"]
-        for port in service.spec.ports or ():
-            _add(found, address, port, parts)
+        family = f"IPv{address.version}"
+        parts = [_read(endpoint_slice, avoided) for endpoint_slice in slices if endpoint_slice.address_type == family]
+        for port in ports:
+            _add(redirects, address, port, parts)
     if service.spec.external_traffic_policy == "Local":
-        found.own_only.update(found.backends)
-    elif found.backends:
-        found.steered.add(key)
+        redirects.own_only.update(redirects.backends)
+    elif redirects.backends:
+        redirects.steered.add(key)
     else:
-        found.skipped[key] = "no ready TCP or UDP endpoint would remain"
-    _keep_flows(found, earlier)
-    return ServiceRedirects(found, size, reference)
+        redirects.skipped[key] = "no ready TCP or UDP endpoint would remain"
+    _keep_flows(redirects, earlier)
+    return ServiceRedirects(redirects, size, reference)
 
 
-def _keep_flows(found: Redirects, earlier: Mapping[tuple[Frontend, IPAddress], NodeName]) -> None:
+def _keep_flows(redirects: Redirects, earlier: Mapping[tuple[Frontend, IPAddress], NodeName]) -> None:
     """Add the avoided endpoints that are gone, unless a new Pod has got their IP."""
     live: dict[Frontend, set[IPAddress]] = {}
     for (frontend, address), node in earlier.items():
-        if frontend not in found.backends or (frontend, address) in found.flows:
+        if frontend not in redirects.backends or (frontend, address) in redirects.flows:
             continue
         if frontend not in live:
-            live[frontend] = {ip for ip, _ in found.backends[frontend]}
+            live[frontend] = {ip for ip, _ in redirects.backends[frontend]}
         if address not in live[frontend]:
-            found.flows[frontend, address] = node
+            redirects.flows[frontend, address] = node
 
 
 def combine(by_service: Mapping[ServiceKey, ServiceRedirects]) -> Redirects:
     """Return the redirects of all Services. If there is no room for all, the largest are left to kube-proxy."""
     combined = Redirects()
     room = TARGETS_MAX
-    for key in sorted(by_service, key=lambda key: (by_service[key].size, key)):
+    smallest_first = sorted(by_service, key=lambda key: (by_service[key].size, key))
+    for key in smallest_first:
         redirects = by_service[key].redirects
         room -= by_service[key].size
         if room < 0:
@@ -172,7 +183,8 @@ def _objection(service: Service) -> str:
         return "it has loadBalancerSourceRanges"
     if service.spec.session_affinity == "ClientIP":
         return "it has sessionAffinity"
-    return "another proxy handles it" if OTHER_PROXY_LABEL in (service.metadata.labels or {}) else ""
+    labels = service.metadata.labels or {}
+    return "another proxy handles it" if OTHER_PROXY_LABEL in labels else ""
 
 
 class _Slice(msgspec.Struct, frozen=True):
@@ -184,11 +196,11 @@ class _Slice(msgspec.Struct, frozen=True):
     avoided: dict[IPAddress, NodeName] = {}
 
 
-def _read(part: EndpointSlice, avoided: AbstractSet[str]) -> _Slice:
+def _read(endpoint_slice: EndpointSlice, avoided: AbstractSet[str]) -> _Slice:
     read = _Slice()
-    for port in part.ports or ():
+    for port in endpoint_slice.ports or ():
         read.targets.setdefault((port.name or "", port.protocol), port.port)
-    for endpoint in part.endpoints or ():
+    for endpoint in endpoint_slice.endpoints or ():
         try:
             address = ip_address(endpoint.addresses[0])
         except (IndexError, ValueError):  # The API server accepts leading zeros.
@@ -202,7 +214,7 @@ def _read(part: EndpointSlice, avoided: AbstractSet[str]) -> _Slice:
     return read
 
 
-def _add(found: Redirects, ip: IPAddress, port: ServicePort, parts: Sequence[_Slice]) -> None:
+def _add(redirects: Redirects, ip: IPAddress, port: ServicePort, parts: Sequence[_Slice]) -> None:
     """Add the redirect for one port of one IP, if an endpoint remains."""
     ready: list[Backend] = []
     terminating: list[Backend] = []
@@ -216,5 +228,5 @@ def _add(found: Redirects, ip: IPAddress, port: ServicePort, parts: Sequence[_Sl
     if not live or port.protocol not in {"TCP", "UDP"}:
         return
     frontend = Frontend(ip, port.protocol.lower(), port.port)
-    found.backends[frontend] = tuple(dict.fromkeys(live))  # An endpoint may be in two slices for a while.
-    found.flows |= {(frontend, address): node for address, node in dead.items()}
+    redirects.backends[frontend] = tuple(dict.fromkeys(live))  # An endpoint may be in two slices for a while.
+    redirects.flows |= {(frontend, address): node for address, node in dead.items()}

@@ -51,7 +51,8 @@ class RedirectTable:
 
     def observe(self, world: World, changed: AbstractSet[ServiceKey], troubled: AbstractSet[NodeName]) -> set[str | None]:
         """Follow the `changed` Services; return those of the `troubled` nodes that have an endpoint in use."""
-        self.pending |= dict.fromkeys(key for key in sorted(changed) if key in world.services or key in self._by_service)
+        relevant = [key for key in sorted(changed) if key in world.services or key in self._by_service]
+        self.pending |= dict.fromkeys(relevant)
         if world.cluster.config is not self._world.cluster.config:
             self.pending |= dict.fromkeys(world.services)
         self._world = world
@@ -60,7 +61,8 @@ class RedirectTable:
             changed = {*changed, *self._caches.services_with_slices()}
         for key in changed:
             self._users.subtract(self._in_use.pop(key, ()))
-            if nodes := endpoints.nodes_in_use(self._caches.slices_of(key)) & troubled:
+            nodes = endpoints.nodes_in_use(self._caches.slices_of(key)) & troubled
+            if nodes:
                 self._in_use[key] = nodes
                 self._users.update(nodes)
         return {node for node, count in self._users.items() if count}
