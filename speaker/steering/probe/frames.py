@@ -63,14 +63,15 @@ class Frame(msgspec.Struct, frozen=True):
 
 def node_id(node: Node) -> int:
     """Return a hash of a Node's name and first address, because another cluster on the segment may use the same names."""
-    return int.from_bytes(
-        hashlib.sha256(b"".join((node.name.encode(), *(ip.packed for ip in node.addresses[:1])))).digest()[:8]
-    )
+    first_address = node.addresses[0].packed if node.addresses else b""
+    digest = hashlib.sha256(node.name.encode() + first_address).digest()
+    return int.from_bytes(digest[:8])
 
 
 def encode(frame: Frame) -> bytes:
     """Return the Ethernet frame."""
-    asked = (*frame.asked, *[0] * (ASKED_MAX - len(frame.asked)))
+    padding = (0,) * (ASKED_MAX - len(frame.asked))
+    asked = frame.asked + padding
     body = _BODY.pack(MAGIC, frame.kind, frame.version, frame.unnumbered, frame.arp_flux, frame.number, frame.sender, *asked)
     if frame.kind is Kind.PROBE:
         return frame.destination + frame.source + _datagram(frame.version, body)
@@ -79,19 +80,25 @@ def encode(frame: Frame) -> bytes:
 
 def decode(data: bytes) -> Frame | None:
     """Return the frame; None for any other, and for one from a multicast address, which would make this node flood packets."""
+    destination = data[:6]
+    source = data[6:12]
+    ethertype = int.from_bytes(data[12:14])
     try:
-        magic, kind, version, unnumbered, arp_flux, number, sender, *asked = _BODY.unpack_from(
-            data, BODY_OFFSET[int.from_bytes(data[12:14])]
-        )
-        frame = Frame(
-            data[:6], data[6:12], Kind(kind), version, unnumbered, number, sender, tuple(filter(None, asked)), arp_flux
-        )
+        body = _BODY.unpack_from(data, BODY_OFFSET[ethertype])
+        magic, kind, version, unnumbered, arp_flux, number, sender, *padded_asked = body
+        asked = tuple(node for node in padded_asked if node)
+        frame = Frame(destination, source, Kind(kind), version, unnumbered, number, sender, asked, arp_flux)
     except (KeyError, ValueError, struct.error):
         return None
-    return frame if magic == MAGIC and not frame.source[0] & 1 else None
+    from_multicast = source[0] & 1
+    if magic != MAGIC or from_multicast:
+        return None
+    return frame
 
 
 def _datagram(version: int, body: bytes) -> bytes:
     ends = FOREIGN[version].packed + EVERY_HOST[version].packed
     udp = struct.pack("!HHHxx", PORT, PORT, 8 + len(body)) + body
-    return ip.packet(ends, _UDP, ip.with_checksum(udp, 6, ip.pseudo_header(ends, _UDP, udp), zero=0xFFFF), ttl=1)
+    pseudo_header = ip.pseudo_header(ends, _UDP, udp)
+    checksummed = ip.with_checksum(udp, 6, pseudo_header, zero=0xFFFF)  # In UDP, 0 means that there is no checksum.
+    return ip.packet(ends, _UDP, checksummed, ttl=1)

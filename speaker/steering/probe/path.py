@@ -16,12 +16,16 @@ from speaker.steering.probe.frames import ASKED_MAX, BROADCAST, Frame, Kind
 
 PERIOD_S: Final = 60.0
 """The time between two tests. Some networks log every foreign source IP."""
-FAST_S, SLOW_S, UNANSWERED_S = 0.1, 1.0, 10.0
-FAST_ATTEMPTS, SLOW_ATTEMPTS = 10, 50
+FAST_S: Final = 0.1
+SLOW_S: Final = 1.0
+UNANSWERED_S: Final = 10.0
+FAST_ATTEMPTS: Final = 10
+SLOW_ATTEMPTS: Final = 50
 """The attempts of a test follow each other fast, then slowly, and in the end every UNANSWERED_S."""
 DISCOVERIES: Final = 3
 """How many answered attempts ask for all MAC addresses, in case an answer is lost."""
-DROPPED_MAX, UNANSWERED_MAX = 8, 14
+DROPPED_MAX: Final = 8
+UNANSWERED_MAX: Final = 14
 BENEFIT: Final = 3
 """A link that has passed needs this many times as many failures, because a false alarm would then break connections."""
 SILENT_ATTEMPTS: Final = 3
@@ -46,16 +50,20 @@ class Path:
     """
 
     def __init__(self, link: Link, version: int, now: float, *, probing: bool) -> None:
-        self.link, self.version = link, version
+        self.link = link
+        self.version = version
         self.verdict = Verdict.UNTESTED
         self.macs: dict[int, bytes] = {}
         """The peers that cannot be reached by IP, because they or this node have no address on the link."""
         self.exact_macs: dict[int, bytes] = {}
         """The peers whose IP may resolve to another of their interfaces, which has no rules."""
         self._arp_flux = False
-        self.due_at = self._sent_at = now
-        self._probing, self._expected = probing, False
-        self._number = self._answered_number = 0
+        self.due_at = now
+        self._sent_at = now
+        self._probing = probing
+        self._expected = False
+        self._number = 0
+        self._answered_number = 0
         self._unanswered_in_contact = 0
         self._discoveries = DISCOVERIES
         self._last_heard: Frame | None = None
@@ -63,9 +71,12 @@ class Path:
 
     def _begin_test(self) -> None:
         self._testing = True
-        self._attempts = self._dropped = self._unanswered = 0
+        self._attempts = 0
+        self._dropped = 0
+        self._unanswered = 0
         self._asked: set[int] = set()
         self._probed: dict[int, int] = {}
+        """For each peer, the number of the attempt in which it was last sent a probe."""
 
     @property
     def unnumbered(self) -> bool:
@@ -99,13 +110,19 @@ class Path:
     def set_link(self, link: Link, now: float) -> None:
         """Test again if the link has changed. What is known stays in effect meanwhile."""
         if link != self.link:
-            self.link, self.due_at, self._discoveries = link, now, DISCOVERIES
+            self.link = link
+            self._discover(now)
             self._begin_test()
 
     def set_arp_flux(self, now: float, *, possible: bool) -> None:
         """Tell all peers if it changes whether another interface may answer ARP for this one."""
         if possible != self._arp_flux:
-            self._arp_flux, self.due_at, self._discoveries = possible, now, DISCOVERIES
+            self._arp_flux = possible
+            self._discover(now)
+
+    def _discover(self, now: float) -> None:
+        self._discoveries = DISCOVERIES
+        self.due_at = now
 
     def hurry(self) -> None:
         """Make the next attempt soon if no peer has answered so far, because now one might."""
@@ -126,36 +143,56 @@ class Path:
             self._unanswered_in_contact = 0
         elif self._unanswered and heard_at > self._sent_at:
             self._unanswered_in_contact += 1
-        routine, last = self._resting, self._last_heard
-        if routine:
+        is_routine = self._resting
+        if is_routine:
             self._begin_test()
         self._number += 1
-        self._attempts = 1 if expected and not self._expected else self._attempts + 1
+        newly_expected = expected and not self._expected
+        self._attempts = 1 if newly_expected else self._attempts + 1
         self._expected = expected
-        self._unanswered = self._unanswered + 1 if expected and self._probing else 0
+        awaits_answer = expected and self._probing
+        self._unanswered = self._unanswered + 1 if awaits_answer else 0
         if self._unanswered > self._limit(UNANSWERED_MAX) and self.verdict is not Verdict.FILTERED:
             self.verdict = Verdict.UNANSWERED
-        pause_s = FAST_S if self._attempts <= FAST_ATTEMPTS else SLOW_S if self._attempts <= SLOW_ATTEMPTS else UNANSWERED_S
-        self._sent_at, self.due_at = now, now + (pause_s if expected or self._attempts <= FAST_ATTEMPTS else PERIOD_S)
+        self._sent_at = now
+        self.due_at = now + self._pause_s()
 
-        answered = list(self._probed) or ([] if last is None else [last.sender])
-        kept = ASKED_MAX if self._attempts <= FAST_ATTEMPTS else ASKED_MAX - 1  # They may all have died since.
-        destination, asked = BROADCAST, answered[:kept]
-        if last is not None and routine and self.verdict is Verdict.PASSES:
+        destination = BROADCAST
+        asked = self._peers_to_ask_again()
+        if self._last_heard is not None and is_routine and self.verdict is Verdict.PASSES:
             # A broadcast also reaches a peer that has missed this node's MAC address.
-            destination = BROADCAST if self.macs or self._arp_flux else last.source
+            needs_broadcast = self.macs or self._arp_flux
+            destination = BROADCAST if needs_broadcast else self._last_heard.source
         elif peers:
             count = ASKED_MAX - len(asked)
-            asked += (peers[((self._number - 1) * count + offset) % len(peers)] for offset in range(count))
+            start = (self._number - 1) * count
+            asked += [peers[position % len(peers)] for position in range(start, start + count)]
         self._asked.update(asked)
         kind = Kind.DISCOVER if self._discoveries else Kind.HELLO
-        return Frame(
-            destination, self.link.mac, kind, self.version, self.unnumbered, self._number, me, tuple(asked), self._arp_flux
-        )
+        return self._frame(destination, kind, self._number, me, tuple(asked))
+
+    def _pause_s(self) -> float:
+        """Return the time until the next attempt."""
+        if self._attempts <= FAST_ATTEMPTS:
+            return FAST_S
+        if not self._expected:
+            return PERIOD_S
+        return SLOW_S if self._attempts <= SLOW_ATTEMPTS else UNANSWERED_S
+
+    def _peers_to_ask_again(self) -> list[int]:
+        """Return peers that have answered. After the fast attempts they leave room for another, since they may all have died."""
+        answered = list(self._probed)
+        if not answered and self._last_heard is not None:
+            answered = [self._last_heard.sender]
+        room = ASKED_MAX if self._attempts <= FAST_ATTEMPTS else ASKED_MAX - 1
+        return answered[:room]
+
+    def _frame(self, destination: bytes, kind: Kind, number: int, me: int, asked: tuple[int, ...] = ()) -> Frame:
+        return Frame(destination, self.link.mac, kind, self.version, self.unnumbered, number, me, asked, self._arp_flux)
 
     def received(self, me: int, frame: Frame) -> Frame | None:
         """Handle a peer's frame."""
-        by_mac, reply = self.unnumbered or frame.unnumbered, None
+        by_mac = self.unnumbered or frame.unnumbered
         if by_mac or frame.sender in self.macs:
             self.macs[frame.sender] = frame.source
         if frame.arp_flux:
@@ -164,36 +201,49 @@ class Path:
             self.exact_macs.pop(frame.sender, None)
         if self._testing:
             self._last_heard = frame
+        reply = None
         match frame.kind:
             case Kind.HELLO | Kind.DISCOVER:
                 self.hurry()
-                reply = Kind.HERE if me in frame.asked or ((by_mac or self._arp_flux) and frame.kind is Kind.DISCOVER) else None
+                sender_needs_mac = frame.kind is Kind.DISCOVER and (by_mac or self._arp_flux)
+                if me in frame.asked or sender_needs_mac:
+                    reply = Kind.HERE
             case Kind.HERE:
                 reply = Kind.PROBE if self._answered(frame) else None
             case Kind.PROBE:
                 reply = Kind.RECEIVED
             case Kind.RECEIVED if frame.sender in self._probed:
-                self.verdict, self._testing = Verdict.PASSES, False
+                self._end_test(Verdict.PASSES)
         if self._resting:
             self.due_at = self._sent_at + PERIOD_S
         elif frame.kind is Kind.HERE:
             self.due_at = self._sent_at + FAST_S
         if reply is None:
             return None
-        return Frame(frame.source, self.link.mac, reply, self.version, self.unnumbered, frame.number, me, (), self._arp_flux)
+        return self._frame(frame.source, reply, frame.number, me)
+
+    def _end_test(self, verdict: Verdict) -> None:
+        self.verdict = verdict
+        self._testing = False
 
     def _answered(self, frame: Frame) -> bool:
         """Record that a peer is there; return whether to send it a probe."""
         self._unanswered = 0
         self._unanswered_in_contact = 0
-        if self._discoveries and self._answered_number < frame.number <= self._number:
-            self._discoveries, self._answered_number = self._discoveries - 1, frame.number
-        self._testing &= self._probing
-        if not self._testing or frame.sender not in self._asked or frame.number <= self._probed.get(frame.sender, 0):
+        first_answer_to_attempt = self._answered_number < frame.number <= self._number
+        if self._discoveries and first_answer_to_attempt:
+            self._discoveries -= 1
+            self._answered_number = frame.number
+        if not self._probing:
+            self._testing = False
+        answers_later_attempt = frame.number > self._probed.get(frame.sender, 0)
+        if not self._testing or frame.sender not in self._asked or not answers_later_attempt:
             return False
-        self._dropped += frame.sender in self._probed
-        if self._dropped >= (1 if self.verdict is Verdict.FILTERED else self._limit(DROPPED_MAX)):
-            self.verdict, self._testing = Verdict.FILTERED, False
+        if frame.sender in self._probed:  # It is alive, and has not confirmed the earlier probe.
+            self._dropped += 1
+        dropped_max = 1 if self.verdict is Verdict.FILTERED else self._limit(DROPPED_MAX)
+        if self._dropped >= dropped_max:
+            self._end_test(Verdict.FILTERED)
             return False
         self._probed[frame.sender] = self._number
         return True

@@ -53,7 +53,9 @@ def summarize(
         for span in target.ranges:
             links[span].append(key)
     failed = frozenset(key for key, path in paths.items() if path.verdict in _PROBLEMS)
-    unproven, unnumbered, at_fault = [], [], defaultdict[Verdict, set[Key]](set)
+    unproven = []
+    unnumbered = []
+    at_fault: defaultdict[Verdict, set[Key]] = defaultdict(set)
     for span, keys in links.items():
         passes = any(paths[key].verdict is Verdict.PASSES for key in keys)
         doubtful = [key for key in keys if not passes or paths[key].verdict is Verdict.FILTERED]
@@ -65,15 +67,21 @@ def summarize(
             unnumbered.append(span)
     untested = {key for key in at_fault[Verdict.UNTESTED] if targets[key].nodes}
     problem_links = at_fault[Verdict.FILTERED] | at_fault[Verdict.UNANSWERED]
+    problems = [text.format(_named(at_fault[verdict])) for verdict, text in _PROBLEMS.items() if at_fault[verdict]]
+    layer2_failed = any(targets[key].layer2 for key in problem_links)
     return Results(
-        failed,
-        {key: {names[peer]: mac for peer, mac in path.macs.items()} for key, path in paths.items() if path.macs},
-        Evidence(range_ids(unproven), range_ids(unnumbered), proven=_proven_subnets(targets, paths)),
-        "; ".join(text.format(_named(at_fault[verdict])) for verdict, text in _PROBLEMS.items() if at_fault[verdict]),
-        f"no other speaker has confirmed a steering probe on {_named(untested)}" if untested else "",
-        {key: {names[peer]: mac for peer, mac in path.exact_macs.items()} for key, path in paths.items() if path.exact_macs},
-        only_bgp_failed=bool(problem_links) and not any(targets[key].layer2 for key in problem_links),
+        failed=failed,
+        macs={key: _by_name(path.macs, names) for key, path in paths.items() if path.macs},
+        evidence=Evidence(range_ids(unproven), range_ids(unnumbered), proven=_proven_subnets(targets, paths)),
+        problem="; ".join(problems),
+        untested=f"no other speaker has confirmed a steering probe on {_named(untested)}" if untested else "",
+        exact_macs={key: _by_name(path.exact_macs, names) for key, path in paths.items() if path.exact_macs},
+        only_bgp_failed=bool(problem_links) and not layer2_failed,
     )
+
+
+def _by_name(macs: Mapping[int, bytes], names: Mapping[int, NodeName]) -> dict[NodeName, bytes]:
+    return {names[peer]: mac for peer, mac in macs.items()}
 
 
 def _proven_subnets(targets: Mapping[Key, Target], paths: Mapping[Key, Path]) -> tuple[int, ...]:

@@ -57,7 +57,8 @@ class Probes:
         self._heard_at = heard_at
         self._enabled = enabled
         self._now = asyncio.get_running_loop().time
-        self._wake, self._started = asyncio.Event(), asyncio.Event()
+        self._wake = asyncio.Event()
+        self._started = asyncio.Event()
         self._inputs: tuple[object, ...] = ()
         self._ids: Mapping[NodeName, int] = {}
         self._names: Mapping[int, NodeName] = {}
@@ -74,12 +75,14 @@ class Probes:
 
     def follow(self, world: World) -> None:
         """Take note of the world, once the caches have synced."""
-        before, self._world = self._world, world
+        before = self._world
+        self._world = world
         self._started.set()
         pools_before = self._routed_pools
-        if world.services is not before.services or world.cluster.config is not before.cluster.config:
+        config_changed = world.cluster.config is not before.cluster.config
+        if config_changed or world.services is not before.services:
             annotated = [service for service in world.services.values() if service.direct_return]
-            if annotated != self._annotated or world.cluster.config is not before.cluster.config:
+            if config_changed or annotated != self._annotated:
                 self._annotated = annotated
                 self._routed_pools = targets.routed_pools(world)
         if world.cluster is not before.cluster or world.links is not before.links or self._routed_pools != pools_before:
@@ -102,16 +105,19 @@ class Probes:
                 self._summarize()
                 if all(path.settled for path in active.values()):
                     self.settled.set()
-                await wait_until(self._wake, min([self._routes_due_at, *(path.due_at for path in active.values())]))
+                attempt_times = [path.due_at for path in active.values()]
+                await wait_until(self._wake, min([self._routes_due_at, *attempt_times]))
         finally:
             self.settled.set()  # An error here must not keep the speaker from joining.
             self._inputs = ()
             while self._ports:
-                self._ports.popitem()[1].close()
+                _, port = self._ports.popitem()
+                port.close()
 
     def _sync(self) -> None:
         """A path lasts as long as its interface, because connections may still drain where nothing is announced any more."""
-        world, now = self._world, self._now()
+        world = self._world
+        now = self._now()
         inputs = (world.cluster.config, world.cluster.nodes, world.links, self._routed_pools)
         if inputs == self._inputs:
             return
@@ -136,8 +142,9 @@ class Probes:
                 self._ports.pop(key).close()
                 del self._tapped[key]
         for key, target in self._targets.items():
-            path = self._paths.setdefault(key, Path(target.link, key[1], now, probing=self._enabled))
-            path.set_arp_flux(now, possible=self._enabled and path.version == 4 and self._may_have_arp_flux(target.link))
+            path = self._paths.setdefault(key, Path(target.link, target.version, now, probing=self._enabled))
+            probes_ipv4 = self._enabled and path.version == 4
+            path.set_arp_flux(now, possible=probes_ipv4 and self._may_have_arp_flux(target.link))
             self._open(key)
 
     def _follow_sessions(self) -> None:
@@ -151,10 +158,10 @@ class Probes:
 
     def _may_have_arp_flux(self, link: Link) -> bool:
         """Only a node that announces an IP learns which of its interfaces share a segment, so any may."""
-        others = (other for other in self._world.links if other.carrier and interfaces.unusable_reason(other) is None)
-        return not link.routed_elsewhere and any(
-            reverse_path.arp_flux([(link, other)], self._host.read_sysctl) for other in others
-        )
+        live_links = [other for other in self._world.links if other.carrier]
+        usable_links = (other for other in live_links if interfaces.unusable_reason(other) is None)
+        fluxes = (reverse_path.arp_flux([(link, other)], self._host.read_sysctl) for other in usable_links)
+        return not link.routed_elsewhere and any(fluxes)
 
     def _bridge_ports(self, key: Key) -> list[Link]:
         """Return the oldest, because the uplinks come before the ports of virtual machines, and each costs a socket."""
@@ -164,46 +171,57 @@ class Probes:
 
     def _open(self, key: Key) -> ProbePort | None:
         if key not in self._ports:
+            interface, version = key
+            receive = partial(self._received, key)
             try:
                 self._tapped[key] = self._bridge_ports(key)
-                self._ports[key] = self._open_port(
-                    self._paths[key].link, key[1], partial(self._received, key), self._tapped[key]
-                )
+                self._ports[key] = self._open_port(self._paths[key].link, version, receive, self._tapped[key])
             except OSError as error:
                 if self._logged != str(error):
                     self._logged = str(error)
-                    get_logger("steering").warning("steering_probes_not_sent", interface=key[0], error=str(error))
+                    get_logger("steering").warning("steering_probes_not_sent", interface=interface, error=str(error))
         return self._ports.get(key)
 
     def _attempt(self, key: Key) -> None:
         """Each node begins with those that follow it by name, so that none has to answer all."""
-        me, target = self._world.me, self._targets[key]
+        me = self._world.me
+        target = self._targets[key]
         witnesses = list(targets.witnesses(target, self._world))
-        peers = [self._ids[peer] for peer in sorted(witnesses or target.nodes, key=lambda node: (node < me, node))]
+        candidates = witnesses or target.nodes
+        successors_first = sorted(candidates, key=lambda node: (node < me, node))
+        peers = [self._ids[peer] for peer in successors_first]
         frame = self._paths[key].attempt(self._ids[me], peers, self._now(), expected=bool(witnesses), heard_at=self._heard_at())
         if port := self._open(key):
             port.send(frames.encode(frame))
 
     def _received(self, key: Key, data: bytes) -> None:
-        frame, path, me = frames.decode(data), self._paths[key], self._ids.get(self._world.me)
+        frame = frames.decode(data)
+        path = self._paths[key]
+        me = self._ids.get(self._world.me)
         if frame is None or me is None or frame.version != path.version or frame.sender not in self._names:
             return
-        before = path.verdict, path.silent, path.due_at, path.macs.get(frame.sender), path.exact_macs.get(frame.sender)
+        before = _observable_state(path, frame.sender)
         if reply := path.received(me, frame):
             self._ports[key].send(frames.encode(reply))
-        if before != (path.verdict, path.silent, path.due_at, path.macs.get(frame.sender), path.exact_macs.get(frame.sender)):
+        if _observable_state(path, frame.sender) != before:
             self._wake.set()
 
     async def _check_routes(self) -> None:
         self._routes_due_at = self._now() + ROUTE_CHECK_S
-        before, self._route_failures = self._route_failures, Counter()
-        for version in {version for _, version in self._targets} if self._enabled else ():
+        failures_before = self._route_failures
+        self._route_failures = Counter()
+        if not self._enabled:
+            return
+        versions = {version for _, version in self._targets}
+        for version in versions:
             try:
-                found = await self._host.routing.return_route(FOREIGN[version], in_doubt=self._has_lost_routers())
+                route = await self._host.routing.return_route(FOREIGN[version], in_doubt=self._has_lost_routers())
             except OSError:  # That says nothing about the route.
                 continue
-            if found is not ReturnRoute.USABLE:
-                self._route_failures[version] = UNRESOLVED_MAX if found is ReturnRoute.MISSING else before[version] + 1
+            if route is ReturnRoute.MISSING:
+                self._route_failures[version] = UNRESOLVED_MAX  # This needs no confirmation.
+            elif route is not ReturnRoute.USABLE:
+                self._route_failures[version] = failures_before[version] + 1
 
     def _has_lost_routers(self) -> bool:
         """Return whether this node shares BGP IPs, but all its sessions are down. Its gateway may then be gone too."""
@@ -212,20 +230,28 @@ class Probes:
             return False
         return bool(health.peers_down) and not health.bgp
 
+    def _is_awaited(self, key: Key) -> bool:
+        """Return whether a link is untested although a peer should answer there."""
+        path = self._paths[key]
+        is_being_tested = self._enabled and path.verdict is Verdict.UNTESTED and path.sends
+        return is_being_tested and any(targets.witnesses(self._targets[key], self._world))
+
     def _summarize(self) -> None:
-        untested = (key for key in self._targets if self._enabled and self._paths[key].verdict is Verdict.UNTESTED)
-        awaited = {
-            key for key in untested if self._paths[key].sends and any(targets.witnesses(self._targets[key], self._world))
-        }
+        awaited = {key for key in self._targets if self._is_awaited(key)}
         for key in awaited:
             self._paths[key].hurry()
-        found = summarize(self._targets, self._paths, self._names, awaited)
-        unrouted = tuple(sorted(version for version, count in self._route_failures.items() if count >= UNRESOLVED_MAX))
-        untested_why = found.untested if self._enabled else "steering probes are turned off"
+        summary = summarize(self._targets, self._paths, self._names, awaited)
+        unrouted = sorted(version for version, count in self._route_failures.items() if count >= UNRESOLVED_MAX)
+        untested_why = summary.untested if self._enabled else "steering probes are turned off"
         silent = {name for (name, _), path in self._paths.items() if path.silent}
-        unplugged = targets.unplugged_subnets(self._world, silent).intersection(found.evidence.proven)
-        evidence = replace(found.evidence, unrouted=unrouted, unplugged=tuple(sorted(unplugged)))
-        found = replace(found, evidence=evidence, untested=untested_why)
-        if found != self.results:
-            self.results = found
+        unplugged = targets.unplugged_subnets(self._world, silent).intersection(summary.evidence.proven)
+        evidence = replace(summary.evidence, unrouted=tuple(unrouted), unplugged=tuple(sorted(unplugged)))
+        results = replace(summary, evidence=evidence, untested=untested_why)
+        if results != self.results:
+            self.results = results
             self._changed()
+
+
+def _observable_state(path: Path, peer: int) -> tuple[object, ...]:
+    """Return what a peer's frame can change that run() must act on."""
+    return path.verdict, path.silent, path.due_at, path.macs.get(peer), path.exact_macs.get(peer)

@@ -41,11 +41,13 @@ class Port:
 
     def __init__(self, link: Link, version: int, receive: Callable[[bytes], None], bridge_ports: Sequence[Link] = ()) -> None:
         self._receive = receive
-        ethertype, loop = IP_ETHERTYPE[version], asyncio.get_running_loop()
+        ethertype = IP_ETHERTYPE[version]
+        loop = asyncio.get_running_loop()
         # No client's packet has this destination, whatever its payload.
         to_every_host = bpf.LOAD_WORD, _DESTINATION_OFFSET[version], int.from_bytes(EVERY_HOST[version].packed[:4])
-        to_link = (bpf.LOAD_WORD, 0, int.from_bytes(link.mac[:4])), (bpf.LOAD_HALF, 4, int.from_bytes(link.mac[4:]))
-        probes = bpf.matching(*_ours(ethertype), to_every_host, *to_link)
+        mac_start = (bpf.LOAD_WORD, 0, int.from_bytes(link.mac[:4]))
+        mac_end = (bpf.LOAD_HALF, 4, int.from_bytes(link.mac[4:]))
+        probes = bpf.matching(*_ours(ethertype), to_every_host, mac_start, mac_end)
         others = bpf.restrict_to_link(bpf.matching(*_ours(ETHERTYPE)), link.index)
         with ExitStack() as stack:
             self._probes = stack.enter_context(sockets.listen(link.name, ethertype, bpf.restrict_to_link(probes, link.index)))
@@ -64,8 +66,10 @@ class Port:
 
     def send(self, frame: bytes) -> None:
         """Send a frame. An error is one more way to lose it."""
+        ethertype = int.from_bytes(frame[12:14])
+        through = self._others if ethertype == ETHERTYPE else self._probes
         with suppress(OSError):
-            (self._others if int.from_bytes(frame[12:14]) == ETHERTYPE else self._probes).send(frame)
+            through.send(frame)
 
     def _read(self) -> None:
         """Probes come first: one would count as dropped if a later frame were answered before it."""

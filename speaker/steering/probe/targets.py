@@ -110,21 +110,35 @@ def unplugged_subnets(world: World, silent: Container[InterfaceName] = ()) -> se
 
 def _layer2_targets(world: World) -> dict[Key, Target]:
     """Return the links on which packets for the pools of this node's L2Advertisements are expected."""
-    index, found = election.cluster_index(world.cluster), dict[Key, Target]()
+    index = election.cluster_index(world.cluster)
+    by_key: dict[Key, Target] = {}
     for pool in world.cluster.config.pools.values():
-        advertisements = index.advertisements.get(pool.name, ())
-        nodes = set[NodeName]().union(*(index.selected_nodes[advert.name] for advert in advertisements))
+        nodes: set[NodeName] = set()
+        patterns: list[str] = []
+        for advertisement in index.advertisements.get(pool.name, ()):
+            nodes.update(index.selected_nodes[advertisement.name])
+            patterns += advertisement.interfaces
         if world.me not in nodes or len(world.cluster.nodes) == 1:
             continue
         links = arrival.announcing_links(pool, world)
         for span in pool.ranges:
-            inner = (subnet.network_address for link in links for subnet in link.subnets if subnet.network_address in span)
-            for link in dict.fromkeys(link for ip in (span.first, span.last, *inner) for link in arrival.links_for(ip, links)):
-                target = found.setdefault((link.name, span.first.version), Target(link, span.first.version))
+            version = span.first.version
+            for link in _arrival_links(span, links):
+                target = by_key.setdefault((link.name, version), Target(link, version))
                 target.ranges.append(span)
                 target.nodes |= nodes - {world.me}
-                target.named |= any(fnmatchcase(link.name, name) for advert in advertisements for name in advert.interfaces)
-    return found
+                target.named |= any(fnmatchcase(link.name, pattern) for pattern in patterns)
+    return by_key
+
+
+def _arrival_links(span: AddressRange, links: list[Link]) -> list[Link]:
+    """Return the links on which a range's packets are expected, judged by its ends and by each subnet that begins in it."""
+    subnet_starts = [subnet.network_address for link in links for subnet in link.subnets]
+    inner_samples = [address for address in subnet_starts if address in span]
+    expected: list[Link] = []
+    for address in (span.first, span.last, *inner_samples):
+        expected += arrival.links_for(address, links)
+    return list(dict.fromkeys(expected))
 
 
 def witnesses(target: Target, world: World) -> Iterator[NodeName]:
@@ -141,5 +155,7 @@ def witnesses(target: Target, world: World) -> Iterator[NodeName]:
             continue
         if any(fault.check in {Check.NO_CARRIER, Check.NO_INTERFACE, Check.UNREACHABLE} for fault in health.faults):
             continue
-        if any(map(health.address_in, subnets)) if subnets else target.named:
+        has_address_there = any(map(health.address_in, subnets))
+        should_be_on_link = has_address_there if subnets else target.named
+        if should_be_on_link:
             yield node
