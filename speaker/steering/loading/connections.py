@@ -26,10 +26,11 @@ async def seed(table: NftTable, conntrack: Conntrack, buckets: Buckets, policies
             if not flow.ended:
                 name, element = forward_rules.element(flow, policies[flow.address])
                 elements[name].append(element)
-        for name in [name for name, some in elements.items() if len(some) >= ELEMENTS_AT_ONCE]:
+        full_sets = [name for name, batch in elements.items() if len(batch) >= ELEMENTS_AT_ONCE]
+        for name in full_sets:
             await table.add(name, elements.pop(name))
-    for name, some in elements.items():
-        await table.add(name, some)
+    for name, batch in elements.items():
+        await table.add(name, batch)
 
 
 async def addresses_in_use(conntrack: Conntrack, addresses: Collection[IPAddress]) -> set[IPAddress]:
@@ -51,18 +52,29 @@ async def count(
     stale: dict[str, set[int]] = {"open": set(), "opening": set()}
     async for flows in _flows_in(conntrack, buckets, policies):
         live = {flow.fingerprint: flow for flow in flows if not flow.ended}
-        in_use = table.contains("open", live)
-        for flow in (live[key] for key in in_use | table.contains("closing", live.keys() - in_use)):
-            counts[flow.address][flow.bucket(by_client=policies[flow.address].by_client)] += 1
+        open_keys = table.contains("open", live)
+        closing_keys = table.contains("closing", live.keys() - open_keys)
+        for key in open_keys | closing_keys:
+            flow = live[key]
+            counts[flow.address][_bucket(flow, policies)] += 1
         reset = {flow.fingerprint for flow in flows if flow.state == "CLOSE"}
-        for name, found in stale.items():
-            if len(found) < ELEMENTS_AT_ONCE:
-                found.update(table.contains(name, reset - table.contains("closing", reset)))
-    for name, found in stale.items():
-        await table.discard(name, found)
+        for name, stale_keys in stale.items():
+            if len(stale_keys) < ELEMENTS_AT_ONCE:
+                unnoticed = reset - table.contains("closing", reset)
+                stale_keys.update(table.contains(name, unnoticed))
+    for name, stale_keys in stale.items():
+        await table.discard(name, stale_keys)
     return counts
 
 
+def _bucket(flow: Flow, policies: Mapping[IPAddress, Policy]) -> int:
+    return flow.bucket(by_client=policies[flow.address].by_client)
+
+
 async def _flows_in(conntrack: Conntrack, buckets: Buckets, policies: Mapping[IPAddress, Policy]) -> AsyncIterator[list[Flow]]:
+    def is_wanted(flow: Flow) -> bool:
+        bit = 1 << _bucket(flow, policies)
+        return bool(buckets[flow.address] & bit)
+
     async for flows in conntrack.flows_to(buckets):
-        yield [flow for flow in flows if buckets[flow.address] >> flow.bucket(by_client=policies[flow.address].by_client) & 1]
+        yield [flow for flow in flows if is_wanted(flow)]

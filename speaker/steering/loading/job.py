@@ -9,7 +9,8 @@ from typing import Final
 from metallb_kernel.timer import wait_until
 from telemetry.log import get_logger
 
-FIRST_RETRY_S, LONGEST_RETRY_S = 1 / 16, 10.0
+FIRST_RETRY_S: Final = 1 / 16
+LONGEST_RETRY_S: Final = 10.0
 QUIET_RETRIES: Final = 4
 """How often something may fail in a row before it is reported."""
 
@@ -20,11 +21,14 @@ class Job:
     def __init__(self, what: str, work: Callable[[], Awaitable[float | None]], changed: Callable[[], None]) -> None:
         self.wake = asyncio.Event()
         self.problem = ""
-        self._what, self._work, self._changed = what, work, changed
+        self._what = what
+        self._work = work
+        self._changed = changed
 
     async def run(self) -> None:
         """Run until cancelled, with exponential backoff after a failure."""
-        failures, pause_s = 0, FIRST_RETRY_S
+        failures = 0
+        pause_s = FIRST_RETRY_S
         while True:
             self.wake.clear()
             try:
@@ -33,9 +37,11 @@ class Job:
                 if failures >= QUIET_RETRIES:
                     self._report(f"cannot {self._what}: {error}")
                 await asyncio.sleep(pause_s)
-                failures, pause_s = failures + 1, min(2 * pause_s, LONGEST_RETRY_S)
+                failures += 1
+                pause_s = min(2 * pause_s, LONGEST_RETRY_S)
             else:
-                failures, pause_s = 0, FIRST_RETRY_S
+                failures = 0
+                pause_s = FIRST_RETRY_S
                 self._report("")
                 await wait_until(self.wake, again_at)
 

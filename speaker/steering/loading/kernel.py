@@ -35,7 +35,8 @@ class Kernel:
 
     def __init__(self, forwarder: Forwarder, changed: Callable[[], None], host: HostKernel, proxy: ProxyClient) -> None:
         self.checked = asyncio.Event()
-        self.forwarding_problem = self.avoidance_problem = "it is starting"
+        self.forwarding_problem = "it is starting"
+        self.avoidance_problem = "it is starting"
         self.proxy_starting = True
         self.redirects_loaded = Redirects()
         self.avoidance_error = ""
@@ -62,7 +63,9 @@ class Kernel:
         """Load these redirects, and then delete the flows to the `doomed` endpoints, once for as long as they stay so."""
         if redirects is self._redirects and doomed is self._doomed:
             return
-        self._redirects, self._doomed, self._deleted = redirects, doomed, self._deleted & doomed
+        self._redirects = redirects
+        self._doomed = doomed
+        self._deleted = self._deleted & doomed
         self._avoid_wake.set()
 
     @property
@@ -90,7 +93,8 @@ class Kernel:
             self._proxy_seen_at = self._now()
         # On a booting node it may only be slow. That node can win an IP, and must then pass its packets on.
         is_slow = result is Result.TIMEOUT and (self.proxy_starting or self._has_proxy)
-        self._has_proxy = is_slow or self._now() - self._proxy_seen_at < DOWN_S
+        seen_lately = self._now() - self._proxy_seen_at < DOWN_S
+        self._has_proxy = is_slow or seen_lately
         self.proxy_starting = starting
         self._proxy_known.set()
         self._changed()
@@ -103,7 +107,8 @@ class Kernel:
 
     async def stop(self, *, replaced: bool) -> None:
         """Remove the tables. If another speaker will take this one's place, packets are passed on until the lease ends."""
-        for table in (self._avoiding,) if replaced else (self._avoiding, self._forwarding):
+        tables = [self._avoiding] if replaced else [self._avoiding, self._forwarding]
+        for table in tables:
             with suppress(OSError):
                 if table.loaded:
                     await table.load(Ruleset())
@@ -126,7 +131,10 @@ class Kernel:
             await self._proxy_known.wait()
             self.checked.set()
             self._changed()
-            await (asyncio.sleep(LONGEST_RETRY_S) if problem else self.loader.run())
+            if problem:
+                await asyncio.sleep(LONGEST_RETRY_S)
+            else:
+                await self.loader.run()
 
     # Avoiding endpoints
 
@@ -149,15 +157,20 @@ class Kernel:
             await asyncio.sleep(LONGEST_RETRY_S)
 
     async def _update_redirects(self) -> None:
-        wanted, loaded = self._redirects, self.redirects_loaded
-        rules = wanted.backends, wanted.own_only, wanted.pod_networks
-        if not self._avoiding.renew() or rules != (loaded.backends, loaded.own_only, loaded.pod_networks):
+        wanted = self._redirects
+        loaded = self.redirects_loaded
+        rules = (wanted.backends, wanted.own_only, wanted.pod_networks)
+        loaded_rules = (loaded.backends, loaded.own_only, loaded.pod_networks)
+        table_exists = self._avoiding.renew()
+        if not table_exists or rules != loaded_rules:
             await self._avoiding.load(avoid_rules.render(*rules))
         self.redirects_loaded = wanted
         self.deleting.wake.set()
 
     async def _delete_flows(self) -> None:
-        if due := (self._doomed & self.redirects_loaded.flows.keys()) - self._deleted:
+        avoided_by_rules = self._doomed & self.redirects_loaded.flows.keys()
+        due = avoided_by_rules - self._deleted
+        if due:
             await self._host.conntrack.delete_flows(due)
             self._deleted |= due & self._doomed
 
@@ -179,4 +192,5 @@ class Kernel:
             del before  # It would keep the previous redirects in memory until the next failure of a node.
             if self.avoidance_error:
                 await asyncio.sleep(TICK_S)
-            await wait_until(self._avoid_wake, self._now() + TICK_S if table.loaded else None)
+            renew_at = self._now() + TICK_S if table.loaded else None
+            await wait_until(self._avoid_wake, renew_at)

@@ -23,6 +23,7 @@ TICK_S: Final = 0.5
 """How often a lease is renewed, which also shows that the table is still there."""
 PAUSE_FACTOR: Final = 20
 """Counting reads the whole conntrack table, and is followed by a pause this many times as long."""
+LONGEST_PAUSE_S: Final = 30 * CENSUS_S
 
 
 class Loader:
@@ -55,7 +56,8 @@ class Loader:
     def want(self, watched: AbstractSet[tuple[Device, IPAddress]]) -> None:
         """Follow the forwarder, and count the packets for the watched IPs."""
         self._watched = watched
-        self.hears_clients = self.hears_clients if watched else None
+        if not watched:
+            self.hears_clients = None
         if self.problem:  # Waiting for rules would only prolong an outage.
             self._forwarder.holds.release()
         for job in (self._loading, self._looking_up, self._counting, self._purging):
@@ -64,7 +66,8 @@ class Loader:
     async def inherit(self) -> None:
         """Leave a previous speaker's table in effect if its lease lasts, and tell the forwarder what it is about."""
         if self._table.contains("lease", [0]):
-            self._forwarder.inherited.rules = forward_rules.addresses_in(await self._table.listing())
+            listing = await self._table.listing()
+            self._forwarder.inherited.rules = forward_rules.addresses_in(listing)
         else:
             await self._table.load(Ruleset())
 
@@ -85,29 +88,36 @@ class Loader:
 
     async def _renew(self) -> None:
         """Rules that cannot be replaced are left to expire if they send new connections to a node that should get none."""
-        forwarder = self._forwarder
-        if self.problem and forwarder.policies is not None and _holders(forwarder.loaded) - _holders(forwarder.policies):
+        if self.problem and self._has_outdated_holders():
             self._tracking = Tracking()
         elif not self._table.renew():
-            forwarder.rules_lost()
-            self._tracking, self._watching = Tracking(), frozenset()
+            self._forwarder.rules_lost()
+            self._tracking = Tracking()
+            self._watching = frozenset()
         elif self._watching and not self.hears_clients:
-            self.hears_clients = bool(re.search(r"counter packets [1-9]", await self._table.listing()))
+            listing = await self._table.listing()
+            self.hears_clients = bool(re.search(r"counter packets [1-9]", listing))
             self._changed()
 
+    def _has_outdated_holders(self) -> bool:
+        wanted = self._forwarder.policies
+        loaded_holders = _holders(self._forwarder.loaded)
+        return wanted is not None and not loaded_holders <= _holders(wanted)
+
     async def _load(self, wanted: Mapping[IPAddress, Policy]) -> None:
-        forwarder, tracking, watched = self._forwarder, self._tracking, self._watched
-        if wanted == tracking.wanted == forwarder.loaded and watched == self._watching and not forwarder.inherited.rules:
+        forwarder = self._forwarder
+        tracking = self._tracking
+        watched = self._watched
+        is_up_to_date = wanted == tracking.wanted == forwarder.loaded and watched == self._watching
+        if is_up_to_date and not forwarder.inherited.rules:
             return
-        recorded, policies = tracking.to_record(wanted), tracking.loadable(wanted, forwarder.loaded, forwarder.placement.fresh)
+        recorded = tracking.to_record(wanted)
+        policies = tracking.loadable(wanted, forwarder.loaded, forwarder.placement.fresh)
+        rules_differ = policies != forwarder.loaded or recorded != tracking.recorded or watched != self._watching
         if forwarder.inherited.rules and policies != wanted:  # The previous speaker's routes are unknown, so all of them stay.
             if recorded != tracking.recorded:
                 await self._table.load(forward_rules.render_beside_inherited(recorded), partial=True)
-        elif forwarder.inherited.rules or (policies, recorded, watched) != (
-            forwarder.loaded,
-            tracking.recorded,
-            self._watching,
-        ):
+        elif forwarder.inherited.rules or rules_differ:
             await self._table.load(forward_rules.render(policies, recorded, watched))
             self._watching = watched
             forwarder.has_loaded(policies, self._now(), planned=wanted)
@@ -132,14 +142,16 @@ class Loader:
 
     async def _count(self) -> None:
         """Count the connections that drain here. While that fails, the node drains until its time is up."""
-        forwarder, began = self._forwarder, self._now()
+        forwarder = self._forwarder
+        began = self._now()
         if draining := forwarder.to_count():
-            policies = {ip: forwarder.loaded.get(ip) or Policy(()) for ip in draining}
-            forwarder.census.counted(
-                await connections.count(self._table, self._conntrack, draining, policies), began, self._now()
-            )
+            policies = {ip: forwarder.loaded.get(ip, Policy(())) for ip in draining}
+            counts = await connections.count(self._table, self._conntrack, draining, policies)
+            forwarder.census.counted(counts, began, self._now())
             self._changed()
-            await asyncio.sleep(min(30 * CENSUS_S, max(CENSUS_S, PAUSE_FACTOR * (self._now() - began))))
+            took_s = self._now() - began
+            pause_s = max(CENSUS_S, PAUSE_FACTOR * took_s)
+            await asyncio.sleep(min(pause_s, LONGEST_PAUSE_S))
             self._counting.wake.set()
 
     async def _purge(self) -> None:
@@ -151,5 +163,9 @@ class Loader:
 
 
 def _holders(policies: Mapping[IPAddress, Policy]) -> set[Hop]:
-    shared = (policy for policy in policies.values() if policy.shared)
-    return {route.holder for policy in shared for _, routes in policy.routes for route in routes if route.holder is not None}
+    shared = [policy for policy in policies.values() if policy.shared]
+    holders: set[Hop] = set()
+    for policy in shared:
+        for _, routes in policy.routes:
+            holders.update(route.holder for route in routes if route.holder is not None)
+    return holders

@@ -19,11 +19,12 @@ _IP: Final = ip_address("192.0.2.255")
 
 async def forwarding_obstacle(table: NftTable, conntrack: Conntrack) -> str:
     """Return why packets cannot be passed to other nodes, or an empty string."""
+    # A sample that uses every kind of rule.
     loopback = Device(InterfaceName("lo"), bytes(6), ((1, InterfaceName("lo")),))
-    policy = Policy(((loopback, (Route(1, _IP, bytes(6), 2),)),), shared=True, udp=True, nodes=frozenset({_IP}))
-    return await _obstacle(
-        table, conntrack, forward_rules.render({_IP: policy}), "the netdev family, nft_fwd_netdev and nft_hash"
-    )
+    routes = (Route(1, _IP, bytes(6), 2),)
+    policy = Policy(((loopback, routes),), shared=True, udp=True, nodes=frozenset({_IP}))
+    rules = forward_rules.render({_IP: policy})
+    return await _obstacle(table, conntrack, rules, "the netdev family, nft_fwd_netdev and nft_hash")
 
 
 async def avoidance_obstacle(table: NftTable, conntrack: Conntrack) -> str:
