@@ -142,7 +142,8 @@ class BgpReport:
     def _emit(self, peer: str, reason: str, note: str, kind: EventType = "Warning") -> None:
         """Emit an Event on a BGPPeer, if it still exists."""
         ref = ObjectRef("BGPPeer", self._namespace, peer)
-        if (raw := self._find(ref)) is not None:
+        raw = self._find(ref)
+        if raw is not None:
             self._reporter.about(ref, raw, reason, f'on node "{self._me}": {note}', kind)
 
 

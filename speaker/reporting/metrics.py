@@ -179,7 +179,8 @@ class Metrics:
         """Remove the series of IPs that this node no longer announces."""
         for address in addresses:
             self._announced.remove(service, protocol, self._node, str(address))
-            if protocol == LAYER2 and (services := self._services_on.get(address)):
+            services = self._services_on.get(address)
+            if protocol == LAYER2 and services:
                 services.discard(service)
                 if not services:
                     del self._services_on[address]
@@ -239,5 +240,6 @@ class Metrics:
         """Return the address as text, cached because this runs for every packet."""
         text = self._texts.get(address)
         if text is None:
-            text = self._texts[address] = str(address)
+            text = str(address)
+            self._texts[address] = text
         return text

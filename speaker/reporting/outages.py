@@ -47,8 +47,13 @@ class Outages:
     def decided(self, addresses: Iterable[IPAddress], died_at: float) -> None:
         """Record that this node takes over IPs of the node that was declared dead at `died_at`."""
         place = bisect(self._deaths, (died_at,))  # A linear search for each Service would delay the takeover.
-        near = self._deaths[max(0, place - 1) : place + 1]
-        _, silent_since = min(near, key=lambda one: abs(one[0] - died_at), default=(died_at, died_at))
+        nearest = self._deaths[max(0, place - 1) : place + 1]
+
+        def distance_s(death: tuple[float, float]) -> float:
+            declared_at, _ = death
+            return abs(declared_at - died_at)
+
+        _, silent_since = min(nearest, key=distance_s, default=(died_at, died_at))
         self._silent_since |= dict.fromkeys(addresses, silent_since)
 
     def announced(self, address: IPAddress, now: float, wall_clock: float) -> None:
@@ -64,6 +69,10 @@ class Outages:
     def report(self) -> Sequence[dict[str, object]]:
         """Return the moves for /status, oldest first."""
         return [
-            {"address": str(one.address), "announced_at": round(one.announced_at, 3), "outage_s": round(one.lasted_s, 3)}
-            for one in self._ended
+            {
+                "address": str(outage.address),
+                "announced_at": round(outage.announced_at, 3),
+                "outage_s": round(outage.lasted_s, 3),
+            }
+            for outage in self._ended
         ]

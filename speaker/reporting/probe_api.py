@@ -16,7 +16,7 @@ from kube import objects
 from kube.objects import ObjectKey
 from kube.store import Store
 from metallb_kernel.packets.sockets import OpenSocket, PacketSocket
-from metallb_kernel.packets.syn import Flow
+from metallb_kernel.packets.syn import Flow, Outcome
 from speaker.decide.world import Speakers, World
 from speaker.layer2.host.links import LinkWatch
 from speaker.layer2.ownership import Ownership
@@ -72,68 +72,83 @@ class ProbeApi:
         if not self._rate_limit.take(asyncio.get_running_loop().time(), len(targets)):
             text = f"rate limit exceeded ({policy.RATE_PER_S} probes per second, bursts of {policy.BURST}): retry later"
             return HTTPStatus.TOO_MANY_REQUESTS, {"message": text}
-        world, ports = self._world(), self._ports()
-        owned, addresses = self._ownership.owned(), self._links.addresses
-        validated = [policy.validate(one, ports, owned, world.links, addresses) for one in targets]
-        requests = [one for one in validated if isinstance(one, ProbeRequest)]
-        found = await asyncio.gather(*(self._probe(one) for one in requests))
-        connections = await self._connect(requests, found)
-        results = iter([self._render(*one) for one in zip(requests, found, connections, strict=True)])
-        answers = [
-            {"address": target.address, "port": target.port, **({"refusal": one} if isinstance(one, str) else next(results))}
-            for target, one in zip(targets, validated, strict=True)
-        ]
+        world = self._world()
+        ports = self._ports()
+        owned = self._ownership.owned()
+        addresses = self._links.addresses
+        verdicts = [policy.validate(target, ports, owned, world.links, addresses) for target in targets]
+        requests = [verdict for verdict in verdicts if isinstance(verdict, ProbeRequest)]
+        replies = await asyncio.gather(*map(self._probe, requests))
+        connections = await self._connect(requests, replies)
+        results = map(self._render, requests, replies, connections)
+        answers = []
+        for target, verdict in zip(targets, verdicts, strict=True):
+            result = {"refusal": verdict} if isinstance(verdict, str) else next(results)
+            answers.append({"address": target.address, "port": target.port, **result})
         self._log.info("network_asked", questions=len(targets), refused=len(targets) - len(requests))
         return HTTPStatus.OK, {"node": world.me, "answers": answers}
 
     def _ports(self) -> Mapping[IPAddress, set[int]]:
         """Return the TCP ports of each Service IP that is in a pool."""
         world = self._world()
-        found: dict[IPAddress, set[int]] = {}
+        ports_by_ip: dict[IPAddress, set[int]] = {}
         for key, service in world.services.items():
+            if world.cluster.config.pool_of(service.addresses) is None:
+                continue
             view = self._services.get(ObjectKey(key))
-            ports = {one.port for one in (view.spec.ports if view is not None else None) or () if one.protocol == "TCP"}
-            if world.cluster.config.pool_of(service.addresses) is not None:
-                for address in service.addresses:
-                    found.setdefault(address, set()).update(ports)
-        return found
+            ports = None if view is None else view.spec.ports
+            tcp_ports = {port.port for port in ports or () if port.protocol == "TCP"}
+            for address in service.addresses:
+                ports_by_ip.setdefault(address, set()).update(tcp_ports)
+        return ports_by_ip
 
     async def _probe(self, request: ProbeRequest) -> Sequence[Reply]:
         """Return the ARP or NDP replies for an IP. Concurrent requests for the same IP share one probe."""
         waiting = self._waiting.get(request.address)
         if waiting is None:
-            waiting = self._waiting[request.address] = asyncio.get_running_loop().create_future()
+            waiting = asyncio.get_running_loop().create_future()
+            self._waiting[request.address] = waiting
             self._prober.probe(request.address, (request.interface,))
         return await asyncio.shield(waiting)
 
     def _on_result(self, result: ProbeResult) -> None:
-        self._waiting.pop(result.address).set_result(result.replies)
+        waiting = self._waiting.pop(result.address)
+        waiting.set_result(result.replies)
 
     async def _connect(
-        self, requests: Sequence[ProbeRequest], found: Sequence[Sequence[Reply]]
+        self, requests: Sequence[ProbeRequest], replies_by_request: Sequence[Sequence[Reply]]
     ) -> Sequence[Mapping[str, Any] | None]:
         """Try a TCP connection to the first host that replied for each IP; None where there is no reply or no port."""
-        flows = [
-            (one.interface, Flow(one.mac, replies[0].mac, one.source, one.address, 0, one.port))
-            if replies and one.port
-            else None
-            for one, replies in zip(requests, found, strict=True)
-        ]
+        flows = {}
+        for position, (request, replies) in enumerate(zip(requests, replies_by_request, strict=True)):
+            if replies and request.port:
+                flow = Flow(request.mac, replies[0].mac, request.source, request.address, 0, request.port)
+                flows[position] = (request.interface, flow)
+        results: dict[int, Mapping[str, Any]]
         try:
-            responses = iter(await connect([flow for flow in flows if flow is not None], self._open_socket))
+            responses = await connect(list(flows.values()), self._open_socket)
         except OSError as error:
-            return [None if flow is None else {"error": str(error)} for flow in flows]
-        rendered = ({"said": one[0].value, "after_s": round(one[1], 4)} if one else {"said": "nothing"} for one in responses)
-        return [None if flow is None else next(rendered) for flow in flows]
+            results = {position: {"error": str(error)} for position in flows}
+        else:
+            results = dict(zip(flows, map(_render_response, responses), strict=True))
+        return [results.get(position) for position in range(len(requests))]
 
     def _render(
         self, request: ProbeRequest, replies: Sequence[Reply], connection: Mapping[str, Any] | None
     ) -> Mapping[str, Any]:
-        if not replies and (why := self._prober.send_error(request.address, request.interface)):
-            return {"refusal": f"{request.interface} cannot be used: {why}"}
+        send_error = self._prober.send_error(request.address, request.interface)
+        if send_error and not replies:
+            return {"refusal": f"{request.interface} cannot be used: {send_error}"}
         speakers = self._speakers()
         repliers = [
-            {"mac": one.mac.hex(":"), "node": speakers.node_of.get(one.mac), "after_s": round(one.after_s, 4)}
-            for one in replies
+            {"mac": reply.mac.hex(":"), "node": speakers.node_of.get(reply.mac), "after_s": round(reply.after_s, 4)}
+            for reply in replies
         ]
         return {"interface": request.interface, "replies": repliers, "all_known": speakers.all_ours, "connection": connection}
+
+
+def _render_response(response: tuple[Outcome, float] | None) -> Mapping[str, Any]:
+    if response is None:
+        return {"said": "nothing"}
+    outcome, after_s = response
+    return {"said": outcome.value, "after_s": round(after_s, 4)}

@@ -114,22 +114,24 @@ def actions(
     desired: Mapping[str, Any] | None, present: Sequence[RawObject], list_field: str = L2_STATUS.list_field
 ) -> tuple[Action, ...]:
     """Return the writes after which exactly one object of this node and Service has the desired status, or none exists."""
-    kept, surplus = (present[:1], present[1:]) if desired is not None else ((), present)
-    todo: list[Action] = [Delete(one.metadata.name) for one in surplus]
     if desired is None:
-        return tuple(todo)
-    if not kept:
-        return (*todo, Create(desired))
-    written: dict[str, object] = {list_field: []} | (kept[0].document.get("status") or {})
+        return tuple(Delete(view.metadata.name) for view in present)
+    if not present:
+        return (Create(desired),)
+    kept, *surplus = present
+    todo: list[Action] = [Delete(view.metadata.name) for view in surplus]
+    status = kept.document.get("status") or {}
+    written = {list_field: [], **status}
     if written != desired:
-        todo.append(Write(kept[0].metadata.name, desired))
+        todo.append(Write(kept.metadata.name, desired))
     return tuple(todo)
 
 
 def service_of(view: RawObject) -> ServiceKey | None:
     """Return the Service of a status object, from its labels; None if they are missing."""
     labels = view.metadata.labels or {}
-    namespace, name = labels.get(LABEL_SERVICE_NAMESPACE), labels.get(LABEL_SERVICE_NAME)
+    namespace = labels.get(LABEL_SERVICE_NAMESPACE)
+    name = labels.get(LABEL_SERVICE_NAME)
     return ServiceKey(f"{namespace}/{name}") if namespace and name else None
 
 
@@ -188,23 +190,31 @@ class StatusReporter:
 
     def changed(self, service: ServiceKey, before: Decision | None, after: Decision | None) -> None:
         """Record a changed layer 2 decision, and emit its Events."""
-        old, new = (None if one is None else one.announce for one in (before, after))
-        if after is not None and after.reason in {Reason.NO_USABLE_INTERFACE, Reason.ADDRESS_OF_GATEWAY} and after != before:
-            for address in after.addresses:
-                text = f'announcing "{address}" from node "{self._me}" with protocol "layer2" failed: {after.detail}'
-                self._emit(service, "Warning", "announceFailed", text)
-        if after is not None and after.reason is Reason.ADDRESS_TAKEN and after != before:
-            self._emit(service, "Warning", "AddressTaken", f"{after.detail}; another IP will be assigned if the pool has one")
-        if after is not None and after.split and new is not None and (before is None or not old or before.split != after.split):
-            self._emit(service, "Warning", "SharedIPSplit", f"{after.split}. {CODES['LB150'].remedy}")
+        old = None if before is None else before.announce
+        new = None if after is None else after.announce
+        if after is not None and after != before:
+            self._warn_about(service, before, after)
         self.set_kept(service, kept=after is not None and after.kept_in_maintenance)
         if new == old:
             return
         if new is not None:
             self.assigned(service, "layer2")
-            if old is None and (before is None or before.winner not in {None, self._me}):
+            may_have_had_other_owner = before is None or before.winner not in {None, self._me}
+            if old is None and may_have_had_other_owner:
                 self._taken_over.add(service)  # A Service without a previous owner has nothing to clean up.
         self.want(service, desired_status(service, self._me, new))
+
+    def _warn_about(self, service: ServiceKey, before: Decision | None, after: Decision) -> None:
+        if after.reason in {Reason.NO_USABLE_INTERFACE, Reason.ADDRESS_OF_GATEWAY}:
+            for address in after.addresses:
+                text = f'announcing "{address}" from node "{self._me}" with protocol "layer2" failed: {after.detail}'
+                self.warn(service, "announceFailed", text)
+        if after.reason is Reason.ADDRESS_TAKEN:
+            self.warn(service, "AddressTaken", f"{after.detail}; another IP will be assigned if the pool has one")
+        announces_split = after.split and after.announce is not None
+        split_was_reported = before is not None and before.announce is not None and before.split == after.split
+        if announces_split and not split_was_reported:
+            self.warn(service, "SharedIPSplit", f"{after.split}. {CODES['LB150'].remedy}")
 
     def about(self, ref: ObjectRef, raw: RawObject, reason: str, note: str, kind: EventType = "Warning") -> None:
         """Emit an Event about a configuration object."""
@@ -236,18 +246,17 @@ class StatusReporter:
 
     def problems(self, problems: Sequence[Problem], find: Callable[[ObjectRef], RawObject | None]) -> None:
         """Emit an Event on each BGPPeer with a problem that only this node sees, once per change. The controller reports the rest."""
-        found: dict[ObjectRef, str] = {}
+        messages: dict[ObjectRef, list[str]] = {}
         for problem in problems:
-            if problem.object.kind == "BGPPeer" and problem.code in NODE_LOCAL_CODES and problem.severity is Severity.ERROR:
-                found[problem.object] = "; ".join(
-                    filter(None, (found.get(problem.object), f"{problem.path}: {problem.message}"))
-                )
-        for ref, text in found.items():
+            is_peer_error = problem.object.kind == "BGPPeer" and problem.severity is Severity.ERROR
+            if is_peer_error and problem.code in NODE_LOCAL_CODES:
+                messages.setdefault(problem.object, []).append(f"{problem.path}: {problem.message}")
+        texts = {ref: "; ".join(parts) for ref, parts in messages.items()}
+        for ref, text in texts.items():
             raw = find(ref)
             if text != self._reported.get(ref) and raw is not None:
-                note = f'on node "{self._me}": {text}'
-                self._recorder.emit(configuration_state.reference(ref, raw), "Warning", "ConfigurationInvalid", note)
-        self._reported = found
+                self.about(ref, raw, "ConfigurationInvalid", f'on node "{self._me}": {text}')
+        self._reported = texts
 
     def warn(self, service: ServiceKey, reason: str, text: str) -> None:
         """Emit a warning on a Service."""
@@ -272,9 +281,9 @@ class StatusReporter:
 
     def pending(self) -> Mapping[str, Mapping[str, Any]]:
         """Return the Services whose status is not written yet, for /status."""
-        return {str(key): {"state": "queued"} for key in self._pending} | {
-            str(key): one for key, one in self._writer.pending().items()
-        }
+        queued = {str(key): {"state": "queued"} for key in self._pending}
+        with_writer = {str(key): state for key, state in self._writer.pending().items()}
+        return queued | with_writer
 
     def _count_failure(self, _: str, __: KubeError, ___: float) -> None:
         self._metrics.update_errors.increase()
@@ -309,12 +318,15 @@ class StatusReporter:
 
     def _record(self, key: ObjectKey, view: RawObject | None) -> set[ServiceKey]:
         """Record a version of an object, or its deletion; return the Services that it was or is about."""
-        before, after = self._service_of.get(key), None if view is None else service_of(view)
+        before = self._service_of.get(key)
+        after = None if view is None else service_of(view)
         if before is not None:
-            if view is not None and key not in self._before_restore and _is_older(view, self._present[before][key]):
+            is_comparable = key not in self._before_restore
+            if view is not None and is_comparable and _is_older(view, self._present[before][key]):
                 return set()  # The watch does not show our last write yet.
             self._before_restore.discard(key)
-            del self._present[before][key], self._service_of[key]
+            del self._present[before][key]
+            del self._service_of[key]
             if not self._present[before]:
                 del self._present[before]
         if view is not None and after is not None:
@@ -324,7 +336,7 @@ class StatusReporter:
 
     async def _write(self, service: ServiceKey) -> None:
         present = list(self._present[service].values()) if service in self._present else []
-        present.sort(key=lambda one: (one.metadata.creation_timestamp, one.metadata.name))
+        present.sort(key=lambda view: (view.metadata.creation_timestamp, view.metadata.name))
         # Speakers may not patch labels, so an object with the wrong ones is deleted once a new one exists.
         mislabelled = [view for view in present if _is_kept(view) != (service in self._kept)]
         usable = [view for view in present if view not in mislabelled]
@@ -334,7 +346,8 @@ class StatusReporter:
             match action:
                 case Create():
                     owner = await self._pod.reference()
-                    await run_shielded(self._create(service, action.status, [] if owner is None else [owner]))
+                    owners = [] if owner is None else [owner]
+                    await run_shielded(self._create(service, action.status, owners))
                 case Write():
                     await self._write_status(action.name, action.status)
                 case Delete():
@@ -390,11 +403,13 @@ class StatusReporter:
             return
         selector = ""
         if len(taken) == 1:
-            namespace, _, name = next(iter(taken)).partition("/")
+            (only_service,) = taken
+            namespace, _, name = only_service.partition("/")
             selector = f"{LABEL_SERVICE_NAMESPACE}={namespace},{LABEL_SERVICE_NAME}={name}"
         listed, _ = await self._client.list(self.kind.resource, namespace=self._namespace, label_selector=selector)
         for view in listed:
-            if service_of(view) in taken and (view.metadata.labels or {}).get(LABEL_NODE) != self._me:
+            labels = view.metadata.labels or {}
+            if service_of(view) in taken and labels.get(LABEL_NODE) != self._me:
                 await self._delete(view.metadata.name)
         self._taken_over -= taken
 
@@ -405,5 +420,5 @@ def _is_kept(view: RawObject) -> bool:
 
 def _is_older(view: RawObject, other: RawObject) -> bool:
     """Return whether one version of an object is older than another, if their resourceVersions are comparable."""
-    one, two = view.version, other.version
-    return view.uid == other.uid and one.isdecimal() and two.isdecimal() and int(one) < int(two)
+    are_comparable = view.uid == other.uid and view.version.isdecimal() and other.version.isdecimal()
+    return are_comparable and int(view.version) < int(other.version)

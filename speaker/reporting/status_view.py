@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 from config.model import IPAddress, NodeName
 from speaker.decide import election, interfaces
 from speaker.decide.plan import Decision
-from speaker.decide.world import World
+from speaker.decide.world import Link, World
 from speaker.layer2.defense import Conflict
 
 V = TypeVar("V")
@@ -32,42 +32,39 @@ def world_summary(world: World) -> Mapping[str, Any]:
             name: {"candidate": verdict is election.ELIGIBLE, "detail": getattr(verdict, "detail", "")}
             for name, verdict in verdicts.items()
         },
-        "links": [
-            {
-                "name": link.name,
-                "mac": link.mac.hex(":"),
-                "usable": (why := interfaces.unusable_reason(link)) is None,
-                "detail": why or "",
-            }
-            for link in world.links
-        ],
+        "links": [_link_summary(link) for link in world.links],
     }
 
 
-def decision(one: Decision) -> Mapping[str, Any]:
+def _link_summary(link: Link) -> Mapping[str, Any]:
+    problem = interfaces.unusable_reason(link)
+    return {"name": link.name, "mac": link.mac.hex(":"), "usable": problem is None, "detail": problem or ""}
+
+
+def decision(decided: Decision) -> Mapping[str, Any]:
     """Return the node that announces a Service, and the reason."""
     return {
-        "addresses": [str(address) for address in one.addresses],
-        "announcing": one.announce is not None,
-        "interfaces": sorted(one.announce.interfaces) if one.announce is not None else [],
-        "winner": one.winner,
-        "ranking": list(one.ranking),
-        "reason": one.reason.value,
-        "sentence": one.reason.sentence,
-        "detail": one.detail,
+        "addresses": [str(address) for address in decided.addresses],
+        "announcing": decided.announce is not None,
+        "interfaces": sorted(decided.announce.interfaces) if decided.announce is not None else [],
+        "winner": decided.winner,
+        "ranking": list(decided.ranking),
+        "reason": decided.reason.value,
+        "sentence": decided.reason.sentence,
+        "detail": decided.detail,
     }
 
 
-def claims(found: Mapping[bytes, Conflict], speakers: Mapping[bytes, NodeName], now: float) -> list[Mapping[str, Any]]:
+def claims(conflicts: Mapping[bytes, Conflict], speakers: Mapping[bytes, NodeName], now: float) -> list[Mapping[str, Any]]:
     """Return the hosts that claim an IP of this node."""
     return [
         {
             "mac": mac.hex(":"),
-            "interface": one.interface,
+            "interface": conflict.interface,
             "speaker": speakers.get(mac),
-            "foreign": one.foreign and mac not in speakers,
-            "count": one.count,
-            "seconds_ago": round(now - one.last_s, 1),
+            "foreign": conflict.foreign and mac not in speakers,
+            "count": conflict.count,
+            "seconds_ago": round(now - conflict.last_s, 1),
         }
-        for mac, one in found.items()
+        for mac, conflict in conflicts.items()
     ]
