@@ -43,14 +43,15 @@ DRAINING_TAINTS: Final = ("ToBeDeletedByClusterAutoscaler", "node.kubernetes.io/
 
 def service(view: Service) -> Service:
     """Return a Service with its addresses, ports and policy."""
-    spec, annotations = view.spec, view.metadata.annotations or {}
+    spec = view.spec
+    annotations = view.metadata.annotations or {}
     # Other annotations may be long: `kubectl apply` keeps a copy of the whole object in one.
     ours = {interned(name): interned(text) for name, text in annotations.items() if name.startswith(PREFIXES)}
     return Service(
         metadata=_metadata(view.metadata, view.metadata.labels, ours, created=interned(view.metadata.creation_timestamp)),
         spec=ServiceSpec(
             type=intern(spec.type),
-            ports=tuple(_port(one.name, one.protocol, one.port) for one in spec.ports or ()),
+            ports=tuple(_port(port.name, port.protocol, port.port) for port in spec.ports or ()),
             load_balancer_class=interned(spec.load_balancer_class),
             external_traffic_policy=intern(spec.external_traffic_policy),
             internal_traffic_policy=intern(spec.internal_traffic_policy),
@@ -77,16 +78,17 @@ def endpoint_slice(view: EndpointSlice) -> EndpointSlice:
         metadata=_metadata(view.metadata, {SERVICE_NAME_LABEL: name} if name else None),
         address_type=intern(view.address_type),
         ports=view.ports and interned(view.ports),
-        endpoints=tuple(_endpoint(one.node_name, one.conditions) for one in view.endpoints or ()),
+        endpoints=tuple(_endpoint(endpoint.node_name, endpoint.conditions) for endpoint in view.endpoints or ()),
     )
 
 
 def endpoint_slice_with_addresses(view: EndpointSlice) -> EndpointSlice:
     """Like endpoint_slice(), with the addresses that traffic steering needs."""
-    endpoints = tuple(
-        replace(_endpoint(one.node_name, one.conditions), addresses=one.addresses[:1]) for one in view.endpoints or ()
-    )
-    return replace(endpoint_slice(view), endpoints=endpoints)
+    endpoints = []
+    for endpoint in view.endpoints or ():
+        reduced = _endpoint(endpoint.node_name, endpoint.conditions)
+        endpoints.append(replace(reduced, addresses=endpoint.addresses[:1]))
+    return replace(endpoint_slice(view), endpoints=tuple(endpoints))
 
 
 @lru_cache(maxsize=1 << 14)
@@ -96,21 +98,22 @@ def _endpoint(node: str | None, conditions: EndpointConditions) -> Endpoint:
 
 def node(view: Node) -> Node:
     """Return a Node with its labels, addresses and Pod CIDRs, and the conditions and taints that elections read."""
-    status = view.status
-    conditions = tuple(
-        Condition(type=one.type, status=one.status, message=SHUTTING_DOWN if SHUTTING_DOWN in one.message else "")
-        for one in status.conditions or ()
-        if one.type in {NETWORK_UNAVAILABLE, READY}
-    )
+    all_conditions = view.status.conditions or ()
+    conditions = tuple(_condition(condition) for condition in all_conditions if condition.type in {NETWORK_UNAVAILABLE, READY})
+    all_taints = view.spec.taints or ()
+    taints = tuple(taint for taint in all_taints if taint.key in DRAINING_TAINTS)
     annotations = view.metadata.annotations or {}
     maintenance = {MAINTENANCE: ""} if MAINTENANCE in annotations else None
     return Node(
         metadata=_metadata(view.metadata, view.metadata.labels, maintenance),
-        spec=NodeSpec(
-            pod_cidrs=view.spec.pod_cidrs, taints=tuple(one for one in view.spec.taints or () if one.key in DRAINING_TAINTS)
-        ),
-        status=NodeStatus(addresses=status.addresses, conditions=conditions),
+        spec=NodeSpec(pod_cidrs=view.spec.pod_cidrs, taints=taints),
+        status=NodeStatus(addresses=view.status.addresses, conditions=conditions),
     )
+
+
+def _condition(condition: Condition) -> Condition:
+    message = SHUTTING_DOWN if SHUTTING_DOWN in condition.message else ""
+    return Condition(type=condition.type, status=condition.status, message=message)
 
 
 def namespace(view: Namespace) -> Namespace:

@@ -22,17 +22,24 @@ Conditions = tuple[Condition, ...] | None
 
 def while_unannounced(conditions: Conditions) -> Conditions:
     """Return what never_announced() reads; nothing for an announced Service, which saves memory."""
-    ours = tuple(one for one in conditions or () if one.type in {ASSIGNED, ANNOUNCED})
-    return None if any(one.type == ANNOUNCED and one.status == "True" for one in ours) else ours
+    ours = tuple(condition for condition in conditions or () if condition.type in {ASSIGNED, ANNOUNCED})
+    is_announced = any(condition.type == ANNOUNCED and condition.status == "True" for condition in ours)
+    return None if is_announced else ours
 
 
 def never_announced(conditions: Conditions, now: float) -> bool:
     """Return whether the IP is known not to have been announced yet. `now` is Unix time."""
+    ours = while_unannounced(conditions) or ()
     try:
-        since = {
-            one.type: datetime.fromisoformat(one.last_transition_time or "").timestamp()
-            for one in while_unannounced(conditions) or ()
-        }
+        since = {condition.type: _changed_at(condition) for condition in ours}
     except ValueError:
         return False
-    return ASSIGNED in since and since.get(ANNOUNCED, now) - since[ASSIGNED] <= REPORTED_WITHIN_S
+    if ASSIGNED not in since:
+        return False
+    # If Announced became False much later than the assignment, the IP was in service in between.
+    unannounced_since = since.get(ANNOUNCED, now)
+    return unannounced_since - since[ASSIGNED] <= REPORTED_WITHIN_S
+
+
+def _changed_at(condition: Condition) -> float:
+    return datetime.fromisoformat(condition.last_transition_time or "").timestamp()

@@ -133,7 +133,8 @@ class Observer:
             key = self._stale.pop()
             slices = self.slices_of(key)
             self._convert(key, slices)
-            work += _SERVICE_AS_ENDPOINTS + sum(len(part.endpoints or ()) for part in slices)
+            endpoint_count = sum(len(endpoint_slice.endpoints or ()) for endpoint_slice in slices)
+            work += _SERVICE_AS_ENDPOINTS + endpoint_count
         return not self._stale
 
     def observe(
@@ -149,29 +150,35 @@ class Observer:
 
         `socket_errors` has the error of each unusable interface. For the other arguments see World.
         """
-        before, resync = self.world, self._resync
+        before = self.world
+        resync = self._resync
         cluster = self._observe_cluster(before.cluster, speakers)
-        count_endpoints = any(one.weighted for one in cluster.config.bgp_advertisements)
+        count_endpoints = any(advertisement.weighted for advertisement in cluster.config.bgp_advertisements)
         services, sharers, changed = self._observe_services(before, count_endpoints=count_endpoints)
         if cluster is not before.cluster:  # Their routes depend on the members and on other nodes' BGP sessions.
-            changed |= {key for key, one in services.items() if before.me in one.terminating_nodes or one.different_pods}
+            changed |= {
+                key for key, service in services.items() if before.me in service.terminating_nodes or service.different_pods
+            }
         if holders is not before.holders:
             moved = (address for address, node in holders.items() if before.holders.get(address) != node)
             changed |= {key for address in moved for key in sharers.get(address, ())}
         current_links = before.links
-        if self._seen_links != (links, socket_errors) or cluster.config is not before.cluster.config or resync:
+        links_changed = self._seen_links != (links, socket_errors)
+        if links_changed or cluster.config is not before.cluster.config or resync:
             self._seen_links = (links, dict(socket_errors))
             self.links = interfaces.without_excluded(links, self._excluded)
             if self._excluded is not None:  # Whoever has turned the exclusions off wants every interface.
                 self.links = interfaces.without_cni(self.links, cluster.config)
             current_links = tuple(replace(link, socket_error=socket_errors.get(link.name, "")) for link in self.links)
-        own = (
+        own_changed = (
             speakers.join_wait != before.join_wait
-            or (speakers.isolation, owned_at_isolation) != (before.isolation, before.owned_at_isolation)
+            or speakers.isolation != before.isolation
+            or owned_at_isolation != before.owned_at_isolation
             or current_links != before.links
         )
         self._resync = False
-        if cluster is before.cluster and not changed and not own and holders is before.holders and not resync:
+        shared_changed = cluster is not before.cluster or changed or holders is not before.holders
+        if not (shared_changed or own_changed or resync):
             return Changes()
         self.world = World(
             before.me,
@@ -193,15 +200,16 @@ class Observer:
         all_services = nodes.everything or resync or routes_may_start
         if (nodes.lost or nodes.touched) and not all_services:
             changed |= _entangled(self.world, before.cluster, nodes.lost | nodes.touched)
-        spread = any(one.election is Election.SPREAD for one in cluster.config.l2_advertisements)
+        spread = any(advertisement.election is Election.SPREAD for advertisement in cluster.config.l2_advertisements)
         if spread and (changed or nodes.lost or nodes.touched):
             all_services = True  # A new or removed address may move others.
         if all_services or not nodes.touched:
-            return Changes(changed, nodes.lost, all_services, own)
-        return Changes(changed, nodes.lost, all_services, own, nodes.touched, penalties.demoted(cluster))
+            return Changes(changed, nodes.lost, all_services, own_changed)
+        return Changes(changed, nodes.lost, all_services, own_changed, nodes.touched, penalties.demoted(cluster))
 
     def _observe_cluster(self, before: Cluster, speakers: Speakers) -> Cluster:
-        config, nodes = before.config, before.nodes
+        config = before.config
+        nodes = before.nodes
         sources: tuple[Store[Any], ...] = (
             self.stores.pools,
             self.stores.advertisements,
@@ -209,20 +217,26 @@ class Observer:
             self.stores.secrets,
             *self.stores.bgp.values(),
         )
-        changed = any([store.take_changed() for store in sources]) or self._resync  # noqa: C419 - drains every store
-        stale: Collection[str] = self.stores.nodes.take_changed()
-        changed |= bool(stale) and any(len(store) for store in self.stores.bgp.values())
+        changed_keys = [store.take_changed() for store in sources]  # A list, so that every store is drained.
+        config_changed = any(changed_keys) or self._resync
+        stale_nodes: Collection[str] = self.stores.nodes.take_changed()
+        uses_bgp = any(len(store) for store in self.stores.bgp.values())
+        if stale_nodes and uses_bgp:  # The validation of BGP resources reads the Nodes' labels.
+            config_changed = True
         if self._bgp_known != self.stores.bgp_known:
-            self._bgp_known = changed = True
-        if changed:
+            self._bgp_known = True
+            config_changed = True
+        if config_changed:
             config = self._compile()
-            selected, self._selected_labels = self._selected_labels, _selected_labels(config)
-            if selected != self._selected_labels or self._resync:
-                stale = {*before.nodes, *self.stores.nodes.snapshot()}
-        if stale:
-            nodes = self._nodes(before.nodes, stale)
-        known = before.config, before.nodes, before.members, before.all_ours, before.health
-        if (config, nodes, speakers.members, speakers.all_ours, speakers.health) == known:
+            labels_before = self._selected_labels
+            self._selected_labels = _selected_labels(config)
+            if labels_before != self._selected_labels or self._resync:
+                stale_nodes = {*before.nodes, *self.stores.nodes.snapshot()}
+        if stale_nodes:
+            nodes = self._nodes(before.nodes, stale_nodes)
+        previous = (before.config, before.nodes, before.members, before.all_ours, before.health)
+        current = (config, nodes, speakers.members, speakers.all_ours, speakers.health)
+        if current == previous:
             return before
         return Cluster(config, nodes, speakers.members, before.honour_exclude_label, speakers.all_ours, speakers.health)
 
@@ -230,7 +244,8 @@ class Observer:
         """Return all Nodes with the `stale` ones converted again; one that cannot be converted keeps its previous version."""
         nodes = dict(before)
         for name in map(NodeName, sorted(stale)):
-            if (view := self.stores.nodes.get(ObjectKey(name))) is None:
+            view = self.stores.nodes.get(ObjectKey(name))
+            if view is None:
                 nodes.pop(name, None)
                 continue
             with self.failures.isolate(f"Node {name}", READING):
@@ -279,7 +294,8 @@ class Observer:
         old_addresses = {address for old, _ in updates.values() if old for address in old.addresses}
         for address in old_addresses:
             changed.update(before.sharers[address])
-        partners = (services.get(one.transfer.other) for pair in updates.values() for one in pair if one and one.transfer)
+        versions = [service for old_and_new in updates.values() for service in old_and_new if service]
+        partners = [services.get(service.transfer.other) for service in versions if service.transfer]
         changed.update(partner.key for partner in partners if partner and partner.addresses)
         return services, sharers, frozenset(changed)
 
@@ -294,7 +310,8 @@ class Observer:
         self._stale_slices = set()
         for key in changed:
             view = self.stores.slices.get(key)
-            old = new = self._service_of.pop(key, None)
+            old = self._service_of.pop(key, None)
+            new = old  # It stays if the slice cannot be read.
             with self.failures.isolate(f"EndpointSlice {key}", READING):
                 new = None if view is None else service_of_slice(view)
             if old is not None:
@@ -305,9 +322,10 @@ class Observer:
                 self._slices_of.setdefault(new, set()).add(key)
                 touched.add(new)
         for service in touched:
-            if not self._slices_of.get(service, True):
+            if service in self._slices_of and not self._slices_of[service]:
                 del self._slices_of[service]
-        self.endpoint_changes += any(key in self.world.services for key in touched)
+        if any(key in self.world.services for key in touched):
+            self.endpoint_changes += 1
         return touched
 
     def _convert(self, key: ServiceKey, slices: Collection[objects.EndpointSlice]) -> None:
@@ -350,20 +368,24 @@ def _reindexed(
 
 def _selected_labels(config: Config) -> frozenset[str]:
     """Return the Node labels that a selector names. No other label can affect a decision."""
-    selectors = [preference.selector for one in config.l2_advertisements for preference in one.preferences]
-    for kind in (config.l2_advertisements, config.bgp_advertisements, config.all_peers):
-        selectors += [selector for one in kind for selector in one.node_selectors]
+    selectors = [preference.selector for advertisement in config.l2_advertisements for preference in advertisement.preferences]
+    for resources in (config.l2_advertisements, config.bgp_advertisements, config.all_peers):
+        selectors += [selector for resource in resources for selector in resource.node_selectors]
     return frozenset(requirement.key for selector in selectors for requirement in selector.requirements)
 
 
 def _entangled(world: World, before: Cluster, nodes: frozenset[NodeName]) -> set[ServiceKey]:
     """Return the Services that these nodes can affect other than by their rank: through another Service, or an IP that they have."""
     versions = (cluster.nodes.get(name) for cluster in (before, world.cluster) for name in nodes)
-    own = {address for node in versions if node is not None for address in node.addresses}
-    held = {address for address, node in world.holders.items() if node in nodes}
-    found = {key for keys in world.sharers.values() if len(keys) > 1 for key in keys}
-    found.update(key for address in held for key in world.sharers.get(address, ()))
-    return found.union(key for key, one in world.services.items() if one.transfer or not own.isdisjoint(one.addresses))
+    node_ips = {address for node in versions if node is not None for address in node.addresses}
+    held_ips = {address for address, node in world.holders.items() if node in nodes}
+    entangled = {key for keys in world.sharers.values() if len(keys) > 1 for key in keys}
+    for address in held_ips:
+        entangled.update(world.sharers.get(address, ()))
+    for key, service in world.services.items():
+        if service.transfer or not node_ips.isdisjoint(service.addresses):
+            entangled.add(key)
+    return entangled
 
 
 def service_of(
@@ -377,25 +399,29 @@ def service_of(
         return None
     addresses, invalid_ingress = _addresses(view.status.load_balancer.ingress or ())
     annotations = view.metadata.annotations or {}
-    usable = [one for part in slices for one in part.endpoints or () if _usable(one)]
-    lasting = {one.node_name for one in usable if not one.conditions.terminating}
     local = view.spec.external_traffic_policy == TrafficPolicy.LOCAL
-    ready_nodes = Counter(NodeName(one.node_name) for one in usable if one.node_name)
-    pool = next((annotations[name] for name in POOL_ANNOTATIONS if annotations.get(name)), None)
-    direct_return = text if (text := annotations.get(DIRECT_RETURN, "")) != "false" else ""
-    ready = (one.node_name for one in usable if one.node_name and one.is_ready and not one.conditions.terminating)
+    pool = _allocated_from(annotations)
     may_share = any(name in annotations for name in SHARE_ANNOTATIONS)
     different_pods = local and annotations.get(DIFFERENT_PODS) == "true"
-    pod_nodes = (endpoint.node_name for part in slices for endpoint in part.endpoints or () if endpoint.node_name)
+    direct_return = annotations.get(DIRECT_RETURN, "")
+    if direct_return == "false":
+        direct_return = ""
+
+    endpoints = [endpoint for endpoint_slice in slices for endpoint in endpoint_slice.endpoints or ()]
+    usable = [endpoint for endpoint in endpoints if _usable(endpoint)]
+    endpoint_counts = Counter(_node_names(usable))
+    usable_nodes = frozenset(endpoint_counts)
+    lasting = [endpoint for endpoint in usable if not endpoint.conditions.terminating]
+    terminating_nodes = usable_nodes.difference(_node_names(lasting))
+    needs_counts = count_endpoints and local
     return Service(
         key=ServiceKey(view.key),
         addresses=addresses,
         policy=TrafficPolicy.LOCAL if local else TrafficPolicy.CLUSTER,
         labels=MappingProxyType(view.metadata.labels) if view.metadata.labels else NO_LABELS,
         ready=bool(usable),
-        ready_nodes=MappingProxyType(ready_nodes) if count_endpoints and local else _shared_one_each(frozenset(ready_nodes)),
-        terminating_nodes=frozenset(NodeName(one.node_name) for one in usable if one.node_name and one.node_name not in lasting)
-        or NO_NODES,
+        ready_nodes=MappingProxyType(endpoint_counts) if needs_counts else _shared_one_each(usable_nodes),
+        terminating_nodes=terminating_nodes or NO_NODES,
         may_share=may_share,
         invalid_ingress=invalid_ingress,
         allocated_from=None if pool is None else PoolName(pool),
@@ -406,26 +432,45 @@ def service_of(
         udp_ports=tuple(port.port for port in view.spec.ports or () if port.protocol == "UDP"),
         incomplete_nodes=_incomplete_nodes(slices, addresses) if local else NO_NODES,
         direct_return=direct_return,
-        weights=MappingProxyType(Counter(map(NodeName, ready))) if direct_return else NO_WEIGHTS,
+        weights=_weights(lasting) if direct_return else NO_WEIGHTS,
         affinity=bool(direct_return) and view.spec.session_affinity == "ClientIP",
         created=view.metadata.creation_timestamp if may_share else "",
         different_pods=different_pods,
         announce_while_terminating=annotations.get(ANNOUNCE_WHILE_TERMINATING) == "true",
-        pod_nodes=frozenset(map(NodeName, pod_nodes)) if different_pods else NO_NODES,
+        pod_nodes=frozenset(_node_names(endpoints)) if different_pods else NO_NODES,
     )
+
+
+def _allocated_from(annotations: Mapping[str, str]) -> str | None:
+    for name in POOL_ANNOTATIONS:
+        if pool := annotations.get(name):
+            return pool
+    return None
+
+
+def _node_names(endpoints: Iterable[objects.Endpoint]) -> list[NodeName]:
+    """Return the node of each endpoint that has one."""
+    return [NodeName(endpoint.node_name) for endpoint in endpoints if endpoint.node_name]
+
+
+def _weights(endpoints: Iterable[objects.Endpoint]) -> Mapping[NodeName, int]:
+    ready = [endpoint for endpoint in endpoints if endpoint.is_ready]
+    return MappingProxyType(Counter(_node_names(ready)))
 
 
 def _incomplete_nodes(slices: Iterable[objects.EndpointSlice], addresses: Iterable[IPAddress]) -> frozenset[NodeName]:
     """A Pod that lacks a named targetPort is listed in a slice without that port, and each IP family has its own slices."""
     families = {f"IPv{address.version}" for address in addresses}
     served: dict[NodeName, set[tuple[str, str | None]]] = {}
-    for part in slices:
-        ports = {(part.address_type, port.name) for port in part.ports or () if part.address_type in families}
-        nodes = {NodeName(endpoint.node_name) for endpoint in part.endpoints or () if endpoint.node_name and _usable(endpoint)}
-        for node in nodes:
+    for endpoint_slice in slices:
+        family = endpoint_slice.address_type
+        ports = {(family, port.name) for port in endpoint_slice.ports or () if family in families}
+        usable = filter(_usable, endpoint_slice.endpoints or ())
+        for node in set(_node_names(usable)):
             served.setdefault(node, set()).update(ports)
-    most = max(map(len, served.values()), default=0)
-    return frozenset(node for node, ports in served.items() if len(ports) < most) or NO_NODES
+    most_ports = max(map(len, served.values()), default=0)
+    incomplete = frozenset(node for node, ports in served.items() if len(ports) < most_ports)
+    return incomplete or NO_NODES
 
 
 def _one_each(nodes: frozenset[NodeName]) -> Mapping[NodeName, int]:
@@ -443,17 +488,17 @@ def _shared_one_each(nodes: frozenset[NodeName]) -> Mapping[NodeName, int]:
 
 def _addresses(ingress: Iterable[objects.LoadBalancerIngress]) -> tuple[tuple[IPAddress, ...], str]:
     """Return the IPs in a status, or the text of the first invalid entry. IPv4-mapped addresses become IPv4."""
-    found: list[IPAddress] = []
-    for one in ingress:
+    addresses: list[IPAddress] = []
+    for entry in ingress:
         try:
-            address = ip_address(one.ip)
+            address = ip_address(entry.ip)
         except ValueError:
-            return (), sanitize(one.ip or one.hostname or "an empty entry")
+            return (), sanitize(entry.ip or entry.hostname or "an empty entry")
         mapped = address.ipv4_mapped if isinstance(address, IPv6Address) else None
         address = mapped or address
-        if address not in found:  # The API server accepts duplicates.
-            found.append(address)
-    return tuple(found), ""
+        if address not in addresses:  # The API server accepts duplicates.
+            addresses.append(address)
+    return tuple(addresses), ""
 
 
 def _usable(endpoint: objects.Endpoint) -> bool:
@@ -464,12 +509,16 @@ def _usable(endpoint: objects.Endpoint) -> bool:
 def node_of(view: objects.Node, keep: Collection[str] | None = None) -> Node:
     """Convert a Node, with only the labels to `keep` if they are given."""
     labels = view.metadata.labels or {}
+    kept_labels = labels
+    if keep is not None:
+        kept_labels = {key: labels[key] for key in keep if key in labels}
+    addresses = view.status.addresses or ()
     return Node(
         NodeName(view.metadata.name),
-        MappingProxyType(labels if keep is None else {key: labels[key] for key in keep if key in labels}),
+        MappingProxyType(kept_labels),
         view.network_unavailable,
         EXCLUDE_LABEL in labels,
-        node_addresses.read((one.type, one.address) for one in view.status.addresses or ()),
+        node_addresses.read((entry.type, entry.address) for entry in addresses),
         is_draining(view),
         in_maintenance(view),
     )

@@ -37,7 +37,8 @@ POOL_ANNOTATIONS = ("metallb.io/ip-allocated-from-pool", "metallb.universe.tf/ip
 
 def service_fingerprint(view: objects.Service) -> object:
     """Return the part of a Service that a speaker's decisions read."""
-    spec, annotations = view.spec, view.metadata.annotations or {}
+    spec = view.spec
+    annotations = view.metadata.annotations or {}
     return (
         spec.type,
         spec.load_balancer_class,
@@ -76,7 +77,8 @@ BGP_KINDS = ("BGPPeer", "BGPAdvertisement", "BFDProfile", "Community")
 def config_fingerprint(view: objects.RawObject) -> object:
     """Return the part of a configuration object that is read, including our annotations, which do not change its generation."""
     annotations = view.metadata.annotations or {}
-    return generation_fingerprint(view), {name: text for name, text in annotations.items() if name.startswith(OWN_PREFIX)}
+    ours = {name: text for name, text in annotations.items() if name.startswith(OWN_PREFIX)}
+    return generation_fingerprint(view), ours
 
 
 class Stores(msgspec.Struct, frozen=True):
@@ -109,7 +111,7 @@ class Stores(msgspec.Struct, frozen=True):
 
     def memberlist_keys(self) -> Mapping[str, str]:
         """Return the base64 memberlist key of each Secret; empty if it has none."""
-        return {name: one.memberlist_key for name, one in self.secrets.snapshot().items()}
+        return {name: secret.memberlist_key for name, secret in self.secrets.snapshot().items()}
 
     def configuration(self) -> list[Mapping[str, Any]]:
         """Return every configuration object as JSON."""
@@ -126,7 +128,8 @@ class Stores(msgspec.Struct, frozen=True):
     def configuration_object(self, ref: ObjectRef) -> objects.RawObject | None:
         """Return a configuration object as the API server sent it."""
         stores = {"IPAddressPool": self.pools, "L2Advertisement": self.advertisements, **self.bgp}
-        return stores[ref.kind].get(ObjectKey(f"{ref.namespace}/{ref.name}")) if ref.kind in stores else None
+        key = ObjectKey(f"{ref.namespace}/{ref.name}")
+        return stores[ref.kind].get(key) if ref.kind in stores else None
 
 
 def service_of_slice(view: objects.EndpointSlice) -> ServiceKey | None:
@@ -136,16 +139,18 @@ def service_of_slice(view: objects.EndpointSlice) -> ServiceKey | None:
 
 def is_not_ready(view: objects.Node) -> bool:
     """Return whether the Node's Ready condition is False or Unknown."""
-    return any(one.type == READY and one.status != "True" for one in view.status.conditions or ())
+    conditions = view.status.conditions or ()
+    return any(condition.type == READY and condition.status != "True" for condition in conditions)
 
 
 def is_draining(view: objects.Node) -> bool:
     """Return whether the Node is shutting down, being deleted, or tainted for removal."""
-    return (
-        bool(view.metadata.deletion_timestamp)
-        or any(one.key in DRAINING_TAINTS for one in view.spec.taints or ())
-        or any(one.type == READY and SHUTTING_DOWN in one.message for one in view.status.conditions or ())
-    )
+    taints = view.spec.taints or ()
+    conditions = view.status.conditions or ()
+    is_being_deleted = bool(view.metadata.deletion_timestamp)
+    is_tainted = any(taint.key in DRAINING_TAINTS for taint in taints)
+    is_shutting_down = any(condition.type == READY and SHUTTING_DOWN in condition.message for condition in conditions)
+    return is_being_deleted or is_tainted or is_shutting_down
 
 
 def in_maintenance(view: objects.Node) -> bool:
@@ -157,19 +162,22 @@ def in_maintenance(view: objects.Node) -> bool:
 
 def internal_ips(nodes: Store[objects.Node], node: NodeName) -> list[IPAddress]:
     """Return a Node's InternalIPs."""
-    view, found = nodes.get(ObjectKey(node)), []
-    for one in () if view is None else view.status.addresses or ():
-        if one.type == "InternalIP":
+    view = nodes.get(ObjectKey(node))
+    entries = None if view is None else view.status.addresses
+    addresses = []
+    for entry in entries or ():
+        if entry.type == "InternalIP":
             with suppress(ValueError):
-                found.append(ip_address(one.address))
-    return found
+                addresses.append(ip_address(entry.address))
+    return addresses
 
 
 def probe_port(view: objects.Service) -> int:
     """Return the first TCP port; 0 if there is none, or if the result of a probe would depend on its source IP."""
     if view.spec.session_affinity == "ClientIP" or view.spec.load_balancer_source_ranges:
         return 0
-    return next((one.port for one in view.spec.ports or () if one.protocol == "TCP"), 0)
+    tcp_ports = (port.port for port in view.spec.ports or () if port.protocol == "TCP")
+    return next(tcp_ports, 0)
 
 
 def pod_fingerprint(view: objects.Pod) -> object:
@@ -190,22 +198,27 @@ def other_speakers(
     """
     if not pods.synced:
         return None
-    found: dict[IPAddress, NodeName] = {}
+    speakers: dict[IPAddress, NodeName] = {}
     for view in pods.snapshot().values():
-        if view.status.phase != "Running" or view.spec.node_name in {me, ""}:
+        name = NodeName(view.spec.node_name)
+        if view.status.phase != "Running" or name in {me, ""}:
             continue
         try:
-            address, name = _pod_ip(view.status.pod_ip), NodeName(view.spec.node_name)
+            address = _pod_ip(view.status.pod_ip)
         except ValueError:
             continue  # It has no address yet.
-        found.setdefault(address, name)
-        if name in nodes and address not in (current := nodes[name].addresses):
-            found[next((one for one in current if one.version == address.version), address)] = name
-    for address in found.keys() & (nodes[me].addresses if me in nodes else ()):
-        other = views.get(ObjectKey(found[address]))
-        if other is None or not other.status.conditions or is_not_ready(other):
-            del found[address]
-    return found
+        speakers.setdefault(address, name)
+        if name in nodes and address not in nodes[name].addresses:
+            same_family = (node_ip for node_ip in nodes[name].addresses if node_ip.version == address.version)
+            current_address = next(same_family, address)
+            speakers[current_address] = name
+    own_addresses = nodes[me].addresses if me in nodes else ()
+    for address in speakers.keys() & own_addresses:
+        node = views.get(ObjectKey(speakers[address]))
+        is_left_over = node is None or not node.status.conditions or is_not_ready(node)
+        if is_left_over:
+            del speakers[address]
+    return speakers
 
 
 def ready_nodes(nodes: Store[objects.Node], names: Iterable[NodeName]) -> Mapping[NodeName, IPAddress]:
@@ -221,10 +234,11 @@ def ready_nodes(nodes: Store[objects.Node], names: Iterable[NodeName]) -> Mappin
 
 def ready_speakers(pods: Store[objects.Pod], me: NodeName) -> Mapping[NodeName, IPAddress]:
     """Return the other nodes whose speaker Pod is ready and not being deleted, with its address."""
-    found = {}
+    addresses = {}
     for pod in pods.snapshot().values():
-        ready = any(condition.type == READY and condition.status == "True" for condition in pod.status.conditions or ())
+        conditions = pod.status.conditions or ()
+        ready = any(condition.type == READY and condition.status == "True" for condition in conditions)
         if ready and not pod.metadata.deletion_timestamp and pod.spec.node_name != me:
             with suppress(ValueError):
-                found[NodeName(pod.spec.node_name)] = _pod_ip(pod.status.pod_ip)
-    return found
+                addresses[NodeName(pod.spec.node_name)] = _pod_ip(pod.status.pod_ip)
+    return addresses
