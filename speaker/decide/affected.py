@@ -33,31 +33,59 @@ def compare(before: Cluster, after: Cluster, me: NodeName) -> NodeChanges:
     """Return how two states of the cluster differ."""
     if after is before:
         return NodeChanges()
-    was, now = before.members or frozenset(), after.members or frozenset()
-    lost = (was - now) | (before.nodes.keys() - after.nodes.keys())
-    touched = set(now - was)
+    members_before = before.members or frozenset()
+    members_after = after.members or frozenset()
+    lost = (members_before - members_after) | (before.nodes.keys() - after.nodes.keys())
+
+    touched = set(members_after - members_before)
     if after.nodes is not before.nodes:
         touched.update(name for name, node in after.nodes.items() if before.nodes.get(name) != node)
     demoted = penalties.demoted(before) | penalties.demoted(after)
-    changed = {name for name in demoted if before.health.get(name) != after.health.get(name)}
-    changed.update(node for node, _ in _away(before) ^ _away(after))
-    outside = [penalties.partial_subnets(one) for one in (before, after)]
-    if outside[0] != outside[1]:
-        changed.update(name for name in demoted if len({frozenset(n for n in one if name in one[n]) for one in outside}) > 1)
-    touched = (touched | changed) - lost
-    preferred = (scores for one in (before, after) for scores in election.cluster_index(one).scores.values())
-    in_maintenance = me in election.cluster_index(after).in_maintenance
+    touched.update(name for name in demoted if before.health.get(name) != after.health.get(name))
+    touched.update(name for name, _ in _away(before) ^ _away(after))
+    outside_before = penalties.partial_subnets(before)
+    outside_after = penalties.partial_subnets(after)
+    if outside_before != outside_after:
+        touched.update(name for name in demoted if _lacking(name, outside_before) != _lacking(name, outside_after))
+    touched -= lost
+
+    changed = touched | lost
     everything = (
-        (before.config, before.all_ours, before.members is None) != (after.config, after.all_ours, after.members is None)
-        or agreed_rules(before.health) != agreed_rules(after.health)
-        or _without(outside[0], touched | lost) != _without(outside[1], touched | lost)
+        _rules_differ(before, after)
+        or _without(outside_before, changed) != _without(outside_after, changed)
         or len(touched) > TOUCHED_MAX
-        or me in touched | lost
-        or (me in demoted and (before.health != after.health or bool(touched)))  # Its routes depend on who could replace it.
-        or (in_maintenance and (before.health != after.health or bool(touched | lost)))  # So does what it keeps.
-        or any(not touched.isdisjoint(scores) for scores in preferred)
+        or me in changed
+        or _has_preferred(touched, before)
+        or _has_preferred(touched, after)
     )
-    return NodeChanges(lost, frozenset(() if everything else touched), everything)
+    # A demoted node's routes depend on who could replace it, and so does what a node in maintenance keeps.
+    if me in demoted:
+        everything = everything or bool(touched) or before.health != after.health
+    if me in election.cluster_index(after).in_maintenance:
+        everything = everything or bool(changed) or before.health != after.health
+    if everything:
+        return NodeChanges(lost, everything=True)
+    return NodeChanges(lost, frozenset(touched))
+
+
+def _rules_differ(before: Cluster, after: Cluster) -> bool:
+    return (
+        (before.config is not after.config and before.config != after.config)
+        or before.all_ours != after.all_ours
+        or (before.members is None) != (after.members is None)
+        or agreed_rules(before.health) != agreed_rules(after.health)
+    )
+
+
+def _has_preferred(nodes: set[NodeName], cluster: Cluster) -> bool:
+    """Return whether an L2Advertisement prefers one of these nodes."""
+    scores_by_advertisement = election.cluster_index(cluster).scores
+    return any(not nodes.isdisjoint(scores) for scores in scores_by_advertisement.values())
+
+
+def _lacking(node: NodeName, outside: Mapping[Network, frozenset[NodeName]]) -> set[Network]:
+    """Return the subnets that a node is outside of."""
+    return {network for network, nodes in outside.items() if node in nodes}
 
 
 def _away(cluster: Cluster) -> set[tuple[NodeName, Stopping]]:
@@ -78,5 +106,6 @@ def may_change(decision: Decision, service: Service, touched: frozenset[NodeName
         return not touched.isdisjoint(service.ready_nodes)
     if len(ranking) < NAMED_MAX or ranking[-1] in demoted:
         return True
-    last = election.rank_hash(ranking[-1], decision.addresses[0])
-    return any(election.rank_hash(node, decision.addresses[0]) < last for node in touched)
+    address = decision.addresses[0]
+    last_hash = election.rank_hash(ranking[-1], address)
+    return any(election.rank_hash(node, address) < last_hash for node in touched)

@@ -21,10 +21,16 @@ SERVICES_PER_BATCH = 50
 CANDIDATE_CHECKS_PER_BATCH = 1500
 """Limits Services times candidates: checking and hashing one pair takes a few microseconds."""
 
+_ORPHANED = 0
+_CHANGED = 1
+_AFFECTED = 2
+"""The queues, in order of priority."""
+
 
 def batch_size(candidates: int) -> int:
     """Return how many Services to evaluate in one turn of the event loop, if each has this many candidates or routes."""
-    return min(SERVICES_PER_BATCH, max(1, CANDIDATE_CHECKS_PER_BATCH // max(1, candidates)))
+    affordable = CANDIDATE_CHECKS_PER_BATCH // max(1, candidates)
+    return min(SERVICES_PER_BATCH, max(1, affordable))
 
 
 class Changes(msgspec.Struct, frozen=True):
@@ -68,29 +74,29 @@ class Backlog:
 
         `services` are all existing Services; `requested` are the IPs that clients use, the most important first.
         """
-        orphans = [key for key, one in decisions.items() if one.winner in changes.lost] if changes.lost else []
-        if requested:
+        if changes.lost:
+            orphans = [key for key, decision in decisions.items() if decision.winner in changes.lost]
             position = {address: number for number, address in enumerate(requested)}
-            orphans.sort(key=lambda key: position.get(decisions[key].addresses[0], len(position)))
-        self._put(0, orphans)
-        self._put(1, sorted(changes.services))
+            if position:
+                orphans.sort(key=lambda key: position.get(decisions[key].addresses[0], len(position)))
+            self._put(_ORPHANED, orphans)
+        self._put(_CHANGED, sorted(changes.services))
         if changes.all_services:
-            self._put(2, services)
+            self._put(_AFFECTED, services)
             return
         if changes.lost:
-            self._put(2, [key for key, one in decisions.items() if not changes.lost.isdisjoint(one.ranking)])
+            ranking_lost = [key for key, decision in decisions.items() if not changes.lost.isdisjoint(decision.ranking)]
+            self._put(_AFFECTED, ranking_lost)
         if changes.touched:
-            known = ((key, decisions.get(key), service) for key, service in services.items())
-            self._put(
-                2,
-                [
-                    key
-                    for key, one, service in known
-                    if one is None or may_change(one, service, changes.touched, changes.demoted)
-                ],
-            )
+            in_doubt = []
+            for key, service in services.items():
+                decision = decisions.get(key)
+                if decision is None or may_change(decision, service, changes.touched, changes.demoted):
+                    in_doubt.append(key)
+            self._put(_AFFECTED, in_doubt)
         if changes.own_services:
-            self._put(2, [key for key, one in decisions.items() if one.winner == me])
+            won = [key for key, decision in decisions.items() if decision.winner == me]
+            self._put(_AFFECTED, won)
 
     def take(self, candidates: int) -> tuple[ServiceKey, ...]:
         """Return the next batch, sized for a cluster with this many candidates."""
@@ -99,7 +105,8 @@ class Backlog:
         for queue in self._queues:
             while queue and len(taken) < size:
                 key = next(iter(queue))
-                del queue[key], self._queue_of[key]
+                del queue[key]
+                del self._queue_of[key]
                 taken.append(key)
         return tuple(taken)
 

@@ -29,44 +29,58 @@ def assign(weights: Mapping[NodeName, int], absent: Mapping[NodeName, int] | Non
     the `absent` nodes, which have endpoints but cannot serve, count at first, and then only their buckets are dealt again.
     Unless `even`, there are no bounds, as in release 0.5.
     """
-    return _assign(tuple(sorted(weights.items())), tuple(sorted((absent or {}).items())), even=even)
+    return _assign(_hashable(weights), _hashable(absent or {}), even=even)
+
+
+def _hashable(weights: Mapping[NodeName, int]) -> _Weights:
+    return tuple(sorted(weights.items()))
 
 
 @lru_cache(maxsize=64)
 def _assign(weights: _Weights, absent: _Weights, *, even: bool) -> Assignment:
-    before = _assign(tuple(sorted(weights + absent)), (), even=even) if absent else {}
-    found = {node: before.get(node, 0) for node, _ in weights}
-    if found:
-        _deal(found, dict(weights), even=even)
-    return {node: mask for node, mask in found.items() if mask}
+    all_nodes = tuple(sorted(weights + absent))
+    with_absent = _assign(all_nodes, (), even=even) if absent else {}
+    masks = {node: with_absent.get(node, 0) for node, _ in weights}
+    if masks:
+        _deal(masks, dict(weights), even=even)
+    return {node: mask for node, mask in masks.items() if mask}
 
 
-def _deal(found: dict[NodeName, int], weights: Mapping[NodeName, int], *, even: bool) -> None:
-    """Give each bucket that is not in `found` to the node with the lowest score that has room; the clearest choices first."""
-    unit, dealt = BUCKETS / sum(weights.values()), sum(found.values())
-    least = {node: floor(unit * weight * (1 - TOLERANCE)) if even else 0 for node, weight in weights.items()}
-    most = {node: ceil(unit * weight * (1 + TOLERANCE)) if even else BUCKETS for node, weight in weights.items()}
-    spare = BUCKETS - sum(max(least[node], mask.bit_count()) for node, mask in found.items())
+def _deal(masks: dict[NodeName, int], weights: Mapping[NodeName, int], *, even: bool) -> None:
+    """Give each bucket that is not in `masks` to the node with the lowest score that has room; the clearest choices first."""
+    if even:
+        unit = BUCKETS / sum(weights.values())
+        least = {node: floor(unit * weight * (1 - TOLERANCE)) for node, weight in weights.items()}
+        most = {node: ceil(unit * weight * (1 + TOLERANCE)) for node, weight in weights.items()}
+    else:
+        least = dict.fromkeys(weights, 0)
+        most = dict.fromkeys(weights, BUCKETS)
+    # The buckets that are left once every node has its least. When they are used up, only nodes below that have room.
+    spare = BUCKETS - sum(max(least[node], mask.bit_count()) for node, mask in masks.items())
     scores = {node: _scores(node) for node in weights}
 
     def has_room(node: NodeName) -> bool:
-        return found[node].bit_count() < (most if spare > 0 else least)[node]
+        limit = most[node] if spare > 0 else least[node]
+        return masks[node].bit_count() < limit
 
     def best(bucket: int) -> tuple[float, NodeName, int]:
         return min((scores[node][bucket] / weight, node, bucket) for node, weight in weights.items() if has_room(node))
 
-    choices = [best(bucket) for bucket in range(BUCKETS) if not dealt >> bucket & 1]
+    dealt = sum(masks.values())
+    choices = [best(bucket) for bucket in range(BUCKETS) if not dealt & (1 << bucket)]
     heapify(choices)
     while choices:
         _, node, bucket = heappop(choices)
         if has_room(node):
-            spare -= found[node].bit_count() >= least[node]
-            found[node] |= 1 << bucket
+            if masks[node].bit_count() >= least[node]:
+                spare -= 1
+            masks[node] |= 1 << bucket
         else:
             heappush(choices, best(bucket))
 
 
 def _scores(node: NodeName) -> list[int]:
     """Return an exponentially distributed number for each bucket. Rounding hides the differences between math libraries."""
-    numbers = struct.unpack(f"!{BUCKETS}I", shake_128(node.encode()).digest(4 * BUCKETS))
+    digest = shake_128(node.encode()).digest(4 * BUCKETS)
+    numbers = struct.unpack(f"!{BUCKETS}I", digest)
     return [round(-1e6 * log((number + 1) / 2**32)) for number in numbers]

@@ -49,10 +49,18 @@ def subnet_id(subnet: Network) -> int:
 
 def range_ids(ranges: Collection[AddressRange]) -> tuple[int, ...]:
     """Return the form in which ranges are published."""
-    return tuple(sorted(crc32(one.first.packed) for one in ranges)) if len(ranges) <= RANGES_MAX else (EVERY_RANGE,)
+    if len(ranges) > RANGES_MAX:
+        return (EVERY_RANGE,)
+    return tuple(sorted(map(_range_id, ranges)))
+
+
+def _range_id(span: AddressRange) -> int:
+    return crc32(span.first.packed)
 
 
 def covers(ids: Collection[int], address: IPAddress, config: Config) -> bool:
     """Return whether an IP is in one of the published ranges."""
-    ranges = (one for pool in config.pools.values() for one in pool.ranges if address in one)
-    return bool(ids) and (EVERY_RANGE in ids or any(crc32(one.first.packed) in ids for one in ranges))
+    if not ids:
+        return False
+    containing = (span for pool in config.pools.values() for span in pool.ranges if address in span)
+    return EVERY_RANGE in ids or any(_range_id(span) in ids for span in containing)

@@ -125,8 +125,10 @@ class Fault(msgspec.Struct, frozen=True, order=True, array_like=True):
     @property
     def single_ip(self) -> IPAddress | None:
         """The IP, if the fault is about only one. It then says nothing about the node's other Services."""
-        network = parse_network(self.network) if self.network else None
-        return network.network_address if network is not None and network.num_addresses == 1 else None
+        if not self.network:
+            return None
+        network = parse_network(self.network)
+        return network.network_address if network.num_addresses == 1 else None
 
     def __str__(self) -> str:
         scope = self.network
@@ -138,7 +140,8 @@ class Fault(msgspec.Struct, frozen=True, order=True, array_like=True):
             message = "recovered, hold-down timer running"
         elif self.check is Check.UNREACHABLE and self.advertisement:  # Older speakers could not decode a new Check.
             message = "it cannot reply through the gateway"
-        return f"{self.check}{f' ({scope})' if scope else ''}: {message}"
+        subject = f"{self.check} ({scope})" if scope else str(self.check)
+        return f"{subject}: {message}"
 
 
 def peer_id(name: PeerName) -> int:
@@ -186,23 +189,25 @@ class NodeHealth(msgspec.Struct, frozen=True):
 
     def faults_for(self, address: IPAddress, advertisements: Collection[str] = ()) -> list[Fault]:
         """Return the faults that affect an IP. One working L2Advertisement of those given is enough."""
-        found = [one for one in self.faults if not one.advertisement and self._covers(one.network, address)]
-        unusable = [
-            one for one in self.faults if one.advertisement in advertisements and one.network == OFF_LINK[address.version]
-        ]
-        return found + unusable if {one.advertisement for one in unusable} == set(advertisements) else found
+        general = [fault for fault in self.faults if not fault.advertisement and self._covers(fault.network, address)]
+        family = OFF_LINK[address.version]
+        unusable = [fault for fault in self.faults if fault.advertisement in advertisements and fault.network == family]
+        all_unusable = {fault.advertisement for fault in unusable} == set(advertisements)
+        return general + unusable if all_unusable else general
 
     def penalty(self, address: IPAddress, advertisements: Collection[str] = ()) -> Penalty:
         """Return the penalty of the worst fault that affects an IP."""
-        return max((one.penalty for one in self.faults_for(address, advertisements)), default=Penalty.NONE)
+        faults = self.faults_for(address, advertisements)
+        return max((fault.penalty for fault in faults), default=Penalty.NONE)
 
     def address_in(self, network: Network) -> IPAddress | None:
         """Return the node's own address in a subnet."""
-        return next((one.ip for one in self.addresses if one.network == network), None)
+        in_network = (own.ip for own in self.addresses if own.network == network)
+        return next(in_network, None)
 
     def _covers(self, network: str, address: IPAddress) -> bool:
         if network == OFF_LINK[address.version]:
-            return not any(address in one.network for one in self.addresses)
+            return not any(address in own.network for own in self.addresses)
         return not network or address in parse_network(network)
 
 
@@ -213,9 +218,10 @@ IGNORED: Final[Health] = MappingProxyType({})
 
 def agreed_rules(health: Health) -> int:
     """Return the newest election rules that all speakers know."""
-    return min((one.rules for one in health.values()), default=Rules.FIRST)
+    return min((node_health.rules for node_health in health.values()), default=Rules.FIRST)
 
 
 def evidence_counts(health: Health) -> bool:
     """Return whether all speakers that steer read `evidence`. Otherwise they would disagree about shares if some used it."""
-    return all(one.evidence is not None or one.steers is Steers.NO for one in health.values())
+    steering = (node_health for node_health in health.values() if node_health.steers is not Steers.NO)
+    return all(node_health.evidence is not None for node_health in steering)

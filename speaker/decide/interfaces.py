@@ -60,7 +60,8 @@ def unusable_reason(link: Link) -> str | None:
 
 def unusable_reason_ipv6(link: Link) -> str | None:
     """Return why an interface cannot carry NDP announcements; None if it can."""
-    return unusable_reason(link) or ("has no IPv6 link-local address" if link.link_local is None else None)
+    own_reason = "has no IPv6 link-local address" if link.link_local is None else None
+    return unusable_reason(link) or own_reason
 
 
 def requested_names(named: Iterable[frozenset[InterfaceName]]) -> frozenset[InterfaceName] | None:
@@ -81,10 +82,19 @@ def select(
     `excluded` is the pattern that `links` were filtered with; it explains why a name is missing.
     """
     check = unusable_reason if version == 4 else unusable_reason_ipv6
-    present = {link.name: check(link) for link in links}
-    relevant = sorted(present if names is None else {one for name in names for one in _expand(name, present)})
-    usable = frozenset(name for name in relevant if name in present and present[name] is None)
-    problems = [f"{name} {present.get(name) or _why_missing(name, excluded)}" for name in relevant if name not in usable]
+    reasons = {link.name: check(link) for link in links}
+    relevant = set(reasons)
+    if names is not None:
+        relevant = {matching for name in names for matching in _expand(name, reasons)}
+    usable_names = []
+    problems = []
+    for name in sorted(relevant):
+        reason = reasons[name] if name in reasons else _why_missing(name, excluded)
+        if reason is None:
+            usable_names.append(name)
+        else:
+            problems.append(f"{name} {reason}")
+    usable = frozenset(usable_names)
     if len(problems) > NAMED_MAX:
         problems[NAMED_MAX:] = [f"and {len(problems) - NAMED_MAX} others"]
     if not relevant:
@@ -93,12 +103,17 @@ def select(
 
 
 def _why_missing(name: InterfaceName, excluded: re.Pattern[str] | None) -> str:
-    return "is excluded by announcedInterfacesToExclude" if excluded is not None and excluded.search(name) else "does not exist"
+    return "is excluded by announcedInterfacesToExclude" if _is_excluded(name, excluded) else "does not exist"
+
+
+def _is_excluded(name: InterfaceName, excluded: re.Pattern[str] | None) -> bool:
+    return excluded is not None and excluded.search(name) is not None
 
 
 def _expand(name: InterfaceName, present: Iterable[InterfaceName]) -> Sequence[InterfaceName]:
     """Return the interfaces that a name matches (`eth*` and `en?` are patterns), or the name itself if none does."""
-    return [one for one in present if one == name or fnmatchcase(one, name)] or [name]
+    matching = [interface for interface in present if interface == name or fnmatchcase(interface, name)]
+    return matching or [name]
 
 
 def exclude_pattern(patterns: Iterable[str]) -> re.Pattern[str] | None:
@@ -119,12 +134,14 @@ def exclude_pattern(patterns: Iterable[str]) -> re.Pattern[str] | None:
 
 def without_excluded(links: Iterable[Link], excluded: re.Pattern[str] | None) -> tuple[Link, ...]:
     """Return the interfaces that are not excluded, by name. A pattern matches anywhere in the name unless it is anchored."""
-    return tuple(sorted((one for one in links if excluded is None or not excluded.search(one.name)), key=lambda one: one.name))
+    remaining = [link for link in links if not _is_excluded(link.name, excluded)]
+    remaining.sort(key=lambda link: link.name)
+    return tuple(remaining)
 
 
 def without_cni(links: Iterable[Link], config: Config) -> tuple[Link, ...]:
     """Drop the interfaces of CNI plugins, except one that an L2Advertisement names or that is in a pool's subnet."""
-    named = {name for one in config.l2_advertisements for name in one.interfaces or ()}
+    named = {name for advertisement in config.l2_advertisements for name in advertisement.interfaces or ()}
 
     def is_wanted(link: Link) -> bool:
         by_name = any(fnmatchcase(link.name, name) for name in named)

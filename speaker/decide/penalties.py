@@ -17,10 +17,18 @@ from speaker.decide.world import Cluster, Service, World
 def has_pool(network: Network, config: Config, beside: Iterable[Network] = ()) -> bool:
     """Return whether a subnet contains IPs of a pool. As in routing, a longer prefix among `beside` takes precedence."""
     first, last = _bounds(network)
-    longer = [_bounds(one) for one in beside if one.version == network.version and one.prefixlen > network.prefixlen]
-    ranges = (one for pool in config.pools.values() for one in pool.ranges if one.first.version == network.version)
-    shared = ((max(first, int(one.first)), min(last, int(one.last))) for one in ranges)
-    return any(low <= high and not any(start <= low and high <= end for start, end in longer) for low, high in shared)
+    same_family = [subnet for subnet in beside if subnet.version == network.version]
+    longer = [_bounds(subnet) for subnet in same_family if subnet.prefixlen > network.prefixlen]
+    for pool in config.pools.values():
+        for span in pool.ranges:
+            if span.first.version != network.version:
+                continue
+            low = max(first, int(span.first))
+            high = min(last, int(span.last))
+            overlaps = low <= high
+            if overlaps and not any(start <= low and high <= end for start, end in longer):
+                return True
+    return False
 
 
 def _bounds(network: Network) -> tuple[int, int]:
@@ -47,32 +55,36 @@ def demoted(cluster: Cluster) -> frozenset[NodeName]:
 
 def explain(services: Iterable[Service], world: World, node: NodeName) -> str:
     """Return why a node has a penalty."""
-    return "; ".join(dict.fromkeys(str(cause) for one, _, _, cause in _findings(services, world) if one == node))
+    causes = [str(cause) for penalized, _, _, cause in _findings(services, world) if penalized == node]
+    return "; ".join(dict.fromkeys(causes))
 
 
 def _findings(services: Iterable[Service], world: World) -> Iterator[tuple[NodeName, IPAddress, Penalty, object]]:
     cluster = world.cluster
-    reach = election.cluster_index(cluster).selected_nodes
+    selected_nodes = election.cluster_index(cluster).selected_nodes
     for sharer in services:
-        found = election.match_advertisements(sharer, cluster)
-        if isinstance(found, Ineligible):
+        match = election.match_advertisements(sharer, cluster)
+        if isinstance(match, Ineligible):
             continue
         for address in sharer.addresses:
             for node in _faulty(cluster):
-                names = [one.name for one in found.advertisements if node in reach[one.name]]
+                names = [
+                    advertisement.name for advertisement in match.advertisements if node in selected_nodes[advertisement.name]
+                ]
                 for fault in cluster.health[node].faults_for(address, names):
                     yield node, address, fault.penalty, fault
             cause = f"it has no address in the subnet of {address}"
-            for node in _in_other_subnets(address, found, cluster):
+            for node in _in_other_subnets(address, match, cluster):
                 yield node, address, Penalty.OTHER_SUBNET, cause
 
 
-def _in_other_subnets(address: IPAddress, found: Match, cluster: Cluster) -> frozenset[NodeName]:
+def _in_other_subnets(address: IPAddress, match: Match, cluster: Cluster) -> frozenset[NodeName]:
     """Return the nodes that lack the IP's subnet while others have it. Named interfaces and preferred nodes need no address."""
     outside = [nodes for network, nodes in partial_subnets(cluster).items() if address in network]
-    if not outside or any(one.interfaces for one in found.advertisements):
+    if not outside or any(advertisement.interfaces for advertisement in match.advertisements):
         return frozenset()
-    return frozenset.intersection(*outside).difference(election.scores(found, cluster))
+    preferred = election.scores(match, cluster)
+    return frozenset.intersection(*outside).difference(preferred)
 
 
 @lru_cache(maxsize=2)
@@ -85,8 +97,8 @@ def partial_subnets(cluster: Cluster) -> Mapping[Network, frozenset[NodeName]]:
     """Return the nodes outside each subnet that has a pool; empty if there are none at all."""
     inside: dict[Network, set[NodeName]] = {}
     for node, health in cluster.health.items():
-        for one in health.addresses:
-            inside.setdefault(one.network, set()).add(node)
+        for address in health.addresses:
+            inside.setdefault(address.network, set()).add(node)
     known = frozenset(node for node, health in cluster.health.items() if len(health.addresses) < ADDRESSES_MAX)
     outside = {network: known - nodes for network, nodes in inside.items() if has_pool(network, cluster.config)}
     return outside if any(outside.values()) else {}

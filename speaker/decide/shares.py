@@ -62,7 +62,8 @@ class Shares(msgspec.Struct, frozen=True):
 
     def among(self, weights: Mapping[NodeName, int]) -> Assignment:
         """Return the buckets of each node if only these nodes served."""
-        absent = {node: count for node, count in {**self.absent, **self.weights}.items() if node not in weights}
+        all_nodes = {**self.absent, **self.weights}
+        absent = {node: count for node, count in all_nodes.items() if node not in weights}
         return buckets.assign(weights, absent, even=self.even)
 
 
@@ -77,21 +78,23 @@ def obstacle(service: Service, announcer: NodeName, world: World) -> str:
         return invalid_value(service)
     if service.policy is not TrafficPolicy.LOCAL:
         return "spec.externalTrafficPolicy is Cluster; set it to Local"
-    if other := sharing.for_group(_first_unsuitable, sharing.group_of(service, world), world):
-        return f"{other.key} shares the IP; give it the annotation and externalTrafficPolicy: Local too"
+    group = sharing.group_of(service, world)
+    if unsuitable := sharing.for_group(_first_unsuitable, group, world):
+        return f"{unsuitable.key} shares the IP; give it the annotation and externalTrafficPolicy: Local too"
     if announcer not in world.cluster.health:
         return NEEDS_HEALTH
     if world.cluster.health[announcer].steers is Steers.NO:
         return f"traffic steering is off or does not work on {announcer}; lbctl doctor says why"
     unproven = _evidence(world.cluster).get(announcer, Evidence()).unproven
-    if any(covers(unproven, one, world.cluster.config) for one in service.addresses):
+    if any(covers(unproven, address, world.cluster.config) for address in service.addresses):
         return f"no probe has shown that the network lets {announcer} forward to other nodes; see lbctl doctor"
     return ""
 
 
 def shares(service: Service, address: IPAddress, announcer: NodeName, world: World) -> Shares:
     """Return the shares of an IP without an obstacle."""
-    health, fit = world.cluster.health, as_good_as(announcer, service, world)
+    health = world.cluster.health
+    fit = as_good_as(announcer, service, world)
     evidence = _evidence(world.cluster)
     segment = _segment(address, announcer, world)
     group = sharing.group_of(service, world)
@@ -109,16 +112,24 @@ def shares(service: Service, address: IPAddress, announcer: NodeName, world: Wor
         if node in evidence and covers(evidence[node].unproven, address, world.cluster.config):
             return NOT_PROVEN
         in_subnet = node == announcer or (segment is not None and own.address_in(segment) is not None)
-        if not in_subnet and not all(_is_on_link(one, address, world.cluster) for one in (node, announcer)):
+        if in_subnet:
+            return ""
+        share_link = _is_on_link(node, address, world.cluster) and _is_on_link(announcer, address, world.cluster)
+        if not share_link:
             return f"it is not on the network of {announcer}"
         return ""
 
-    left_out = {node: why for node in sorted(endpoints) if (why := objection(node))}
+    objections = {node: objection(node) for node in sorted(endpoints)}
+    left_out = {node: why for node, why in objections.items() if why}
     able = endpoints.keys() - left_out.keys()
-    unrouted = {node for node, one in evidence.items() if address.version in one.unrouted}
-    if announcer not in unrouted or len(able - unrouted) >= len(able & unrouted):  # Or else the clients need no such route.
+    unrouted = {node for node, published in evidence.items() if address.version in published.unrouted}
+    # If the announcing node and most others have no route back, the clients evidently need none.
+    most_are_unrouted = len(able & unrouted) > len(able - unrouted)
+    needs_no_route = announcer in unrouted and most_are_unrouted
+    if not needs_no_route:
         left_out |= dict.fromkeys(sorted(able & unrouted), NO_RETURN_ROUTE)
-    weights = {node: count for node, count in sorted(endpoints.items()) if node not in left_out} or {announcer: 1}
+    serving = {node: count for node, count in sorted(endpoints.items()) if node not in left_out}
+    weights = serving or {announcer: 1}
     by_client = sharing.for_group(_has_affinity, group, world)
     absent = {node: endpoints[node] for node in left_out if node not in weights}
     even = sharing.rules_in_effect(world.cluster) >= Rules.ALL_PORTS  # Both came with release 0.6.
@@ -166,8 +177,9 @@ def _summarize(services: Sequence[Service]) -> _Served:
 
 @lru_cache(maxsize=2)  # A Cluster is compared by identity.
 def _evidence(cluster: Cluster) -> Mapping[NodeName, Evidence]:
-    health = cluster.health
-    return {node: one.evidence for node, one in health.items() if one.evidence is not None} if evidence_counts(health) else {}
+    if not evidence_counts(cluster.health):
+        return {}
+    return {node: health.evidence for node, health in cluster.health.items() if health.evidence is not None}
 
 
 def _is_on_link(node: NodeName, address: IPAddress, cluster: Cluster) -> bool:
@@ -175,14 +187,16 @@ def _is_on_link(node: NodeName, address: IPAddress, cluster: Cluster) -> bool:
     evidence = _evidence(cluster).get(node)
     if evidence is None:
         return False
-    return covers(evidence.unnumbered, address, cluster.config) or any(
-        address in one.network for one in cluster.health[node].addresses
-    )
+    in_subnet = any(address in own.network for own in cluster.health[node].addresses)
+    return in_subnet or covers(evidence.unnumbered, address, cluster.config)
 
 
 def _segment(address: IPAddress, announcer: NodeName, world: World) -> Network | None:
     """Return the subnet on which the announcing node gets an IP's packets: the IP's own, or else that of the Node's address."""
-    networks = [one.network for one in world.cluster.health[announcer].addresses if one.version == address.version]
+    own_addresses = world.cluster.health[announcer].addresses
+    networks = [own.network for own in own_addresses if own.version == address.version]
     node = world.cluster.nodes.get(announcer)
-    found = (network for ip in (address, *(node.addresses if node else ())) for network in networks if ip in network)
-    return next(found, networks[0] if networks else None)
+    node_ips = node.addresses if node else ()
+    containing = (network for ip in (address, *node_ips) for network in networks if ip in network)
+    fallback = networks[0] if networks else None
+    return next(containing, fallback)

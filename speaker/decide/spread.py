@@ -8,6 +8,7 @@ depends on no clock, previous owner or event order. An IP only goes to one of it
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 
 from config.model import IPAddress, NodeName
 from speaker.decide.election import rank_hash
@@ -25,7 +26,7 @@ def spread(best: Mapping[IPAddress, Sequence[NodeName]]) -> dict[IPAddress, Node
     for address, node in owner.items():
         held[node].append(address)
     for node, addresses in held.items():
-        addresses.sort(key=lambda address, node=node: rank_hash(node, address))  # type: ignore[misc]  # mypy cannot type a default.
+        addresses.sort(key=partial(rank_hash, node))
     while (move := _next_move(best, held)) is not None:
         address, source, target = move
         held[source].remove(address)
@@ -41,9 +42,11 @@ def _next_move(
 
     This terminates because each move lowers the sum of the squared counts.
     """
-    for source in sorted(held, key=lambda node: (-len(held[node]), node)):
+    fullest_first = sorted(held, key=lambda node: (-len(held[node]), node))
+    for source in fullest_first:
+        target_max = len(held[source]) - 2
         for address in reversed(held[source]):
-            target = next((node for node in best[address] if len(held[node]) <= len(held[source]) - 2), None)
-            if target is not None:
-                return address, source, target
+            for target in best[address]:
+                if len(held[target]) <= target_max:
+                    return address, source, target
     return None
