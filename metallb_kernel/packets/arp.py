@@ -72,7 +72,8 @@ def read(frame: bytes) -> ArpRequest | ArpReply | Drop:
     if opcode not in {_OPCODE_REQUEST, _OPCODE_REPLY}:
         return Drop.UNKNOWN_OPCODE
     sender = frame[_SENDER_MAC]
-    if sender[0] & 1 or not any(sender):
+    is_group_address = sender[0] & 1
+    if is_group_address or not any(sender):
         return Drop.BAD_SENDER
     if opcode == _OPCODE_REPLY:
         return ArpReply(sender, frame[_SENDER_IP], frame[_DESTINATION])

@@ -41,7 +41,8 @@ RETURN = 0x06  # BPF_RET | BPF_K
 
 PACKET_TYPE = 0xFFFFF000 + 4  # SKF_AD_OFF + SKF_AD_PKTTYPE of linux/filter.h.
 INTERFACE = 0xFFFFF000 + 8  # SKF_AD_OFF + SKF_AD_IFINDEX.
-VLAN_TAG, VLAN_TAG_PRESENT = 0xFFFFF000 + 44, 0xFFFFF000 + 48
+VLAN_TAG = 0xFFFFF000 + 44  # SKF_AD_OFF + SKF_AD_VLAN_TAG.
+VLAN_TAG_PRESENT = 0xFFFFF000 + 48  # SKF_AD_OFF + SKF_AD_VLAN_TAG_PRESENT.
 OTHER_HOST = 3  # PACKET_OTHERHOST of linux/if_packet.h.
 ETHERTYPE_OFFSET = 12
 OPCODE_OFFSET = 20
@@ -89,9 +90,16 @@ def restrict_to_link(program: Iterable[Instruction], index: int | None = None) -
 
 def restrict_to_vlan(program: Iterable[Instruction], vlan: int) -> tuple[Instruction, ...]:
     """Restrict the program of a tap to untagged frames and those of one VLAN. VLAN 0 is a mere priority tag."""
-    untagged = Instruction(LOAD_WORD, 0, 0, VLAN_TAG_PRESENT), Instruction(JUMP_EQUAL, 5, 0, 0)
-    load_id = Instruction(LOAD_WORD, 0, 0, VLAN_TAG), Instruction(AND, 0, 0, 0xFFF)
-    return (*untagged, *load_id, Instruction(JUMP_EQUAL, 2, 0, 0), Instruction(JUMP_EQUAL, 1, 0, vlan), _DROPPED, *program)
+    return (
+        Instruction(LOAD_WORD, 0, 0, VLAN_TAG_PRESENT),
+        Instruction(JUMP_EQUAL, 5, 0, 0),  # Untagged: on to the program.
+        Instruction(LOAD_WORD, 0, 0, VLAN_TAG),
+        Instruction(AND, 0, 0, 0xFFF),  # The VLAN ID.
+        Instruction(JUMP_EQUAL, 2, 0, 0),
+        Instruction(JUMP_EQUAL, 1, 0, vlan),
+        _DROPPED,
+        *program,
+    )
 
 
 def arp_filter(owned: Iterable[bytes], limit: int = MAX_INSTRUCTIONS) -> tuple[Instruction, ...]:
@@ -99,10 +107,11 @@ def arp_filter(owned: Iterable[bytes], limit: int = MAX_INSTRUCTIONS) -> tuple[I
     numbers = [int.from_bytes(address, "big") for address in owned]
     if not numbers:
         return (_DROPPED,)
-    bitmap = _fit_bitmaps([numbers], limit // 2)[0]
+    (bitmap,) = _fit_bitmaps([numbers], limit // 2)  # It is searched twice.
     program = _require((LOAD_HALF, ETHERTYPE_OFFSET, 0x0806))
     program.append(Instruction(LOAD_WORD, 0, 0, SENDER_OFFSET))
-    _patch_jumps(program, [_append_search(program, bitmap)])
+    other_sender = _append_search(program, bitmap)
+    _patch_jumps(program, [other_sender])  # No claim, but it may be a request.
     program += _require((LOAD_HALF, OPCODE_OFFSET, 1))
     program.append(Instruction(LOAD_WORD, 0, 0, TARGET_OFFSET))
     _append_search(program, bitmap)
@@ -115,11 +124,20 @@ def arp_request_filter(ranges: Sequence[tuple[int, int]], limit: int = MAX_INSTR
     If there are too many ranges for one program, it covers the first ones.
     """
     program = _require((LOAD_HALF, ETHERTYPE_OFFSET, 0x0806), (LOAD_HALF, OPCODE_OFFSET, 1))
-    program += [Instruction(LOAD_WORD, 0, 0, SENDER_OFFSET), Instruction(TO_INDEX, 0, 0, 0)]
-    program += [Instruction(LOAD_WORD, 0, 0, TARGET_OFFSET), Instruction(JUMP_EQUAL_INDEX, 0, 1, 0), _DROPPED]
-    for first, last in ranges[: (limit - _SEARCH_OVERHEAD) // 3]:
-        program.append(Instruction(JUMP_GREATER_OR_EQUAL, 0, 2, first))
-        program += [Instruction(JUMP_GREATER, 1, 0, last), _ACCEPTED]
+    program += [
+        Instruction(LOAD_WORD, 0, 0, SENDER_OFFSET),
+        Instruction(TO_INDEX, 0, 0, 0),
+        Instruction(LOAD_WORD, 0, 0, TARGET_OFFSET),
+        Instruction(JUMP_EQUAL_INDEX, 0, 1, 0),
+        _DROPPED,  # Gratuitous: the sender is the target.
+    ]
+    ranges_max = (limit - _SEARCH_OVERHEAD) // 3
+    for first, last in ranges[:ranges_max]:
+        program += [
+            Instruction(JUMP_GREATER_OR_EQUAL, 0, 2, first),
+            Instruction(JUMP_GREATER, 1, 0, last),
+            _ACCEPTED,
+        ]
     return _checked([*program, _DROPPED])
 
 
@@ -151,7 +169,8 @@ def echo_filter(owned: Iterable[bytes], limit: int = MAX_INSTRUCTIONS) -> tuple[
     program = _require((LOAD_HALF, ETHERTYPE_OFFSET, 0x0800), (LOAD_BYTE, ETHERTYPE_OFFSET + 2, 0x45))
     program += _require((LOAD_BYTE, IPV4_PROTOCOL_OFFSET, 1), (LOAD_BYTE, IPV4_ICMP_TYPE_OFFSET, 8))
     program.append(Instruction(LOAD_WORD, 0, 0, IPV4_TARGET_OFFSET))
-    _append_search(program, _fit_bitmaps([numbers], limit)[0])
+    (bitmap,) = _fit_bitmaps([numbers], limit)
+    _append_search(program, bitmap)
     return _checked(program)
 
 
@@ -176,15 +195,31 @@ def tcp6_filter(ports: Iterable[bytes], _limit: int = MAX_INSTRUCTIONS) -> tuple
 def _tcp_responses(
     ports: Iterable[bytes], protocol: int, unreachable: tuple[int, int], payload: int
 ) -> tuple[Instruction, ...]:
-    """Return a TCP response filter, given the offsets of the protocol field and of the IP payload."""
+    """Return a TCP response filter, given the offsets of the protocol field and of the IP payload.
+
+    `unreachable` is the protocol number of ICMP, and the type of Destination Unreachable.
+    """
     numbers = [int.from_bytes(port, "big") for port in ports]
     if not numbers:
         return (_DROPPED,)
-    program = [Instruction(LOAD_BYTE, 0, 0, protocol), Instruction(JUMP_EQUAL, 0, len(numbers) + 3, 6)]
-    program += [Instruction(LOAD_HALF, 0, 0, payload + 2)]
-    program += [Instruction(JUMP_EQUAL, len(numbers) - place, 0, number) for place, number in enumerate(numbers)]
-    program += [_DROPPED, _ACCEPTED, Instruction(JUMP_EQUAL, 0, 3, unreachable[0])]
-    program += [Instruction(LOAD_BYTE, 0, 0, payload), Instruction(JUMP_EQUAL, 0, 1, unreachable[1]), _ACCEPTED, _DROPPED]
+    icmp_protocol, icmp_type = unreachable
+    port_checks = [Instruction(JUMP_EQUAL, len(numbers) - place, 0, number) for place, number in enumerate(numbers)]
+    tcp_part = [
+        Instruction(LOAD_HALF, 0, 0, payload + 2),  # The destination port.
+        *port_checks,
+        _DROPPED,
+        _ACCEPTED,
+    ]
+    program = [
+        Instruction(LOAD_BYTE, 0, 0, protocol),
+        Instruction(JUMP_EQUAL, 0, len(tcp_part), 6),  # Other protocols skip the part for TCP.
+        *tcp_part,
+        Instruction(JUMP_EQUAL, 0, 3, icmp_protocol),
+        Instruction(LOAD_BYTE, 0, 0, payload),
+        Instruction(JUMP_EQUAL, 0, 1, icmp_type),
+        _ACCEPTED,
+        _DROPPED,
+    ]
     return _checked(program)
 
 
@@ -195,20 +230,25 @@ def ndp_filter(owned: Iterable[bytes], limit: int = MAX_INSTRUCTIONS) -> tuple[I
 
 def _ipv6_filter(program: list[Instruction], offset: int, owned: Iterable[bytes], limit: int) -> tuple[Instruction, ...]:
     """Extend a program to accept only frames with one of these packed addresses at an offset."""
-    below: dict[int, list[int]] = {}
+    suffixes_by_prefix: dict[int, list[int]] = {}
     for address in owned:
         number = int.from_bytes(address, "big")
-        below.setdefault(number >> 32, []).append(number & 0xFFFFFFFF)
-    if not below:
+        suffixes_by_prefix.setdefault(number >> 32, []).append(number & 0xFFFFFFFF)
+    if not suffixes_by_prefix:
         return (_DROPPED,)
-    any_prefix = len(below) > MAX_PREFIXES
-    if any_prefix:
-        below = {0: [number for numbers in below.values() for number in numbers]}
-    for prefix, bitmap in zip(below, _fit_bitmaps(list(below.values()), limit), strict=True):
+    checked_words = 3
+    if len(suffixes_by_prefix) > MAX_PREFIXES:
+        checked_words = 0
+        all_suffixes = [suffix for suffixes in suffixes_by_prefix.values() for suffix in suffixes]
+        suffixes_by_prefix = {0: all_suffixes}
+    bitmaps = _fit_bitmaps(list(suffixes_by_prefix.values()), limit)
+    for prefix, bitmap in zip(suffixes_by_prefix, bitmaps, strict=True):
         mismatches: list[int] = []
-        for word in () if any_prefix else range(3):
+        for word in range(checked_words):
+            shift = 32 * (2 - word)
+            expected = (prefix >> shift) & 0xFFFFFFFF
             program.append(Instruction(LOAD_WORD, 0, 0, offset + 4 * word))
-            program.append(Instruction(JUMP_EQUAL, 1, 0, prefix >> 32 * (2 - word) & 0xFFFFFFFF))
+            program.append(Instruction(JUMP_EQUAL, 1, 0, expected))
             mismatches.append(len(program))
             program.append(_DROPPED)
         program.append(Instruction(LOAD_WORD, 0, 0, offset + 12))
@@ -249,23 +289,25 @@ class Bitmap(msgspec.Struct, frozen=True):
         words: dict[int, int] = {}
         for number in numbers:
             place = number >> grain
-            words[place >> 5] = words.get(place >> 5, 0) | 1 << (place & 31)
+            position = place >> 5
+            bit = 1 << (place & 31)
+            words[position] = words.get(position, 0) | bit
         return cls(tuple(sorted(words.items())), grain)
 
     @property
     def cost(self) -> int:
         """The most instructions that a search in it needs."""
-        together = sum(after[0] == before[0] + 1 for before, after in pairwise(self.words))
-        return 6 * len(self.words) - 2 * together
+        adjacent_pairs = sum(following == position + 1 for (position, _), (following, _) in pairwise(self.words))
+        return 6 * len(self.words) - 2 * adjacent_pairs
 
 
 def _fit_bitmaps(groups: Sequence[Sequence[int]], limit: int) -> list[Bitmap]:
     """Return the finest bitmaps of these numbers whose searches fit into `limit` instructions together."""
     room = limit - _SEARCH_OVERHEAD * (len(groups) + 1)
     for grain in range(32):
-        found = [Bitmap.of(numbers, grain) for numbers in groups]
-        if sum(bitmap.cost for bitmap in found) <= room:
-            return found
+        bitmaps = [Bitmap.of(numbers, grain) for numbers in groups]
+        if sum(bitmap.cost for bitmap in bitmaps) <= room:
+            return bitmaps
     raise AssertionError(f"{len(groups)} searches do not fit")
 
 
@@ -300,7 +342,8 @@ def _append_tree(
     """
     if len(words) == 1:
         ((place, word),) = words
-        if (above, below) != (place - 1, place + 1):
+        is_only_possibility = above == place - 1 and below == place + 1
+        if not is_only_possibility:
             program.append(Instruction(JUMP_EQUAL, 1, 0, place))
             misses.append(len(program))
             program.append(_DROPPED)  # A placeholder, replaced when the length of the jump is known.

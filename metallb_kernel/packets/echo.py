@@ -13,43 +13,71 @@ from config.model import IPAddress
 from metallb_kernel.packets import ip
 from metallb_kernel.packets.ip import word_sum
 
-IPV4, IPV6 = b"\x08\x00", b"\x86\xdd"
+IPV4: Final = b"\x08\x00"
+IPV6: Final = b"\x86\xdd"
 ETHERNET: Final = 14
-_ICMP, _ICMPV6 = 1, 58
+_ICMP: Final = 1
+_ICMPV6: Final = 58
+_ECHO_REQUEST: Final = b"\x08\x00"
+_ECHO_REQUEST_V6: Final = b"\x80\x00"
+_ECHO_REPLY: Final = b"\x00\x00"
+_ECHO_REPLY_V6: Final = b"\x81\x00"
+"""These four are an ICMP type and code."""
 _FRAGMENT: Final = 0x3FFF
 """The flag "more fragments" and the offset."""
 
 
 def reply(frame: bytes) -> tuple[IPAddress, bytes] | None:
     """Return the pinged IP and the reply frame; None if the frame gets no reply."""
-    kind, packet = frame[12:ETHERNET], frame[ETHERNET:]
-    if not frame or frame[0] & 1:
+    if not frame or frame[0] & 1:  # Sent to a group address.
         return None
-    found = _reply_v4(packet) if kind == IPV4 else _reply_v6(packet) if kind == IPV6 else None
-    return None if found is None else (found[0], frame[6:12] + frame[:6] + found[1])
+    ethertype = frame[12:ETHERNET]
+    packet = frame[ETHERNET:]
+    answer = None
+    if ethertype == IPV4:
+        answer = _reply_v4(packet)
+    elif ethertype == IPV6:
+        answer = _reply_v6(packet)
+    if answer is None:
+        return None
+    target, reply_packet = answer
+    swapped_macs = frame[6:12] + frame[:6]
+    return target, swapped_macs + reply_packet
 
 
 def _reply_v4(packet: bytes) -> tuple[IPAddress, bytes] | None:
     length = int.from_bytes(packet[2:4], "big")
-    packet = packet[:length]
-    if not 28 <= length <= len(packet) or (packet[0], packet[9]) != (0x45, _ICMP) or packet[20:22] != b"\x08\x00":
+    if not 28 <= length <= len(packet):
         return None
-    if int.from_bytes(packet[6:8], "big") & _FRAGMENT or word_sum(packet[:20]) != 0xFFFF or word_sum(packet[20:]) != 0xFFFF:
+    header = packet[:20]
+    message = packet[20:length]
+    is_icmp_without_options = header[0] == 0x45 and header[9] == _ICMP
+    if not is_icmp_without_options or message[:2] != _ECHO_REQUEST:
         return None
-    source, target = IPv4Address(packet[12:16]), IPv4Address(packet[16:20])
+    is_fragment = int.from_bytes(header[6:8], "big") & _FRAGMENT
+    is_corrupt = word_sum(header) != 0xFFFF or word_sum(message) != 0xFFFF
+    if is_fragment or is_corrupt:
+        return None
+    source = IPv4Address(header[12:16])
+    target = IPv4Address(header[16:20])
     if source.is_multicast or source.is_reserved or source.is_unspecified:
         return None
-    return target, ip.packet(target.packed + source.packed, _ICMP, ip.with_checksum(bytes(4) + packet[24:], 2))
+    body = ip.with_checksum(_ECHO_REPLY + bytes(2) + message[4:], 2)
+    return target, ip.packet(target.packed + source.packed, _ICMP, body)
 
 
 def _reply_v6(packet: bytes) -> tuple[IPAddress, bytes] | None:
     length = int.from_bytes(packet[4:6], "big")
-    message, ends = packet[40 : 40 + length], packet[8:40]
-    if not 8 <= length <= len(message) or packet[6] != _ICMPV6 or message[:2] != b"\x80\x00":
+    ends = packet[8:40]
+    message = packet[40 : 40 + length]
+    is_complete = 8 <= length <= len(message)
+    if not is_complete or packet[6] != _ICMPV6 or message[:2] != _ECHO_REQUEST_V6:
         return None
-    pseudo_header = ip.pseudo_header(ends, _ICMPV6, message)
-    source, target = IPv6Address(ends[:16]), IPv6Address(ends[16:])
-    if source.is_multicast or source.is_unspecified or word_sum(pseudo_header + message) != 0xFFFF:
+    pseudo_header = ip.pseudo_header(ends, _ICMPV6, message)  # Its sum is the same for the reply.
+    source = IPv6Address(ends[:16])
+    target = IPv6Address(ends[16:])
+    is_corrupt = word_sum(pseudo_header + message) != 0xFFFF
+    if source.is_multicast or source.is_unspecified or is_corrupt:
         return None
-    body = ip.with_checksum(b"\x81\x00\x00\x00" + message[4:], 2, pseudo_header)
+    body = ip.with_checksum(_ECHO_REPLY_V6 + bytes(2) + message[4:], 2, pseudo_header)
     return target, ip.packet(target.packed + source.packed, _ICMPV6, body)

@@ -15,7 +15,8 @@ FOREIGN: Final = {4: ip_address("203.0.113.254"), 6: ip_address("2001:db8:ffff::
 
 def packet(ends: bytes, protocol: int, payload: bytes, *, ttl: int = DEFAULT_TTL, flags: int = 0) -> bytes:
     """Return what follows the MAC addresses in a frame: the EtherType, an IPv4 or IPv6 header, and the payload."""
-    if len(ends) == 32:
+    is_ipv6 = len(ends) == 32
+    if is_ipv6:
         return struct.pack("!HB3xHBB", IP_ETHERTYPE[6], 0x60, len(payload), protocol, ttl) + ends + payload
     header = struct.pack("!BxHxxHBBxx", 0x45, 20 + len(payload), flags, ttl, protocol) + ends
     return IP_ETHERTYPE[4].to_bytes(2) + with_checksum(header, 10) + payload
@@ -28,9 +29,16 @@ def pseudo_header(ends: bytes, protocol: int, payload: bytes) -> bytes:
 
 def with_checksum(data: bytes, at: int, pseudo: bytes = b"", *, zero: int = 0) -> bytes:
     """Return the data with its checksum filled in at an offset that holds two zero bytes. UDP writes a `zero` as 0xFFFF."""
-    return data[:at] + (0xFFFF - word_sum(pseudo + data) or zero).to_bytes(2) + data[at + 2 :]
+    checksum = 0xFFFF - word_sum(pseudo + data)
+    field = (checksum or zero).to_bytes(2)
+    return data[:at] + field + data[at + 2 :]
 
 
 def word_sum(data: bytes) -> int:
     """Return the ones' complement sum of 16-bit words (RFC 1071); 0xFFFF for data with a valid checksum."""
-    return int.from_bytes(data + bytes(len(data) % 2), "big") % 0xFFFF or (0xFFFF if any(data) else 0)
+    padded = data + bytes(len(data) % 2)
+    # 0x10000 is 1 modulo 0xFFFF, so the remainder of the whole number is the sum of its words with the carries added.
+    remainder = int.from_bytes(padded, "big") % 0xFFFF
+    if remainder:
+        return remainder
+    return 0xFFFF if any(data) else 0

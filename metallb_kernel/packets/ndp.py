@@ -48,6 +48,7 @@ _MIN_MESSAGE = 24  # The shortest solicitation or advertisement in octets: one w
 _SOURCE_LINK_LAYER = 1
 _TARGET_LINK_LAYER = 2
 _IPV6_ETHERTYPE = ETHERTYPE_IPV6.to_bytes(2, "big")
+_MULTICAST = 0xFF  # The first octet of an IPv6 multicast address.
 
 
 class Drop(StrEnum):
@@ -100,7 +101,8 @@ def read(frame: bytes) -> Solicitation | Advertisement | Drop:
     """
     if len(frame) < _OPTIONS:
         return Drop.TOO_SHORT
-    if frame[_ETHERTYPE] != _IPV6_ETHERTYPE or frame[14] >> 4 != 6 or frame[_NEXT_HEADER] != ICMPV6:
+    is_ipv6 = frame[_ETHERTYPE] == _IPV6_ETHERTYPE and frame[14] >> 4 == 6
+    if not is_ipv6 or frame[_NEXT_HEADER] != ICMPV6:
         return Drop.NOT_NEIGHBOUR_DISCOVERY
     if frame[_TYPE] not in {SOLICITATION, ADVERTISEMENT}:
         return Drop.NOT_NEIGHBOUR_DISCOVERY
@@ -113,24 +115,31 @@ def read(frame: bytes) -> Solicitation | Advertisement | Drop:
     if length < _MIN_MESSAGE or end > len(frame):
         return Drop.BAD_LENGTH
     message = frame[_PAYLOAD:end]
-    if ip.word_sum(ip.pseudo_header(frame[_SOURCE] + frame[_DESTINATION], ICMPV6, message) + message) != 0xFFFF:
+    pseudo_header = ip.pseudo_header(frame[_SOURCE] + frame[_DESTINATION], ICMPV6, message)
+    if ip.word_sum(pseudo_header + message) != 0xFFFF:
         return Drop.BAD_CHECKSUM
     target = frame[_TARGET]
-    if target[0] == 0xFF or target == UNSPECIFIED:
+    if target[0] == _MULTICAST or target == UNSPECIFIED:
         return Drop.BAD_TARGET
     options = _link_layer_options(frame[_OPTIONS:end])
     if options is None:
         return Drop.BAD_OPTION
     source_mac = frame[_SOURCE_MAC]
-    if source_mac[0] & 1 or not any(source_mac) or frame[_SOURCE.start] == 0xFF:
+    if not _is_unicast(source_mac) or frame[_SOURCE.start] == _MULTICAST:
         return Drop.BAD_SOURCE
     if frame[_TYPE] == SOLICITATION:
         return _solicitation(frame, source_mac, target, options)
     return _advertisement(frame, source_mac, target, options)
 
 
+def _is_unicast(mac: bytes) -> bool:
+    is_group_address = mac[0] & 1
+    return not is_group_address and any(mac)
+
+
 def _solicitation(frame: bytes, source_mac: bytes, target: bytes, options: dict[int, bytes]) -> Solicitation | Drop:
-    source, destination = frame[_SOURCE], frame[_DESTINATION]
+    source = frame[_SOURCE]
+    destination = frame[_DESTINATION]
     sender = options.get(_SOURCE_LINK_LAYER)
     group = solicited_node(target)
     if source == UNSPECIFIED:
@@ -141,13 +150,13 @@ def _solicitation(frame: bytes, source_mac: bytes, target: bytes, options: dict[
     elif destination not in {target, group}:
         return Drop.BAD_DESTINATION
     sender = source_mac if sender is None else sender
-    if sender[0] & 1 or not any(sender):
+    if not _is_unicast(sender):
         return Drop.BAD_SOURCE
     return Solicitation(frame[_DESTINATION_MAC], sender, source, target)
 
 
 def _advertisement(frame: bytes, source_mac: bytes, target: bytes, options: dict[int, bytes]) -> Advertisement | Drop:
-    if frame[_DESTINATION.start] == 0xFF and frame[_FLAGS] & SOLICITED:
+    if frame[_DESTINATION.start] == _MULTICAST and frame[_FLAGS] & SOLICITED:
         return Drop.BAD_DESTINATION
     claimed = options.get(_TARGET_LINK_LAYER, source_mac)
     return Advertisement(source_mac, claimed, frame[_SOURCE], target, frame[_DESTINATION_MAC])
@@ -155,20 +164,21 @@ def _advertisement(frame: bytes, source_mac: bytes, target: bytes, options: dict
 
 def _link_layer_options(options: bytes) -> dict[int, bytes] | None:
     """Return the link-layer addresses by option type; None if the options are malformed (RFC 4861 section 4.6)."""
-    found: dict[int, bytes] = {}
+    addresses: dict[int, bytes] = {}
     at = 0
     while at < len(options):
         if at + 2 > len(options):
             return None
-        kind, size = options[at], options[at + 1] * 8
+        kind = options[at]
+        size = options[at + 1] * 8
         if size == 0 or at + size > len(options):
             return None
         if kind in {_SOURCE_LINK_LAYER, _TARGET_LINK_LAYER}:
             if size != 8:
                 return None  # Not the size of an Ethernet address.
-            found.setdefault(kind, options[at + 2 : at + 8])
+            addresses.setdefault(kind, options[at + 2 : at + 8])
         at += size
-    return found
+    return addresses
 
 
 def solicited_node(target: bytes) -> bytes:

@@ -26,8 +26,13 @@ from metallb_kernel.packets.ndp import solicited_node
 FRAMES_PER_WAKE = 64
 """How many frames to read before yielding to the event loop: memberlist must not wait behind a flood."""
 _MAX_FRAME = 2048
-_SO_ATTACH_FILTER, _SO_DETACH_FILTER = 26, 27  # asm-generic/socket.h; the socket module does not name them.
-_SOL_PACKET, _PACKET_QDISC_BYPASS, _PACKET_IGNORE_OUTGOING, _ETH_P_ALL = 263, 20, 23, 3
+# The socket module does not name these. They are from asm-generic/socket.h, linux/if_packet.h and linux/if_ether.h.
+_SO_ATTACH_FILTER: Final = 26
+_SO_DETACH_FILTER: Final = 27
+_SOL_PACKET: Final = 263
+_PACKET_QDISC_BYPASS: Final = 20
+_PACKET_IGNORE_OUTGOING: Final = 23
+_ETH_P_ALL: Final = 3
 _OPTIONS_MEMORY: Final = Path("/proc/sys/net/core/optmem_max")
 """How many octets the kernel allows for the options of a socket, filters included."""
 _OPTIONS_MEMORY_OLD: Final = 20480
@@ -100,7 +105,8 @@ def attach(to: socket.socket, program: Sequence[Instruction], option: int = _SO_
 
     The kernel does it atomically if it has room for both programs at once; otherwise some frames slip through in between.
     """
-    code = array.array("B", struct.pack("=" + "HBBI" * len(program), *chain.from_iterable(program)))
+    layout = "=" + "HBBI" * len(program)
+    code = array.array("B", struct.pack(layout, *chain.from_iterable(program)))
     address, _ = code.buffer_info()
     wanted = struct.pack("@HP", len(program), address)
     try:
@@ -211,7 +217,8 @@ class Listeners(dict[Key, FrameSocket]):
     """Open sockets. The event loop calls `read` with the key of one that has frames."""
 
     def __init__(self, read: Callable[[Key], None], open_socket: OpenSocket) -> None:
-        self._read, self._open_socket = read, open_socket
+        self._read = read
+        self._open_socket = open_socket
         self._targets: dict[Key, Sequence[bytes]] = {}
 
     def open(self, key: Key) -> None:
@@ -223,14 +230,17 @@ class Listeners(dict[Key, FrameSocket]):
     def listen(self, key: Key, targets: Sequence[bytes], *, coarse: bool = False) -> bool:
         """Open a socket and set its targets; return whether they have changed. After an error, the next call tries again."""
         self.open(key)
-        if changed := self._targets.pop(key, None) != targets:
+        previous = self._targets.pop(key, None)
+        changed = previous != targets
+        if changed:
             self[key].set_targets(targets, coarse=coarse)
         self._targets[key] = targets
         return changed
 
     def close(self, keys: Iterable[Key] | None = None) -> None:
         """Close those of these sockets that are open; by default all."""
-        for key in sorted(self if keys is None else self.keys() & keys):
+        closing = self.keys() if keys is None else self.keys() & keys
+        for key in sorted(closing):
             self._targets.pop(key, None)
             asyncio.get_running_loop().remove_reader(self[key].fileno())
             self.pop(key).close()
@@ -259,7 +269,8 @@ class MulticastGroups:
                 del self._groups[holder]
                 holder.close()
         failed: OSError | None = None
-        for group in sorted(groups.difference(*self._groups.values())):
+        missing = groups.difference(*self._groups.values())
+        for group in sorted(missing):
             try:
                 self._join(group)
             except OSError as error:
@@ -270,7 +281,8 @@ class MulticastGroups:
     def close(self) -> None:
         """Leave all groups."""
         while self._groups:
-            self._groups.popitem()[0].close()
+            holder, _ = self._groups.popitem()
+            holder.close()
 
     def _request(self, group: bytes) -> bytes:
         return group + struct.pack("@I", self._index)  # struct ipv6_mreq of linux/in6.h.
@@ -283,7 +295,8 @@ class MulticastGroups:
             newest.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, self._request(group))
             joined.add(group)
         except OSError as error:
-            if not joined or error.errno not in {errno.ENOMEM, errno.ENOBUFS}:
+            socket_is_full = bool(joined) and error.errno in {errno.ENOMEM, errno.ENOBUFS}
+            if not socket_is_full:
                 raise
             self._join(group, on_new_socket=True)
 

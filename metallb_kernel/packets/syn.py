@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 from enum import StrEnum
 from ipaddress import IPv4Address, IPv6Address
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -17,7 +17,12 @@ from config.model import IPAddress
 from metallb_kernel.packets import ip
 
 _TCP: Final = 6
-_SYN, _RST, _ACK = 0x02, 0x04, 0x10
+_ICMP_PROTOCOLS: Final = frozenset({1, 58})
+_SYN: Final = 0x02
+_RST: Final = 0x04
+_ACK: Final = 0x10
+_SYN_ACK: Final = _SYN | _ACK
+_VERSION_BY_ETHERTYPE: Final = {b"\x08\x00": 4, b"\x86\xdd": 6}
 _UNREACHABLE: Final = {4: 3, 6: 1}
 """The ICMP type of Destination Unreachable, by IP version."""
 _WINDOW: Final = 1024
@@ -41,6 +46,13 @@ class Flow(msgspec.Struct, frozen=True):
     target_port: int
 
 
+class _Packet(NamedTuple):
+    protocol: int
+    source: IPAddress
+    target: IPAddress
+    payload: bytes
+
+
 def syn_frame(flow: Flow, sequence: int, ttl: int = ip.DEFAULT_TTL) -> bytes:
     """Return the SYN frame."""
     return _frame(flow, sequence, _SYN, ttl)
@@ -48,17 +60,19 @@ def syn_frame(flow: Flow, sequence: int, ttl: int = ip.DEFAULT_TTL) -> bytes:
 
 def rst_frame(flow: Flow, sequence: int) -> bytes:
     """Return the RST frame that aborts the half-open connection."""
-    return _frame(flow, sequence + 1 & 0xFFFFFFFF, _RST)
+    next_sequence = (sequence + 1) & 0xFFFFFFFF
+    return _frame(flow, next_sequence, _RST)
 
 
 def syn_ack_segment(flow: Flow) -> bytes:
     """Return a SYN-ACK that belongs to no handshake, without Ethernet and IP headers."""
-    return _segment(flow, 0, _SYN | _ACK)
+    return _segment(flow, 0, _SYN_ACK)
 
 
 def _segment(flow: Flow, sequence: int, flags: int) -> bytes:
     segment = struct.pack("!HHI4xBBH4x", flow.source_port, flow.target_port, sequence, 0x50, flags, _WINDOW)
-    return ip.with_checksum(segment, 16, ip.pseudo_header(flow.source.packed + flow.target.packed, _TCP, segment))
+    pseudo_header = ip.pseudo_header(flow.source.packed + flow.target.packed, _TCP, segment)
+    return ip.with_checksum(segment, 16, pseudo_header)
 
 
 def _frame(flow: Flow, sequence: int, flags: int, ttl: int = ip.DEFAULT_TTL) -> bytes:
@@ -69,28 +83,40 @@ def _frame(flow: Flow, sequence: int, flags: int, ttl: int = ip.DEFAULT_TTL) -> 
 
 def read(frame: bytes, source_port: int) -> tuple[IPAddress, int, Outcome] | None:
     """Return the remote IP, remote port and outcome of a response to our port; None for any other frame."""
-    kind, packet = frame[12:14], frame[14:]
-    version = {b"\x08\x00": 4, b"\x86\xdd": 6}.get(kind, 0)
-    found = _split(packet, version)
-    if found is None:
+    version = _VERSION_BY_ETHERTYPE.get(frame[12:14], 0)
+    packet = _split(frame[14:], version)
+    if packet is None:
         return None
-    protocol, source, _, rest = found
-    if protocol == _TCP and len(rest) >= 20:
-        flags = rest[13]
-        outcome = Outcome.REFUSED if flags & _RST else Outcome.ACCEPTED if flags & (_SYN | _ACK) == _SYN | _ACK else None
-        ours = int.from_bytes(rest[2:4], "big") == source_port
-        return (source, int.from_bytes(rest[:2], "big"), outcome) if ours and outcome is not None else None
-    if protocol in {1, 58} and rest[:1] == bytes([_UNREACHABLE[version]]):
-        about = _split(rest[8:], version)  # The packet that could not be delivered.
-        if about is not None and about[0] == _TCP and int.from_bytes(about[3][:2], "big") == source_port:
-            return about[2], int.from_bytes(about[3][2:4], "big"), Outcome.REFUSED
-    return None
+    if packet.protocol == _TCP and len(packet.payload) >= 20:
+        remote_port, local_port = _ports(packet.payload)
+        outcome = _outcome(flags=packet.payload[13])
+        if local_port != source_port or outcome is None:
+            return None
+        return packet.source, remote_port, outcome
+    is_unreachable = packet.protocol in _ICMP_PROTOCOLS and packet.payload[:1] == bytes([_UNREACHABLE[version]])
+    undelivered = _split(packet.payload[8:], version) if is_unreachable else None
+    if undelivered is None or undelivered.protocol != _TCP:
+        return None
+    local_port, remote_port = _ports(undelivered.payload)
+    return (undelivered.target, remote_port, Outcome.REFUSED) if local_port == source_port else None
 
 
-def _split(packet: bytes, version: int) -> tuple[int, IPAddress, IPAddress, bytes] | None:
-    """Return protocol, source, target and content of a packet without extension headers; None for another."""
+def _ports(segment: bytes) -> tuple[int, int]:
+    """Return the source and destination port."""
+    return int.from_bytes(segment[:2], "big"), int.from_bytes(segment[2:4], "big")
+
+
+def _outcome(flags: int) -> Outcome | None:
+    if flags & _RST:
+        return Outcome.REFUSED
+    return Outcome.ACCEPTED if flags & _SYN_ACK == _SYN_ACK else None
+
+
+def _split(packet: bytes, version: int) -> _Packet | None:
+    """Return the parts of a packet without extension headers; None for another."""
     if version == 4 and len(packet) >= 24 and packet[0] >> 4 == 4:
-        return packet[9], IPv4Address(packet[12:16]), IPv4Address(packet[16:20]), packet[(packet[0] & 15) * 4 :]
+        header_length = (packet[0] & 15) * 4
+        return _Packet(packet[9], IPv4Address(packet[12:16]), IPv4Address(packet[16:20]), packet[header_length:])
     if version == 6 and len(packet) >= 44 and packet[0] >> 4 == 6:
-        return packet[6], IPv6Address(packet[8:24]), IPv6Address(packet[24:40]), packet[40:]
+        return _Packet(packet[6], IPv6Address(packet[8:24]), IPv6Address(packet[24:40]), packet[40:])
     return None
