@@ -32,27 +32,27 @@ async def delete_closed(addresses: Collection[IPAddress]) -> None:
     Such an entry makes the packets of another node's connection with the same ports invalid, and kube-proxy drops those.
     """
     closed = ("--proto=tcp", "--state=TIME_WAIT")
-    found = {flow.address async for batch in flows_to(addresses, *closed) for flow in batch}
-    await _delete((*closed, f"--orig-dst={address}") for address in found)
+    affected = {flow.address async for batch in flows_to(addresses, *closed) for flow in batch}
+    await _delete((*closed, f"--orig-dst={address}") for address in affected)
 
 
 async def delete_flows(doomed: Collection[tuple[Frontend, IPAddress]]) -> None:
     """Delete the flows from these frontends to these endpoints."""
-    found = {
-        (Frontend(flow.address, flow.protocol, flow.port), flow.endpoint)
-        async for some in flows_to({to.address for to, _ in doomed})
-        for flow in some
-        if not flow.ended
-    }
-    await _delete(
-        (
-            f"--proto={frontend.protocol}",
-            f"--orig-dst={frontend.address}",
-            f"--dport={frontend.port}",
-            f"--reply-src={endpoint}",
-        )
-        for frontend, endpoint in doomed
-        if (frontend, str(endpoint)) in found
+    # Each deletion runs the program once, so look first which of them have any flow.
+    addresses = {frontend.address for frontend, _ in doomed}
+    in_use: set[tuple[Frontend, str]] = set()
+    async for batch in flows_to(addresses):
+        open_flows = (flow for flow in batch if not flow.ended)
+        in_use.update((Frontend(flow.address, flow.protocol, flow.port), flow.endpoint) for flow in open_flows)
+    await _delete(_filters(frontend, endpoint) for frontend, endpoint in doomed if (frontend, str(endpoint)) in in_use)
+
+
+def _filters(frontend: Frontend, endpoint: IPAddress) -> tuple[str, ...]:
+    return (
+        f"--proto={frontend.protocol}",
+        f"--orig-dst={frontend.address}",
+        f"--dport={frontend.port}",
+        f"--reply-src={endpoint}",
     )
 
 

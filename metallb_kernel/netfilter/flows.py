@@ -51,7 +51,8 @@ class Flow(msgspec.Struct, frozen=True, gc=False):
 
     def bucket(self, *, by_client: bool) -> int:
         """Return the last byte of the client's port, or of its IP for UDP, whose fragments have no ports, and for affinity."""
-        return self.client.packed[-1] if by_client or self.protocol == "udp" else self.client_port & 0xFF
+        by_address = by_client or self.protocol == "udp"
+        return self.client.packed[-1] if by_address else self.client_port & 0xFF
 
     @property
     def fingerprint(self) -> int:
@@ -72,16 +73,22 @@ def parse(lines: bytes, addresses: Mapping[bytes, IPAddress]) -> Iterator[Flow]:
 
 def jhash(key: bytes, initial: int) -> int:
     """Return what nft's `jhash KEY mod MODULUS seed INITIAL` computes, which is Bob Jenkins' lookup3."""
-    words = struct.unpack(f"={(len(key) + 3) // 4}I", key + bytes(-len(key) % 4))
+    padded = key + bytes(-len(key) % 4)
+    words = struct.unpack(f"={len(padded) // 4}I", padded)
     a = b = c = 0xDEADBEEF + len(key) + initial
+    # lookup3 repeats one step with the roles of a, b and c rotated. Here the variables rotate instead, so each step is one line.
     for start in range(0, len(words), 3):
         first, second, third, *_ = (*words[start : start + 3], 0, 0)
-        a, b, c = (a + first) & MODULUS, (b + second) & MODULUS, (c + third) & MODULUS
-        for bits in _MIX if start + 3 < len(words) else ():
-            a, b, c = b, (c + b) & MODULUS, ((a - c) & MODULUS) ^ _rotated(c, bits)
+        a = (a + first) & MODULUS
+        b = (b + second) & MODULUS
+        c = (c + third) & MODULUS
+        is_last_block = start + 3 >= len(words)
+        if not is_last_block:
+            for bits in _MIX:
+                a, b, c = b, (c + b) & MODULUS, ((a - c) & MODULUS) ^ _rotated(c, bits)
     for bits in _FINAL:
         a, b, c = b, ((c ^ b) - _rotated(b, bits)) & MODULUS, a
-    return b * MODULUS >> 32
+    return (b * MODULUS) >> 32  # The kernel scales the hash to the modulus; it takes no remainder.
 
 
 def _rotated(word: int, bits: int) -> int:

@@ -14,21 +14,25 @@ from typing import IO, Final, TypeVar
 T = TypeVar("T")
 
 ENVIRONMENT: Final = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C"}
-TIMEOUT_S, KILL_S = 60.0, 5.0
+TIMEOUT_S: Final = 60.0
+KILL_S: Final = 5.0
 
 
 class ProgramError(OSError):
     """A program failed; the message is its own."""
 
     def __init__(self, name: str, status: int, stderr: str) -> None:
-        found = re.search(r"Error: (.*)", stderr)
-        super().__init__(f"{name}: {found[1] if found else stderr.strip()[:200] or f'exit status {status}'}")
+        error_line = re.search(r"Error: (.*)", stderr)
+        fallback = stderr.strip()[:200] or f"exit status {status}"
+        message = error_line[1] if error_line else fallback
+        super().__init__(f"{name}: {message}")
         self.status = status
 
 
 async def run(name: str, *arguments: str, script: str = "") -> str:
     """Return a program's output."""
-    return b"".join([piece async for piece in stream(name, *arguments, script=script)]).decode(errors="replace")
+    pieces = [piece async for piece in stream(name, *arguments, script=script)]
+    return b"".join(pieces).decode(errors="replace")
 
 
 async def stream(name: str, *arguments: str, script: str = "") -> AsyncIterator[bytes]:

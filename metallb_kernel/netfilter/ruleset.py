@@ -56,38 +56,52 @@ def script(kind: Kind, before: Outline, ruleset: Ruleset, *, partial: bool = Fal
     It ends with a command that lists a part of the table. nft 1.0.6 then reads no other table, so it survives those of later versions.
     """
     if not ruleset.chains:
-        return before.handle and f"delete table {kind.family} handle {before.handle}\nlist table {kind}\n"
+        if not before.handle:
+            return ""
+        return f"delete table {kind.family} handle {before.handle}\nlist table {kind}\n"
     renew = f"ip daddr 127.0.0.1 udp dport {kind.port} udp length > 8 update @lease {{ meta mark & 0 }} drop"
-    chains, hooks = {**ruleset.chains, "lease": [renew]}, {**ruleset.hooks, "lease": kind.hook}
+    chains = {**ruleset.chains, "lease": [renew]}
+    hooks = {**ruleset.hooks, "lease": kind.hook}
     sets = {**ruleset.sets, "lease": f"typeof meta mark; flags dynamic, timeout; timeout {kind.lease_s}s; size 64"}
+    elements = {**ruleset.elements, "lease": [0]}
     wanted: dict[str, Mapping[str, object]] = {"chain": chains, "set": sets, "map": ruleset.maps}
-    present = [(what, name) for what, name in before.objects if name in wanted[what] or not partial]
+    present = sorted((what, name) for what, name in before.objects if name in wanted[what] or not partial)
     filled = {name for what, name in present if what == "map" and name in ruleset.constant}
     refilled = ruleset.maps.keys() - filled
+
     lines = [f"add table {kind}"]
-    lines += [f"add {what} {kind} {name} {{ {text}; }}" for what in ("set", "map") for name, text in wanted[what].items()]
-    lines += [f"flush {what} {kind} {name}" for what, name in sorted(present) if what == "chain" or name in refilled]
-    lines += [f"delete {what} {kind} {name}" for what, name in sorted(present) if name not in wanted[what]]
-    lines += [f"add chain {kind} {name}" + (f" {{ {hooks[name]}; }}" if name in hooks else "") for name in chains]
-    lines += [
-        f"add element {kind} {name} {literal(some)}"
-        for name, some in {**ruleset.elements, "lease": [0]}.items()
-        if some and name not in filled
-    ]
-    lines += [f"add rule {kind} {name} {rule}" for name, rules in chains.items() for rule in rules]
+    lines += [f"add set {kind} {name} {{ {declaration}; }}" for name, declaration in sets.items()]
+    lines += [f"add map {kind} {name} {{ {declaration}; }}" for name, declaration in ruleset.maps.items()]
+    # Flushing comes first, because nothing can be deleted while a rule refers to it.
+    lines += [f"flush {what} {kind} {name}" for what, name in present if what == "chain" or name in refilled]
+    lines += [f"delete {what} {kind} {name}" for what, name in present if name not in wanted[what]]
+    for name in chains:
+        hook = f" {{ {hooks[name]}; }}" if name in hooks else ""
+        lines.append(f"add chain {kind} {name}{hook}")
+    for name, content in elements.items():
+        if content and name not in filled:
+            lines.append(f"add element {kind} {name} {literal(content)}")
+    for name, rules in chains.items():
+        lines += [f"add rule {kind} {name} {rule}" for rule in rules]
     return "\n".join((*lines, f"list set {kind} lease", ""))
 
 
 def outline(ruleset: Ruleset) -> Outline:
     """Return the outline of a table with this content."""
-    names = {"chain": [*ruleset.chains, "lease"], "set": [*ruleset.sets, "lease"], "map": [*ruleset.maps]}
-    return Outline(tuple((what, name) for what in names for name in names[what] if ruleset.chains))
+    if not ruleset.chains:
+        return Outline()
+    objects = [("chain", name) for name in (*ruleset.chains, "lease")]
+    objects += [("set", name) for name in (*ruleset.sets, "lease")]
+    objects += [("map", name) for name in ruleset.maps]
+    return Outline(tuple(objects))
 
 
 def parse(listing: str) -> Outline:
     """Return the outline of a table from its listing with handles."""
     table = re.search(r"^table .* # handle (\d+)", listing, re.MULTILINE)
-    return Outline(tuple(re.findall(r"^\t(chain|set|map) (\S+) \{", listing, re.MULTILINE)), table[1] if table else "")
+    handle = table[1] if table else ""
+    objects = re.findall(r"^\t(chain|set|map) (\S+) \{", listing, re.MULTILINE)
+    return Outline(tuple(objects), handle)
 
 
 def edit(kind: Kind, name: str, declaration: str, elements: Collection[object], verbs: Iterable[str]) -> str:

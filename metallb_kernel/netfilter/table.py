@@ -24,8 +24,13 @@ from metallb_kernel.netlink.client import attribute, connect, exchange
 _NETLINK_NETFILTER: Final = 12
 _NFT_MSG_GETSETELEM: Final = 0xA0D
 _NLA_F_NESTED: Final = 0x8000
-_TABLE, _SET, _ELEMENTS = 1, 2, 3
-_ELEMENT = _KEY = _VALUE = 1
+# The attributes of that message, from linux/netfilter/nf_tables.h.
+_TABLE: Final = 1
+_SET: Final = 2
+_ELEMENTS: Final = 3
+_ELEMENT: Final = 1
+_KEY: Final = 1
+_VALUE: Final = 1
 _FAMILIES: Final = {"inet": 1, "netdev": 5}
 
 
@@ -55,14 +60,18 @@ class Table:
             if self._expected != Outline() and not rules.chains:  # Removing the table needs its handle.
                 self._expected = None
             await self._apply(rules, partial=partial)
-            self.loaded, self._sets = bool(rules.chains), rules.sets
+            self.loaded = bool(rules.chains)
+            self._sets = rules.sets
             self._expected = None if partial else ruleset.outline(rules)
         if not self.renew() and not self.renew():  # The first may find a datagram from before.
             raise OSError(f"the table {self._kind} does not get the datagrams that renew it")
 
     def renew(self) -> bool:
         """Renew the lease. Return False if the table did not take the datagram, as after a firewall's `flush ruleset`."""
-        return not self.loaded or not self._send(b"lease")
+        if not self.loaded:
+            return True
+        passed_the_table = self._send(b"lease")  # The rule that renews the lease drops the datagram.
+        return not passed_the_table
 
     async def listing(self) -> str:
         """Return the table without the elements of its named sets; nothing if it does not exist.
@@ -88,14 +97,18 @@ class Table:
         elements = attribute(_VALUE, bytes(4))
         for outer in (_KEY, _ELEMENT, _ELEMENTS):
             elements = attribute(outer | _NLA_F_NESTED, elements)
-        body = attribute(_TABLE, f"{self._kind.name}\0".encode()) + attribute(_SET, f"{name}\0".encode()) + elements
-        request, found = struct.pack("B3x", _FAMILIES[self._kind.family]) + body[:-4], set()
+        table_name = attribute(_TABLE, f"{self._kind.name}\0".encode())
+        set_name = attribute(_SET, f"{name}\0".encode())
+        header = struct.pack("B3x", _FAMILIES[self._kind.family])
+        request_without_number = header + table_name + set_name + elements[:-4]
+        present = set()
         with connect(_NETLINK_NETFILTER) as netlink:
             for number in numbers:
+                request = request_without_number + struct.pack("=I", number)
                 with suppress(FileNotFoundError):
-                    next(exchange(netlink, _NFT_MSG_GETSETELEM, request + struct.pack("=I", number)))
-                    found.add(number)
-        return found
+                    next(exchange(netlink, _NFT_MSG_GETSETELEM, request))
+                    present.add(number)
+        return present
 
     async def add(self, name: str, elements: Collection[object]) -> None:
         """Add elements to a set, unless it has no room for them."""
@@ -113,14 +126,17 @@ class Table:
         """Stop renewing the lease."""
         if self._socket is not None:
             self._socket.close()
-        self._socket, self.loaded = None, False
+        self._socket = None
+        self.loaded = False
 
     async def _apply(self, rules: Ruleset, *options: str, partial: bool = False) -> Outline:
         """Run the transaction, and once more with a new listing if nft rejects it. Return the outline from before."""
 
         async def attempt() -> Outline:
-            expected, self._expected = self._expected, None
-            before = ruleset.parse(await self.listing()) if expected is None else expected
+            before = self._expected
+            self._expected = None
+            if before is None:
+                before = ruleset.parse(await self.listing())
             if script := ruleset.script(self._kind, before, rules, partial=partial):
                 await self._run(*options, "--file=-", script=script)
             return before
@@ -132,18 +148,19 @@ class Table:
     async def _edit(self, name: str, elements: Collection[object], *verbs: str) -> None:
         async with self._writing:
             if elements and name in self._sets:
-                await self._run("--file=-", script=ruleset.edit(self._kind, name, self._sets[name], elements, verbs))
+                script = ruleset.edit(self._kind, name, self._sets[name], elements, verbs)
+                await self._run("--file=-", script=script)
 
     def _bind(self) -> socket.socket:
-        made = socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+        lease_socket = socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         try:
-            made.bind(("127.0.0.1", self._kind.port))
+            lease_socket.bind(("127.0.0.1", self._kind.port))
         except OSError as error:
-            made.close()
+            lease_socket.close()
             raise OSError(
                 f"cannot use UDP port {self._kind.port} of 127.0.0.1, as with another speaker on this node: {error.strerror}"
             ) from error
-        return made
+        return lease_socket
 
     def _send(self, lease: bytes) -> bool:
         """Send a datagram to our own socket; return whether it, or an earlier one, has arrived there. An empty one renews nothing."""
@@ -165,5 +182,6 @@ class Table:
         try:
             return await program.run("nft", "--terse", *arguments, script=script)
         except ProgramError as error:
-            self._lists_family &= error.status != -signal.SIGSEGV
+            if error.status == -signal.SIGSEGV:  # See listing().
+                self._lists_family = False
             raise
