@@ -131,18 +131,23 @@ def installation_findings(facts: Facts) -> list[Finding]:
 
 def _check_kube_proxy(facts: Facts) -> CheckOutput:
     only_bgp = facts.objects_of("BGPAdvertisement") and facts.objects_of("L2Advertisement") == ()
-    if not only_bgp and (nodes := sorted(node for node, one in facts.speakers.items() if one.get("strict_arp_off"))):
-        return [Finding("LB060", f"strictARP is off on {join_limited(nodes, 3)}: the kernel answers ARP for kube-proxy's IPs")]
-    if facts.environment is None or facts.environment.proxy is None:
+    reported_off = sorted(node for node, status in facts.speakers.items() if status.get("strict_arp_off"))
+    if reported_off and not only_bgp:
+        nodes = join_limited(reported_off, 3)
+        return [Finding("LB060", f"strictARP is off on {nodes}: the kernel answers ARP for kube-proxy's IPs")]
+    proxy_config = None if facts.environment is None else facts.environment.proxy
+    if proxy_config is None:
         return None
-    if not facts.environment.proxy:
+    if not proxy_config:
         return "kube-proxy mode not checked: ConfigMap kube-system/kube-proxy not found"
     if only_bgp:
         return "kube-proxy mode not checked: strictARP matters only for layer 2"
-    ipvs = facts.environment.proxy.get("ipvs")
+    ipvs = proxy_config.get("ipvs")
     strict = isinstance(ipvs, dict) and ipvs.get("strictARP")
-    if facts.environment.proxy.get("mode") == "ipvs" and not strict:
-        refuted = bool(facts.layer2) and {status.get("strict_arp_off") for status in facts.speakers.values()} == {False}
+    if proxy_config.get("mode") == "ipvs" and not strict:
+        # The speakers see the kernel's settings, which something other than kube-proxy may have made.
+        reports = {status.get("strict_arp_off") for status in facts.speakers.values()}
+        refuted = bool(facts.layer2) and reports == {False}
         return [Finding("LB060", "kube-proxy's ConfigMap selects IPVS mode without ipvs.strictARP: true", advisory=refuted)]
     return []
 

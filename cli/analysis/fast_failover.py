@@ -45,11 +45,12 @@ def _is_complete(report: SelfCheck | None) -> bool:
 def check_steering(facts: Facts) -> list[Finding] | str | None:
     """Return a finding if it is on without traffic steering; a string if it is off; None if that is unknown."""
     if not _enabled(facts):
-        return (
-            "fast failover is off, so it needs no traffic steering" if facts.daemons_of("speaker") or facts.speakers else None
-        )
+        has_speakers = facts.daemons_of("speaker") or facts.speakers
+        return "fast failover is off, so it needs no traffic steering" if has_speakers else None
     nodes = steering.turned_off(facts)
-    return [Finding("LB086", f"fast failover is on, but traffic steering is off on {join_limited(nodes, 3)}")] if nodes else []
+    if not nodes:
+        return []
+    return [Finding("LB086", f"fast failover is on, but traffic steering is off on {join_limited(nodes, 3)}")]
 
 
 def _enabled(facts: Facts) -> set[str]:

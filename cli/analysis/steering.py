@@ -15,37 +15,50 @@ SHARES_SHOWN = 20
 
 
 def _reports(facts: Facts) -> Mapping[str, Status]:
-    return {node: one["steering"] for node, one in sorted(facts.speakers.items()) if one.get("steering")}
+    return {node: status["steering"] for node, status in sorted(facts.speakers.items()) if status.get("steering")}
+
+
+def _nodes_by_problem(facts: Facts) -> dict[str, list[str]]:
+    """Return the reporting nodes by their problem, which is empty where steering works."""
+    nodes: dict[str, list[str]] = defaultdict(list)
+    for node, report in _reports(facts).items():
+        nodes[report["problem"]].append(node)
+    return nodes
 
 
 def _turned_on(facts: Facts) -> set[str]:
-    return {one.node for one in facts.daemons_of("speaker") if one.node and one.is_on("traffic-steering")} | {*_reports(facts)}
+    with_flag = {pod.node for pod in facts.daemons_of("speaker") if pod.node and pod.is_on("traffic-steering")}
+    return with_flag.union(_reports(facts))
 
 
 def turned_off(facts: Facts) -> list[str]:
     """Return the nodes whose speaker runs without it."""
-    return sorted({*(one.node for one in facts.daemons_of("speaker") if one.node), *facts.speakers} - _turned_on(facts))
+    with_pod = {pod.node for pod in facts.daemons_of("speaker") if pod.node}
+    with_speaker = with_pod.union(facts.speakers)
+    return sorted(with_speaker - _turned_on(facts))
 
 
 def _findings(facts: Facts) -> list[Finding]:
-    nodes: dict[str, list[str]] = defaultdict(list)
-    for node, one in _reports(facts).items():
-        nodes[one["problem"]].append(node)
+    nodes = _nodes_by_problem(facts)
     nodes["the speaker runs without --traffic-steering, unlike the others"] = turned_off(facts)
-    found = [
+    findings = [
         Finding("LB076", f"Traffic steering does not work on {join_limited(names, NODES_SHOWN)}: {problem}.")
         for problem, names in nodes.items()
         if problem and names
     ]
-    if outside := sorted(non_members(_reports(facts), facts)):
+    outside = sorted(non_members(_reports(facts), facts))
+    if outside:
         text = f"Traffic steering does not work on {join_limited(outside, NODES_SHOWN)}: not in the memberlist cluster."
-        found.append(Finding("LB076", text, JOIN_ADVICE))
-    return [*found, *_return_routes(facts)]
+        findings.append(Finding("LB076", text, JOIN_ADVICE))
+    return [*findings, *_return_routes(facts)]
 
 
 def _return_routes(facts: Facts) -> Iterator[Finding]:
-    reports = (one.get("direct_server_return", {}) for one in facts.speakers.values())
-    for node, version in sorted({tuple(one) for report in reports for one in report.get("no_return_route", ())}):
+    unrouted: set[tuple[str, int]] = set()
+    for status in facts.speakers.values():
+        report = status.get("direct_server_return", {})
+        unrouted.update((node, version) for node, version in report.get("no_return_route", ()))
+    for node, version in sorted(unrouted):
         yield Finding(
             "LB076",
             f"Direct server return leaves out {node}: it has no IPv{version} default route, or its gateway does not answer.",
@@ -55,8 +68,10 @@ def _return_routes(facts: Facts) -> Iterator[Finding]:
 
 def _arp_flux(facts: Facts) -> Iterator[Finding]:
     """Steering probes tell the other nodes the right MAC address, so this matters only without them."""
-    for node in (node for node, report in _reports(facts).items() if report.get("untested")):
-        for interface, other in facts.speakers[node].get("arp_flux", ())[:1]:
+    untested = [node for node, report in _reports(facts).items() if report.get("untested")]
+    for node in untested:
+        pairs = facts.speakers[node].get("arp_flux", ())
+        for interface, other in pairs[:1]:  # One example is enough, since the remedy is for the whole node.
             text = f"{node} also answers ARP for {interface} on {other}, where packets that other nodes forward may be lost."
             yield Finding("LB076", text, "Set net.ipv4.conf.all.arp_ignore=1 on all such nodes.", advisory=True)
 
@@ -70,34 +85,42 @@ def check(facts: Facts) -> list[Finding] | str | None:
 
 def not_checked(facts: Facts) -> list[str]:
     """Return why it cannot be said to work; nothing if it is known not to."""
+    if _findings(facts):
+        return []
+    reasons = []
     silent = sorted(_turned_on(facts) - _reports(facts).keys())
-    nodes: dict[str, list[str]] = defaultdict(list)
-    for node, one in _reports(facts).items():
-        nodes[one.get("untested", "the speaker is too old to probe the network") or one.get("presumed", "")].append(node)
-    found = [f"no report from {join_limited(silent, NODES_SHOWN)}"] if silent else []
-    found += (f"{join_limited(names, NODES_SHOWN)}: {why}" for why, names in nodes.items() if why)
-    return [] if _findings(facts) else found
+    if silent:
+        reasons.append(f"no report from {join_limited(silent, NODES_SHOWN)}")
+    nodes_by_doubt: dict[str, list[str]] = defaultdict(list)
+    for node, report in _reports(facts).items():
+        untested = report.get("untested", "the speaker is too old to probe the network")
+        doubt = untested or report.get("presumed", "")
+        nodes_by_doubt[doubt].append(node)
+    reasons += [f"{join_limited(nodes, NODES_SHOWN)}: {doubt}" for doubt, nodes in nodes_by_doubt.items() if doubt]
+    return reasons
 
 
 def service_notes(key: str, ips: Collection[str], announcers: Collection[str], facts: Facts) -> Iterator[str]:
     """Yield what the announcing nodes do with a Service's traffic, and which nodes cannot steer it."""
-    problems: dict[str, list[str]] = defaultdict(list)
-    for node, one in _reports(facts).items() if announcers else ():
-        problems[one["problem"]].append(node)
-    yield from (f"{join_limited(names, NODES_SHOWN)}: {problem}" for problem, names in problems.items() if problem)
-    for node, one in _reports(facts).items():
+    if not announcers:
+        return
+    for problem, nodes in _nodes_by_problem(facts).items():
+        if problem:
+            yield f"{join_limited(nodes, NODES_SHOWN)}: {problem}"
+    for node, report in _reports(facts).items():
         if node not in announcers:
             continue
-        divides = any(ip in facts.speakers[node].get("direct_server_return", {}).get("shares", {}) for ip in ips)
-        if divides and one.get("presumed"):
-            yield f"{node}: {one['presumed']}"
-        avoided = ", ".join(f"{name}, which {why}" for name, why in one["avoided"].items())
-        if key in one["steered"]:
+        shares = facts.speakers[node].get("direct_server_return", {}).get("shares", {})
+        divides = any(ip in shares for ip in ips)
+        if divides and report.get("presumed"):
+            yield f"{node}: {report['presumed']}"
+        avoided = ", ".join(f"{name}, which {why}" for name, why in report["avoided"].items())
+        if key in report["steered"]:
             yield f"{node} avoids the endpoints on {avoided}"
-        elif key in one["skipped"]:
-            yield f"{node} still uses the endpoints on {avoided}, because {one['skipped'][key]}"
+        elif key in report["skipped"]:
+            yield f"{node} still uses the endpoints on {avoided}, because {report['skipped'][key]}"
         for ip in ips:
-            for previous, count in one["forwarded"].get(ip, {}).items():
+            for previous, count in report["forwarded"].get(ip, {}).items():
                 if count:
                     yield f"{node} forwards {count} open connections for {ip} to {previous}"
 
@@ -138,5 +161,7 @@ def _divisions(report: Status, ips: Collection[str]) -> Iterator[str]:
 
 def forwarded_to(node: str, facts: Facts) -> int | None:
     """Return how many open connections the other nodes forward to a node; None while they are not counted yet."""
-    counts = [owners[node] for one in _reports(facts).values() for owners in one["forwarded"].values() if node in owners]
+    counts = []
+    for report in _reports(facts).values():
+        counts += [owners[node] for owners in report["forwarded"].values() if node in owners]
     return None if None in counts else sum(counts)

@@ -70,11 +70,9 @@ def run(options: argparse.Namespace) -> int:
     async def act(client: KubeClient, credentials: Credentials) -> int:
         if options.verb == "start":
             options.metallb_namespace = await _speakers_namespace(client, options.metallb_namespace, credentials.namespace())
-        else:
+        elif not options.metallb_namespace:
             with suppress(CommandError, KubeError):  # The permission to patch the Node is enough.
-                options.metallb_namespace = options.metallb_namespace or await installation.find(
-                    client, credentials.namespace()
-                )
+                options.metallb_namespace = await installation.find(client, credentials.namespace())
         return await _apply(client, options)
 
     return connect.run("maintenance", act, options)
@@ -97,7 +95,9 @@ async def _apply(client: KubeClient, options: argparse.Namespace) -> int:
         node = await client.get(NODES, options.node)
     except NotFound:
         raise CommandError(f"node {options.node} not found") from None
-    patch = node_patch(options.verb, node.metadata.labels or {}, node.metadata.annotations or {})
+    labels = node.metadata.labels or {}
+    annotations = node.metadata.annotations or {}
+    patch = node_patch(options.verb, labels, annotations)
     if isinstance(patch, str):
         print(f"node/{options.node} unchanged: {patch.replace('NODE', options.node)}")
         return EXIT_PROBLEM
@@ -118,14 +118,26 @@ async def _wait_for_restarts(client: KubeClient, options: argparse.Namespace) ->
     restarting: list[str] = []
     with progress("checking the speakers") as update, suppress(TimeoutError):
         async with asyncio.timeout(options.timeout):
-            while options.metallb_namespace and (facts := await _steering_speakers(client, options.metallb_namespace)):
-                views = map(health_status.read, (await daemons.query(client, facts)).speakers.values())
-                if not (restarting := [node for view in views for node, health in view.items() if health.stand_in]):
+            while options.metallb_namespace:
+                facts = await _steering_speakers(client, options.metallb_namespace)
+                if facts is None:
+                    break
+                restarting = _restarting_nodes(await daemons.query(client, facts))
+                if not restarting:
                     break
                 update(f"waiting for the new speaker of {restarting[0]}")
                 await asyncio.sleep(POLL_S)
     if restarting:
         print(f"the speaker of {restarting[0]} is still restarting, so open connections may break")
+
+
+def _restarting_nodes(facts: Facts) -> list[str]:
+    """Return the nodes that have a stand-in, according to any speaker."""
+    nodes: list[str] = []
+    for status in facts.speakers.values():
+        cluster_health = health_status.read(status)
+        nodes += [node for node, health in cluster_health.items() if health.stand_in]
+    return nodes
 
 
 async def _steering_speakers(client: KubeClient, namespace: str) -> Facts | None:
@@ -135,7 +147,8 @@ async def _steering_speakers(client: KubeClient, namespace: str) -> Facts | None
     except KubeError:  # Maintenance does not need this permission.
         return None
     facts = api.facts_of({"Pod": tuple(pods.items)}, namespace)
-    return facts if any(pod.is_on("traffic-steering") for pod in facts.daemons_of("speaker")) else None
+    has_steering = any(pod.is_on("traffic-steering") for pod in facts.daemons_of("speaker"))
+    return facts if has_steering else None
 
 
 async def _wait_until_moved(client: KubeClient, options: argparse.Namespace, services: set[str]) -> int:
@@ -162,23 +175,29 @@ async def _wait_until_moved(client: KubeClient, options: argparse.Namespace, ser
         print("Their IPs move once another node has their Pods. Drain the node, and repeat this command before a reboot.")
     else:
         print(f"node/{options.node} is in maintenance and announces no IPs")
-    if offline := await _without_successor(client, options, services - announced.keys()):
+    given_up = services - announced.keys()
+    offline = await _without_successor(client, options, given_up)
+    if offline:
         print(f"no other node announces {', '.join(offline)}; see: lbctl explain {offline[0]}")
-    if forwarded := await _forwarded_connections(client, options.node, options.metallb_namespace):
+    forwarded = await _forwarded_connections(client, options.node, options.metallb_namespace)
+    if forwarded:
         print(forwarded)
     return EXIT_OK
 
 
 async def _forwarded_connections(client: KubeClient, node: str, namespace: str) -> str:
     """Return a line about the connections that still pass through the node; empty without traffic steering."""
-    if (facts := await _steering_speakers(client, namespace)) is None:
+    facts = await _steering_speakers(client, namespace)
+    if facts is None:
         return ""
     for _ in range(COUNT_ATTEMPTS):
-        found = await daemons.query(client, facts)
-        if found.read_failures:
-            return f"open connections may still pass through it: cannot read {found.read_failures[0]}"
-        if (count := steering.forwarded_to(node, found)) is not None:
-            return f"{count} open connections still pass through it" + ("; repeat this command to count again" if count else "")
+        queried = await daemons.query(client, facts)
+        if queried.read_failures:
+            return f"open connections may still pass through it: cannot read {queried.read_failures[0]}"
+        count = steering.forwarded_to(node, queried)
+        if count is not None:
+            advice = "; repeat this command to count again" if count else ""
+            return f"{count} open connections still pass through it{advice}"
         await asyncio.sleep(COUNT_POLL_S)
     return "open connections may still pass through it: its speaker has not counted them"
 
@@ -204,5 +223,6 @@ async def _announced(client: KubeClient, namespace: str, node: str = "") -> dict
         for status in statuses:
             labels = status.metadata.labels or {}
             service = f"{labels.get(LABEL_SERVICE_NAMESPACE, '?')}/{labels.get(LABEL_SERVICE_NAME, '?')}"
+            # A Service with several status objects is kept only if all say so.
             kept[service] = kept.get(service, True) and MAINTENANCE in labels
     return kept
