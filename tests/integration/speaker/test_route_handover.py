@@ -20,7 +20,7 @@ pytestmark = pytest.mark.needs("root")
 NODE_IPS = {"a": "127.0.0.2", "b": "127.0.0.3"}
 HEALTH_PORT = 30500
 HANDOVER_WAIT = "speaker.admission.routes.HANDOVER_WAIT_S"
-PROXY_WAIT = "speaker.admission.proxy_gate.WAIT_S"
+PROXY_WAIT = "speaker.admission.proxy_gate.READY_WAIT_S"
 
 
 class Site:
