@@ -412,7 +412,8 @@ def service_of(
     endpoint_counts = Counter(_node_names(usable))
     usable_nodes = frozenset(endpoint_counts)
     lasting = [endpoint for endpoint in usable if not endpoint.conditions.terminating]
-    terminating_nodes = usable_nodes.difference(_node_names(lasting))
+    lasting_nodes = {endpoint.node_name for endpoint in lasting}
+    terminating_nodes = usable_nodes - lasting_nodes
     needs_counts = count_endpoints and local
     return Service(
         key=ServiceKey(view.key),
