@@ -15,7 +15,7 @@ from tests.integration.controller.processes import ended, process
 from tests.ports import free_port
 from tests.unit.controller.cluster import Cluster, ips
 
-TERMS = "--lease-duration=2s"
+TERMS = "--lease-duration=5s"
 
 
 async def test_warm_standby_replaces_a_killed_leader(tmp_path: Path) -> None:
@@ -63,7 +63,7 @@ async def test_warm_standby_replaces_a_killed_leader(tmp_path: Path) -> None:
                 assert await cluster.address("b") == "192.168.20.21"
                 assert await holder() == "two"
 
-                async def says_it_leads() -> bool:  # On a busy machine a term of two seconds can lapse and begin again.
+                async def says_it_leads() -> bool:  # On a busy machine a short term can lapse and begin again.
                     return bool((await waiting.status())["world"]["leads"])
 
                 await until(says_it_leads)
