@@ -307,7 +307,9 @@ class Forwarder:
     # Rings
 
     def _share(self, shares: Mapping[IPAddress, Shares], now: float) -> None:
-        delayed = frozenset(self._comebacks.until)
+        # The inherited rules of a speaker that is still loading would reset the connections of the share's last holders.
+        loading = {node for node, health in self._world.cluster.health.items() if health.steers is Steers.LOADING}
+        delayed = frozenset(self._comebacks.until.keys() | loading) - {self._me}
         self.placement.share(shares, delayed, now, follow=self.enabled, starting=not self._planned)
 
     def _tell_returned_nodes(self, now: float) -> None:
