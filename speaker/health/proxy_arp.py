@@ -138,6 +138,15 @@ class ProxyArp:
         self.engine.stop_announcing(self.engine.owned())
         self.engine.set_links(self._links)
 
+    def add_announced(self, announced: Mapping[ServiceKey, Decision]) -> list[tuple[ServiceKey, Decision]]:
+        """Record that the node announces these Services itself, so they need no check. Return those that are new, for follow()."""
+        new = [(key, decision) for key, decision in announced.items() if not self._owned.issuperset(decision.addresses)]
+        addresses = _addresses(decision for _, decision in new)
+        self._owned |= addresses
+        self._in_use |= addresses
+        self._withheld -= addresses
+        return new
+
     def follow(self, changed: Iterable[tuple[ServiceKey, Decision | None]], world: World) -> None:
         """Answer for what the other node has won, and hand over what it has lost. `changed` are this node's own decisions.
 

@@ -96,9 +96,8 @@ class StandIns:
             await asyncio.sleep(POLL_S)  # The reconcile loop gives up the IPs that others can serve.
             if not self._plan.layer2():
                 return False
-        request = self._request(world)
         for peer in self._best_peers(world):
-            if await self._ask(peer, request):
+            if await self._ask(peer):
                 self._log.info("restart_hold_accepted", by=peer)
                 return True
         return False
@@ -124,11 +123,12 @@ class StandIns:
         free = [node for node in self._hosts.members if node in health and not health[node].is_away and node not in busy]
         return sorted(free, key=preference)[:PEERS_ASKED]
 
-    async def _ask(self, peer: NodeName, request: StandInRequest) -> bool:
+    async def _ask(self, peer: NodeName) -> bool:
         """Return whether a peer has published its acceptance for so long that even a member that was silent meanwhile knows it."""
         loop = asyncio.get_running_loop()
         began = missing_at = loop.time()
         while peer not in self._rejected_by and missing_at < began + ANSWER_S:
+            request = self._request(self._observer.world)  # This speaker may still begin to announce an IP.
             self._exchange.send(peer, request, reliably=True)
             await asyncio.sleep(REPEAT_S)
             if not self._stands_in(peer, self._exchange.me):
@@ -146,6 +146,7 @@ class StandIns:
             self._rejected_by.add(sender)
         elif isinstance(message, StandInRequest):
             self._begin(sender, message)
+            self._follow_request(sender, message)
             if not self._stands_in(self._exchange.me, sender):
                 self._exchange.send(sender, StandInRejected())
 
@@ -176,6 +177,14 @@ class StandIns:
             self._end(str(error))
         else:
             self._exchange.update(stands_in_for=(node, replace(last, stands_in_for=None, macs={})))
+
+    def _follow_request(self, node: NodeName, request: StandInRequest) -> None:
+        """Answer also for the Services that the node has begun to announce since its first request."""
+        if self._proxy is None or self._proxy.node != node:
+            return
+        decisions = self._plan.decisions
+        announced = {key: decisions[key] for key in sorted(request.services) if key in decisions}
+        self.follow(self._proxy.add_announced(announced))
 
     def _on_event(self, event: MemberEvent) -> None:
         if isinstance(event, effects.Joined) and self._proxy is not None and event.member.name == self._proxy.node:
