@@ -187,9 +187,15 @@ class StandIns:
         self.follow(self._proxy.add_announced(announced))
 
     def _on_event(self, event: MemberEvent) -> None:
-        if isinstance(event, effects.Joined) and self._proxy is not None and event.member.name == self._proxy.node:
+        if self._proxy is None or not isinstance(event, effects.Joined | effects.Left):
+            return
+        if event.member.name != self._proxy.node:
+            return
+        if isinstance(event, effects.Joined):
             self._returned = True
             self._ends_at = min(self._ends_at, asyncio.get_running_loop().time() + OVERLAP_S)
+        elif self._returned and event.cause is effects.Cause.FAILED:
+            self._end("the host does not respond")  # memberlist watches it again, and notices sooner than _watch().
 
     def announced_here(self, address: IPAddress) -> None:
         """Take note that this node has announced an IP for itself."""

@@ -1,6 +1,4 @@
-about: One of two nodes loses power just after its speaker was replaced. The survivor takes the IP late, and forwards UDP to the dead
-  node.
-fails_with: 'layer 2 request fails: forwarded to a silent node'
+about: One of two nodes loses power just after its speaker was replaced. The survivor, which still stands in for it, takes the IP at once.
 seed: 20545
 layout:
   nodes: 2
