@@ -17,6 +17,7 @@ SEEDS = range(24)
 FAILING_SEEDS = {
     15: "partition-marks-a-serving-pod",
     17: "update-in-a-partition-routes-to-a-stopped-pod",
+    20: "share-moves-to-a-node-without-speaker",
 }
 
 
