@@ -204,7 +204,7 @@ class HealthChecker:
 
     def _watch_traces(self, sockets: DataPathSockets, groups: Collection[targets.ProbeGroup]) -> None:
         world = self._observer.world
-        for watched in sockets.watch(groups):
+        for watched in sockets.trace(groups):
             self._traces.record(watched, groups, world)
         for listener in self.reach_listeners:
             listener(self._traces.reach(world))

@@ -41,7 +41,7 @@ class DataPathSockets(Protocol):
     def collect(self) -> Replies:
         """End a round."""
 
-    def watch(self, groups: Collection[ProbeGroup]) -> list[Watched]:
+    def trace(self, groups: Collection[ProbeGroup]) -> list[Watched]:
         """Watch for traces on the interfaces of these groups; return what was seen since the last call."""
 
     def keep(self, groups: Collection[ProbeGroup]) -> None:
@@ -86,7 +86,7 @@ class ProbeSockets:
             self._ports[key] = _Port(*key, self._on_reply)
         return self._ports[key]
 
-    def watch(self, groups: Collection[ProbeGroup]) -> list[Watched]:
+    def trace(self, groups: Collection[ProbeGroup]) -> list[Watched]:
         """Watch for traces on the interfaces of these groups; return what was seen since the last call."""
         return [self._port(group).watch() for group in groups]
 

@@ -42,7 +42,7 @@ class Ends:
         watching = ProbeGroup("", a_link("eth1", index=socket.if_nametoindex("eth1"), mac=OWN), source, {}, frozenset())
 
         def seen() -> Watched | None:
-            (watched,) = self._watcher.watch([watching])
+            (watched,) = self._watcher.trace([watching])
             if watched.arrived:
                 return watched
             with inside(CLIENT):

@@ -194,7 +194,7 @@ class DataPathProbes:
         if table is None or table.run(network.interface, packet) is ACCEPT:
             watched.passed.append(sighting)
 
-    def watch(self, groups: Collection[ProbeGroup]) -> list[Watched]:
+    def trace(self, groups: Collection[ProbeGroup]) -> list[Watched]:
         seen = list(self._watched.values())
         self._watched = {NETWORKS[group.link.name]: Watched(group.link, [], []) for group in groups}
         return seen
