@@ -101,15 +101,16 @@ class Admission:
         ip = election.addresses[0]
         previous = self._elections[ip].with_winner(election.service)
         limit_s = 0 if previous is None else postponement.limit_s(previous, election, self._world)
-        if limit_s in {0, math.inf}:
+        if previous is None or limit_s == 0:
+            self._postponed_until.pop(ip, None)
+            return election
+        if limit_s == math.inf:
             self._postponed_until.pop(ip, None)
         else:
             until = self._postponed_until.setdefault(ip, self._now() + limit_s)
             if self._now() >= until:
                 return election
             self.recheck(ip, until)
-        if previous is None or not limit_s:
-            return election
         return postponement.postponed(previous, election)
 
     def _record(self, ip: IPAddress, election: Decision, before: Decision | None) -> None:

@@ -82,9 +82,9 @@ class BgpSubsystem:
 
     async def leave(self, departure: Departure) -> None:
         """End the sessions."""
-        must_not_retain = self.has_graceful_restart and not departure.retains_routes
-        await self.announcer.leave(restarting=not must_not_retain)
+        may_retain_routes = departure.retains_routes or not self.has_graceful_restart
+        await self.announcer.leave(restarting=may_retain_routes)
         # BFD ends last, or the routers would drop the routes that they are to retain. It announces a planned stop
         # (AdminDown). Without that, a router that has missed the withdrawals still sees BFD fail.
-        if not must_not_retain:
+        if may_retain_routes:
             await self.bfd.leave()

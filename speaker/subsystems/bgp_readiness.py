@@ -97,7 +97,7 @@ class BgpReadiness:
         return down
 
     def _peer_specs(self) -> Mapping[PeerName, Mapping[str, Any]]:
-        """Return the spec of every BGPPeer. The compiled configuration lacks the invalid ones, and those of other nodes."""
+        """Return the spec of every BGPPeer. The compiled configuration lacks the invalid ones."""
         peers = self._observer.stores.bgp["BGPPeer"].snapshot().values()
         return {PeerName(peer.metadata.name): peer.document.get("spec") or {} for peer in peers}
 
