@@ -163,7 +163,7 @@ def compile_config(
     collector = _Collector()
     problems = collector.problems
     candidates: dict[str, list[_Candidate]] = {kind: [] for kind in STRUCTS}
-    for_other_nodes: list[ConfigObject] = []
+    for_other_nodes: dict[ObjectRef, ConfigObject] = {}
     names: set[tuple[str, str]] = set()
     for ref, metadata, document in sorted(_identify(objects, problems), key=_order):
         if (ref.kind, ref.name) in names:
@@ -181,10 +181,11 @@ def compile_config(
             last = _last_valid(last_valid.get(ref), metadata)
             candidates[ref.kind].append(_Candidate(ref, metadata, current, last))
         elif current is not None:
-            for_other_nodes.append(current)
+            for_other_nodes[ref] = current
 
-    config, active = _config(candidates, namespaces, context, collector)
-    config = _with_other_nodes(config, for_other_nodes, _labels_of_pools(candidates))
+    pool_labels = _labels_of_pools(candidates)
+    config, active = _config(candidates, pool_labels, namespaces, context, collector)
+    config = _with_other_nodes(config, for_other_nodes, pool_labels, collector)
     replaced: set[ObjectRef] = set()
     for kind in STRUCTS:
         for candidate in candidates[kind]:
@@ -204,15 +205,21 @@ def _applies_to_node(revision: ConfigObject | None, context: ValidationContext) 
     return True
 
 
-def _with_other_nodes(config: Config, revisions: Iterable[ConfigObject], pools: Mapping[str, Labels]) -> Config:
+def _with_other_nodes(
+    config: Config,
+    revisions: Mapping[ObjectRef, ConfigObject],
+    pool_labels: Mapping[str, Labels],
+    collector: _Collector,
+) -> Config:
     """Add the BGP configuration of other nodes, whose speakers validate it. A node must know where its traffic can go."""
     advertisements = list(config.bgp_advertisements)
     peers = []
-    for revision in revisions:
-        if isinstance(revision, BGPAdvertisement):
-            advertisements.append(to_model.bgp_advertisement(revision, pools, config.communities))
-        elif isinstance(revision, BGPPeer):
-            peers.append(to_model.peer(revision, config.bfd_profiles))
+    for ref, revision in revisions.items():
+        with collector.isolate(ref):
+            if isinstance(revision, BGPAdvertisement):
+                advertisements.append(to_model.bgp_advertisement(revision, pool_labels, config.communities))
+            elif isinstance(revision, BGPPeer):
+                peers.append(to_model.peer(revision, config.bfd_profiles))
     advertisements.sort(key=lambda advertisement: advertisement.name)
     return msgspec.structs.replace(config, bgp_advertisements=tuple(advertisements), other_nodes_peers=tuple(peers))
 
@@ -350,12 +357,12 @@ def _last_valid(revision: ConfigObject | None, metadata: ObjectMeta) -> ConfigOb
 
 def _config(
     candidates: Mapping[str, list[_Candidate]],
+    pool_labels: Mapping[str, Labels],
     namespaces: Mapping[str, Labels],
     context: ValidationContext,
     collector: _Collector,
 ) -> tuple[Config, Mapping[ObjectRef, ConfigObject]]:
     """Combine the best revisions into a Config; also return which revision of each object is in effect."""
-    labels = _labels_of_pools(candidates)
     active: dict[ObjectRef, ConfigObject] = {}
 
     def admit(kind: str, validator: Validator[Any], as_model: Callable[[Any], M]) -> tuple[M, ...]:
@@ -374,13 +381,13 @@ def _config(
     broken_pools = [candidate.ref.name for candidate in candidates["IPAddressPool"] if candidate.ref not in active]
 
     l2_validator = L2Validator(context, pools)
-    l2 = admit("L2Advertisement", l2_validator, lambda revision: to_model.l2_advertisement(revision, labels))
+    l2 = admit("L2Advertisement", l2_validator, lambda revision: to_model.l2_advertisement(revision, pool_labels))
 
     peer_validator = PeerValidator(context, profile_validator.profiles)
     peers = admit("BGPPeer", peer_validator, lambda revision: to_model.peer(revision, profiles))
 
-    bgp_validator = AdvertisementValidator(context, labels, pool_validator.pools, aliases)
-    bgp = admit("BGPAdvertisement", bgp_validator, lambda revision: to_model.bgp_advertisement(revision, labels, aliases))
+    bgp_validator = AdvertisementValidator(context, pool_labels, pool_validator.pools, aliases)
+    bgp = admit("BGPAdvertisement", bgp_validator, lambda revision: to_model.bgp_advertisement(revision, pool_labels, aliases))
 
     config = Config(
         pools=MappingProxyType({pool.name: pool for pool in pools}),

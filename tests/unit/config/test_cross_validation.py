@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from config import to_model
 from config.compile import Compiled, compile_config
 from config.cross_validation import PasswordSecret, ReferencePolicy, ValidationContext
 from config.gateway import GATEWAY
@@ -232,6 +233,27 @@ def test_objects_for_other_nodes_are_known_but_not_validated() -> None:
     assert [peer.name for peer in result.config.peers] == ["a"]
     assert [peer.name for peer in result.config.other_nodes_peers] == ["b"]
     assert len(result.config.bgp_advertisements) == 1
+
+
+@pytest.mark.parametrize(("conversion", "document"), [("peer", a_peer), ("bgp_advertisement", an_ad)])
+def test_internal_error_in_an_object_for_other_nodes_is_isolated(conversion: str, document: Any, monkeypatch: Any) -> None:
+    convert = getattr(to_model, conversion)
+
+    def convert_with_bug(revision: Any, *arguments: Any) -> Any:
+        if revision.metadata.name == "bad":
+            raise RuntimeError("bug")
+        return convert(revision, *arguments)
+
+    monkeypatch.setattr(to_model, conversion, convert_with_bug)
+    on_node_a = ValidationContext(nodes=NODES, node="a")
+    bad = document("bad", nodeSelectors=ON_B)
+    good = document("good", nodeSelectors=ON_B)
+
+    result = compiled(bad, good, around=on_node_a)
+
+    assert result.config == compiled(good, around=on_node_a).config
+    assert [(ref.name, str(error)) for ref, error in result.failures.items()] == [("bad", "bug")]
+    assert [(problem.object.name, problem.code) for problem in result.problems] == [("bad", "failure")]
 
 
 @pytest.mark.parametrize(("references", "severities"), [("check", ["error"] * 2), ("warn", ["warning"] * 2), ("ignore", [])])
