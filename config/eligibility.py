@@ -27,7 +27,8 @@ class Obstacle(Enum):
 
 def selecting(advertisements: Iterable[A], pool: PoolName, labels: Mapping[str, str]) -> tuple[A, ...]:
     """Return the advertisements that select a pool and a Service with these labels, on whichever nodes."""
-    return tuple(one for one in advertisements if pool in one.pools and selects(one.service_selectors, labels))
+    of_pool = (advertisement for advertisement in advertisements if pool in advertisement.pools)
+    return tuple(advertisement for advertisement in of_pool if selects(advertisement.service_selectors, labels))
 
 
 def node_obstacle(*, has_exclude_label: bool, honour_exclude_label: bool, network_unavailable: bool = False) -> Obstacle | None:

@@ -73,9 +73,9 @@ PROFILES: Final[Mapping[str, Profile]] = MappingProxyType(
 assert tuple(PROFILES) == PROFILE_NAMES
 
 
-def slower(one: str, other: str) -> str:
+def slower(first: str, second: str) -> str:
     """Return the slower of two profiles by name."""
-    return min(one, other, key=PROFILE_NAMES.index)
+    return min(first, second, key=PROFILE_NAMES.index)
 
 
 def configured(profile: str, name: str, bind_address: IPAddress | str, bind_port: int = PORT, **settings: Any) -> Config:

@@ -52,8 +52,11 @@ class NodeRoutes:
 
     def detail(self, service: Service, peer: str) -> str:
         """Return what this node advertises to a peer for a Service, or why it advertises nothing."""
-        found = peer_verdicts(decide(service, self.cluster, self.node), self.neighborhood)
-        return next((verdict.detail for verdict in found if verdict.peer == peer), "the BGPPeer does not exist")
+        decision = decide(service, self.cluster, self.node)
+        for verdict in peer_verdicts(decision, self.neighborhood):
+            if verdict.peer == peer:
+                return verdict.detail
+        return "the BGPPeer does not exist"
 
 
 @dataclass(frozen=True, slots=True)

@@ -209,7 +209,7 @@ class ElectionSimulator:
             links=(),
             holders=holders(facts),
         )
-        return {key: plan.decide(one, self.world) for key, one in self.world.services.items()}
+        return {key: plan.decide(service, self.world) for key, service in self.world.services.items()}
 
     @property
     def world(self) -> World:

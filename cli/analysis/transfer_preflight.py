@@ -202,14 +202,12 @@ def _compare_announcements(old: ServiceKey, new: ServiceKey, before: Facts, afte
 
 def _interfaces(key: ServiceKey, node: NodeName | None, world: World) -> set[str]:
     """Return the interface patterns on which a node announces a Service."""
-    terms, reach = (
-        election.match_advertisements(world.services[key], world.cluster),
-        election.cluster_index(world.cluster).selected_nodes,
-    )
-    advertisements = terms.advertisements if isinstance(terms, election.Match) else ()
+    match = election.match_advertisements(world.services[key], world.cluster)
+    advertisements = match.advertisements if isinstance(match, election.Match) else ()
+    selected_nodes = election.cluster_index(world.cluster).selected_nodes
     patterns: set[str] = set()
     for advertisement in advertisements:
-        if node in reach[advertisement.name]:
+        if node in selected_nodes[advertisement.name]:
             patterns.update(advertisement.interfaces or ("*",))
     return patterns
 
