@@ -76,18 +76,24 @@ def jhash(key: bytes, initial: int) -> int:
     padded = key + bytes(-len(key) % 4)
     words = struct.unpack(f"={len(padded) // 4}I", padded)
     a = b = c = 0xDEADBEEF + len(key) + initial
-    # lookup3 repeats one step with the roles of a, b and c rotated. Here the variables rotate instead, so each step is one line.
+    # lookup3 repeats one step with the roles of a, b and c rotated. Here the values rotate instead, so a loop can repeat it.
     for start in range(0, len(words), 3):
-        first, second, third, *_ = (*words[start : start + 3], 0, 0)
-        a = (a + first) & MODULUS
-        b = (b + second) & MODULUS
-        c = (c + third) & MODULUS
+        block = (*words[start : start + 3], 0, 0)  # The last one may be short.
+        a = (a + block[0]) & MODULUS
+        b = (b + block[1]) & MODULUS
+        c = (c + block[2]) & MODULUS
         is_last_block = start + 3 >= len(words)
         if not is_last_block:
             for bits in _MIX:
-                a, b, c = b, (c + b) & MODULUS, ((a - c) & MODULUS) ^ _rotated(c, bits)
+                mixed = ((a - c) & MODULUS) ^ _rotated(c, bits)
+                a = b
+                b = (c + b) & MODULUS
+                c = mixed
     for bits in _FINAL:
-        a, b, c = b, ((c ^ b) - _rotated(b, bits)) & MODULUS, a
+        mixed = ((c ^ b) - _rotated(b, bits)) & MODULUS
+        c = a
+        a = b
+        b = mixed
     return (b * MODULUS) >> 32  # The kernel scales the hash to the modulus; it takes no remainder.
 
 
