@@ -12,22 +12,28 @@ def pod(name, *problems, holder=False):
 
 
 HOLDER = pod("a", holder=True)
+FACTS = Facts(lb_namespace="metallb-system")
+
+
+def test_doctor_has_no_checks_where_api_ip_is_not_installed():
+    assert not list(results(FACTS, []))
 
 
 @pytest.mark.parametrize(
-    ("pods", "expected"),
+    ("pods", "expected_for_pods", "expected_for_ip"),
     [
-        ([], ""),
-        ([HOLDER, pod("b")], "OK OK OK"),
-        ([HOLDER], "OK WARN"),
-        ([HOLDER, pod("b", holder=True)], "OK OK FAIL"),
-        ([pod("a"), pod("b")], "OK OK FAIL"),
-        ([pod("a", Problem.FOREIGN_HOST)], "WARN WARN"),
-        ([HOLDER, pod("b", Problem.INTERFACE)], "OK FAIL WARN"),
-        ([HOLDER, pod("b", "problem_of_a_later_version")], "OK WARN OK"),
-        ([pod("a"), ApiIpPod("b", True, "no permission")], "OK UNKNOWN UNKNOWN"),
-        ([HOLDER, ApiIpPod("b", False, "timed out")], "OK FAIL UNKNOWN"),
+        pytest.param([HOLDER, pod("b")], ["OK", "OK"], "OK", id="holder and standby"),
+        pytest.param([HOLDER], ["OK"], "WARN", id="no standby"),
+        pytest.param([HOLDER, pod("b", holder=True)], ["OK", "OK"], "FAIL", id="two holders"),
+        pytest.param([pod("a"), pod("b")], ["OK", "OK"], "FAIL", id="no holder"),
+        pytest.param([pod("a", Problem.FOREIGN_HOST)], ["WARN"], "WARN", id="foreign holder"),
+        pytest.param([HOLDER, pod("b", Problem.INTERFACE)], ["OK", "FAIL"], "WARN", id="broken standby"),
+        pytest.param([HOLDER, pod("b", "problem_of_a_later_version")], ["OK", "WARN"], "OK", id="unknown problem"),
+        pytest.param([pod("a"), ApiIpPod("b", True, "no permission")], ["OK", "UNKNOWN"], "UNKNOWN", id="unread ready Pod"),
+        pytest.param([HOLDER, ApiIpPod("b", False, "timed out")], ["OK", "FAIL"], "UNKNOWN", id="unread unready Pod"),
     ],
 )
-def test_doctor_judges_each_pod_and_then_the_ip(pods, expected):
-    assert [one.status for one in results(Facts(lb_namespace="metallb-system"), pods)] == expected.split()
+def test_doctor_judges_each_pod_and_then_the_ip(pods, expected_for_pods, expected_for_ip):
+    *pod_results, ip_result = results(FACTS, pods)
+    assert [result.status for result in pod_results] == expected_for_pods
+    assert ip_result.status == expected_for_ip
