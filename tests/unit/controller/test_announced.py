@@ -32,10 +32,23 @@ def claimed(*claims: Claim, **speakers: Any) -> Facts:
 
 
 @pytest.mark.parametrize(
-    ("facts", "reason", "said"),
+    ("facts", "message_part"),
     [
-        (replace(claimed(L2), ready=False), "Announced", "announced by layer 2"),
-        (claimed(L2, BGP, sessions=UP), "Announced", "announced by BGP and layer 2"),
+        (replace(claimed(L2), ready=False), "announced by layer 2"),
+        (claimed(L2, BGP, sessions=UP), "announced by BGP and layer 2"),
+        (claimed(L2, Claim("n2"), unreachable=N1), "layer 2"),
+    ],
+)
+def test_a_true_condition_names_the_protocols(facts: Facts, message_part: str) -> None:
+    condition = condition_for(SERVICE, facts)
+    assert condition.announced is True
+    assert condition.reason == "Announced"
+    assert message_part in condition.message
+
+
+@pytest.mark.parametrize(
+    ("facts", "reason", "message_part"),
+    [
         (replace(SILENT, any_speaker_running=False, ready=False), "SpeakerDown", "no speaker is running"),
         (replace(SILENT, config=UNANNOUNCED, ready=False), "NoReadyEndpoint", "no ready endpoints"),
         (replace(SILENT, config=UNANNOUNCED), "NoMatchingAdvertisement", 'selects pool "default"'),
@@ -45,22 +58,31 @@ def claimed(*claims: Claim, **speakers: Any) -> Facts:
         (claimed(L2, BGP, sessions=UP, unreachable=N1), "SpeakerDown", "is down"),
         (claimed(L2, stopped=N1), "SpeakerDown", "is down"),
         (claimed(L2, nodes=frozenset({"n2"})), "SpeakerDown", "is down"),
-        (claimed(L2, Claim("n2"), unreachable=N1), "Announced", "layer 2"),
         (claimed(BGP, sessions={"n1": {"tor": False, "other": True}}), "SessionDown", "no BGP session"),
-        (claimed(BGP), "SessionStateUnknown", "do not report"),
-        (replace(SILENT, rollout=True), "SpeakerRestarting", "restarting"),
         (replace(SILENT, config=compile_config([POOL, BGP_ONLY], {}, {}).config), "NoBgpPeer", "no valid BGPPeer"),
         (replace(SILENT, sharer_announced=True), "SharersDisagree", "shared IP"),
         (SILENT, "NoCandidate", "no node is eligible"),
     ],
 )
-def test_the_condition_has_the_cause(facts: Facts, reason: str, said: str) -> None:
-    found = condition_for(SERVICE, facts)
-    assert (found.announced, found.reason) == (
-        {"Announced": True, "SessionStateUnknown": None, "SpeakerRestarting": None}.get(reason, False),
-        reason,
-    )
-    assert said in found.message
+def test_a_false_condition_names_the_first_cause(facts: Facts, reason: str, message_part: str) -> None:
+    condition = condition_for(SERVICE, facts)
+    assert condition.announced is False
+    assert condition.reason == reason
+    assert message_part in condition.message
+
+
+@pytest.mark.parametrize(
+    ("facts", "reason", "message_part"),
+    [
+        (claimed(BGP), "SessionStateUnknown", "do not report"),
+        (replace(SILENT, rollout=True), "SpeakerRestarting", "restarting"),
+    ],
+)
+def test_an_unknown_condition_names_the_cause(facts: Facts, reason: str, message_part: str) -> None:
+    condition = condition_for(SERVICE, facts)
+    assert condition.announced is None
+    assert condition.reason == reason
+    assert message_part in condition.message
 
 
 @pytest.mark.parametrize("sessions", [{}, {"a": True, "b": False}])
