@@ -1,5 +1,6 @@
 """Replies leave by the interface on which their connection came in, with the real kernel. See dmz.py."""
 
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ from tests.networks.rack import CLIENT, MAC1, NODE, SWITCH, ip, sysctl
 pytestmark = pytest.mark.needs("root", "nft")
 IPS = [f"{net}20" for nets in VLANS.values() for net in nets]
 BOTH = {nic: ",".join(f"{net}1" for net in nets) for nic, nets in VLANS.items()}
+HOST_NETWORK_PORT = 81
 with_and_without_address = pytest.mark.parametrize("numbered", [True, False], ids=["with address", "without address"])
 
 
@@ -38,25 +40,55 @@ def node_state():
 
 
 @with_and_without_address
-async def test_two_vlans_reply_through_their_gateways_and_removing_the_annotations_leaves_nothing(numbered):
+async def test_two_vlans_reply_through_their_gateways(numbered):
     dmz.build(numbered=numbered)
-    sysctl(NODE, "ipv4/conf/eth2/src_valid_mark", 1)
-    before = node_state()
     assert not any(map(connects, IPS))
-    async with speaker(annotations := dict(BOTH)) as paths:
+    async with speaker(BOTH):
         await all_connect()
-        await all_connect(port=81)
+        await all_connect(port=HOST_NETWORK_PORT)
+
+
+@with_and_without_address
+@pytest.mark.parametrize("size", [10, 1400], ids=["port unreachable", "packet too big"])
+async def test_icmp_errors_leave_through_the_gateways(numbered, size):
+    dmz.build(numbered=numbered)
+    async with speaker(BOTH):
+        await all_connect()
         for address in IPS:
-            for size in (10, 1400):
-                await until(
-                    lambda one=(address, size): dmz.gets_icmp_error(*one), f"an ICMP error about {size} bytes to {address}"
-                )
+            await until(partial(dmz.gets_icmp_error, address, size), f"an ICMP error from {address}")
+
+
+@with_and_without_address
+async def test_the_nodes_own_ips_keep_their_path(numbered):
+    dmz.build(numbered=numbered)
+    async with speaker(BOTH):
+        await all_connect()
         await all_connect("192.168.20.11", "2001:db8:20::11", port=22)
-        assert not connects("198.51.100.11", port=22), "only the pools' IPs change their path"
+        assert not connects("198.51.100.11", port=22), "its replies take the default route, so the firewall drops them"
+
+
+@with_and_without_address
+async def test_removing_an_annotation_affects_only_its_own_vlan(numbered):
+    dmz.build(numbered=numbered)
+    annotations = dict(BOTH)
+    async with speaker(annotations):
+        await all_connect()
         del annotations["eth2"]
         await until(lambda: not any(map(connects, IPS[2:])), "the second VLAN to lose its path")
         await all_connect(*IPS[:2])
-        annotations.clear()
+
+
+@with_and_without_address
+async def test_removing_the_annotations_one_by_one_restores_the_node(numbered):
+    dmz.build(numbered=numbered)
+    sysctl(NODE, "ipv4/conf/eth2/src_valid_mark", 1)  # The administrator's own setting must stay.
+    before = node_state()
+    annotations = dict(BOTH)
+    async with speaker(annotations) as paths:
+        await all_connect()
+        del annotations["eth2"]
+        await until(lambda: not any(map(connects, IPS[2:])), "the second VLAN to lose its path")
+        del annotations["eth1"]
         await until(lambda: node_state()[0] == before[0], "the rules to go")
         assert node_state() == before
         assert paths.report()["problems"] == []
