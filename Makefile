@@ -1,5 +1,5 @@
 # Entry points for users and CI. The logic is in the modules that they call.
-.PHONY: help demo demo-bgp lab cluster down clean bench compare generate docs parity image release
+.PHONY: help help-all demo demo-bgp lab cluster down clean bench compare generate docs parity image release
 .PHONY: simulate test-quick test test-system test-all test-long test-lowest test-oldest test-nftables test-versions
 .PHONY: test-code test-units test-parts test-lab test-kernel test-cluster test-helm compare-apiserver
 
@@ -27,7 +27,7 @@ SIDE_BY_SIDE := $(PYTHON) -m tools.run_tests $(SET_UP_DONE)
 .DEFAULT_GOAL := set-up
 ifeq ($(MAKECMDGOALS),)
 $(info Plain `make` installs Python packages into .venv, and with apt the lab's missing Debian packages, such as nginx, FRR and BIRD.)
-$(info requirements/debian.txt lists them, and their services stay disabled. `make help` lists the other targets.)
+$(info requirements/debian.txt lists them, and their services stay disabled. `make help` lists the main targets.)
 endif
 
 # Each makes .venv and installs these groups of requirements/debian.txt. Those for tests also make the downloads in advance.
@@ -47,10 +47,11 @@ $(SET_UP):
 	@$(if $(filter %-tests,$@),$(PYTHON) -m lab.cluster.binaries)
 	@$(if $(filter set-up-tests,$@),$(PYTHON) -m tests.guest_image)
 
-help:  ## this list
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-18s %s\n", $$1, $$2 }' Makefile
+# `make help` lists the targets whose description follows two hash signs. `make help-all` adds those with three.
+help:  ### the targets that people need first
+	@awk -F ':.* ## ' '/^[a-z-]+:.* ## / { printf "%-12s %s\n", $$1, $$2 }' Makefile
 
-set-up:  ## .venv and the lab's Debian packages; this is what plain `make` does
+set-up:  ### .venv and the lab's Debian packages; this is what plain `make` does
 
 demo: set-up-demo  ## the main job in the lab, from nothing to failover; KEEP=1 leaves the lab up
 	@$(PYTHON) -m lab demo $(if $(KEEP),--keep)
@@ -74,28 +75,28 @@ test-quick: set-up-python  ## the unit tests alone, without coverage; needs no r
 test: set-up-core  ## lint, unit and property tests, short simulations, and the main job on real programs
 	@$(SIDE_BY_SIDE) --note='Other tiers: make test-system (containers, Helm, more routers), make test-all (everything)' $(CORE_JOBS)
 
-test-system: set-up-tests  ## containers, Helm, the guest kernel, the browser, parity with MetalLB, tutorials, the lab's own tests
+test-system: set-up-tests  ### containers, Helm, the guest kernel, the browser, parity with MetalLB, tutorials, the lab's own tests
 	@$(SIDE_BY_SIDE) --note='Other tiers: make test (lint, unit tests, the main job), make test-all (everything)' $(SYSTEM_JOBS)
 
-simulate: set-up-python  ## fresh stories in the simulated cluster, on all cores; needs no root; MINUTES=10, SEED=the first
+simulate: set-up-python  ### fresh stories in the simulated cluster, on all cores; needs no root; MINUTES=10, SEED=the first
 	@$(PYTHON) -m tests.simulation.cluster search $(if $(MINUTES),--minutes=$(MINUTES)) $(if $(SEED),--seed=$(SEED))
 
 test-all: set-up-tests  ## everything, in two hours or more: the real cluster with the oldest Kubernetes and with nftables, then test-long and test-lowest
 	@$(MAKE) --no-print-directory --jobs=1 --keep-going $(SET_UP_DONE) test-oldest test-nftables test-long test-lowest
 
-test-long: set-up-tests  ## test and test-system with the long tests, the upgrades and, where Go is installed, MetalLB's own programs
+test-long: set-up-tests  ### test and test-system with the long tests, the upgrades and, where Go is installed, MetalLB's own programs
 	@METALLB_LONG_TESTS=1 $(PYTHON) -m tests.programs
 	@METALLB_LONG_TESTS=1 METALLB_UPGRADE_TESTS=1 $(MAKE) --no-print-directory --jobs=1 --keep-going $(SET_UP_DONE) test test-system
 
 # Without its stamp, the next target makes .venv from the lock again.
-test-lowest: set-up-core  ## test, with every Python dependency at its lower bound
+test-lowest: set-up-core  ### test, with every Python dependency at its lower bound
 	@trap 'rm -f .venv/.set-up' EXIT HUP INT TERM; \
 		$(PYTHON) -m tools.lowest && $(MAKE) --no-print-directory $(SET_UP_DONE) test
 
-test-oldest: set-up-cluster-tests  ## test-cluster and the upgrades, with the oldest tested Kubernetes
+test-oldest: set-up-cluster-tests  ### test-cluster and the upgrades, with the oldest tested Kubernetes
 	@$(PYTHON) -m tools.version_matrix --only=oldest-iptables
 
-test-nftables: set-up-cluster-tests  ## the same with the newest, and kube-proxy in nftables mode
+test-nftables: set-up-cluster-tests  ### the same with the newest, and kube-proxy in nftables mode
 	@$(PYTHON) -m tools.version_matrix --only=newest-nftables
 
 # Labs and clusters are timing-sensitive, so they get a higher priority than the CPU-bound jobs beside them.
@@ -122,33 +123,33 @@ system-lab: set-up-tests
 	@$(if $(AFTER_OTHER_LABS),$(PYTHON) -m pytest --tier=system $(AFTER_OTHER_LABS))
 
 # These choose tests by subject, from both tiers.
-test-code: test-units test-parts  ## test-units and test-parts
+test-code: test-units test-parts  ### test-units and test-parts
 
-test-units: set-up-tests  ## the unit tests with coverage, and the checks of the repository
+test-units: set-up-tests  ### the unit tests with coverage, and the checks of the repository
 	@nice $(PYTHON) tools/covered.py $(TWO_BY_TWO) $(UNITS)
 
-test-parts: set-up-tests  ## integration and property tests, simulations and fuzzers
+test-parts: set-up-tests  ### integration and property tests, simulations and fuzzers
 	@nice $(PYTHON) -m pytest $(THREE_BY_THREE) $(PARTS)
 
-test-lab: set-up-tests  ## the tests in network namespaces
+test-lab: set-up-tests  ### the tests in network namespaces
 	@$(PYTHON) -m pytest $(FILE_BY_FILE) $(IN_THE_LAB)
 
-test-kernel: set-up-tests  ## those of test-lab that may need the guest kernel
+test-kernel: set-up-tests  ### those of test-lab that may need the guest kernel
 	@$(PYTHON) -m pytest -m kernel $(IN_THE_LAB)
 
-test-cluster: set-up-cluster-tests  ## on the real cluster; every failure costs a new cluster, so it gives up after three
+test-cluster: set-up-cluster-tests  ### on the real cluster; every failure costs a new cluster, so it gives up after three
 	@$(PYTHON) -m pytest --maxfail=3 tests/cluster
 
-test-helm: set-up-cluster-tests  ## those of test-cluster that upgrade a Helm release
+test-helm: set-up-cluster-tests  ### those of test-cluster that upgrade a Helm release
 	@$(PYTHON) -m pytest tests/cluster/test_helm.py
 
-test-versions: set-up-cluster-tests  ## test-cluster on the oldest and newest Kubernetes, with iptables and nftables, plus upgrade and rollback
+test-versions: set-up-cluster-tests  ### test-cluster on the oldest and newest Kubernetes, with iptables and nftables, plus upgrade and rollback
 	@$(PYTHON) -m tools.version_matrix
 
-compare-apiserver: set-up-python  ## send the same requests to the simulations' fake API server and a real one
+compare-apiserver: set-up-python  ### send the same requests to the simulations' fake API server and a real one
 	@$(PYTHON) -m pytest tests/simulation/test_fake_api.py
 
-lint: set-up-python  ## ruff, mypy and the import contracts
+lint: set-up-python  ### ruff, mypy and the import contracts
 	@.venv/bin/ruff check .
 	@.venv/bin/ruff format --check .
 	@.venv/bin/mypy
@@ -157,10 +158,10 @@ lint: set-up-python  ## ruff, mypy and the import contracts
 image: set-up-image  ## the container image as dist/*.tar; ARCH=amd64 or arm64 if it is not this machine's, IMAGE=… for another name
 	@$(IMAGE_PYTHON) -m release image $(if $(ARCH),--architecture=$(ARCH)) $(if $(IMAGE),--name=$(IMAGE))
 
-release: set-up-python  ## the release files in dist/: images, metallb-py.yaml, lbctl, checksums
+release: set-up-python  ### the release files in dist/: images, metallb-py.yaml, lbctl, checksums
 	@$(PYTHON) -m release all --architecture=amd64 --architecture=arm64 $(if $(IMAGE),--name=$(IMAGE))
 
-bench: set-up-tests  ## timings, for a quiet machine; the first table has MetalLB beside it where METALLB_BIN names its programs
+bench: set-up-tests  ### timings, for a quiet machine; the first table has MetalLB beside it where METALLB_BIN names its programs
 	@$(PYTHON) -m bench.versus_metallb
 	@$(PYTHON) -m bench.controller
 	@$(PYTHON) -m bench.memberlist
@@ -173,17 +174,20 @@ bench: set-up-tests  ## timings, for a quiet machine; the first table has MetalL
 compare: set-up-cluster-tests  ## the README's comparison with MetalLB, on an idle machine; needs Go or METALLB_BIN; MODE=layer2 or bgp for one half
 	@$(PYTHON) -m bench.comparison $(if $(MODE),--modes $(MODE))
 
-generate: set-up-python  ## regenerate the CRDs, the chart's files and the reference pages
+generate: set-up-python  ### regenerate the CRDs, the chart's files and the reference pages
 	@$(PYTHON) -m cli generate
 	@$(PYTHON) -m release.chart
 	@$(PYTHON) -m release.manual
 
-docs:  ## the manual as a site, dist/manual; a broken link fails. Needs no root
+docs:  ### the manual as a site, dist/manual; a broken link fails. Needs no root
 	@sh tools/docs.sh
 
-parity: set-up-tests  ## run the tests that have titles, and write reports to build/parity
+parity: set-up-tests  ### run the tests that have titles, and write reports to build/parity
 	@$(PYTHON) -m pytest -m "parity or interop" --parity tests
 
-clean:  ## remove the lab, .venv and all that was built
+help-all:  ## these and the other targets
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-18s %s\n", $$1, $$2 }' Makefile
+
+clean:  ### remove the lab, .venv and all that was built
 	@if [ -x $(PYTHON) ]; then $(PYTHON) -m lab down || true; fi
 	rm -rf .venv .lab build dist *.egg-info .mypy_cache .pytest_cache .ruff_cache .import_linter_cache .hypothesis .coverage*

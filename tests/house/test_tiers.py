@@ -36,6 +36,10 @@ def make(*arguments):
     return subprocess.check_output(["make", *arguments], cwd=ROOT, env={"PATH": os.defpath}, text=True)
 
 
+def listed_by(target):
+    return {line.split()[0] for line in make(target).splitlines()}
+
+
 def jobs_of(target):
     return make("--dry-run", target).rpartition("'")[2].split()
 
@@ -93,4 +97,10 @@ def test_ci_runs_both_tiers_and_stops_at_the_first_failure(tmp_path, arguments, 
 
 def test_make_help_lists_the_targets_that_the_readme_names():
     named = set(re.findall(r"(?m)(?:^ {4}|`)make ([\w-]+)", (ROOT / "README.md").read_text()))
-    assert {"demo", "test"} <= named <= {line.split()[0] for line in make("help").splitlines()}
+    assert {"demo", "test"} <= named <= listed_by("help")
+
+
+def test_make_help_leaves_the_specialized_targets_to_help_all():
+    assert "help-all" in listed_by("help")
+    assert listed_by("help") <= listed_by("help-all")
+    assert {"test-helm", "test-lowest", "release"} <= listed_by("help-all") - listed_by("help")
