@@ -28,14 +28,17 @@ def rss_mib(pid: int) -> float:
 
 def pss_mib(pid: int) -> float:
     """Proportional set size: shared pages count by their share."""
-    lines = Path(f"/proc/{pid}/smaps_rollup").read_text(encoding="ascii").splitlines()
-    return next(int(line.split()[1]) for line in lines if line.startswith("Pss:")) / 1024
+    return _field_mib(pid, "smaps_rollup", "Pss")
 
 
 def anonymous_mib(pid: int) -> float:
     """Resident memory that no file backs."""
-    lines = Path(f"/proc/{pid}/status").read_text(encoding="ascii").splitlines()
-    return next(int(line.split()[1]) for line in lines if line.startswith("RssAnon:")) / 1024
+    return status_mib(pid, "RssAnon")
+
+
+def status_mib(pid: int, field: str) -> float:
+    """A memory field of /proc/PID/status, such as VmHWM for the peak of resident memory."""
+    return _field_mib(pid, "status", field)
 
 
 def descriptors(pid: int) -> int:
@@ -47,6 +50,13 @@ def descendants(pid: int) -> list[int]:
     """Return the PIDs of all descendants."""
     found = [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text(encoding="ascii").split()]
     return [*found, *(other for child in found for other in descendants(child))]
+
+
+def _field_mib(pid: int, file: str, field: str) -> float:
+    text = Path(f"/proc/{pid}/{file}").read_text(encoding="utf-8", errors="replace")
+    _, _, rest = text.partition(f"\n{field}:")
+    size_kib = int(rest.split()[0])
+    return size_kib / 1024
 
 
 def _stat(pid: int) -> list[str]:

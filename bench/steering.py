@@ -75,7 +75,7 @@ def replace_speakers(cluster: Cluster, ip: str) -> None:
 def measure(cluster: Cluster, ip: str) -> dict[str, float]:
     """Measure new speakers. Memory and CPU are the mean of the speakers."""
     replace_speakers(cluster, ip)
-    pids = [pod["speaker"] for node in cluster.nodes for pod in cluster.hosts[node].pids().values() if "speaker" in pod]
+    pids = cluster.speakers().values()
 
     def cpu_ms() -> float:
         return statistics.mean(int(Path(f"/proc/{pid}/schedstat").read_text(encoding="ascii").split()[0]) for pid in pids) / 1e6

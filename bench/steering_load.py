@@ -8,7 +8,6 @@ from __future__ import annotations
 import argparse
 import os
 import random
-import re
 import resource
 import subprocess
 import tempfile
@@ -19,6 +18,7 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
+from bench import processes
 from bench.isolation import leave_host_network
 from bench.outage.testbed import Testbed
 from bench.steering import add_services
@@ -60,9 +60,10 @@ def power_cut(bed: Testbed, connections: int = 0) -> tuple[float, float]:
         failed = [one.start for one in traffic[TARGET] if not one.good and one.end > began]
     for node in survivors if connections else ():
         cluster.run(node, "conntrack", "--delete", "--orig-src=203.0.113.0/24")
-    pids = [pod["speaker"] for node in survivors for pod in cluster.hosts[node].pids().values() if "speaker" in pod]
-    status = "".join(Path(f"/proc/{pid}/status").read_text(encoding="ascii") for pid in pids)
-    return max(failed) - min(failed) + 1 / RATE, max(map(int, re.findall(r"VmHWM:\s+(\d+)", status))) / 1024
+    outage_s = max(failed) - min(failed) + 1 / RATE
+    speakers = cluster.speakers()
+    peak_mib = max(processes.status_mib(speakers[node], "VmHWM") for node in survivors)
+    return outage_s, peak_mib
 
 
 def update_rules(services: int) -> Row:

@@ -25,6 +25,7 @@ from typing import Any, Final, TypeVar
 
 import yaml
 
+from bench import processes
 from bench.scale import documents
 from bench.scale.documents import MANIFESTS, Document
 from bench.versus_metallb import programs
@@ -292,7 +293,7 @@ class Speaker:
 
     def memory_mib(self, field: str) -> float:
         """Return a field of /proc/PID/status."""
-        return int(Path(f"/proc/{self.pid}/status").read_text().partition(f"{field}:")[2].split()[0]) / 1024
+        return processes.status_mib(self.pid, field)
 
     def new_lines(self) -> Iterator[Document]:
         """Return what it has logged since the last call."""
