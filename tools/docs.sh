@@ -12,6 +12,6 @@ if ! cmp --quiet requirements/docs.txt "$venv/docs.txt"; then
     cp requirements/docs.txt "$venv"
 fi
 rm -rf "$site"
-"$venv/bin/sphinx-build" --fail-on-warning --keep-going --quiet --doctree-dir "$venv/doctrees" --fresh-env docs "$site"
-cp "$site/README.html" "$site/index.html"
+"$venv/bin/sphinx-build" --fail-on-warning --keep-going --quiet --doctree-dir "$venv/doctrees" --fresh-env --conf-dir docs . "$site"
+echo '<!doctype html><title>metallb-py</title><meta http-equiv="refresh" content="0; url=docs/README.html">' > "$site/index.html"
 echo "$site/index.html"
