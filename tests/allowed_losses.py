@@ -1,4 +1,4 @@
-"""What clients may lose: the one table of exceptions. docs/explanation/failover.md states the same rows.
+"""What clients may lose: the one table of exceptions. docs/explanation/disruptions.md states the same rows.
 
 Two oracles read it. The everyday test knows the causes from its event (tests/e2e/everyday/oracle.py), and the simulation from
 the state of its models (tests/simulation/cluster/causes.py).

@@ -1,6 +1,6 @@
 """What the speaker promises about time, and the durations that follow from it.
 
-docs/explanation/failover.md states the promises for users. To change one, change it here.
+docs/explanation/disruptions.md states the promises for users. To change one, change it here.
 """
 
 from __future__ import annotations

@@ -12,13 +12,18 @@ from tests.house.markdown import ROOT
 
 
 def test_the_manual_states_each_exception_with_its_limit() -> None:
-    page = (ROOT / "docs/explanation/failover.md").read_text()
-    table = page.partition("| Exception |")[2].partition("\n\n")[0]
-    stated = {}
-    for line in table.splitlines()[2:]:
-        name, _, duration, *_ = line.removeprefix("| ").split(" | ")
-        stated[name] = WHILE_IT_LASTS if duration.startswith("until") else float(re.search(r"([\d.]+) s", duration)[1])
-    assert stated == {row.name: row.limit_s for row in EXCEPTIONS}
+    page = (ROOT / "docs/explanation/disruptions.md").read_text()
+    stated = []
+    for table in page.partition("## When connections fail")[2].split("\n| Event | ")[1:]:
+        header, _, *rows = table.partition("\n\n")[0].splitlines()
+        open_connections = header.startswith("Open connections")
+        for row in rows:
+            event, duration, _ = row.split(" | ")
+            name = re.search(r"<!-- (.+) -->", event)[1]
+            limit_s = WHILE_IT_LASTS if duration.startswith("until") else float(re.search(r"([\d.]+) s", duration)[1])
+            stated.append((name, limit_s, open_connections))
+    allowed = [(loss.name, loss.limit_s, loss.open_connections) for loss in EXCEPTIONS]
+    assert sorted(stated) == sorted(allowed)
 
 
 def outage(length_s: float) -> Outage:
