@@ -89,7 +89,7 @@ EVENT_REASONS: Final = (
     EventReason("EndpointsNotAvoided", "Service", "It has too many ports and endpoints to be steered around a failed node."),
     EventReason("ConnectionsForwarded", "Node", "An IP has moved, and its open connections still pass through this node."),
     EventReason("SharedIPSplit", "Service", "Two nodes answer for an IP that is not the first of all Services that share it."),
-    EventReason("DirectServerReturnUnavailable", "Service", "It has no shares despite the annotation. Includes the cause."),
+    EventReason("DirectServerReturnUnavailable", "Service", "Its annotation has no effect. Includes the cause."),
     EventReason("NoReturnRoute", "Service", "A node takes no share of it, because it cannot reply to clients behind a router."),
     EventReason("ReturnPathUnavailable", "L2Advertisement", "A node does not reply through its gateway. Includes the cause."),
     EventReason("TrafficSteeringUnavailable", "Node", "Traffic steering does not work on this node. Includes the cause."),
