@@ -111,6 +111,7 @@ def a_world(
     links: tuple[Link, ...] | None = None,
     join_wait: str = "",
     honour_exclude_label: bool = True,
+    may_advertise: str = "",
 ) -> World:
     """A world of Nodes with a speaker each. `node` replaces single Nodes; `members` None means memberlist is disabled."""
     known = {name: Node(name) for name in nodes(names)} | {NodeName(key): value for key, value in (node or {}).items()}
@@ -125,6 +126,7 @@ def a_world(
             known,
             None if members is None else nodes(names if members == "same" else members),
             honour_exclude_label,
+            may_advertise=nodes(may_advertise),
         ),
         {service.key: service for service in services},
         sharers,  # type: ignore[arg-type]  # The keys are the services' addresses.

@@ -43,6 +43,8 @@ def compare(before: Cluster, after: Cluster, me: NodeName) -> NodeChanges:
     demoted = penalties.demoted(before) | penalties.demoted(after)
     touched.update(name for name in demoted if before.health.get(name) != after.health.get(name))
     touched.update(name for name, _ in _away(before) ^ _away(after))
+    touched.update(name for name, *_ in _sessions(before) ^ _sessions(after))
+    touched.update(before.may_advertise ^ after.may_advertise)
     outside_before = penalties.partial_subnets(before)
     outside_after = penalties.partial_subnets(after)
     if outside_before != outside_after:
@@ -90,6 +92,13 @@ def _lacking(node: NodeName, outside: Mapping[Network, frozenset[NodeName]]) -> 
 
 def _away(cluster: Cluster) -> set[tuple[NodeName, Stopping]]:
     return {(node, health.stopping) for node, health in cluster.health.items() if health.is_away}
+
+
+def _sessions(cluster: Cluster) -> set[tuple[NodeName, bool, tuple[int, ...], bool]]:
+    """Return all that tells which routers have the routes of each node."""
+    if not cluster.config.bgp_advertisements:
+        return set()
+    return {(node, health.bgp, health.peers_down, health.is_restarting) for node, health in cluster.health.items()}
 
 
 def _without(outside: Mapping[Network, frozenset[NodeName]], nodes: set[NodeName]) -> Mapping[Network, frozenset[NodeName]]:

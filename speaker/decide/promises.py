@@ -30,6 +30,11 @@ HANDOVER_WAIT_S: Final = 10.0
 READY_WAIT_S: Final = HANDOVER_WAIT_S - 3.0
 """How long the successor may wait until it is known to serve. With a last health check, it ends before the other gives up."""
 
+# A dead node is found before Kubernetes finds it.
+
+KUBERNETES_NOTICES_S: Final = 60.0
+"""By then Kubernetes has set the Pods of a dead node to not ready."""
+
 # A speaker's restart costs nothing.
 
 REPLACEMENT_S: Final = 60.0

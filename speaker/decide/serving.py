@@ -6,7 +6,7 @@ goes on serving during a handover.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Collection, Iterable
 from enum import Enum, auto
 
 from config.model import IPAddress, NodeName, Peer
@@ -50,8 +50,8 @@ def obstacle(node: NodeName, ip: IPAddress, world: World, via: Via) -> Obstacle 
         return Obstacle.NO_ROUTES
     if health is not None and health.faults and _fails_health_check(node, ip, world, via):
         return Obstacle.UNHEALTHY
-    nodes_with_endpoints = memo.for_ip(_nodes_with_endpoints, ip, world)
-    if nodes_with_endpoints is not None and node not in nodes_with_endpoints:
+    nodes = nodes_with_endpoints(ip, world)
+    if nodes is not None and node not in nodes:
         return Obstacle.NO_ENDPOINT
     return None
 
@@ -72,8 +72,7 @@ def _has_lost_speaker(node: NodeName, world: World, via: Via) -> bool:
         return False
     if world.join_wait:  # Until this speaker has joined, all others seem to be missing.
         return False
-    may_be_firewalled = via is Via.BGP and len(members) == 1  # A firewall may block memberlist, while BGP works.
-    return not may_be_firewalled
+    return not (via is Via.BGP and node in world.cluster.may_advertise)
 
 
 def routers_have_routes(node: NodeName, cluster: Cluster) -> bool:
@@ -114,11 +113,15 @@ def _advertisement_names(ip: IPAddress, world: World) -> set[tuple[str, ...]]:
     return names
 
 
-def _nodes_with_endpoints(ip: IPAddress, world: World) -> Container[NodeName] | None:
+def nodes_with_endpoints(ip: IPAddress, world: World) -> Collection[NodeName] | None:
     """Return the nodes with an endpoint of a Service on an IP; None if one of the Services works through any node."""
+    return memo.for_ip(_nodes_with_endpoints, ip, world)
+
+
+def _nodes_with_endpoints(ip: IPAddress, world: World) -> Collection[NodeName] | None:
     services = _services_at(ip, world)
     if any(service.policy is TrafficPolicy.CLUSTER for service in services):
         return None
     if len(services) == 1:
         return services[0].ready_nodes
-    return {node for service in services for node in service.ready_nodes}
+    return dict.fromkeys(node for service in services for node in service.ready_nodes)

@@ -259,6 +259,8 @@ class Speakers:
     died: Mapping[NodeName, float] = field(default_factory=lambda: MappingProxyType({}))
     """When each dead member was declared dead, on the event loop's clock."""
 
+    may_advertise: frozenset[NodeName] = NO_NODES
+    """The nodes that are no members, but whose BGP sessions probably work: they may be paused, or behind a firewall."""
     healed_partitions: int = 0
     """Counts the members that returned from a partition. They may have announced this node's IPs."""
 
@@ -314,6 +316,8 @@ class Cluster(msgspec.Struct, frozen=True, eq=False):
 
     health: Health = msgspec.field(default_factory=lambda: IGNORED)
     """The health of every member; empty unless all of them rank nodes by health."""
+    may_advertise: frozenset[NodeName] = NO_NODES
+    """See Speakers. Speakers differ in this, so no layer 2 election uses it."""
 
 
 class World(msgspec.Struct, frozen=True, eq=False, weakref=True):

@@ -23,6 +23,7 @@ import msgspec
 from config.model import IPAddress, NodeName
 from memberlist import effects
 from memberlist.effects import Endpoint, Member, MemberEvent
+from speaker.decide.promises import KUBERNETES_NOTICES_S
 from speaker.gossip.member_view import MemberView
 
 CHECKERS: Final = 3
@@ -40,8 +41,8 @@ TURN_S: Final = 1.0
 """How long a speaker waits for those before it."""
 FRESH_S: Final = 2.0
 """How long a finding counts, beyond the interval at which it is repeated."""
-LINGER_S: Final = 60.0
-"""How long a host is watched after it was lost or last needed. By then Kubernetes has noticed its death."""
+LINGER_S: Final = KUBERNETES_NOTICES_S
+"""How long a host is watched after it was lost or last needed."""
 
 
 class HostState(StrEnum):

@@ -153,12 +153,14 @@ class JoinState:
 
     def handle(self, event: Event, now: float) -> list[Effect]:
         """Handle an event; return its effects."""
+        effects: list[Effect] = []
         match event:
             case PodsListed():
                 self._listed(event.others, now)
             case MembersChanged():
                 self._forming = event.forming
                 self._search = event.search
+                effects += self._catch_up(event.names)
                 self._change_members(event.names, now)
             case JoinEnded():
                 self._in_flight.discard(event.seed)
@@ -169,7 +171,7 @@ class JoinState:
                 self._end_round(now)
             case _:
                 assert_never(event)
-        return self.tick(now)
+        return effects + self.tick(now)
 
     def tick(self, now: float) -> list[Effect]:
         """Do everything that is due at `now`."""
@@ -264,6 +266,18 @@ class JoinState:
                 self._alone_since = now
         if others.keys() - previous.keys():
             self._next_round_at = now  # A new Pod is contacted at once.
+
+    def _catch_up(self, names: frozenset[NodeName]) -> list[Effect]:
+        """After an isolation, ask the first member that returns for all others. Some may have started meanwhile.
+
+        A member can return by a mere ping, and the watch on the Pods may resume much later.
+        """
+        was_alone = self._has_lost and len(self._members) == 1
+        if not was_alone:
+            return []
+        pods = self._others or {}
+        returned = [address for address, node in pods.items() if node in names]
+        return [Join(tuple(returned[:1]))] if returned else []
 
     def _change_members(self, names: frozenset[NodeName], now: float) -> None:
         lost = self._members - names

@@ -33,6 +33,7 @@ from speaker.gossip.event_log import log_line
 from speaker.gossip.joiner import Joiner
 from speaker.gossip.key_mismatch import mismatch_message
 from speaker.gossip.member_view import MemberView
+from speaker.gossip.outsiders import Outsiders
 from speaker.gossip.own_address import OwnAddress
 from speaker.gossip.partition_guard import CarrierChanged, IsolationBegan, IsolationEnded, MemberLost
 from speaker.gossip.partition_monitor import PartitionMonitor
@@ -110,6 +111,7 @@ class Membership:
         detected: Callable[[float], None] = lambda _: None,
         on_key_mismatch: Callable[[NodeName, str], None] = lambda *_: None,
         is_only_node: Callable[[], bool] = lambda: False,
+        ready_pods: Callable[[], Collection[NodeName]] = tuple,
         transport: MakeSockets = Transport,
     ) -> None:
         self._transport = transport
@@ -152,6 +154,7 @@ class Membership:
         )
         self._partition = PartitionMonitor(read_own_node, dirty, log)
         self._peers = Peers(me)
+        self._outsiders = Outsiders(self.view, ready_pods)
         self._local_info = LocalInfo(me, time.time_ns())
         self._left = False
         self.listeners: list[Callable[[MemberEvent], None]] = []
@@ -185,7 +188,8 @@ class Membership:
             self._partition.guard.isolation,
             self._peers.macs,
             self.view.died,
-            self._peers.healed_partitions,
+            self._may_advertise(),
+            self._peers.healed_partitions + self._outsiders.stopped,
             unreached,
             self._partition.guard.carrier,
             lost_address=lost_address,
@@ -193,6 +197,11 @@ class Membership:
         if current != previous:
             self._speakers = current
         return self._speakers
+
+    def _may_advertise(self) -> frozenset[NodeName]:
+        """While this node may be the one that is cut off, the loss of the others proves nothing."""
+        unproven = self._peers.missing if self._partition.guard.isolation else ()
+        return self._outsiders.may_advertise.union(unproven)
 
     @property
     def _profile(self) -> str:
@@ -339,11 +348,17 @@ class Membership:
                 if self._joiner.join_state.settled and not self._settled:
                     self._settled = True
                     self._publish_patience()
-                await wait_until(self._wake, self._joiner.join_state.wake_at())
+                self._follow_outsiders()
+                deadlines = (self._joiner.join_state.wake_at(), self._outsiders.wake_at)
+                await wait_until(self._wake, min(filter(None, deadlines), default=None))
                 self._wake.clear()
             await self.leave(timeout_s=MOVE_LEAVE_S)
             await agent.stop()
             raise _AddressChangedError
+
+    def _follow_outsiders(self) -> None:
+        if self._outsiders.update(asyncio.get_running_loop().time()):
+            self._dirty.set()
 
     async def leave(self, *, timeout_s: float) -> None:
         """Broadcast that this member leaves; return once that is sent or on timeout. Call stop() afterwards."""
@@ -390,8 +405,10 @@ class Membership:
         if isinstance(event, effects.Left) and event.cause is effects.Cause.FAILED:
             suspected_at = self.view.suspected_at.get(NodeName(event.member.name), now)
             self._detected(now - suspected_at)
+            self._outsiders.lost(NodeName(event.member.name), suspected_at)
         if self.view.handle(event, now):
             self._defer_if_lost()
+            self._follow_outsiders()
             self._dirty.set()
             self._wake.set()
         for listener in self.listeners:
@@ -403,6 +420,7 @@ class Membership:
             case effects.Joined(member=member):
                 if member.name in self._peers.missing:
                     self._local_info.repeat()
+                    self.send_info(NodeName(member.name))
                 if self._partition.guard.active and not self.view.died:
                     self._partition.handle(IsolationEnded(all_back=True))
             case effects.Left(member=member, cause=effects.Cause.FAILED):

@@ -234,11 +234,19 @@ class Observer:
                 stale_nodes = {*before.nodes, *self.stores.nodes.snapshot()}
         if stale_nodes:
             nodes = self._nodes(before.nodes, stale_nodes)
-        previous = (before.config, before.nodes, before.members, before.all_ours, before.health)
-        current = (config, nodes, speakers.members, speakers.all_ours, speakers.health)
+        previous = (before.config, before.nodes, before.members, before.all_ours, before.health, before.may_advertise)
+        current = (config, nodes, speakers.members, speakers.all_ours, speakers.health, speakers.may_advertise)
         if current == previous:
             return before
-        return Cluster(config, nodes, speakers.members, before.honour_exclude_label, speakers.all_ours, speakers.health)
+        return Cluster(
+            config,
+            nodes,
+            speakers.members,
+            before.honour_exclude_label,
+            speakers.all_ours,
+            speakers.health,
+            speakers.may_advertise,
+        )
 
     def _nodes(self, before: Mapping[NodeName, Node], stale: Collection[str]) -> Mapping[NodeName, Node]:
         """Return all Nodes with the `stale` ones converted again; one that cannot be converted keeps its previous version."""

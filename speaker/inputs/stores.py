@@ -181,8 +181,14 @@ def probe_port(view: objects.Service) -> int:
 
 
 def pod_fingerprint(view: objects.Pod) -> object:
-    """Return the part of a speaker's Pod that joining reads."""
-    return (view.status.phase, view.status.pod_ip, view.spec.node_name)
+    """Return the part of a speaker's Pod that memberlist follows."""
+    return (view.status.phase, view.status.pod_ip, view.spec.node_name, _is_ready(view))
+
+
+def _is_ready(pod: objects.Pod) -> bool:
+    conditions = pod.status.conditions or ()
+    is_ready = any(condition.type == READY and condition.status == "True" for condition in conditions)
+    return is_ready and not pod.metadata.deletion_timestamp
 
 
 _pod_ip = lru_cache(maxsize=1 << 13)(ip_address)
@@ -236,9 +242,7 @@ def ready_speakers(pods: Store[objects.Pod], me: NodeName) -> Mapping[NodeName, 
     """Return the other nodes whose speaker Pod is ready and not being deleted, with its address."""
     addresses = {}
     for pod in pods.snapshot().values():
-        conditions = pod.status.conditions or ()
-        ready = any(condition.type == READY and condition.status == "True" for condition in conditions)
-        if ready and not pod.metadata.deletion_timestamp and pod.spec.node_name != me:
+        if _is_ready(pod) and pod.spec.node_name != me:
             with suppress(ValueError):
                 addresses[NodeName(pod.spec.node_name)] = _pod_ip(pod.status.pod_ip)
     return addresses

@@ -79,6 +79,7 @@ class MembershipSubsystem:
             dirty=context.dirty,
             log=context.log,
             on_key_mismatch=self._warn_of_key_mismatch,
+            ready_pods=lambda: ready_speakers(self._pods, context.me),
             transport=context.edges.gossip,
         )
 

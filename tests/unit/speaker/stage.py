@@ -122,7 +122,9 @@ class Stage:
     @property
     def speakers(self) -> Speakers:
         """The memberlist snapshot."""
-        return Speakers(self.members, True, self.join_wait, self.isolation, self.macs, self.died, self.healed_partitions)
+        return Speakers(
+            self.members, True, self.join_wait, self.isolation, self.macs, self.died, healed_partitions=self.healed_partitions
+        )
 
     def send_info(self, node: NodeName) -> None:
         """No other speaker runs."""

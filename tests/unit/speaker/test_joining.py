@@ -301,3 +301,11 @@ def test_few_live_pods_among_many_are_found_quickly() -> None:
     assert site.released is not None
     assert site.released[1] is ReleaseCause.JOINED
     assert site.released[0] < 5.0
+
+
+def test_a_speaker_that_was_alone_asks_the_first_member_that_returns() -> None:
+    state = JoinState(seeded())
+    state.handle(members("a b"), 0.0)
+    state.handle(listed("b"), 0.0)
+    state.handle(members("a"), 10.0)
+    assert join("b") in state.handle(members("a b"), 10.1)

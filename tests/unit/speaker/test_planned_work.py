@@ -35,10 +35,10 @@ def local(name="web", **endpoints):
     return replace(a_service(name, policy=TrafficPolicy.LOCAL, **endpoints), different_pods=True)
 
 
-def announcers(protocol, *services, node=IN_MAINTENANCE, health=(HEALTHY, HEALTHY), members="same", peer=ONE):
+def announcers(protocol, *services, node=IN_MAINTENANCE, health=(HEALTHY, HEALTHY), members="same", may_advertise="", peer=ONE):
     """Return the nodes that announce any of the Services. `node` is the Node that would win the election."""
     config = replace(a_config(), bgp_advertisements=(an_ad(),), peers=(peer,))
-    world = a_world(BOTH, *services, config=config, node={FIRST: node}, members=members)
+    world = a_world(BOTH, *services, config=config, node={FIRST: node}, members=members, may_advertise=may_advertise)
     cluster = replace(world.cluster, all_ours=True, health=dict(zip((FIRST, SECOND), health, strict=False)))
     views = [replace(world, me=me, cluster=cluster) for me in (FIRST, SECOND)]
     return {view.me for view in views for service in services if protocol(service, view)}
@@ -74,7 +74,7 @@ def test_maintenance_keeps_an_ip_from_a_broken_node_or_a_terminating_pod(protoco
 
 
 def test_a_blocked_memberlist_port_does_not_bring_routes_back_to_a_node_in_maintenance():
-    assert FIRST not in announcers(bgp, a_service(), members=FIRST, health=(HEALTHY,))
+    assert FIRST not in announcers(bgp, a_service(), members=FIRST, may_advertise=SECOND, health=(HEALTHY,))
 
 
 @both_protocols

@@ -55,9 +55,10 @@ def test_a_deleted_node_serves_nothing():
 
 
 def test_a_blocked_memberlist_port_says_nothing_about_bgp():
-    alone = world_with(members="a")
+    alone = world_with(members="a", may_advertise="b c")
     assert serves("b", VIP, alone, Via.BGP)
     assert not serves("b", VIP, alone, Via.LAYER2)
+    assert not serves("b", VIP, world_with(members="a"), Via.BGP)
 
 
 def test_only_layer2_needs_the_interface_of_the_advertisement():

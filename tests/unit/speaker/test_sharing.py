@@ -40,11 +40,11 @@ IP_A, IP_B, IP6_C = ip_ranking("abc"), ip_ranking("bca"), ip_ranking("cab", "200
 BOTH, SIX = a_service("both", f"{IP_A} {IP6_C}"), a_service("a-six", IP6_C)
 
 
-def world_of(*services, election=Election.COMPATIBLE, members="a b c", **health):
+def world_of(*services, election=Election.COMPATIBLE, members="a b c", may_advertise="", **health):
     config = a_config(an_advertisement(election=election), pools=(POOL,))
     config = replace(config, peers=(ONE,), bgp_advertisements=(replace(an_ad(), pools=frozenset({"default"})),))
     links = (a_link(link_locals=(ip_address("fe80::1").packed,)),)
-    world = a_world("a b c", *services, config=config, links=links, members=members)
+    world = a_world("a b c", *services, config=config, links=links, members=members, may_advertise=may_advertise)
     return replace(world, cluster=replace(world.cluster, all_ours=True, health=dict.fromkeys(members.split(), NEW) | health))
 
 
@@ -127,7 +127,11 @@ def test_a_common_node_without_a_bgp_session_leaves_the_route_to_another():
 
 
 def test_a_speaker_without_memberlist_peers_attracts_no_traffic_that_it_cannot_serve():
-    assert advertisers(world_of(*local("c", "a c"), members="a")) == ["", ""]
+    assert advertisers(world_of(*local("c", "a c"), members="a", may_advertise="b c")) == ["", ""]
+
+
+def test_the_last_node_advertises_what_it_can_serve():
+    assert advertisers(world_of(*local("c", "a c"), members="a")) == ["", "a"]
 
 
 def test_a_terminating_pod_of_one_service_moves_the_ip_of_both():
