@@ -117,8 +117,8 @@ class Marker:
         if candidate.objection:
             self._outcome.skipped[key] = candidate.objection
             return
-        mark_breaks_flows = candidate.udp or candidate.routed
-        if mark_breaks_flows and self._mark.may_be_paused:
+        false_mark_harms = candidate.udp or candidate.local
+        if false_mark_harms and self._mark.may_be_paused:
             self._outcome.deferred = True
             return
         async with self._requests(f"Pod {key}", count=2):

@@ -18,7 +18,6 @@ from config.model import NodeName, ServiceKey
 from config.rules import OWN_PREFIX
 from config.text import sanitize
 from kube.objects import Endpoint, EndpointSlice, ObjectKey, Pod, Service
-from speaker.bgp.advertising.eligibility import listed_peers
 from speaker.bgp.advertising.replacements import replacements
 from speaker.decide import election, sharing
 from speaker.decide.failover_scope import Scope
@@ -44,8 +43,8 @@ class Candidate(msgspec.Struct, frozen=True):
     objection: str
     udp: bool = False
     """Whether it may have UDP flows that should survive a pause."""
-    routed: bool = False
-    """Whether a mark would make its node withdraw a BGP route that survives a pause."""
+    local: bool = False
+    """Whether it is behind a Local Service. A mark would take that Service from its node for longer than a pause lasts."""
 
 
 class _Judgement(NamedTuple):
@@ -53,7 +52,7 @@ class _Judgement(NamedTuple):
 
     objection: str
     udp: bool
-    routed: bool
+    local: bool
 
 
 class _Served(NamedTuple):
@@ -124,19 +123,16 @@ class Selection:
                 opted_in=any(map(self.opts_in, in_scope)),
                 objection=next(filter(None, objections), ""),
                 udp=any(judgement.udp for judgement in judgements),
-                routed=any(judgement.routed for judgement in judgements),
+                local=any(judgement.local for judgement in judgements),
             )
 
     def _judge(self, service: Service, surviving: AbstractSet[ObjectKey]) -> _Judgement:
-        return _Judgement(self._objection(service, surviving), _has_udp_flows(service), self._has_lasting_route(service))
+        return _Judgement(self._objection(service, surviving), _has_udp_flows(service), self._is_local(service))
 
-    def _has_lasting_route(self, view: Service) -> bool:
-        """A router without BFD waits for a paused node. A withdrawal would make it rehash, which breaks connections."""
+    def _is_local(self, view: Service) -> bool:
+        """Such a Service's IP leaves a dead node without a mark, so its external clients gain nothing from an early one."""
         service = self._world.services.get(ServiceKey(view.key))
-        if service is None or service.policy is not TrafficPolicy.LOCAL:
-            return False
-        peers = listed_peers(service, self._world.cluster, self._node)
-        return any(not peer.bfd_profile for peer in peers)
+        return service is not None and service.policy is TrafficPolicy.LOCAL
 
     def _in_scope(self, service: Service | None, scope: Scope) -> bool:
         """Under internalTrafficPolicy Local no other endpoint can take a Pod's clients, so such a Service gains nothing."""

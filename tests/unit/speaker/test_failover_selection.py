@@ -185,12 +185,12 @@ def test_dns_pods_do_not_wait_for_a_pause_to_end(ports: list[int], *, waits: boo
     [
         (bgp("n1", "n2"), "Local", True),
         (bgp("n1", "n2"), "Cluster", False),
-        (replace(bgp(), peers=(router("uplink", 2, bfd_profile="quick"),)), "Local", False),
-        (layer2("n1", "n2"), "Local", False),
+        (replace(bgp(), peers=(router("uplink", 2, bfd_profile="quick"),)), "Local", True),
+        (layer2("n1", "n2"), "Local", True),
     ],
 )
-def test_pod_behind_a_local_bgp_route_waits_out_a_pause(config, policy, waits):
+def test_pod_behind_a_local_service_waits_out_a_pause(config, policy, waits):
     announced = replace(a_service(policy=TrafficPolicy(policy), ready_on="n1 n2"), key="shop/a")
     world = a_world("n1 n2 n3", announced, members="n2 n3", config=config)
     (candidate,) = candidates(service("a"), world=world)
-    assert candidate.routed == waits
+    assert candidate.local == waits
