@@ -32,6 +32,8 @@ _MISSING_POD_HANDICAP = 0.25
 """The node serves, but the IP would move again when a crashed Pod recovers. This only breaks ties."""
 _MAY_SHUT_DOWN_HANDICAP = 0.375
 """The node's speaker was told to stop, so its host may be shutting down. A terminating Pod is certain to stop, which is worse."""
+_DEGRADED_BESIDE_TERMINATING = 0.4375
+"""It replaces the penalty of a node that probably still forwards, which is better than a Pod that is certain to stop."""
 
 
 def handicaps_of(group: Group, world: World) -> Handicaps:
@@ -47,7 +49,11 @@ def _handicaps(group: Group, world: World) -> Handicaps:
     if not local_services:
         return handicaps
 
-    for node in _terminating_nodes(local_services, world):
+    terminating_nodes = _terminating_nodes(local_services, world)
+    if terminating_nodes and sharing.rules_in_effect(world.cluster) >= Rules.STOPPING:
+        for node in penalties.merely_degraded(group.services, world):
+            handicaps[node] = _DEGRADED_BESIDE_TERMINATING
+    for node in terminating_nodes:
         handicaps[node] += _TERMINATING_HANDICAP
     for node in _incomplete_nodes(local_services, world):
         handicaps[node] += _INCOMPLETE_HANDICAP

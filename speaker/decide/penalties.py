@@ -48,6 +48,14 @@ def penalties(services: Iterable[Service], world: World) -> Mapping[NodeName, in
     return total
 
 
+def merely_degraded(services: Iterable[Service], world: World) -> set[NodeName]:
+    """Return the nodes that have a penalty for these Services, but none that is worse than DEGRADED."""
+    worst: dict[NodeName, Penalty] = {}
+    for node, _, penalty, _ in _findings(services, world):
+        worst[node] = max(penalty, worst.get(node, penalty))
+    return {node for node, penalty in worst.items() if penalty is Penalty.DEGRADED}
+
+
 def demoted(cluster: Cluster) -> frozenset[NodeName]:
     """Return the nodes that may have a penalty for some Service."""
     return frozenset(_faulty(cluster)).union(*partial_subnets(cluster).values())

@@ -96,10 +96,10 @@ class LocalChecks:
         faults = {Fault(Check.NO_CARRIER, str(subnet)) for subnet in lost_subnets if has_pool(subnet, config, live_subnets)}
         node = world.cluster.nodes.get(world.me)
         self._was_ready |= node is not None and ready
-        if node is not None and not self._was_ready:
-            faults.add(Fault(Check.NODE_NOT_READY))
-        if node is not None and node.draining:
+        if node is not None and node.draining:  # A Node that shuts down is NotReady too, but it still forwards.
             faults.add(Fault(Check.NODE_DRAINING))
+        elif node is not None and not self._was_ready:
+            faults.add(Fault(Check.NODE_NOT_READY))
         return frozenset(faults).union(_unusable_advertisements(world))
 
 

@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from config.model import NodeName, PeerName
 from speaker.bgp.advertising.replacements import replacements
 from speaker.decide.election import Ineligible
-from speaker.decide.health import NodeHealth, Rules
+from speaker.decide.health import NodeHealth, Penalty, Rules
 from speaker.decide.reason import Reason
 from speaker.decide.serving import routers_have_routes
 from speaker.decide.world import Cluster, Service
@@ -51,7 +51,8 @@ def _while_unhealthy(service: Service, cluster: Cluster, me: NodeName) -> Withdr
     cause = "; ".join(sorted(faults))
 
     withdrawn = {}
-    for peer, replacement in replacements(service, cluster, me, is_healthier).items():
+    still_forwards = not _is_broken(own_health, service)  # Otherwise even a terminating Pod elsewhere is better.
+    for peer, replacement in replacements(service, cluster, me, is_healthier, lasting=still_forwards).items():
         if replacement is not None:
             detail = f"{cause}; {replacement} advertises {service.key} to this router"
             withdrawn[peer] = Ineligible(Reason.NODE_UNHEALTHY, detail)
@@ -61,6 +62,10 @@ def _while_unhealthy(service: Service, cluster: Cluster, me: NodeName) -> Withdr
 def _penalty(health: NodeHealth, service: Service) -> int:
     """Return how badly a node's faults affect the IPs of a Service; 0 if they do not."""
     return sum(health.penalty(address) for address in service.addresses)
+
+
+def _is_broken(health: NodeHealth, service: Service) -> bool:
+    return any(health.penalty(address) is Penalty.BROKEN for address in service.addresses)
 
 
 def _while_terminating(service: Service, cluster: Cluster, me: NodeName) -> Withdrawals:
@@ -74,7 +79,8 @@ def _while_terminating(service: Service, cluster: Cluster, me: NodeName) -> With
         health = cluster.health.get(node)
         if health is None or health.rules == Rules.FIRST:  # Without memberlist, no sessions are reported.
             return health is None or not health.faults
-        return not health.faults and routers_have_routes(node, cluster)
+        # A node that probably still forwards is better than a Pod that is certain to stop.
+        return not _is_broken(health, service) and routers_have_routes(node, cluster)
 
     cause = f"all endpoints of {service.key} on {me} are terminating"
     withdrawn = {}

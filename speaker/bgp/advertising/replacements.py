@@ -53,19 +53,20 @@ def _sessions_by_router(cluster: Cluster) -> Mapping[object, list[tuple[NodeName
 
 
 def replacements(
-    service: Service, cluster: Cluster, node: NodeName, accept: Callable[[NodeName], bool]
+    service: Service, cluster: Cluster, node: NodeName, accept: Callable[[NodeName], bool], *, lasting: bool = True
 ) -> Mapping[PeerName, NodeName | None]:
     """Map each BGPPeer to which `node` may advertise a Service to a replacement node, or to None.
 
     A replacement may advertise the Service to the same router, and passes the caller's test `accept`.
-    For a Local Service, it also has an endpoint that is not terminating.
+    For a Local Service, it also has an endpoint, which is not terminating if it must be `lasting`.
     """
 
     def can_replace(other: NodeName, its_peer: PeerName) -> bool:
         if other == node:
             return False
-        has_lasting_endpoint = other in service.ready_nodes and other not in service.terminating_nodes
-        if service.policy is TrafficPolicy.LOCAL and not has_lasting_endpoint:
+        stops_too_soon = lasting and other in service.terminating_nodes
+        has_endpoint = other in service.ready_nodes and not stops_too_soon
+        if service.policy is TrafficPolicy.LOCAL and not has_endpoint:
             return False
         if not accept(other):
             return False
