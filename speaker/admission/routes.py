@@ -16,11 +16,19 @@ from speaker.bgp.advertising import successors
 from speaker.bgp.advertising.routes import BgpDecision
 from speaker.decide import memo
 from speaker.decide.admission import Facts, admit_route
+from speaker.decide.health import NodeHealth, Steers
 from speaker.decide.promises import HANDOVER_WAIT_S, READY_WAIT_S
 from speaker.decide.reason import Reason
 from speaker.decide.world import Service, World
 
 RULES_POLL_S: Final = 0.1
+
+
+def _others_may_steer(world: World) -> bool:
+    """Where no node steers, as with a proxy that has no health port, there are no shares whose rules could be awaited."""
+    if world.join_wait:
+        return True
+    return any(health.steers is not Steers.NO for health in world.cluster.health.values())
 
 
 class RouteAdmission:
@@ -93,7 +101,7 @@ class RouteAdmission:
             proxy_deadline = max(proxy_deadline, self._proxy_gate.boot_deadline())
         rules_deadline = 0.0
         lacks_rules = bool(service.direct_return) and self._admission.is_steering_starting()
-        if lacks_rules and successors.others_may_advertise(service, world):
+        if lacks_rules and _others_may_steer(world) and successors.others_may_advertise(service, world):
             rules_deadline = self._rules_deadlines.setdefault(service.key, now + READY_WAIT_S)
         if not proxy_deadline and not rules_deadline:
             return wanted
@@ -118,6 +126,8 @@ class RouteAdmission:
         successor = None
         if service.health_port and world.me in service.ready_nodes:  # No node waits for kube-proxy otherwise.
             successor = successors.awaited(service, before, wanted, world, self._advertisers.answer(service.key))
+        if successor is not None and world.cluster.health.get(successor, NodeHealth()).is_away:
+            deadline = now + HANDOVER_WAIT_S  # Its time begins when it has a speaker again.
         lacks_endpoints = wanted.reason in {Reason.NO_READY_ENDPOINT, Reason.NO_LOCAL_ENDPOINT}
         facts = Facts(
             answering=True,

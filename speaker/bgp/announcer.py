@@ -291,6 +291,7 @@ class Announcer:
                 return
             if all_decided:
                 self._initial_routes.stop_adding()
+                self._listener.complete()  # Other nodes wait for the statuses, so a delayed route must not hold them back.
                 if not self._initial_routes.delayed:
                     self._mark_complete()
         if self._needs_submit:
@@ -300,7 +301,6 @@ class Announcer:
     def _mark_complete(self) -> None:
         self._complete = True
         self._needs_submit = True  # The supervisor must learn that it may send End-of-RIB.
-        self._listener.complete()
 
     def _submit(self) -> None:
         self._needs_submit = False

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from config.model import NodeName
 from speaker.bgp.advertising.eligibility import listed_peers
 from speaker.decide import maintenance, serving, sharing
+from speaker.decide.health import peer_id
 from speaker.decide.sharing import Group
 from speaker.decide.transfer import with_transfer_endpoints
 from speaker.decide.world import NO_NODES, Cluster, Service, World
@@ -103,4 +104,16 @@ def _may_advertise(cluster: Cluster, service: Service, node: NodeName) -> bool:
 
 def _is_broken(world: World, group: Group, node: NodeName) -> bool:
     group_ips = {ip for service in group.services for ip in service.addresses}
-    return serving.is_broken(node, group_ips, world, serving.Via.BGP)
+    return serving.is_broken(node, group_ips, world, serving.Via.BGP) or _has_lost_routers(world.cluster, group, node)
+
+
+def _has_lost_routers(cluster: Cluster, group: Group, node: NodeName) -> bool:
+    """Return whether all of a node's sessions for these Services are down. It may have others, for other pools."""
+    health = cluster.health.get(node)
+    if health is None or not health.peers_down:
+        return False
+    peers = [peer for service in group.services for peer in listed_peers(service, cluster, node)]
+    for peer in peers:
+        if peer_id(peer.name) not in health.peers_down or serving.routes_are_retained(node, peer, cluster):
+            return False
+    return bool(peers)

@@ -19,8 +19,8 @@ from speaker.bgp.advertising.eligibility import listed_peers, peers_of_node
 from speaker.bgp.advertising.replacements import router_of
 from speaker.bgp.advertising.routes import BgpDecision
 from speaker.decide.health import NodeHealth, Rules, peer_id
-from speaker.decide.serving import serves
-from speaker.decide.world import Cluster, Service, TrafficPolicy, World
+from speaker.decide.serving import nodes_with_endpoints, routes_are_retained, serves
+from speaker.decide.world import Cluster, Service, World
 
 Advertisers = Collection[tuple[NodeName, PeerName]]
 """The sessions over which a Service is advertised, according to its ServiceBGPStatus objects."""
@@ -36,9 +36,9 @@ def predecessor(service: Service, world: World) -> NodeName | None:
 
     It need not be eligible to advertise: it may be keeping its route only for this handover.
     """
-    # `ready_nodes` includes the nodes whose Pods terminate but still serve, such as A.
-    nodes = service.ready_nodes if service.policy is TrafficPolicy.LOCAL else world.cluster.nodes
-    for node in nodes:
+    # A route attracts the traffic of all Services on the IP, so the endpoints of all count, also those that terminate.
+    nodes = nodes_with_endpoints(service.addresses[0], world)
+    for node in world.cluster.nodes if nodes is None else nodes:
         health = world.cluster.health.get(node)
         # `rules` is the version of the decision rules that the node's speaker follows. An older speaker withdraws
         # as soon as this node has an endpoint, so relying on it would leave the router without a route.
@@ -65,7 +65,7 @@ def awaited(
     dropped_peers = []
     for peer in peers_of_node(world.cluster, world.me):
         loses_route = before.reaches(peer.name) and not after.reaches(peer.name)
-        if loses_route:
+        if loses_route and _has_routes(world.me, peer, world.cluster):
             dropped_peers.append(peer)
     if not dropped_peers:
         return None
@@ -81,6 +81,12 @@ def awaited(
         if not any(_has_started(session, world.cluster, advertisers) for session in successors):
             return successors[0].node
     return None
+
+
+def _has_routes(node: NodeName, peer: Peer, cluster: Cluster) -> bool:
+    """Return whether a router has routes from a node. Otherwise there is nothing to hand over."""
+    is_down = node in cluster.health and peer_id(peer.name) in cluster.health[node].peers_down
+    return not is_down or routes_are_retained(node, peer, cluster)
 
 
 def _other_sessions(service: Service, world: World) -> Iterator[_Session]:
