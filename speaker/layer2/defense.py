@@ -181,11 +181,15 @@ class Defense:
         recent = {mac: conflict for mac, conflict in known.claimants.items() if conflict.last_s > now - 2 * SETTLE_S}
         node_of = self._speakers.node_of
         members = self._speakers.members or frozenset()
-        members_only = all(node_of.get(mac) in members for mac in recent)
+        unanswered = {mac: conflict for mac, conflict in known.claimants.items() if conflict.last_s >= known.defended_at}
+        members_only = all(node_of.get(mac) in members for mac in recent or unanswered)
         interval_s = MEMBER_DEFEND_INTERVAL_S if members_only else DEFEND_INTERVAL_S
         if now - known.defended_at >= interval_s:
             known.defended_at = now
             effects.append(Defend(address))
+        elif any(now < conflict.last_s + FOREIGN_AFTER_S for conflict in unanswered.values()):
+            # A speaker may give the IP up in silence, and clients would go on sending to it. So the defense is only postponed.
+            self._due[address] = now + SETTLE_S
         for mac, conflict in recent.items():
             claiming_s = conflict.last_s - conflict.since_s
             if mac in node_of:

@@ -63,6 +63,17 @@ def test_late_identified_speaker_is_not_foreign() -> None:
     assert claims.wake_at() is None
 
 
+def test_a_speakers_claim_within_the_interval_is_answered_at_its_end() -> None:
+    claims = Defense(A)
+    claims.handle(Speakers(nodes("a b"), macs={B: [OURS]}), 0.0)
+    claims.handle(claim(OURS), 1.0)
+    assert settled(claims) == [Defend(VIP)]
+    claims.handle(claim(OURS), 1.5)
+    assert claims.tick(1.5 + SETTLE_S) == []
+    assert claims.tick(1.0 + SETTLE_S + MEMBER_DEFEND_INTERVAL_S) == [Defend(VIP)]
+    assert claims.wake_at() is None
+
+
 def test_released_ip_is_not_defended() -> None:
     claims = Defense(A)
     for wait_s in (0.1, SETTLE_S):
@@ -111,9 +122,9 @@ def test_only_persistent_speaker_claim_is_reported(members: str) -> None:
     def reports_between(first_s: float, last_s: float) -> list[Effect]:
         effects: list[Effect] = []
         for step in range(int((last_s - first_s) / SPEAKER_REPORT_AFTER_S * 4) + 1):
-            claims.handle(claim(OURS), first_s + step * SPEAKER_REPORT_AFTER_S / 4)
-            effects += [one for one in settled(claims) if isinstance(one, ConflictReport)]
-        return effects
+            effects += claims.handle(claim(OURS), first_s + step * SPEAKER_REPORT_AFTER_S / 4)
+            effects += settled(claims)
+        return [effect for effect in effects if isinstance(effect, ConflictReport)]
 
     assert reports_between(0.0, SPEAKER_REPORT_AFTER_S * 3 / 4) == []
     assert reports_between(100.0, 100.0 + SPEAKER_REPORT_AFTER_S * 3 / 4) == []
