@@ -51,6 +51,9 @@ from speaker.steering.direct_return import DirectReturn
 from speaker.steering.runner import Steering
 from telemetry.log_protocol import Logger
 
+BGP_CACHES_WAIT_S = 1.0
+_TIMER_SLACK_S = 0.01
+
 
 class Change(NamedTuple):
     """A Service's layer 2 decision before and after a batch. None means that the Service does not exist."""
@@ -127,6 +130,7 @@ class Reconciler:
         self._backlog = Backlog()
         self._leaving = False
         self._first_plan_applied = False
+        self._bgp_caches_due_at = 0.0
         self._unsynced_caches: tuple[str, ...] = ()
         self.caches_synced = asyncio.Event()
         """Set once all caches that decisions need have synced."""
@@ -161,6 +165,8 @@ class Reconciler:
         waiting = self._observer.stores.waiting_for()
         if not self._links.synced:
             waiting += ("links",)
+        if not waiting and self._awaits_bgp_caches():
+            waiting = ("bgp",)
         if waiting:
             if waiting != self._unsynced_caches:
                 self._unsynced_caches = waiting
@@ -170,6 +176,16 @@ class Reconciler:
         self._log.info("caches_complete")
         self.caches_synced.set()
         return True
+
+    def _awaits_bgp_caches(self) -> bool:
+        """Without them, steering would remove the previous speaker's rules for BGP. But layer 2 must not depend on them."""
+        if self._steering is None or self._observer.stores.bgp_known:
+            return False
+        loop = asyncio.get_running_loop()
+        if not self._bgp_caches_due_at:
+            self._bgp_caches_due_at = loop.time() + BGP_CACHES_WAIT_S
+            loop.call_later(BGP_CACHES_WAIT_S + _TIMER_SLACK_S, self._dirty.set)
+        return loop.time() < self._bgp_caches_due_at
 
     def _observe(self, speakers: Speakers) -> None:
         """Take a new snapshot, and add the Services that it affects to the backlog."""

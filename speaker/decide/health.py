@@ -173,6 +173,13 @@ class NodeHealth(msgspec.Struct, frozen=True):
     """Whether its speaker is stopping or being replaced, and had all its BGP sessions until then."""
     stopping: Stopping = Stopping.NO
     """It stays in effect while a peer stands in."""
+    reloads: bool = False
+    """Whether `steers` is that of the previous speaker, whose rules the new one has yet to replace."""
+
+    @property
+    def has_outdated_rules(self) -> bool:
+        """Whether its forwarding rules may not follow a change: its speaker is leaving, away or still loading them."""
+        return self.is_away or self.reloads or self.steers is Steers.LOADING
 
     @property
     def is_away(self) -> bool:

@@ -143,4 +143,4 @@ def _with_predecessor(health: NodeHealth, last: Report) -> NodeHealth:
     """A new speaker has not been sent the results of probes yet, and its predecessor's steering rules have stayed."""
     faults = sorted({*health.faults, *last.faults})
     steers = max(health.steers, last.steers) if health.steers else Steers.NO
-    return replace(health, faults=tuple(faults), steers=steers)
+    return replace(health, faults=tuple(faults), steers=steers, reloads=steers > health.steers)

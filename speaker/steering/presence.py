@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 
 import msgspec
@@ -19,6 +20,7 @@ class Presence(msgspec.Struct, frozen=True):
     members: AbstractSet[NodeName] = frozenset()
     missing: AbstractSet[NodeName] = frozenset()
     answering: AbstractSet[NodeName] = frozenset()
-    silent: AbstractSet[NodeName] = frozenset()
+    silent: Mapping[NodeName, float] = {}
+    """With the time at which each was found so."""
     alone: bool = False
     cut_off: bool = False

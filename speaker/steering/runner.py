@@ -103,6 +103,7 @@ class Steering:
         self.probes.follow(world)
         if any(decision is not None and decision.announce is not None for _, *both in changed for decision in both):
             self._gap_inputs = ()
+        self._forwarder.enabled = self._can_forward()  # The proxy's start may enable it, and let this node win at once.
         self._forwarder.decided(world, changed, shares, self._presence(), self._now(), complete=complete)
         self._avoider_timer.no_later_than(self._now())
         if needs_step:
@@ -176,11 +177,14 @@ class Steering:
     def _own_node(self) -> Node | None:
         return self._observer.stores.nodes.get(ObjectKey(self._observer.world.me))
 
+    def _can_forward(self) -> bool:
+        return not (self.kernel.proxy_problem or self.kernel.forwarding_problem)
+
     def _presence(self) -> Presence:
         hosts = self._hosts
         cut_off = hosts.alone and (self.kernel.loader.hears_clients is False or not self._forwarder.enabled)
         return Presence(
-            hosts.members.keys(), hosts.missing.keys(), hosts.answering, set(hosts.silent_since), hosts.alone, cut_off
+            hosts.members.keys(), hosts.missing.keys(), hosts.answering, dict(hosts.silent_since), hosts.alone, cut_off
         )
 
     def _step(self) -> None:
@@ -214,7 +218,7 @@ class Steering:
     def _decide(self) -> None:
         forwarder, avoider, kernel = self._forwarder, self._avoider, self.kernel
         hosts = self._presence()
-        forwarder.step(hosts, self._now(), enabled=not (kernel.proxy_problem or kernel.forwarding_problem))
+        forwarder.step(hosts, self._now(), enabled=self._can_forward())
         self._send()
         self._avoid(hosts)
         steered = chain(forwarder.placement.holders, (frontend.address for frontend in avoider.redirects.backends))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterable, Mapping
 from functools import cached_property
@@ -147,12 +148,12 @@ class Census:
         held = {ip for ip, mask in answer.masks.items() if mask}
         return {other: held - self._asked[other] for other in answer.others}
 
-    def flush(self, members: Container[NodeName], now: float) -> None:
+    def flush(self, members: Container[NodeName], now: float, *, give_up_at: float = math.inf) -> None:
         """Stop waiting for the questions that are answered or overdue, or whose node has left, and send the others when due."""
         self.asking = {
             node: (until, waiting)
             for node, (until, waiting) in self.asking.items()
-            if waiting and until > now and node in members
+            if waiting and now < min(until, give_up_at) and node in members
         }
         due = dict(self._unsent)
         if now >= self.repeat_at:

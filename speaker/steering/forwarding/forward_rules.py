@@ -317,7 +317,9 @@ class _Table:
             onward = self._pass(group, following, ROUND_THE_RING)
             rules.append(f"{ttl} {ROUND_THE_RING - hops + 1}-{255 if route.holder is None else TO_HOLDER} {onward}")
         if route.holder is not None:
-            rules.append(f"{ttl} {ROUND_THE_RING - most}-{TO_HOLDER} {self._pass(group, route.holder, ROUND_THE_RING)}")
+            # Two nodes that take each other for the holder pass a packet to and fro. One that cannot serve it passes it last.
+            lowest = ROUND_THE_RING - most - group.policy.waiting
+            rules.append(f"{ttl} {lowest}-{TO_HOLDER} {self._pass(group, route.holder, ROUND_THE_RING)}")
         return self._chain("route", rules)
 
     def _pass(self, group: _Group, to: Hop, ttl: int) -> str:

@@ -13,19 +13,21 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from functools import lru_cache
 from typing import Final
 
 from msgspec.structs import replace
 
 from config.model import IPAddress, NodeName, ServiceKey
 from speaker.decide.buckets import ALL, Assignment
+from speaker.decide.election import cluster_index
 from speaker.decide.health import Check, NodeHealth, Steers
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.promises import FORWARD_TO_LOST_S, PATIENCE_S
 from speaker.decide.reason import Reason
 from speaker.decide.shares import Shares
 from speaker.decide.sharing import services_at
-from speaker.decide.world import NO_NODES, TrafficPolicy, World
+from speaker.decide.world import NO_NODES, Cluster, TrafficPolicy, World
 from speaker.failover.selection import DNS_PORT
 from speaker.steering.forwarding import routes
 from speaker.steering.forwarding.census import CENSUS_S, RELOAD_S, Answer, Census, Query
@@ -68,11 +70,16 @@ class Forwarder:
         self._hosts = Presence()
         self._comebacks = Comebacks()
         self._orphaned: set[IPAddress] = set()
+        self._shut_down: set[NodeName] = set()
+        """The nodes whose speaker has left during maintenance."""
+        self._waiting: set[IPAddress] = set()
+        """The IPs that this node has won, but does not announce yet."""
         self.neighbors = Neighbors(world)
         self._planned = False
+        self._was_enabled = False
         self._alone = False
         self._unsurveyed: set[IPAddress] = set()
-        """The IPs that this node has won since it started, but has not asked the others about."""
+        """The IPs that this node must ask the others about before it announces them, because it has not seen who served them."""
 
     # Inputs
 
@@ -89,6 +96,10 @@ class Forwarder:
         """Follow a batch of decisions. `complete` says that no Service waits for its decision."""
         if self._planned and shares:
             self._comebacks.follow(self._world.cluster.health, world.cluster.health, now)
+        self._follow_shutdowns(self._world.cluster, world.cluster)
+        if not self._was_enabled:  # Before a late proxy has started, this node does not follow the holders of shares.
+            self._unsurveyed.update(self.placement.shares)
+        self._was_enabled = self.enabled
         self._world = world
         self._hosts = hosts
         self.neighbors.update(world)
@@ -115,6 +126,15 @@ class Forwarder:
             self._planned = True
             self._start(now)
 
+    def _follow_shutdowns(self, before: Cluster, after: Cluster) -> None:
+        """A speaker that leaves during maintenance was most likely stopped by a shutdown that Kubernetes does not report."""
+        members = after.members
+        if members is None or before.members is None or members is before.members:
+            return
+        left = before.members - members - after.may_advertise  # Those may only be paused.
+        self._shut_down |= left & cluster_index(before).in_maintenance
+        self._shut_down -= members
+
     def _follow_winner(
         self, before: Decision | None, after: Decision | None, shares: Mapping[IPAddress, Shares], now: float
     ) -> None:
@@ -122,6 +142,7 @@ class Forwarder:
             if address not in self._world.sharers:
                 self.placement.forget(address)
                 self._unsurveyed.discard(address)
+                self._waiting.discard(address)
         if after is None or after.winner is None:
             return
         has_won = after.winner == self._me
@@ -131,9 +152,14 @@ class Forwarder:
             elif not self._planned:
                 self._unsurveyed.add(address)
                 self.placement.winners.pop(address, None)  # It is from the time when not all members were known.
-            if not has_won or after.announce is not None:  # While this node waits, the IP is still where it was.
-                follow = self.enabled and self._planned and address not in shares
-                self.placement.won(address, after.winner, now, follow=follow)
+            if has_won and after.announce is None:  # While this node waits, the IP is still where it was.
+                self._waiting.add(address)
+            else:
+                self._waiting.discard(address)
+                is_following = self.enabled and self._planned
+                if is_following and address in self.placement.shares:  # If steering has just begun, it has no rings yet.
+                    self.placement.track(address)
+                self.placement.won(address, after.winner, now, follow=is_following and address not in shares)
 
     def depends_on(self, world: World, services: Iterable[ServiceKey], shares: Mapping[IPAddress, Shares]) -> bool:
         """Return whether the rules may change with these Services, although their decisions stand. Call it before decided()."""
@@ -262,7 +288,7 @@ class Forwarder:
                 if not self._lasts(node, drain, address, now):
                     holders.remove(node, now)
         self.placement.prune(everything=not enabled)
-        self.census.flush(hosts.members, now)
+        self.census.flush(hosts.members, now, give_up_at=self.holds.load_by(self.inherited.rules))
         self.census.stay_for_absent_speakers(hosts.members - hosts.missing, now)
         if self.inherited.connections:
             self.inherited.connections -= self.placement.holders.keys()
@@ -278,7 +304,7 @@ class Forwarder:
         times = [
             *self.holds.until.values(),
             *(min(until, self.census.repeat_at) for until, _ in self.census.asking.values()),
-            *(drain.fault_at + (ROUTER_GRACE_S if drain.overdue else FORWARD_TO_LOST_S) for drain in draining if drain.fault),
+            *(drain.dropped_at if drain.overdue else drain.overdue_at for drain in draining if drain.fault),
         ]
         if (comeback_at := self._comebacks.wake_at()) is not None:
             times.append(comeback_at)
@@ -307,10 +333,12 @@ class Forwarder:
     # Rings
 
     def _share(self, shares: Mapping[IPAddress, Shares], now: float) -> None:
-        # The inherited rules of a speaker that is still loading would reset the connections of the share's last holders.
-        loading = {node for node, health in self._world.cluster.health.items() if health.steers is Steers.LOADING}
-        delayed = frozenset(self._comebacks.until.keys() | loading) - {self._me}
-        self.placement.share(shares, delayed, now, follow=self.enabled, starting=not self._planned)
+        # Outdated rules would reset the connections of the share's last holders.
+        cluster = self._world.cluster
+        outdated = _with_outdated_rules(cluster) - {self._me}
+        away = frozenset(node for node in outdated if cluster.health[node].is_away)
+        delayed = outdated.union(self._comebacks.until)
+        self.placement.share(shares, delayed, now, follow=self.enabled, starting=not self._planned, away=away)
 
     def _tell_returned_nodes(self, now: float) -> None:
         """Say which buckets this node has, and give the shares back when their delay is over."""
@@ -394,11 +422,15 @@ class Forwarder:
     def _lasts(self, node: NodeName, drain: Draining, address: IPAddress, now: float) -> bool:
         fault = "" if node == self._me or self._hosts.cut_off else self._fault(node, address)
         if fault != drain.fault:
-            drain.fault, drain.fault_at = fault, now
+            drain.fault = fault
+            drain.fault_at = now
+            # However long memberlist took to give the node up, UDP waits only until its silence exceeds a pause.
+            drain.overdue_at = self._hosts.silent.get(node, now) + FORWARD_TO_LOST_S
             if fault:
                 self._orphaned.add(address)
-        drain.overdue = bool(fault) and now >= drain.fault_at + FORWARD_TO_LOST_S
-        if fault and now >= drain.fault_at + self._grace_s(node, address, fault):
+        drain.overdue = bool(fault) and now >= drain.overdue_at
+        drain.dropped_at = drain.fault_at + self._grace_s(node, address, fault)
+        if fault and now >= drain.dropped_at:
             return False
         # BGP does not depend on memberlist, so its connections should outlast a closed port.
         unheard_max_s = SHARED_IDLE_S if self.placement.is_routed(address) else IDLE_S
@@ -435,7 +467,8 @@ class Forwarder:
 
     def _ask(self, about: Mapping[NodeName, Collection[IPAddress]], now: float) -> None:
         for node, addresses in about.items():
-            if self._can_ask(node):
+            has_crashed = node in self._hosts.answering  # Its host replies, but its speaker does not.
+            if self._can_ask(node) and not has_crashed:
                 self.census.ask(node, addresses, now + CENSUS_S / 2)
 
     def _can_ask(self, node: NodeName) -> bool:
@@ -450,12 +483,18 @@ class Forwarder:
         in_rings = holders.nodes() if holders.draining else ()
         absent = frozenset(node for node in in_rings if node != self._me and self._has_outdated_rules(node))
         policy = self.neighbors.policy(address, holders, shared=shared, udp=udp, bypass=bypass, absent=absent)
-        return replace(policy, returning=False) if policy and without_rules else policy
+        if policy and without_rules:
+            policy = replace(policy, returning=False)
+        shares = self.placement.shares.get(address)
+        is_waiting = shares.waiting if shares else address in self._waiting
+        if policy and is_waiting:
+            policy = replace(policy, waiting=True)
+        return policy
 
     def _has_outdated_rules(self, node: NodeName) -> bool:
         """Return whether a node has no speaker, or one that has yet to replace the rules that it inherited."""
         health = self._world.cluster.health.get(node, NodeHealth())
-        return node not in self._hosts.members or health.steers is Steers.LOADING
+        return node not in self._hosts.members or health.reloads or health.steers is Steers.LOADING
 
     def _udp_bypass(self, address: IPAddress, holders: Holders, without_rules: frozenset[NodeName]) -> UdpBypass:
         """UDP has no SYN, so new flows go round the ring too, and a node `without_rules` would keep them."""
@@ -485,6 +524,8 @@ class Forwarder:
         for service in services_at(address, self._world):
             needs_endpoint = service.policy is TrafficPolicy.LOCAL and service.ready
             without_endpoint = nodes.difference(service.ready_nodes) if needs_endpoint else NO_NODES
+            # A node without a speaker keeps the new flows that reach it, and those would fail when its Pod stops.
+            without_endpoint |= (nodes & service.leaving_nodes & self._hosts.answering) - self._hosts.members
             for port in service.udp_ports:
                 if port == DNS_PORT:
                     yield port, without_endpoint | {node for node in nodes if self._may_be_down(node, address)}
@@ -492,15 +533,19 @@ class Forwarder:
                     yield port, without_endpoint
 
     def _has_stopped(self, node: NodeName) -> bool:
-        """Return whether a node's speaker has gone during a shutdown or maintenance. That is no pause: its power goes next."""
-        cluster = self._world.cluster
-        known = cluster.nodes.get(node)
-        planned = known is not None and (known.draining or known.maintenance)
-        return planned and node not in (cluster.members or ())
+        """Return whether a node's speaker has gone during a shutdown. That is no pause: its power goes next."""
+        known = self._world.cluster.nodes.get(node)
+        is_draining = known is not None and known.draining
+        return node not in self._hosts.members and (is_draining or node in self._shut_down)
 
     def _may_be_down(self, node: NodeName, address: IPAddress) -> bool:
         """A node whose speaker has left counts too, because it may be shutting down."""
         return node not in self._hosts.members or node in self._hosts.silent or bool(self._fault(node, address))
+
+
+@lru_cache(maxsize=2)  # A Cluster is compared by identity.
+def _with_outdated_rules(cluster: Cluster) -> frozenset[NodeName]:
+    return frozenset(node for node, health in cluster.health.items() if health.has_outdated_rules)
 
 
 def _may_still_announce(node: NodeName, holders: Holders, now: float) -> bool:

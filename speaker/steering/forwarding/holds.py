@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+import math
+from collections.abc import Callable, Container, Iterable, Mapping
 from typing import Final
 
 from config.model import IPAddress
@@ -10,6 +11,8 @@ from speaker.steering.forwarding.routes import Policy
 
 HOLD_S: Final = 5.0
 """The longest that an announcement waits for its rules. Without them it resets connections, so this is only for an nft that hangs."""
+LOAD_S: Final = 1.5
+"""The time that is left for loading, which begins with the next repetition of a question."""
 
 
 class Holds:
@@ -32,6 +35,14 @@ class Holds:
     def has_begun(self, planned: Mapping[IPAddress, Policy]) -> None:
         """Record that these policies are in effect, except in the buckets that wait for conntrack."""
         self._begun = planned
+
+    def load_by(self, covered: Container[object]) -> float:
+        """Return when rules must be loaded without further answers, so that they are in effect before a hold ends.
+
+        The IPs that are `covered` have rules already.
+        """
+        deadlines = (until for ip, until in self.until.items() if ip not in covered)
+        return min(deadlines, default=math.inf) - LOAD_S
 
     def release(self) -> None:
         """Stop waiting for rules."""

@@ -15,6 +15,7 @@ import msgspec
 
 from config.model import IPAddress, NodeName
 from speaker.decide.buckets import ALL, Assignment
+from speaker.decide.promises import HANDOVER_WAIT_S
 from speaker.decide.shares import Shares
 
 RING_MAX: Final = 5
@@ -36,8 +37,11 @@ class Draining(msgspec.Struct):
     fault: str = ""
     fault_at: float = 0.0
     empty_at: float | None = None
+    overdue_at: float = 0.0
     overdue: bool = False
     """Whether the fault has lasted so long that UDP no longer waits for the node."""
+    dropped_at: float = 0.0
+    """When the fault takes the node out of the rings."""
     needed_until: float = 0.0
     """For this node, until when another node's outdated rules may pass packets through it."""
 
@@ -139,8 +143,11 @@ class Placement:
         self.fresh: dict[IPAddress, int] = {}
         """The buckets whose rings this node has joined. It should have no older connections there, so they need not wait for conntrack."""
         self._me, self._moved = me, moved
+        self._last_move: dict[IPAddress, tuple[NodeName, float]] = {}
+        """The node that each IP last left, and when."""
         self._weights: dict[NodeName, int] = {}
         self._delayed: frozenset[NodeName] = frozenset()
+        self._away: frozenset[NodeName] = frozenset()
         self._followed: Mapping[IPAddress, Shares] = {}
         """The shares that the rings reflect, except for the IPs in `_forgotten`."""
         self._forgotten: set[IPAddress] = set()
@@ -158,19 +165,37 @@ class Placement:
         involved = address in self.holders or self._me in {winner, self.winners.get(address)}
         if follow and involved and self.track(address):
             self._move(address, {winner: ALL}, now)
+        last_winner = self.winners.get(address, winner)
         self.winners[address] = winner
+        if last_winner == winner:
+            return
+        # In two quick moves, the last winner may only have waited. It then knows nothing of the connections before it.
+        earlier_winner, lost_at = self._last_move.get(address, (winner, now))
+        is_quick = now - lost_at < HANDOVER_WAIT_S
+        if follow and is_quick and winner == self._me and earlier_winner != winner:
+            self._moved(address, [earlier_winner], now)
+        self._last_move[address] = (last_winner, now)
 
     def share(
-        self, shares: Mapping[IPAddress, Shares], delayed: frozenset[NodeName], now: float, *, follow: bool, starting: bool
+        self,
+        shares: Mapping[IPAddress, Shares],
+        delayed: frozenset[NodeName],
+        now: float,
+        *,
+        follow: bool,
+        starting: bool,
+        away: frozenset[NodeName] = frozenset(),
     ) -> None:
         """Record the shares of all IPs. A speaker that is `starting` takes them to be in effect already.
 
-        The shares of the `delayed` nodes stay where they are; see comebacks.py.
+        The shares of the `delayed` nodes stay as they are; see comebacks.py. Those of them that are `away` may be so for long,
+        so they do get the buckets that no other node should serve.
         """
         before = self.shares
-        followed = self._followed if delayed == self._delayed else {}
+        followed = self._followed if (delayed, away) == (self._delayed, self._away) else {}
         self.shares = shares
         self._delayed = delayed
+        self._away = away
         self._followed = shares if follow else {}
         forgotten = self._forgotten
         self._forgotten = set()
@@ -199,12 +224,23 @@ class Placement:
         if holders.by_client != wanted.by_client:
             self.fresh.pop(address, None)
         holders.rehash(by_client=wanted.by_client, now=now)
-        taken = dict(wanted.assignment)
+        for node in sorted(self._delayed & wanted.assignment.keys()):
+            holders.add(node, wanted.assignment[node], now)  # It still accepts the connections that reach it.
+        taken = self._without_delayed(wanted, holders)
         if wanted.waiting:  # The share stays with its last holder, the only one that expects it back.
             taken.pop(self._me, None)
-        for node in sorted(self._delayed & taken.keys()):
-            holders.add(node, taken.pop(node), now)  # It still accepts the connections that reach it.
         self._move(address, taken, now)
+
+    def _without_delayed(self, wanted: Shares, holders: Holders) -> dict[NodeName, int]:
+        """Return the assignment in which the delayed nodes neither gain nor lose buckets, as far as others can serve those."""
+        delayed = self._delayed & wanted.weights.keys()
+        if not delayed:
+            return dict(wanted.assignment)
+        others = {node: weight for node, weight in wanted.weights.items() if node not in delayed}
+        if not others:
+            return {node: buckets for node, buckets in wanted.assignment.items() if node in self._away}
+        kept = sum(map(holders.held_by, delayed))
+        return {node: buckets & ~kept for node, buckets in wanted.among(others).items()}
 
     def _follow_routed_shares(self, address: IPAddress, wanted: Shares, before: Shares | None, now: float) -> None:
         """Until nodes share an IP, the router places its connections, so each node may have some in any bucket."""
@@ -215,6 +251,7 @@ class Placement:
         strangers = set(wanted.weights) - {self._me}
         if begins:
             holders.add(self._me, ALL, now)
+            self._moved(address, wanted.absent, now)  # They may have served until now.
         elif before is not None:
             strangers -= before.weights.keys()
         if strangers and holders.buckets_of(self._me) == ALL:
@@ -239,6 +276,7 @@ class Placement:
     def forget(self, address: IPAddress) -> None:
         """Drop an IP that no Service has any more."""
         self.winners.pop(address, None)
+        self._last_move.pop(address, None)
         self.holders.pop(address, None)
         if address in self._followed:
             self._forgotten.add(address)

@@ -88,6 +88,8 @@ class Policy(msgspec.Struct, frozen=True):
     nodes: frozenset[IPAddress] = frozenset()
     returning: bool = True
     """Whether all nodes that drain have rules, and so return the packets that they do not know."""
+    waiting: bool = False
+    """Whether others may take this node for the holder, although it cannot serve new connections yet."""
 
     @property
     def passes_on(self) -> int:

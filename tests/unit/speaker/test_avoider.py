@@ -106,7 +106,7 @@ def steps(times: list[float], hosts: Presence, health: dict[str, NodeHealth] | N
 
 
 def test_flows_to_a_dead_node_are_deleted_but_not_in_a_pause_or_while_this_node_is_cut_off() -> None:
-    hosts, times = Presence(members={"2", "3", "4"}, missing={"1"}, silent={"1"}), [0, 1.7, 1.9, UDP_AFTER_S[SILENT], 9]
+    hosts, times = Presence(members={"2", "3", "4"}, missing={"1"}, silent={"1": 0.0}), [0, 1.7, 1.9, UDP_AFTER_S[SILENT], 9]
     avoider, deleted = steps(times, hosts)
     assert (avoider.avoided, avoider.in_use, deleted) == (
         {"1": SILENT},
@@ -127,7 +127,7 @@ def test_a_node_that_does_not_forward_is_avoided_but_not_most_nodes() -> None:
 def test_an_endpoint_that_is_gone_is_avoided_and_its_flows_are_deleted_as_long_as_its_node_is_dead() -> None:
     caches = Caches("")
     world, avoider = a_world("1 2 3", replace(a_service(), key=KEY), me="3"), Avoider(caches)
-    dead = Presence(members={"2"}, missing={"1"}, silent={"1"})
+    dead = Presence(members={"2"}, missing={"1"}, silent={"1": 0.0})
 
     def step(nodes: str, hosts: Presence, now: int) -> set[str]:
         caches.services, caches.slices = cached(nodes)
@@ -188,7 +188,7 @@ def test_the_redirects_of_many_services_take_several_steps_and_appear_together()
         caches.services[key] = replace(view, metadata=replace(view.metadata, name=key.partition("/")[2]))
         caches.slices[key] = caches.slices[KEY]
     world = a_world("1 2 3", *(replace(a_service(), key=key) for key in keys), me="3")
-    avoider, dead = Avoider(caches), Presence(members={"2"}, missing={"1"}, silent={"1"})
+    avoider, dead = Avoider(caches), Presence(members={"2"}, missing={"1"}, silent={"1": 0.0})
     avoider.step(world, dead, 0)
     assert (avoider.is_busy, avoider.redirects) == (True, Redirects())
     avoider.step(world, dead, 0)

@@ -325,7 +325,7 @@ def test_udp_flows_stay_when_a_sharer_loses_its_pod(other_ports) -> None:
     ("hosts", "dns_next"),
     [
         pytest.param(Presence(members={FIRST, THIRD}), IPS[FIRST], id="planned move"),
-        pytest.param(Presence(members={FIRST, THIRD}, silent={FIRST}), None, id="suspected"),
+        pytest.param(Presence(members={FIRST, THIRD}, silent={FIRST: 0.0}), None, id="suspected"),
         pytest.param(Presence(members={THIRD}), None, id="lost"),
         pytest.param(Presence(members={THIRD}, answering={FIRST}), None, id="shutting down"),
     ],
