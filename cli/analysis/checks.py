@@ -53,6 +53,8 @@ class Check:
     before: bool = False
     """Whether it works before anything is installed."""
     title: str = ""
+    title_with_findings: str = ""
+    """It replaces a claim that would read as reassurance above a warning."""
     advisory: bool = False
     """Whether its findings are warnings, which leave the exit status at 0."""
     unverified: Callable[[Facts], Iterable[str]] = lambda _: ()
@@ -105,6 +107,8 @@ def _result(check: Check, facts: Facts) -> CheckResult:
     if check.advisory:
         findings = [replace(finding, advisory=True) for finding in findings]
     failures, warnings = general.by_severity(fitted(finding, facts) for finding in findings)
+    if findings and check.title_with_findings:
+        result = replace(result, title=check.title_with_findings)
     return replace(result, findings=failures, warnings=warnings)
 
 
@@ -541,7 +545,14 @@ CHECKS: Final = (
     ),
     Check("configuration", "Gateways have the IPs that they request", _check_gateways),
     Check("processes", "nodes pass their health checks", _check_health, unverified=node_health.not_checked),
-    Check("processes", "traffic steering works on every node", steering.check, advisory=True, unverified=steering.not_checked),
+    Check(
+        "processes",
+        "traffic steering works on every node",
+        steering.check,
+        title_with_findings="traffic steering is off or limited on some nodes",
+        advisory=True,
+        unverified=steering.not_checked,
+    ),
     Check(
         "configuration",
         "BGP peers use BFD",

@@ -63,3 +63,10 @@ def test_only_members_count_for_fast_failover_and_steering(clusters: list[str], 
     facts = a_cluster(*(a_pod("speaker", status["node"]) for status in statuses), statuses=statuses)
     results = {result.claim: result.status for result in run_checks(facts)}
     assert (results["fast failover can act"], results["traffic steering works on every node"]) == (failover, steering)
+
+
+def test_a_warning_about_steering_does_not_say_that_it_works() -> None:
+    status = {"component": "speaker", "node": "n1", "steering": {"problem": "an eBPF proxy bypasses nftables", "untested": ""}}
+    results = run_checks(a_cluster(a_pod("speaker", "n1"), statuses=(status,)))
+    (result,) = (result for result in results if result.claim == "traffic steering works on every node")
+    assert (result.status, result.title) == ("WARN", "traffic steering is off or limited on some nodes")
