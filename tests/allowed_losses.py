@@ -37,6 +37,8 @@ class Cause(Enum):
     """The same, but nothing stands in for it: no routes are retained, no other speaker can answer ARP, or a minute is over."""
     CRASHED_SPEAKER = auto()
     PAUSE = auto()
+    SHARED_IP_IN_PAUSE = auto()
+    """Fast failover may have moved it to a node that serves only some of its Services, and it takes a moment to return."""
     DEAD_NODE = auto()
     DEAD_LINK = auto()
     """A node's second network passes nothing, but has carrier."""
@@ -49,7 +51,9 @@ class Cause(Enum):
     """A connection's node is silent for longer than a pause."""
     TWO_SPEAKERS_DOWN = auto()
     MOVE_WITHOUT_SPEAKER = auto()
-    """An IP must leave a terminating Pod for a node whose speaker is being replaced."""
+    """An IP must leave a terminating Pod or a node that shuts down, while the old or the new node has no speaker."""
+    NOW_LOCAL = auto()
+    """A UDP flow goes through one node to a Pod on another, and its Service has changed to Local."""
 
 
 class Traffic(Enum):
@@ -67,6 +71,7 @@ class Cell:
     policy: str
     recommended: bool
     traffic: Traffic = Traffic.NEW_CONNECTION
+    shares_ip: bool = False
 
     @property
     def bgp(self) -> bool:
@@ -110,6 +115,7 @@ EXCEPTIONS: Final = (
     AllowedLoss("Stopped Pod", Cause.STOPPED_POD, lambda cell: cell.cluster, limit_s=10),
     AllowedLoss("No drain", Cause.ONLY_NODE_SHUTS_DOWN, limit_s=3),
     AllowedLoss("Paused node", Cause.PAUSE),
+    AllowedLoss("Moved in a pause", Cause.SHARED_IP_IN_PAUSE, lambda cell: not cell.bgp and not cell.cluster),
     AllowedLoss("Dead node, layer 2", Cause.DEAD_NODE, lambda cell: not cell.bgp, limit_s=4),
     AllowedLoss("Dead node, BFD", Cause.DEAD_NODE, lambda cell: cell.bfd, limit_s=BFD_INTERVAL_MS * BFD_MULTIPLIER / 1000),
     AllowedLoss("Dead node, no BFD", Cause.DEAD_NODE, lambda cell: cell.bgp and not cell.bfd, limit_s=HOLD_TIME_S),
@@ -117,10 +123,11 @@ EXCEPTIONS: Final = (
     AllowedLoss("Dead link", Cause.DEAD_LINK, lambda cell: not cell.bgp, limit_s=10),
     AllowedLoss("Retained route", Cause.DEAD_WITHOUT_SESSION, lambda cell: cell.graceful_restart, limit_s=120),
     AllowedLoss("Frozen routes", Cause.FROZEN_ROUTES, lambda cell: cell.graceful_restart and not cell.cluster),
-    AllowedLoss("Partition", Cause.PARTITION, lambda cell: cell.cluster),
+    AllowedLoss("Partition", Cause.PARTITION, lambda cell: cell.cluster or cell.shares_ip),
     AllowedLoss("Silent node", Cause.SILENT_NODE, open_connections=True),
     AllowedLoss("Two speakers", Cause.TWO_SPEAKERS_DOWN, open_connections=True),
     AllowedLoss("Forced move", Cause.MOVE_WITHOUT_SPEAKER, open_connections=True),
+    AllowedLoss("Policy change", Cause.NOW_LOCAL, open_connections=True),
 )
 
 

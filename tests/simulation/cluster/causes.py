@@ -7,7 +7,7 @@ can report, it also stands still while the API server is down, or a watch or kub
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -37,6 +37,7 @@ _AFTERMATH_S: Final = {
     Cause.NO_POD: 0,
     Cause.NO_COMMON_NODE: 0,
     Cause.PAUSE: 0,
+    Cause.SHARED_IP_IN_PAUSE: 0.5,
     Cause.DEAD_NODE: math.inf,
     Cause.DEAD_LINK: math.inf,
 }
@@ -75,9 +76,15 @@ class Causes:
         self._able_since: dict[Service, dict[tuple[Node, Pod], float]] = {}
         """Since when a node could bring a Service's requests to a Pod, by the clock of Kubernetes."""
         self._deleted_at: dict[Pod, float] = {}
+        self._were_endpoints: set[Pod] = set()
+        """At the last update. A Pod may stop and be reported between two of them."""
         self._carried: dict[Node, set[Service]] = {node: set() for node in self._nodes}
-        """The Services whose traffic each node gets; without a speaker, those that it got when the speaker left."""
+        """The Services whose traffic each node gets; without a speaker, also those that it got when the speaker left."""
         self._speaker_seen_at: dict[Node, float] = {}
+        self._followed_at = -math.inf
+        self._left_at: dict[Node, float] = {}
+        """When each node last lost its speaker."""
+        self._running_when_left: dict[Node, list[Node]] = {}
         self._last_speaker: dict[Node, SpeakerContainer] = {}
         """The last speaker that was ready on each node."""
         self._pods_at_last_session: dict[tuple[Service, Node], set[Pod]] = {}
@@ -101,7 +108,7 @@ class Causes:
 
     def exception(self, service: Service, cell: Cell) -> AllowedLoss | None:
         """Return a row of the table that allows a loss now."""
-        if self._updated_at < self._observed_at:  # Time alone may have changed something.
+        if self._updated_at < max(self._observed_at, self._world.changed_at):  # Time alone may have changed something.
             self._update()
         for (cause, _), span in self._spans[service].items():
             if span.ended is not None and self._time.since(span.ended, cause) >= _AFTERMATH_S.get(cause, FOLLOW_S):
@@ -116,13 +123,25 @@ class Causes:
         for node in (connection.node, connection.tracked.pod.node):
             if self._silent_at.get(node, 0) > connection.opened_at:
                 return exceptions(Cause.SILENT_NODE, cell)[0]
-        if connection.tracked.pod.deleted and self._has_moved_to_node_without_speaker(connection):
+        leaves_its_node = connection.tracked.pod.node is not connection.node
+        if connection.packet.flow.protocol == "udp" and leaves_its_node and not cell.cluster:
+            return exceptions(Cause.NOW_LOCAL, cell)[0]
+        if self._had_to_move_without_speaker(connection):
             return exceptions(Cause.MOVE_WITHOUT_SPEAKER, cell)[0]
         return self.exception(connection.service, cell)
 
-    def _has_moved_to_node_without_speaker(self, connection: Connection) -> bool:
+    def _had_to_move_without_speaker(self, connection: Connection) -> bool:
+        """It takes a speaker on the old node and on the new one to keep a connection."""
+        node = connection.node
         owner = self._clients.neighbors.get(connection.packet.flow.address)
-        return owner is not None and owner is not connection.node and not _has_speaker(owner)
+        lacks_speaker = not _has_speaker(node) or (owner is not None and not _has_speaker(owner))
+        service = connection.service
+        pods = [self._cluster.control_plane.pods_of(workload, node) for workload in service.ip.workloads]
+        loses_pod = service.ip.policy == "Local" and any(all(pod.deleted for pod in own) for own in pods)
+        is_leaving = loses_pod or connection.tracked.pod.deleted or node.kubelet.shutting_down
+        is_udp = connection.packet.flow.protocol == "udp"
+        seems_to_shut_down = is_udp and node.in_maintenance and node.speaker.terminated and not node.speaker.is_replaced
+        return lacks_speaker and (is_leaving or seems_to_shut_down)
 
     def _advance_clocks(self) -> None:
         now = self._world.now
@@ -146,6 +165,12 @@ class Causes:
                 self._silent_at[node] = now
 
     def _follow_speakers(self) -> None:
+        for node in self._nodes:
+            has_just_left = not _has_speaker(node) and self._speaker_seen_at.get(node) == self._followed_at
+            if has_just_left:
+                self._left_at[node] = self._world.now
+                self._running_when_left[node] = list(filter(_has_speaker, self._nodes))
+        self._followed_at = self._world.now
         for node in filter(_has_speaker, self._nodes):
             self._speaker_seen_at[node] = self._world.now
             self._last_speaker[node] = node.speaker
@@ -154,10 +179,10 @@ class Causes:
         self._updated_at = self._world.now
         services = self._cluster.services
         for node in self._nodes:
-            if _has_speaker(node):
-                self._carried[node] = {service for service in services if node in self._first_hops(service)}
-            elif not node.powered:
+            if _has_speaker(node) or not node.powered:
                 self._carried[node] = set()
+            if node.powered:
+                self._carried[node] |= {service for service in services if node in self._first_hops(service)}
         for pod in self._cluster.control_plane.pods.values():
             if pod.deleted:
                 self._deleted_at.setdefault(pod, self._time.kubernetes)
@@ -165,6 +190,7 @@ class Causes:
         for service in services:
             current = [*self._from_pods(service, serving), *self._from_nodes(service)]
             self._record(self._spans[service], current)
+        self._were_endpoints = {pod for pod in self._cluster.control_plane.pods.values() if pod.ready_in_api}
 
     def _record(self, spans: dict[tuple[Cause, object], _Span], current: list[tuple[Cause, object]]) -> None:
         for key in current:
@@ -180,6 +206,14 @@ class Causes:
     def _is_alive(self, node: Node) -> bool:
         switch = self._cluster.switch
         return switch.connects(switch.outsiders["client"], node)
+
+    def can_avoid_dead_pods(self) -> bool:
+        """It takes a majority of speakers to mark Pods. Steering takes half of the nodes, and a speaker on each of those."""
+        alive = list(filter(self._is_alive, self._nodes))
+        running = list(filter(_has_speaker, alive))
+        can_mark = 2 * len(running) > len(self._nodes)
+        can_steer = running == alive and 2 * len(alive) >= len(self._nodes)
+        return can_mark or can_steer
 
     def _is_partitioned(self) -> bool:
         alive = list(filter(self._is_alive, self._nodes))
@@ -209,15 +243,18 @@ class Causes:
             yield Cause.NO_POD, None
             return
         sharers = self._cluster.services_on(service.ip.host)
-        common = set.intersection(*(_best_nodes(serving[sharer]) for sharer in sharers if serving[sharer]))
-        if not common:
+        common = _common_nodes(serving[sharer] for sharer in sharers)
+        common_with_new_pods = _common_nodes(self._able_since[sharer] for sharer in sharers)
+        has_only_new_pods = any(self._able_since[sharer] and not serving[sharer] for sharer in sharers)
+        if not common or not common_with_new_pods or has_only_new_pods:
             yield Cause.NO_COMMON_NODE, None
-        elif not any(node.kubelet.shutting_down for node in common):
+        elif not any(node.kubelet.shutting_down for node in self._nodes):
             self._only_node[service] = next(iter(common)) if len(common) == 1 else None
         yield from self._from_only_speaker(service, common, {node for node, _ in serving[service]})
         has_lasting_pod = any(not pod.deleted for _, pod in serving[service])
         for pod in self._cluster.control_plane.pods_of(service.workload):
-            if pod.ready_in_api and (cause := self._cause_of(pod, has_successor=has_lasting_pod)):
+            is_endpoint = pod.ready_in_api or pod in self._were_endpoints
+            if is_endpoint and (cause := self._cause_of(pod, has_successor=has_lasting_pod)):
                 yield cause, pod
                 if cause is Cause.STOPPED_POD and pod.node is self._only_node.get(service):
                     yield Cause.ONLY_NODE_SHUTS_DOWN, pod
@@ -253,25 +290,35 @@ class Causes:
         away_s = self._world.now - self._speaker_seen_at[node]
         is_shared = len(self._cluster.services_on(service.ip.host)) > 1
         if service.pool.router is not None:
-            was_stopped = speaker.terminated and not speaker.pod.deleted
-            is_known = not is_shared or self._has_free_stand_in(FIRST)  # Otherwise the others advertise for their Services.
+            was_stopped = speaker.terminated and not speaker.is_replaced
+            is_member = self._has_stand_in(node, FIRST) if speaker.terminated else away_s < CRASH_MAX_S
+            is_known = not is_shared or is_member  # Otherwise the others advertise for their Services.
             return is_known and not was_stopped and away_s < RESTART_MAX_S
         if not speaker.terminated:
             return away_s < CRASH_MAX_S
-        return self._has_free_stand_in(service.pool.network) and away_s < RESTART_MAX_S
+        return self._has_stand_in(node, service.pool.network) and away_s < RESTART_MAX_S
 
-    def _has_free_stand_in(self, network: Network) -> bool:
-        """A speaker stands in for one node at a time."""
-        nodes = [node for node in self._nodes if node.powered and network in node.networks]
-        return 2 * sum(map(_has_speaker, nodes)) >= len(nodes)
+    def _has_stand_in(self, node: Node, network: Network) -> bool:
+        """A speaker stands in for one node at a time, and only for as long as it runs and reaches that node."""
+        nodes = [other for other in self._nodes if other.powered and network in other.networks]
+        since = self._speaker_seen_at[node]
+        another_has_left = any(at > since for other, at in self._left_at.items() if other is not node)
+        was_unreachable = any(at > since for at in self._silent_at.values())
+        if another_has_left or was_unreachable:
+            return False
+        running = [other for other in nodes if other in self._running_when_left.get(node, nodes)]
+        return 2 * len(running) >= len(nodes)
 
     # Faults of nodes and of the network.
 
     def _from_nodes(self, service: Service) -> Iterator[tuple[Cause, object]]:
         router = service.pool.router
+        shares_ip = len(self._cluster.services_on(service.ip.host)) > 1
         for node in self._nodes:
             if node.paused:
                 yield Cause.PAUSE, node
+            if node.paused and shares_ip:
+                yield Cause.SHARED_IP_IN_PAUSE, node
             if not self._is_alive(node) and not _has_shut_down(node):
                 yield Cause.DEAD_NODE, node
             if service.pool.network is SECOND and node.dead_links:
@@ -305,7 +352,11 @@ class Causes:
         return has_wrong_route or pods != self._pods_at_last_session[service, node]
 
 
-def _best_nodes(ways: list[tuple[Node, Pod]]) -> set[Node]:
+def _common_nodes(ways_by_service: Iterable[Collection[tuple[Node, Pod]]]) -> set[Node]:
+    return set.intersection(*(_best_nodes(ways) for ways in ways_by_service if ways))
+
+
+def _best_nodes(ways: Collection[tuple[Node, Pod]]) -> set[Node]:
     """Return the nodes that lead to a Pod which is not terminating; if there are none, all."""
     lasting = {node for node, pod in ways if not pod.deleted}
     return lasting or {node for node, _ in ways}

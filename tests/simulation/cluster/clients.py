@@ -39,6 +39,8 @@ OPEN_FOR_GOOD: Final = 4
 GIVE_UP_S: Final = 15.0
 UDP_TIMEOUT_S: Final = 30.0
 REPLY_S: Final = 0.005
+LATE_REPLY_S: Final = 0.35
+"""It ends before the next host asks. Linux asks again only after a second."""
 NEIGHBOR_TIMEOUT_S: Final = 38.0
 """How long Linux keeps using a MAC address that nothing confirms."""
 DNS_PORT: Final = 53
@@ -68,6 +70,8 @@ class Connection:
 
 class Observer(Protocol):
     def before_requests(self) -> None: ...
+
+    def expects_answer(self, service: Service) -> bool: ...
 
     def failed(self, service: Service, traffic: Traffic, flow: Flow, trip: Trip) -> None: ...
 
@@ -126,7 +130,14 @@ class Clients:
         if service.pool.router is None and step % NEW_CLIENT_EVERY == 0:
             packet = self._new_packet(service, "new client")
             self.ask(packet.flow.address, service.pool.network)
-            self._world.after(REPLY_S, self._request, service, packet, Traffic.NEW_CLIENT)
+            self._world.after(REPLY_S, self._request_after_reply, service, packet)
+
+    def _request_after_reply(self, service: Service, packet: Packet) -> None:
+        """A speaker may answer late, and a host waits for that."""
+        ip = packet.flow.address
+        is_unanswered = self._is_in_use(service, ip) and not self._replies[ip]
+        is_late = is_unanswered and self.observer is not None and self.observer.expects_answer(service)
+        self._world.after(LATE_REPLY_S if is_late else 0, self._request, service, packet, Traffic.NEW_CLIENT)
 
     # ARP and NDP.
 

@@ -61,6 +61,8 @@ class SpeakerContainer:
         self.pod = pod
         self.process = place.process
         self.terminated = False
+        self.is_replaced = False
+        """Whether it got SIGTERM because its Pod was deleted."""
         self.speaker: Speaker | None = None
         self._world = place.world
         self._stop = asyncio.Event()
@@ -122,6 +124,7 @@ class SpeakerContainer:
         return not self.process.closed and not self._not_ready()
 
     def terminate(self) -> None:
+        self.is_replaced |= self.pod.deleted and not self.terminated
         self.terminated = True
         self._world.note(self.process.name, "gets SIGTERM")
         self._stop.set()

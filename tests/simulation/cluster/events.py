@@ -11,7 +11,6 @@ from tests.simulation.cluster.cluster import Cluster
 from tests.simulation.cluster.containers import SpeakerContainer
 from tests.simulation.cluster.control_plane import NODES
 from tests.simulation.cluster.kubelet import GRACE_S
-from tests.simulation.cluster.node import Node
 from tests.simulation.cluster.plan import DRAIN_AFTER_S, SECOND
 from tests.simulation.cluster.pods import SPEAKER
 from tests.simulation.cluster.story import Event
@@ -26,7 +25,6 @@ class Player:
         self._world = cluster.world
         self._control_plane = cluster.control_plane
         self._nodes = cluster.nodes
-        self._in_maintenance: list[Node] = []
 
     async def play(self, event: Event) -> None:
         """Begin an event now, and return when it has ended."""
@@ -121,9 +119,9 @@ class Player:
     async def _maintain(self, event: story.Maintain) -> None:
         await self._api()
         node = self._nodes[event.node]
-        if node in self._in_maintenance:
+        if node.in_maintenance:
             return
-        self._in_maintenance.append(node)
+        node.in_maintenance = True
         self._cluster.api.patch(f"{NODES}/{node}", plan.maintenance_patch(on=True))
         if event.drain:
             await asyncio.sleep(DRAIN_AFTER_S)
@@ -136,7 +134,7 @@ class Player:
         if event.drain:
             self._control_plane.cordoned.remove(node)
         self._cluster.api.patch(f"{NODES}/{node}", plan.maintenance_patch(on=False))
-        self._in_maintenance.remove(node)
+        node.in_maintenance = False
         self._world.note("END OF", str(event))
 
     @_play.register

@@ -82,6 +82,7 @@ class Node(Host):
         self.speaker_delay_s = 0.0
         """How much longer the next start of a speaker takes."""
         self.watch_stalls = 0
+        self.in_maintenance = False
         """How many reasons there are for its speaker's watches to deliver nothing."""
         self._world = world
         self._processes: list[Process] = []

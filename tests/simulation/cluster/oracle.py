@@ -58,6 +58,8 @@ class Outcome:
     broken: Counter[str] = field(default_factory=Counter)
     """Connections whose node and Pod still ran."""
     broken_without_steering: Counter[str] = field(default_factory=Counter)
+    rehashed: set[str] = field(default_factory=set)
+    """The Services for which a router has changed its choice of nodes. Whether that breaks a connection depends on its hash."""
     exceptions: Counter[str] = field(default_factory=Counter)
     """How many losses each row of the table has allowed."""
     timeline: list[Line] = field(default_factory=list)
@@ -77,12 +79,21 @@ class Oracle:
         self._world = cluster.world
         self._began_at = cluster.world.now
         self._outcome = outcome
+        self._clients = clients
+        routed = [service for service in cluster.services if service.pool.router is not None]
+        self._next_hops = {service: clients.first_hops(service, service.addresses[0]) for service in routed}
         self._causes = Causes(cluster, clients)
         self._can_steer = cluster.layout.recommended and cluster.layout.proxy_health_port
         self._noted_at: dict[tuple[Service, str], float] = {}
 
     def before_requests(self) -> None:
         self._causes.observe()
+        for service, before in self._next_hops.items():
+            if self._clients.first_hops(service, service.addresses[0]) != before:
+                self._outcome.rehashed.add(service.name)
+
+    def expects_answer(self, service: Service) -> bool:
+        return self._causes.exception(service, self._cell(service, Traffic.NEW_CLIENT)) is None
 
     def failed(self, service: Service, traffic: Traffic, flow: Flow, trip: Trip) -> None:
         is_new_client = traffic is Traffic.NEW_CLIENT
@@ -108,7 +119,9 @@ class Oracle:
         self._judge(service, "connection breaks", str(connection), trip, allowed_by)
 
     def _cell(self, service: Service, traffic: Traffic) -> Cell:
-        return Cell(MODES[service.ip.mode], service.ip.policy, self._can_steer, traffic)
+        is_recommended = self._can_steer and self._causes.can_avoid_dead_pods()
+        shares_ip = len(service.ip.workloads) > 1
+        return Cell(MODES[service.ip.mode], service.ip.policy, is_recommended, traffic, shares_ip)
 
     def _is_steered(self, service: Service) -> bool:
         if service.pool.router is None:
@@ -146,5 +159,5 @@ def compare(recommended: Outcome, default: Outcome) -> Iterator[tuple[str, str, 
         if lost_s > default_s + PAUSE_MAX_S:
             yield "the recommended install loses more requests", f"{service}: {lost_s:.1f} s against {default_s:.1f} s", service
     for service, broken in recommended.broken_without_steering.items():
-        if not default.broken[service]:
+        if not default.broken[service] and service not in default.rehashed:
             yield "the recommended install breaks more connections", f"{service}: {broken} against none", service

@@ -110,9 +110,12 @@ def advertisement(mode: str, layout: Layout, without: Collection[str] = ()) -> D
 
 
 def _peers_of(mode: str, layout: Layout) -> list[str]:
-    """With a router on each network, a pool is advertised to both. Its clients use only that of its mode."""
+    """If all nodes reach both routers, a pool is advertised to both. Its clients use only that of its mode.
+
+    Otherwise only `peers` can tell a speaker that the clients need a router which some nodes lack.
+    """
     modes = [mode]
-    if layout.second_network and OTHER_ROUTER[mode] in modes_of(layout):
+    if len(layout.second_network) == layout.nodes and OTHER_ROUTER[mode] in modes_of(layout):
         modes.append(OTHER_ROUTER[mode])
     return [MODES[name].peer.name for name in modes]
 

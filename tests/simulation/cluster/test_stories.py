@@ -15,6 +15,7 @@ SEEDS = range(24)
 
 # The stored story that looks like the same fault. Remove a seed when its fault is fixed.
 FAILING_SEEDS = {
+    1: "returning-node-sends-an-outdated-route",
     15: "partition-marks-a-serving-pod",
     17: "update-in-a-partition-routes-to-a-stopped-pod",
     20: "share-moves-to-a-node-without-speaker",

@@ -1,18 +1,34 @@
-about: In a partition, a node's Pod is marked as not ready while the node still answers for the IP.
+about: In a partition, a node takes an IP, and then its Pod is marked as not ready.
 fails_with: 'layer 2 request fails: the node has no endpoint'
-seed: 144
+seed: 32154
 layout:
   nodes: 3
   recommended: true
   ips:
-  - host: 94
+  - host: 78
     mode: layer2
     policy: Local
     workloads: [dns]
-  mail_on: n2
-  web_on: [n1, n2]
+  - host: 95
+    mode: layer2
+    policy: Cluster
+    workloads: [mail, dns]
+  - host: 126
+    mode: layer2
+    policy: Cluster
+    workloads: [mail, dns]
+  - host: 76
+    mode: layer2
+    policy: Local
+    workloads: [dns]
+  - host: 115
+    mode: layer2
+    policy: Local
+    workloads: [dns]
+  mail_on: n3
+  web_on: [n2, n3]
 events:
 - event: Partition
   at: 0.0
-  nodes: [n3]
-  seconds: 9.4
+  nodes: [n2]
+  seconds: 6.3

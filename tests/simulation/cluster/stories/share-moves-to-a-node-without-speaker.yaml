@@ -1,5 +1,5 @@
-about: With direct server return, a node is deselected while another node's speaker is away. That node gets buckets, and resets their
-  connections.
+about: With direct server return, a speaker is away for over a minute, so others take its share. Its rules still claim it after a
+  rehash.
 fails_with: 'BGP connection breaks: reaches a node that does not have it'
 seed: 20
 layout:

@@ -1,5 +1,4 @@
-about: With direct server return, a Pod crashes and restarts. A request is forwarded to its node while kube-proxy there has no endpoint.
-fails_with: 'BGP request fails: the node has no endpoint'
+about: With direct server return, a Pod crashes and restarts, and kube-proxy on its node lags.
 seed: 100
 layout:
   nodes: 3

@@ -1,5 +1,4 @@
-about: A node pauses for under a second. A shared IP moves to a node that serves only one of its Services.
-fails_with: 'layer 2 request fails: the node has no endpoint'
+about: The only node that serves a whole shared IP pauses for under a second.
 seed: 124
 layout:
   nodes: 3

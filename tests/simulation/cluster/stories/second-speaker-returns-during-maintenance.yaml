@@ -1,5 +1,4 @@
-about: Two speakers are replaced and the IP's node goes into maintenance. When the second speaker returns, a packet misses its node.
-fails_with: 'layer 2 connection breaks: reaches a node that does not have it'
+about: Two speakers are replaced, and the IP's node goes into maintenance before the second returns.
 seed: 20204
 layout:
   nodes: 3

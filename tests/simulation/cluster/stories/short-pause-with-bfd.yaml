@@ -1,5 +1,4 @@
-about: A node with BFD pauses for under a second. The recommended install breaks connections that the default one keeps.
-fails_with: the recommended install breaks more connections
+about: A node with BFD pauses for under a second.
 seed: 47
 layout:
   nodes: 3

@@ -1,5 +1,4 @@
-about: A node whose speaker is stopped goes into maintenance. The others expect it to shut down, and stop forwarding its UDP flows.
-fails_with: 'layer 2 connection breaks: reaches a node that does not have it'
+about: A node whose speaker is stopped goes into maintenance, while UDP flows drain there.
 seed: 20061
 layout:
   nodes: 3

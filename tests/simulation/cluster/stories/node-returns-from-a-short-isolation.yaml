@@ -1,5 +1,4 @@
-about: A node returns from isolation, and takes an IP while its Pods are still marked as not ready.
-fails_with: 'layer 2 request fails: the node has no endpoint'
+about: A node with Pods of a Local Service returns from a short isolation.
 seed: 98
 layout:
   nodes: 3

@@ -1,5 +1,4 @@
-about: In a partition, the side that serves only one Service of a shared IP announces it too.
-fails_with: 'layer 2 request fails: the node has no endpoint'
+about: In a partition, one side serves only one Service of a shared IP.
 seed: 113
 layout:
   nodes: 2
