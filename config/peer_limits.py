@@ -53,12 +53,14 @@ def refusal(peer: Peer) -> Finding | None:
 def _address_refusal(peer: Peer) -> Finding | None:
     address = peer.address
     # IPv4 link-local addresses need no interface. Hosting providers give them to their routers.
-    if address is not None and address.version == 6 and address.is_link_local and not peer.vrf:
+    needs_interface = address is not None and address.version == 6 and address.is_link_local
+    if needs_interface and not peer.vrf:  # The session of a peer in a VRF is bound to that device.
         message = f"{address} is link-local and requires an interface"
         return Finding("spec.peerAddress", "link-local", message, "set interface instead of peerAddress", str(address))
-    version = 6 if address is None else address.version
+    # A peer without an address is unnumbered: it is reached at its IPv6 link-local address.
+    peer_version = 6 if address is None else address.version
     source = peer.source_address
-    if source is not None and source.version != version:
+    if source is not None and source.version != peer_version:
         message = f"{source} is not in the same IP family as the peer address {address or 'on an unnumbered link'}"
         return Finding("spec.sourceAddress", "family", message, "set an address of the same IP family", str(source))
     if peer.router_id is not None and peer.router_id.version != 4:

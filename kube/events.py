@@ -104,6 +104,7 @@ class Correlator:
         self._waiting = 0
         self._stored: OrderedDict[Occurrence, StoredEvent] = OrderedDict()
         self._buckets: OrderedDict[Subject, tuple[float, float]] = OrderedDict()
+        """Each object's tokens, and when they were counted."""
         self._in_flight: set[Subject] = set()
 
     def __len__(self) -> int:
@@ -123,7 +124,8 @@ class Correlator:
         queued[occurrence] = PendingEvent(occurrence, 1, at, at, resource_version)
         self._waiting += 1
         if self._waiting > self._queue_limit:
-            self._pop(next(iter(self._queue)))
+            oldest_subject = next(iter(self._queue))
+            self._pop(oldest_subject)
             self.dropped += 1
 
     def take(self, subject: Subject | None = None) -> PendingEvent | None:
@@ -180,8 +182,9 @@ class Correlator:
 
     def _take_token(self, occurrence: Occurrence, now: float) -> bool:
         """Take a token from the object's bucket; return whether there was one."""
-        tokens, since = self._buckets.get(occurrence.subject, (float(BURST), now))
-        tokens = min(float(BURST), tokens + (now - since) / REFILL_S)
+        tokens, counted_at = self._buckets.get(occurrence.subject, (float(BURST), now))
+        refilled = (now - counted_at) / REFILL_S
+        tokens = min(float(BURST), tokens + refilled)
         allowed = tokens >= 1.0
         if allowed:
             tokens -= 1.0
@@ -219,6 +222,7 @@ class EventRecorder:
         self._wall_clock = wall_clock
         self._clock = clock
         self._current: dict[Subject, PendingEvent] = {}
+        """The Event in flight for each object. It stays here after a failed attempt, so that the retry sends the same one."""
         self._worker: Worker[Subject] = Worker(client, self._write, limits, log=log, failure_event="")
         self.run = self._worker.run
         self._logged_causes: set[str] = set()
@@ -253,8 +257,10 @@ class EventRecorder:
         try:
             stored = await self._send(pending, tries)
         except KubeError as error:
-            if not isinstance(error, NotFound | Invalid) and tries + 1 < MAX_ATTEMPTS:
-                raise
+            is_hopeless = isinstance(error, NotFound | Invalid)
+            has_attempts_left = tries + 1 < MAX_ATTEMPTS
+            if has_attempts_left and not is_hopeless:
+                raise  # The worker calls again after a backoff.
             self._give_up(pending, error)
         else:
             self.correlator.written(pending, stored)

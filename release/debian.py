@@ -23,6 +23,7 @@ from release.files import DIRECTORY, File, Tree, cached_dir, file_lock
 WANTED: Final = (
     "base-files", "ca-certificates", "conntrack", "libgcc-s1", "libpython3-stdlib", "nftables", "python3-minimal", "util-linux",
 )  # fmt: skip
+"""The packages that apt is asked for. Of their dependencies, only those that match NEEDED or LIBRARY are downloaded."""
 NEEDED: Final = re.compile(
     r"base-files|ca-certificates|conntrack|libgcc-s1|nftables|util-linux|python3[.\d]*-minimal|libpython3\.\d+-(minimal|stdlib)"
 )
@@ -33,11 +34,20 @@ LISTS_MAX_AGE_S: Final = 3600.0
 
 _MODULES: Final = "_curses|_curses_panel|_dbm|_crypt|nis|ossaudiodev|readline|audioop|_test|_xx|xx"
 UNUSED: Final = re.compile(
+    # Shared data, except certificates and licenses.
     r"usr/share/(?!ca-certificates/|common-licenses/|doc/[^/]+/copyright$)"
+    # Parts of Python's standard library.
     r"|usr/lib/python3[^/]*/(test|idlelib|lib2to3|ensurepip|distutils|pydoc_data|tkinter|turtledemo|unittest/test|curses|config-)"
     rf"|usr/lib/python3[^/]*/lib-dynload/({_MODULES})"
+    # Plugins of glibc and OpenSSL.
     r"|usr/lib/[^/]+/(gconv|audit|engines-3|ossl-modules/legacy)"
-    r"|usr/libexec/|usr/lib/(mime|valgrind|systemd|udev|init)|etc/(?!os-release|debian_version|ld\.so)|usr/s?bin/(?!python3|(setpriv|nft|conntrack)$)"
+    # Helpers and system integration.
+    r"|usr/libexec/|usr/lib/(mime|valgrind|systemd|udev|init)"
+    # Configuration, except the distribution's identity and the dynamic linker's.
+    r"|etc/(?!os-release|debian_version|ld\.so)"
+    # Programs, except the four that the image runs.
+    r"|usr/s?bin/(?!python3|(setpriv|nft|conntrack)$)"
+    # Everything below the other top-level directories.
     r"|(boot|dev|home|media|mnt|opt|proc|root|run|srv|sys|tmp|var)/"
 )
 """Paths that nothing in the image reads."""
@@ -67,15 +77,19 @@ def packages(architecture: str, folder: Path, *, sources: Path | None = None) ->
             stamp.touch()
         plan = _run("apt-get", "install", "--simulate", "--quiet", *WANTED, environment=environment).decode()
     # A line of the plan is like "Inst libc6:arm64 (2.36-9 Debian:12/stable [arm64])".
-    installations = [line for line in plan.splitlines() if line.startswith("Inst ")]
-    planned = {re.split("[ :]", line)[1]: line for line in installations}
-    chosen = [line for name, line in planned.items() if _may_be_needed(name)]
+    line_by_package: dict[str, str] = {}
+    for line in plan.splitlines():
+        if line.startswith("Inst "):
+            name_without_architecture = re.split("[ :]", line)[1]
+            line_by_package[name_without_architecture] = line
+    chosen_lines = [line for name, line in line_by_package.items() if _may_be_needed(name)]
 
     def download(to: Path) -> None:
-        names = [line.split()[1] for line in chosen]
+        names = [line.split()[1] for line in chosen_lines]
         _run("apt-get", "download", "--quiet=2", *names, environment=environment, at=to)
 
-    archives = cached_dir(folder, "archives", "\n".join(chosen).encode(), download)
+    cache_key = "\n".join(chosen_lines).encode()  # The lines have the versions, so an update causes a new download.
+    archives = cached_dir(folder, "archives", cache_key, download)
     available = {_package(archive): _files(archive) for archive in sorted(archives.glob("*.deb"))}
     return _with_libraries(available)
 

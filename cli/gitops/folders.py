@@ -62,11 +62,14 @@ def files(path: Path, *, recursive: bool) -> list[File]:
     if not path.is_dir():
         return [File(path, named=True)]
     included: set[Path] = set()
-    collected = list(_folder(File(path), included, set()))
+    collected = list(_folder(File(path), included, visited=set()))
     if not recursive:
         return collected
     # All folders are read first, because only then is it known which of them some kustomization includes.
-    units = {folder: list(_folder(File(folder, unit=str(folder)), included, set())) for folder in _subfolders(path)}
+    units: dict[Path, list[File]] = {}
+    for folder in _subfolders(path):
+        top_of_unit = File(folder, unit=str(folder))
+        units[folder] = list(_folder(top_of_unit, included, visited=set()))
     for folder, members in units.items():
         if real(folder) in included:
             continue
@@ -96,17 +99,19 @@ def _folder(parent: File, included: set[Path], visited: set[tuple[Path, str]]) -
     folder = parent.path
     path, kustomization = _kustomization(folder)
     if path is None:
-        candidates = (
-            entry for entry in sorted(folder.iterdir()) if entry.suffix in SUFFIXES | TEMPLATE_SUFFIXES | PROGRAM_SUFFIXES
-        )
-        yield from (replace(parent, path=entry) for entry in candidates if entry.is_file())
+        relevant_suffixes = SUFFIXES | TEMPLATE_SUFFIXES | PROGRAM_SUFFIXES
+        for entry in sorted(folder.iterdir()):
+            if entry.suffix in relevant_suffixes and entry.is_file():
+                yield replace(parent, path=entry)
         return
     visit = (real(path), parent.namespace)
-    if real(path) in parent.via or visit in visited:
+    includes_itself = real(path) in parent.via
+    if includes_itself or visit in visited:
         return
     visited.add(visit)
     if len(parent.via) > MAX_DEPTH:
         raise OSError(errno.ELOOP, f"kustomizations are nested too deeply: more than {MAX_DEPTH} levels", str(path))
+    # kustomize applies the outer kustomization last, so its namespace wins and its patches come after these.
     file = replace(
         parent,
         path=path,
@@ -114,11 +119,9 @@ def _folder(parent: File, included: set[Path], visited: set[tuple[Path, str]]) -
         patched=(*_patches(folder), *parent.patched),
         via=(*parent.via, real(path)),
     )
-    texts = (value for _, value in walk(kustomization) if isinstance(value, str))
-    mentioned = (text.rpartition("=")[2] for text in texts)  # A generator names a file as KEY=FILE.
-    included.update(real(folder / name) for name in mentioned if Path(name).suffix in SUFFIXES)
+    included.update(_mentioned_files(kustomization, folder))
     if kustomization.keys() & GENERATORS:
-        yield file
+        yield file  # It may hold Helm values.
     unsupported = ", ".join(sorted(map(str, kustomization.keys() - SUPPORTED)))
     if unsupported:
         yield replace(file, left_out=f"not evaluated: {unsupported}; use kubectl kustomize {folder} | lbctl check -")
@@ -133,6 +136,16 @@ def _folder(parent: File, included: set[Path], visited: set[tuple[Path, str]]) -
             yield from _folder(resource, included, visited)
         else:
             yield resource
+
+
+def _mentioned_files(kustomization: Mapping[str, Any], folder: Path) -> Iterator[Path]:
+    """Yield the YAML and JSON files that any field names: resources, but also patches and values."""
+    for _, value in walk(kustomization):
+        if not isinstance(value, str):
+            continue
+        _, _, name = value.rpartition("=")  # A generator names a file as KEY=FILE.
+        if Path(name).suffix in SUFFIXES:
+            yield real(folder / name)
 
 
 def _patches(folder: Path) -> Iterator[patches.Patch]:

@@ -21,12 +21,17 @@ SOURCE_PORT: Final = 17477
 TCP: Final = 6
 UDP: Final = 17
 
+_UDP_CHECKSUM_OFFSET: Final = 6
+_UDP_LENGTH: Final = 12
+"""The header and the hash."""
+
+# By IP version. These offsets count from the start of the Ethernet frame.
 _TTL_OFFSET: Final = {4: 22, 6: 21}
 _PROTOCOL_OFFSET: Final = {4: 23, 6: 20}
 _TRANSPORT_OFFSET: Final = {4: 34, 6: 54}
 _ADDRESS_SIZE: Final = {4: 4, 6: 16}
 _HASH_OFFSET: Final = {TCP: 4, UDP: 8}
-"""The hash is the sequence number of TCP, and the payload of UDP."""
+"""From the start of the transport header. The hash is the sequence number of TCP, and the payload of UDP."""
 
 
 class Sighting(msgspec.Struct, frozen=True):
@@ -43,9 +48,10 @@ def frame(flow: Flow, protocol: int) -> bytes:
     if protocol == TCP:
         return syn.syn_frame(flow, digest, ttl=1)
     ends = flow.source.packed + flow.target.packed
-    datagram = struct.pack("!HHHxxI", flow.source_port, flow.target_port, 12, digest)
-    # This is the checksum for another protocol number. It is wrong, but not 0, which would say that there is none.
-    datagram = ip.with_checksum(datagram, 6, ip.pseudo_header(ends, TCP, datagram), zero=0xFFFF)
+    datagram = struct.pack("!HHHxxI", flow.source_port, flow.target_port, _UDP_LENGTH, digest)
+    # Computing the checksum as if this were TCP makes it wrong. It must not be 0, which would say that there is none.
+    wrong_pseudo_header = ip.pseudo_header(ends, TCP, datagram)
+    datagram = ip.with_checksum(datagram, _UDP_CHECKSUM_OFFSET, wrong_pseudo_header, zero=0xFFFF)
     return flow.target_mac + flow.source_mac + ip.packet(ends, UDP, datagram, ttl=1)
 
 
@@ -60,9 +66,11 @@ def signature(version: int) -> list[tuple[int, int, int]]:
 
 def read(data: bytes, version: int) -> Sighting | None:
     """Return what a frame with the signature() shows; None if it is neither TCP nor UDP."""
-    hash_offset = _HASH_OFFSET.get(data[_PROTOCOL_OFFSET[version]])
+    protocol = data[_PROTOCOL_OFFSET[version]]
+    hash_offset = _HASH_OFFSET.get(protocol)
     if hash_offset is None:
         return None
+    # In both IP versions, the header ends with the source and destination addresses.
     header_end = _TRANSPORT_OFFSET[version]
     size = _ADDRESS_SIZE[version]
     source = data[header_end - 2 * size : header_end - size]

@@ -39,11 +39,13 @@ class SplitBrainGuard:
         self._lost_address = ""
         self._watched: dict[IPAddress, frozenset[InterfaceName]] = {}
         self._results: dict[IPAddress, ProbeState | bytes] = {}
+        """For each probed IP, the MAC address that answers for it, or FREE."""
         self._timer = Timer(self._reprobe)
 
     def update(self, speakers: Speakers) -> bool:
         """Set the speakers that could not be joined; return whether they have changed."""
-        before, self._lost_address = self.unreached, speakers.lost_address
+        before = self.unreached
+        self._lost_address = speakers.lost_address
         nodes = ", ".join(sorted(speakers.unreached)[:NAMED_MAX])
         cause = speakers.lost_address or "check the memberlist TCP port and key"
         self.unreached = f"cannot join the speakers on {nodes} ({cause})" if nodes else ""
@@ -51,8 +53,12 @@ class SplitBrainGuard:
 
     def result(self, address: IPAddress, *, answering: bool) -> ProbeState | bytes:
         """Return the probe result for an IP. Until it has one, a node keeps its IPs, unless it has lost its own address."""
-        assumed = ProbeState.FREE if answering and not self._lost_address else ProbeState.PENDING
-        return self._results.get(address, assumed) if self.unreached else ProbeState.FREE
+        if not self.unreached:
+            return ProbeState.FREE
+        if address in self._results:
+            return self._results[address]
+        keeps_ip_meanwhile = answering and not self._lost_address
+        return ProbeState.FREE if keeps_ip_meanwhile else ProbeState.PENDING
 
     def keep_probing(self, address: IPAddress, interfaces: frozenset[InterfaceName]) -> None:
         """Keep probing an IP on these interfaces; with none, stop."""
@@ -60,7 +66,8 @@ class SplitBrainGuard:
             if address not in self._watched:
                 self._prober.probe(address, interfaces)
             self._watched[address] = interfaces
-        elif self._watched.pop(address, None):
+        elif address in self._watched:
+            del self._watched[address]
             self._results.pop(address, None)
             self._prober.cancel(address)
 
@@ -70,7 +77,8 @@ class SplitBrainGuard:
         self._prober.close()
 
     def _on_result(self, result: ProbeResult) -> None:
-        owner = min((one.mac for one in result.replies), default=ProbeState.FREE)
+        macs = [reply.mac for reply in result.replies]
+        owner = min(macs, default=ProbeState.FREE)  # The lowest, so that the order of the replies changes nothing.
         if owner != self._results.get(result.address):
             self._results[result.address] = owner
             self._on_change(result.address)
@@ -79,5 +87,6 @@ class SplitBrainGuard:
     def _reprobe(self) -> None:
         """Probe the next few IPs in rotation."""
         for address in list(islice(self._watched, REPROBE_BATCH)):
-            interfaces = self._watched[address] = self._watched.pop(address)
+            interfaces = self._watched.pop(address)
+            self._watched[address] = interfaces  # Moves it to the end of the rotation.
             self._prober.probe(address, interfaces)

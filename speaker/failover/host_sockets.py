@@ -78,15 +78,27 @@ def _echo_request(version: int, identifier: int) -> bytes:
 
 
 def _has_reply(sock: socket.socket, host: IPAddress, identifier: int) -> bool:
-    """A raw socket also holds the ICMP that other hosts sent between its creation and its connect()."""
-    suffix = struct.pack("!Hxx", identifier) if identifier else b""
     try:
-        while sock.type == socket.SOCK_RAW:  # An empty socket ends the loop with an error.
-            packet, (sender, *_) = sock.recvfrom(128)
-            from_host = socket.inet_pton(sock.family, sender) == host.packed
-            if from_host and packet.endswith(suffix):
-                return True
+        if sock.type == socket.SOCK_RAW:
+            _read_until_reply(sock, host, identifier)
+            return True
         refused = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == errno.ECONNREFUSED
         return refused or bool(sock.getpeername())  # getpeername() fails unless the connection was accepted.
     except OSError:
         return False
+
+
+def _read_until_reply(sock: socket.socket, host: IPAddress, identifier: int) -> None:
+    """Read a raw socket up to the host's reply.
+
+    Raises:
+        OSError: the socket is empty, and the reply was not in it.
+    """
+    # Our echoes have no payload, so a reply ends with the identifier and the sequence number 0.
+    expected_end = struct.pack("!Hxx", identifier) if identifier else b""
+    while True:
+        packet, (sender, *_) = sock.recvfrom(128)
+        # The socket also holds the ICMP that other hosts sent between its creation and its connect().
+        from_host = socket.inet_pton(sock.family, sender) == host.packed
+        if from_host and packet.endswith(expected_end):
+            return

@@ -50,6 +50,7 @@ class Hosts:
         self._wake = asyncio.Event()
         self._prober = host_probe.HostProber(open_pings)
         self._measuring: set[str] = set()
+        """The members whose late reply is being awaited."""
         self._enabled = enabled
         if enabled:
             membership.listeners.append(self._on_event)
@@ -70,11 +71,11 @@ class Hosts:
         return self.watch.alone
 
     def keep(self, needed: Container[str | None]) -> None:
-        """Watch these hosts until a minute after a later call omits them. Others are watched for a minute after their loss."""
+        """Say which lost hosts must stay watched. A watch ends a minute after its host was lost or last needed."""
         self.watch.keep(needed, self._now())
 
     def expect(self, speakers: Mapping[NodeName, IPAddress]) -> None:
-        """After the first join, watch those of these hosts that are no members. Kubernetes takes their Nodes for ready."""
+        """Watch the hosts that may have died before this speaker joined: their Nodes are ready, but they are not members."""
         missing = sorted(speakers.keys() - self.members.keys())
         most_are_missing = len(missing) > 1 + len(self.members)  # Then the fault is probably here.
         if not self._enabled or most_are_missing:
@@ -108,7 +109,8 @@ class Hosts:
                         group.create_task(self._send(effect), name="tell findings")
                         continue
                     group.create_task(self._probe(effect), name="probe host")
-                    if effect.address is None and effect.target.name not in self.answering:
+                    probes_whole_host = effect.address is None
+                    if probes_whole_host and effect.target.name not in self.answering:
                         group.create_task(self._await_late_reply(effect.target), name="await a late reply")
                 for listener in self.listeners:
                     listener()
@@ -133,7 +135,7 @@ class Hosts:
         patience = partial(self._prober.patience, probe.target.name, *control_names)
         state = HostState.UNKNOWN
         try:
-            if probe.address is not None:
+            if probe.address is not None:  # A followed address, which is probed without controls.
                 state = await self._prober.probe([probe.address], (), probe.target.port, lambda: FOLLOW_ROUNDS)
             else:
                 state = await self._compare(probe, patience)
@@ -145,12 +147,20 @@ class Hosts:
             self._wake.set()
 
     async def _compare(self, probe: Probe, patience: Callable[[], int]) -> HostState:
-        """The first control shows that no firewall drops the probes; the last, that this node is not cut off."""
-        first_control = self._addresses(probe.controls[0]) if probe.controls else ()
-        target_probe = self._prober.probe(self._addresses(probe.target), first_control, probe.target.port, patience)
-        control_probes = [self._prober.probe([last.address], (), last.port, patience) for last in probe.controls[-1:]]
+        """Probe a host along with the controls, which are hosts of live members.
+
+        The first control shows that no firewall drops the probes. The last is probed on the memberlist port too,
+        and shows that this node is not cut off.
+        """
+        firewall_control = self._addresses(probe.controls[0]) if probe.controls else ()
+        target_probe = self._prober.probe(self._addresses(probe.target), firewall_control, probe.target.port, patience)
+        control_probes = []
+        if probe.controls:
+            last_control = probe.controls[-1]
+            control_probes.append(self._prober.probe([last_control.address], (), last_control.port, patience))
         state, *control_states = await asyncio.gather(target_probe, *control_probes)
         cut_off = any(control_state is not HostState.ALIVE for control_state in control_states)
+        # UNKNOWN: neither the target nor the first control replied. If the network works, a firewall may be why.
         if state is HostState.UNKNOWN and not cut_off:
             return HostState.UNCONFIRMED
         return state

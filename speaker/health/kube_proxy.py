@@ -16,7 +16,9 @@ LATE_STARTUP_S: Final = 300.0
 OTHER_FAMILY_S: Final = 3.0
 """A starting kube-proxy is healthy once one IP family has its rules, and does not say whether it runs another."""
 DOWN_S: Final = 60.0
+"""How long kube-proxy may be unhealthy, as in a restart, before that is a fault."""
 STUCK_POLLS: Final = 3
+"""How many results in a row must be TIMEOUT or STALE before kube-proxy counts as hung."""
 
 
 class Result(Enum):
@@ -27,6 +29,7 @@ class Result(Enum):
     """The response lists both IP families, as it can since Kubernetes 1.33."""
     NOT_SYNCED = auto()
     STALE = auto()
+    """kube-proxy itself says that its rules are out of date."""
     REFUSED = auto()
     TIMEOUT = auto()
     """The connection was accepted, and then nothing came."""
@@ -63,21 +66,30 @@ class ProxyCheck:
         self.state = KubeProxyState.STARTING
         self.failing = False
         self.seen = False
+        """Whether this node is known to have a kube-proxy that is past its start."""
         self._has_synced = False
         self._good_at = now
+        """When kube-proxy was last synced, or no worse than on the other nodes; at first, when the speaker started."""
         self._starting_until = now
+        """Until then, a kube-proxy that has just started may still lack the rules of its second IP family."""
         self._endpoints = 0
+        """The count of endpoint changes at `_good_at`."""
         self._stuck_polls = 0
 
     def polled(self, result: Result, now: float, *, endpoints: int, works_elsewhere: bool) -> None:
         """Record a result. `endpoints` counts endpoint changes: a hung kube-proxy does harm only after one."""
         if result is Result.BOTH_SYNCED:
-            self._starting_until = now
+            self._starting_until = now  # No further IP family can follow.
             result = Result.SYNCED
         synced = result is Result.SYNCED
         stuck = result in {Result.TIMEOUT, Result.STALE}
-        self._has_synced |= synced
-        self._stuck_polls = self._stuck_polls + 1 if stuck else 0
+        if synced:
+            self._has_synced = True
+        if stuck:
+            self._stuck_polls += 1
+        else:
+            self._stuck_polls = 0
+
         if synced or stuck:
             self.seen = True
         elif result is Result.NOT_SYNCED and not self._has_synced:
@@ -85,9 +97,16 @@ class ProxyCheck:
         if not self.seen:
             self._await_start(result, now, works_elsewhere=works_elsewhere)
             return
-        if works_elsewhere and now < self._starting_until:
+        may_lack_a_family = now < self._starting_until
+        if may_lack_a_family and works_elsewhere:
             return
+
         self.state = KubeProxyState.SYNCED if synced else KubeProxyState.UNKNOWN
+        self._update_failing(result, now, endpoints=endpoints, works_elsewhere=works_elsewhere)
+
+    def _update_failing(self, result: Result, now: float, *, endpoints: int, works_elsewhere: bool) -> None:
+        """Decide whether a kube-proxy that is past its start has a fault. Only a sync clears one."""
+        synced = result is Result.SYNCED
         if synced:
             self.failing = False
         # A failure everywhere is no fault, or the last node to notice it would get all IPs.
@@ -97,8 +116,9 @@ class ProxyCheck:
             if self._has_synced:  # If not, this speaker has just started, and has not heard from the others yet.
                 self._stuck_polls = 0
             return
-        outdated = result is Result.STALE or endpoints != self._endpoints or not self._has_synced
-        hangs = outdated and self._stuck_polls >= STUCK_POLLS
+        endpoints_changed = endpoints != self._endpoints
+        rules_may_be_outdated = result is Result.STALE or endpoints_changed or not self._has_synced
+        hangs = rules_may_be_outdated and self._stuck_polls >= STUCK_POLLS
         down_for_long = now - self._good_at >= DOWN_S
         if hangs or down_for_long:
             self.failing = True

@@ -76,6 +76,7 @@ def encode(report: Report) -> bytes:
 
 
 def _shortened(report: Report) -> Iterator[Report]:
+    """Yield the report, and then ever shorter versions of it."""
     yield report
     report = replace(report, macs={})
     yield report
@@ -128,19 +129,32 @@ def cluster_health(members: Collection[NodeName], reports: Mapping[NodeName, Rep
     for stand_in, report in live.items():
         if report.stands_in_for is None:
             continue
-        node, last = report.stands_in_for
-        if node in live:
-            health[node] = _with_predecessor(health[node], last)
+        node, last_report = report.stands_in_for
+        has_new_speaker = node in live
+        if has_new_speaker:
+            node_health = _with_predecessor(health[node], last_report)
         else:
-            health[node] = replace(health_of(last), bgp=False, stand_in=stand_in)
-        had_all_sessions = last.bgp and not last.peers_down  # Its last report may be from before SIGTERM.
-        keeps_share = (last.bgp_restarting or had_all_sessions) and last.stopping is not Stopping.MAY_SHUT_DOWN
-        health[node] = replace(health[node], bgp_restarting=keeps_share)
+            node_health = replace(health_of(last_report), bgp=False, stand_in=stand_in)
+        health[node] = replace(node_health, bgp_restarting=_keeps_bgp_share(last_report))
     return health
 
 
-def _with_predecessor(health: NodeHealth, last: Report) -> NodeHealth:
-    """A new speaker has not been sent the results of probes yet, and its predecessor's steering rules have stayed."""
-    faults = sorted({*health.faults, *last.faults})
-    steers = max(health.steers, last.steers) if health.steers else Steers.NO
-    return replace(health, faults=tuple(faults), steers=steers, reloads=steers > health.steers)
+def _keeps_bgp_share(last_report: Report) -> bool:
+    """Return whether a node keeps its share of BGP traffic while its speaker restarts."""
+    if last_report.stopping is Stopping.MAY_SHUT_DOWN:
+        return False
+    # The report may be from before SIGTERM, and then does not say `bgp_restarting` yet.
+    had_all_sessions = last_report.bgp and not last_report.peers_down
+    return last_report.bgp_restarting or had_all_sessions
+
+
+def _with_predecessor(health: NodeHealth, last_report: Report) -> NodeHealth:
+    """Return the health of a new speaker, completed with the last report of the one that it replaces."""
+    # The new speaker has not been sent the results of probes yet.
+    faults = sorted({*health.faults, *last_report.faults})
+    # The predecessor's steering rules have stayed. They count unless the new speaker does not steer.
+    steers = Steers.NO
+    if health.steers != Steers.NO:
+        steers = max(health.steers, last_report.steers)
+    uses_old_rules = steers > health.steers
+    return replace(health, faults=tuple(faults), steers=steers, reloads=uses_old_rules)

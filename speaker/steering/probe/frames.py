@@ -25,10 +25,13 @@ PORT: Final = 17475
 BROADCAST: Final = b"\xff" * 6
 MAGIC: Final = b"mlb1"
 BODY_OFFSET: Final = {ETHERTYPE: 14, IP_ETHERTYPE[4]: 42, IP_ETHERTYPE[6]: 62}
+"""By EtherType: the body follows the Ethernet header, and in a PROBE the IP and UDP headers too."""
 ASKED_MAX: Final = 3
 
 EVERY_HOST: Final = {4: ip_address("255.255.255.255"), 6: ip_address("ff02::1")}
 _UDP: Final = 17
+_UDP_HEADER_SIZE: Final = 8
+_UDP_CHECKSUM_OFFSET: Final = 6
 _BODY: Final = struct.Struct(f"!4sBB??QQ{ASKED_MAX}Q")
 
 
@@ -37,7 +40,7 @@ class Kind(IntEnum):
 
     HELLO = 1
     DISCOVER = 2
-    """A HELLO that also all those answer which the sender can reach only by their MAC address."""
+    """A HELLO that also collects MAC addresses: a node answers it unasked if the sender cannot look its MAC address up."""
     HERE = 3
     PROBE = 4
     RECEIVED = 5
@@ -47,7 +50,7 @@ class Frame(msgspec.Struct, frozen=True):
     """`sender` and the nodes that are `asked` to answer are node_id()s. An answer repeats `number`.
 
     `unnumbered` says that the sender has no address of this IP `version` on the link. `arp_flux` says that another of its
-    interfaces may answer ARP for its address there; to release 0.6, that byte is padding.
+    interfaces may answer ARP for its address there. Release 0.6 takes that byte for padding.
     """
 
     destination: bytes
@@ -98,7 +101,8 @@ def decode(data: bytes) -> Frame | None:
 
 def _datagram(version: int, body: bytes) -> bytes:
     ends = FOREIGN[version].packed + EVERY_HOST[version].packed
-    udp = struct.pack("!HHHxx", PORT, PORT, 8 + len(body)) + body
+    udp = struct.pack("!HHHxx", PORT, PORT, _UDP_HEADER_SIZE + len(body)) + body
     pseudo_header = ip.pseudo_header(ends, _UDP, udp)
-    checksummed = ip.with_checksum(udp, 6, pseudo_header, zero=0xFFFF)  # In UDP, 0 means that there is no checksum.
+    # In UDP, 0 means that there is no checksum.
+    checksummed = ip.with_checksum(udp, _UDP_CHECKSUM_OFFSET, pseudo_header, zero=0xFFFF)
     return ip.packet(ends, _UDP, checksummed, ttl=1)
