@@ -113,6 +113,21 @@ def test_power_cut_and_boot_break_only_the_nodes_own_connections(seed):
     simulate(script, seed)
 
 
+def test_a_booted_node_advertises_only_once_its_rules_are_loaded():
+    async def script(controls, connections):
+        node = controls.nodes[0]
+        served = connections.count_on(node)
+        controls.cluster.power_off(node)
+        await asyncio.sleep(12)
+        node.quirks.conntrack_dump_s = 3  # The rules are then later than the BGP session.
+        await controls.start_speaker(node)
+        await keep_connecting(connections, 12)
+        assert len(connections.reset) == served
+        assert connections.count_on(node)
+
+    simulate(script, nodes=3)
+
+
 @pytest.mark.parametrize("seed", range(9) if LONG else [4])  # With seed 4, the node does not notice a short pause.
 @pytest.mark.parametrize("seconds", [1.5, pytest.param(6, marks=system)])
 def test_pause_within_the_hold_time_breaks_no_connection(seed, seconds):
