@@ -70,12 +70,12 @@ class Direction:
             self._timer.cancel()
 
     def _read(self) -> None:
-        due = self._loop.time() + self.delay_s
         for _ in range(READ_BATCH):
             try:
                 frame = os.read(self._source, MAX_FRAME_BYTES)
             except OSError:  # No more frames, or the tap is down.
                 break
+            due = self._loop.time() + self.delay_s  # The frame may have arrived after this batch began.
             if len(self._frames) < MAX_QUEUED_FRAMES:
                 self._frames.append((due, frame))
         self._deliver()
