@@ -90,7 +90,8 @@ def update_rules(services: int) -> Row:
 
     with setns.restoring_namespace():
         setns.check(setns.libc.unshare(setns.CLONE_NEWNET), "create a network namespace")
-        before = ruleset.outline(load((), ruleset.Outline()))
+        empty = ruleset.Outline()
+        before = ruleset.outline(empty, load((), empty))
         began = cpu_s()
         count = sum(map(len, load([dead], before).chains.values()))
         return Row(f"update of the rules, Services: {services}", f"{cpu_s() - began:.2f} s of CPU, {count} rules", "", ())

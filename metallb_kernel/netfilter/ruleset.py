@@ -48,11 +48,14 @@ class Outline(msgspec.Struct, frozen=True):
 
     objects: tuple[tuple[str, str], ...] = ()
     handle: str = ""
+    unused_maps: frozenset[str] = frozenset()
+    """The maps that the last transaction has left for the next one to delete."""
 
 
 def script(kind: Kind, before: Outline, ruleset: Ruleset, *, partial: bool = False) -> str:
     """Return a transaction, given what the table has. It deletes what the ruleset lacks, unless that is `partial`.
 
+    Maps are deleted one transaction later. The kernel empties a deleted map at once, while packets may still be in the old rules.
     It ends with a command that lists a part of the table. nft 1.0.6 then reads no other table, so it survives those of later versions.
     """
     if not ruleset.chains:
@@ -68,13 +71,15 @@ def script(kind: Kind, before: Outline, ruleset: Ruleset, *, partial: bool = Fal
     present = sorted((what, name) for what, name in before.objects if name in wanted[what] or not partial)
     filled = {name for what, name in present if what == "map" and name in ruleset.constant}
     refilled = ruleset.maps.keys() - filled
+    kept = {("map", name) for name in _unused_maps(before, ruleset)}
+    deleted = [(what, name) for what, name in present if name not in wanted[what] and (what, name) not in kept]
 
     lines = [f"add table {kind}"]
     lines += [f"add set {kind} {name} {{ {declaration}; }}" for name, declaration in sets.items()]
     lines += [f"add map {kind} {name} {{ {declaration}; }}" for name, declaration in ruleset.maps.items()]
     # Flushing comes first, because nothing can be deleted while a rule refers to it.
     lines += [f"flush {what} {kind} {name}" for what, name in present if what == "chain" or name in refilled]
-    lines += [f"delete {what} {kind} {name}" for what, name in present if name not in wanted[what]]
+    lines += [f"delete {what} {kind} {name}" for what, name in deleted]
     for name in chains:
         hook = f" {{ {hooks[name]}; }}" if name in hooks else ""
         lines.append(f"add chain {kind} {name}{hook}")
@@ -86,14 +91,21 @@ def script(kind: Kind, before: Outline, ruleset: Ruleset, *, partial: bool = Fal
     return "\n".join((*lines, f"list set {kind} lease", ""))
 
 
-def outline(ruleset: Ruleset) -> Outline:
-    """Return the outline of a table with this content."""
+def outline(before: Outline, ruleset: Ruleset) -> Outline:
+    """Return the outline of a table after script() has replaced its content."""
     if not ruleset.chains:
         return Outline()
     objects = [("chain", name) for name in (*ruleset.chains, "lease")]
     objects += [("set", name) for name in (*ruleset.sets, "lease")]
-    objects += [("map", name) for name in ruleset.maps]
-    return Outline(tuple(objects))
+    unused_maps = _unused_maps(before, ruleset)
+    objects += [("map", name) for name in (*ruleset.maps, *sorted(unused_maps))]
+    return Outline(tuple(objects), unused_maps=unused_maps)
+
+
+def _unused_maps(before: Outline, ruleset: Ruleset) -> frozenset[str]:
+    """Return the maps that the old rules may use, and the new ones do not."""
+    present = frozenset(name for what, name in before.objects if what == "map")
+    return present.difference(before.unused_maps, ruleset.maps)
 
 
 def parse(listing: str) -> Outline:

@@ -59,10 +59,10 @@ class Table:
         async with self._writing:
             if self._expected != Outline() and not rules.chains:  # Removing the table needs its handle.
                 self._expected = None
-            await self._apply(rules, partial=partial)
+            before = await self._apply(rules, partial=partial)
             self.loaded = bool(rules.chains)
             self._sets = rules.sets
-            self._expected = None if partial else ruleset.outline(rules)
+            self._expected = None if partial else ruleset.outline(before, rules)
         if not self.renew() and not self.renew():  # The first may find a datagram from before.
             raise OSError(f"the table {self._kind} does not get the datagrams that renew it")
 
