@@ -72,6 +72,7 @@ class Network:
         self.stack = ExitStack()
         self.by_mac = False
         self.bypass = routes.NO_BYPASS
+        self.absent = frozenset()
 
     def hop(self, node: str) -> routes.Hop:
         return self.devices[node].mac if self.by_mac else self.address(HOSTS[node])
@@ -112,7 +113,8 @@ class Network:
         """Load the rules for these rings, written as strings of node names, as a speaker does."""
         rings = {tuple(ring): buckets for ring, buckets in ({rings: ALL} if isinstance(rings, str) else rings).items()}
         for node in nodes:
-            found = routes.routes(node, rings, self.hop, shared=options.get("shared", False), bypass=self.bypass)
+            shared = options.get("shared", False)
+            found = routes.routes(node, rings, self.hop, shared=shared, bypass=self.bypass, absent=self.absent)
             policies = {self.vip: Policy(((self.devices[node], found),), **{"udp": True, **options})} if found else {}
             with inside(node):
                 await self.tables[node].check(forward_rules.render(policies))

@@ -83,6 +83,48 @@ async def test_connections_and_udp_flows_stay_with_their_node_through_two_moves_
     assert [(await ask(tcp), await ask_udp(udp)) for _, tcp, udp in opened] == [(node, node) for node in "abca"]
 
 
+@pytest.mark.parametrize("noticed_by", ["a", "c", "ac"])
+@both_hops
+async def test_connections_reach_a_node_whose_absence_only_some_speakers_have_noticed(net: Network, noticed_by, by_mac) -> None:
+    net.by_mac = by_mac
+    net.announce("b")
+    tcp, udp = await net.connect(), await net.connect(kind=UDP)
+    assert await ask_udp(udp) == "b"
+    await net.steer("abc", "ac")
+    net.absent = frozenset("b")
+    await net.steer("abc", noticed_by)
+    net.announce("a")
+    assert (await ask(tcp), await ask_udp(udp), await ask_udp(udp, 3000)) == ("b", "b", "b")
+
+
+FLOOD = """
+import socket, sys
+flow = socket.socket(type=socket.SOCK_DGRAM)
+for _ in range(10**8):
+    flow.sendto(b"", (sys.argv[1], 81))
+"""
+
+
+def start_flood(net: Network) -> None:
+    flood = subprocess.Popen(["ip", "netns", "exec", name("client"), sys.executable, "-c", FLOOD, str(net.vip)])
+    net.stack.enter_context(flood)
+    net.stack.callback(flood.kill)
+
+
+async def test_no_packet_escapes_the_rules_while_they_are_replaced(net: Network) -> None:
+    """A packet may still be in the old rules when a commit takes effect. Its bucket is c's throughout."""
+    count("a", "escaped", "udp dport 81")
+    count("c", "arrived", "udp dport 81")
+    await net.steer(THIRDS, "a", shared=True)
+    start_flood(net)
+    await until(lambda: counted("c", "arrived"), "the flood")
+    for bucket in range(1, 256, 3):
+        moved = 1 << bucket
+        await net.steer({"a": THIRDS["a"] | moved, "b": THIRDS["b"] & ~moved, "c": THIRDS["c"]}, "a", shared=True)
+    assert counted("a", "escaped") == 0
+    assert nft("a", "--terse", "list table netdev metallb-py").count("\tmap routes-") <= 2
+
+
 @both_families
 @pytest.mark.parametrize(("ports", "node"), [((80, 443), "a"), ((81, 443), "b")], ids=["listed", "not listed"])
 async def test_a_udp_port_has_its_own_ring(net: Network, ports, node) -> None:

@@ -290,31 +290,40 @@ class _Table:
     def _by_port(self, group: _Group, route: Route, protocol: str, port: str) -> str:
         """Return the verdict of a route, in which some UDP ports may have their own ring. `port` reads the Service's port."""
         default = self._route(group, route, protocol)
-        if protocol != "udp" or not route.port_rings:
+        if protocol != "udp" or not route.by_ports:
             return default
         rules = []
-        for ring in route.port_rings:
-            own_route = replace(route, udp_next=ring.next, udp_size=ring.size)
-            rules.append(f"{port} {literal(ring.ports)} {self._route(group, own_route, protocol)}")
+        for ports, lap in route.by_ports:
+            own_route = replace(route, udp=lap)
+            rules.append(f"{port} {literal(ports)} {self._route(group, own_route, protocol)}")
         return self._chain("by-port", [*rules, default])
 
     def _route(self, group: _Group, route: Route, protocol: str) -> str:
         """Return the verdict for a packet whose connection is not open here."""
-        rules, ttl, shared, search = [], group.family.ttl, group.policy.shared, protocol == "tcp" or group.policy.udp
+        ttl = group.family.ttl
+        shared = group.policy.shared
+        is_tcp = protocol == "tcp"
+        search = is_tcp or group.policy.udp
+        lap = route.tcp if is_tcp else route.udp
         # Every new UDP flow goes round, so just once. TCP has a second lap for closing connections, and allows for views that differ.
-        most = max(RING_MAX, 2 * route.size - 1)
-        following, hops = (route.next, most) if protocol == "tcp" else (route.udp_next, route.udp_size)
-        if route.size and protocol == "tcp":
+        most = max(RING_MAX, 2 * route.tcp.size - 1)
+        hops = most if is_tcp else lap.size
+        rules = []
+        if route.in_ring and is_tcp:
             # A node in the ring takes the new connections that reach it, of a share only if its holder returns them.
             rules.append(f"{_SYN} {ttl} < {TO_HOLDER - 1} accept" if shared and route.holder else f"{_SYN} accept")
         if route.holder is not None and (shared or search):
             rules.append(f"{ttl} >= {TO_HOLDER - 1} {self._pass(group, route.holder, TO_HOLDER)}")
-        if route.size and protocol == "tcp":
+        if route.in_ring and is_tcp:
             # The client may have reused the ports of a closing connection, so the others come first, if they return packets.
-            after_a_lap = f"{ttl} <= {ROUND_THE_RING - route.size}" if following and group.policy.returning else ""
+            after_a_lap = f"{ttl} <= {ROUND_THE_RING - lap.size}" if lap.next and group.policy.returning else ""
             rules.append(f"{after_a_lap} {group.family.fingerprint('tcp')} @closing accept")
-        if following is not None and search:
-            onward = self._pass(group, following, ROUND_THE_RING)
+        if lap.last is not None and search:
+            # The last hop of a lap leads back to its start. So the last node is due one hop earlier, or else at that one.
+            due = [ROUND_THE_RING - done for done in range(hops) if done % lap.size >= lap.size - 2]
+            rules.append(f"{ttl} {literal(due)} {self._pass(group, lap.last, ROUND_THE_RING)}")
+        if lap.next is not None and search:
+            onward = self._pass(group, lap.next, ROUND_THE_RING)
             rules.append(f"{ttl} {ROUND_THE_RING - hops + 1}-{255 if route.holder is None else TO_HOLDER} {onward}")
         if route.holder is not None:
             # Two nodes that take each other for the holder pass a packet to and fro. One that cannot serve it passes it last.
@@ -347,7 +356,9 @@ class _Table:
             for ttl in (TO_HOLDER, ROUND_THE_RING)
         ]
         if direct := {
-            route: self._pass(group, route.holder, TO_HOLDER) for route in routes if route.holder is not None and not route.size
+            route: self._pass(group, route.holder, TO_HOLDER)
+            for route in routes
+            if route.holder is not None and not route.in_ring
         }:
             by_client = self._chain("fragment", self._by_bucket(family.client_byte, find, direct))
             rules.append(f"meta l4proto udp {family.ttl} >= {TO_HOLDER} {by_client}")

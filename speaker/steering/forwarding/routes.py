@@ -33,34 +33,39 @@ class UdpBypass(msgspec.Struct, frozen=True):
 NO_BYPASS: Final = UdpBypass()
 
 
-class PortRing(msgspec.Struct, frozen=True):
-    """The ring of some UDP ports: the node that follows this one, and how many nodes it has."""
+class Lap(msgspec.Struct, frozen=True):
+    """The way round a ring of `size` nodes. `next` follows this node, but a packet that has seen all others goes to `last`."""
 
-    ports: tuple[int, ...]
-    next: Hop | None
-    size: int
+    next: Hop | None = None
+    size: int = 0
+    last: Hop | None = None
 
 
 class Route(msgspec.Struct, frozen=True):
     """Where the packets of some buckets go if this node does not have their connection.
 
-    `holder` is None if they stay here. If this node is in the ring, `size` counts its nodes, and `next` is the one that follows.
-    UDP has a ring of its own, which may leave nodes out. `port_rings` replace it for their ports.
+    `holder` is None if they stay here. If this node is in the ring, they also go round it.
+    UDP has a lap of its own, which may leave nodes out, and which `by_ports` replaces for some ports.
     """
 
     buckets: int
     holder: Hop | None
-    next: Hop | None
-    size: int = 0
-    udp_next: Hop | None = None
-    udp_size: int = 0
-    port_rings: tuple[PortRing, ...] = ()
+    tcp: Lap = Lap()
+    udp: Lap = Lap()
+    by_ports: tuple[tuple[tuple[int, ...], Lap], ...] = ()
+
+    @property
+    def in_ring(self) -> bool:
+        """Whether this node holds or drains the buckets."""
+        return self.tcp.size > 0
 
     @property
     def hops(self) -> list[Hop]:
         """The neighbors that it leads to."""
-        by_port = [ring.next for ring in self.port_rings]
-        return [hop for hop in (self.holder, self.next, self.udp_next, *by_port) if hop is not None]
+        hops = [self.holder]
+        for lap in (self.tcp, self.udp, *dict(self.by_ports).values()):
+            hops += [lap.next, lap.last]
+        return [hop for hop in hops if hop is not None]
 
 
 class Device(msgspec.Struct, frozen=True):
@@ -95,13 +100,13 @@ class Policy(msgspec.Struct, frozen=True):
     def passes_on(self) -> int:
         """The buckets whose packets all go to their holder, because this node is not in their ring."""
         return reduce(
-            or_, (route.buckets for _, routes in self.routes for route in routes if route.holder and not route.size), 0
+            or_, (route.buckets for _, routes in self.routes for route in routes if route.holder and not route.in_ring), 0
         )
 
     @property
     def tracks(self) -> int:
         """The buckets in which the rules must know this node's connections."""
-        return reduce(or_, (route.buckets for _, routes in self.routes for route in routes if route.size), 0)
+        return reduce(or_, (route.buckets for _, routes in self.routes for route in routes if route.in_ring), 0)
 
 
 def device(link: Link, links: Iterable[Link]) -> Device:
@@ -132,48 +137,52 @@ def routes(
     while the IP is `shared`, because all nodes then have rules.
     """
 
-    def following(nodes: Ring, holder: NodeName, bypassed: AbstractSet[NodeName] = frozenset()) -> tuple[Hop | None, int]:
+    def lap(nodes: Ring, holder: NodeName, bypassed: AbstractSet[NodeName] = frozenset()) -> Lap:
         # The holder may drain other buckets, but is never passed by in its own.
         others = [node for node in nodes if node != me and on_link(node) and (node == holder or node not in bypassed)]
-        next_node = _next_in_ring(me, others, holder, absent)
-        return None if next_node is None else on_link(next_node), len(others) + 1
+        return _lap(me, others, holder, absent, on_link)
 
     def route_of(ring: Ring, *, is_joining: bool) -> Route:
         holder = ring[0]
         passes_to_holder = holder != me and (shared or me not in ring or not is_joining)
         to_holder = on_link(holder) if passes_to_holder else None
         if me not in ring:
-            return Route(0, to_holder, None)
+            return Route(0, to_holder)
         proven = ring[1:] if is_joining else ring
-        port_rings = tuple(PortRing(ports, *following(proven, holder, nodes)) for ports, nodes in bypass.by_ports)
-        return Route(0, to_holder, *following(proven, holder), *following(proven, holder, bypass.nodes), port_rings)
+        by_ports = tuple((ports, lap(proven, holder, nodes)) for ports, nodes in bypass.by_ports)
+        return Route(0, to_holder, lap(proven, holder), lap(proven, holder, bypass.nodes), by_ports)
 
     buckets_by_route: dict[Route, int] = defaultdict(int)
     for ring, buckets in sorted(rings.items()):
         for part in filter(None, (buckets & joining, buckets & ~joining)):
             route = route_of(ring, is_joining=bool(part & joining))
             drains_here = me in ring[1:] and on_link(ring[0])
-            if route.holder or route.next or drains_here:
+            if route.holder or route.tcp.next or drains_here:
                 buckets_by_route[route] |= part
     return tuple(replace(route, buckets=buckets) for route, buckets in buckets_by_route.items())
 
 
-def _next_in_ring(me: NodeName, others: Iterable[NodeName], holder: NodeName, absent: AbstractSet[NodeName]) -> NodeName | None:
-    """Return the node that follows this one in the order of the names, on which all views agree.
+def _lap(
+    me: NodeName,
+    others: list[NodeName],
+    holder: NodeName,
+    absent: AbstractSet[NodeName],
+    on_link: Callable[[NodeName], Hop | None],
+) -> Lap:
+    """Return the lap in the order of the names, on which all views agree.
 
-    A node without a speaker has outdated rules or none, so it comes after all other nodes that drain.
+    A node without a speaker has outdated rules or none, so it comes after all other nodes that drain. Speakers notice that at
+    different times. Each one that skips such a node therefore sends it the packet later, and does not rely on another to do so.
     """
-
-    def distance(node: NodeName) -> tuple[bool, NodeName]:
-        return node <= me, node
-
-    in_order = sorted(others, key=distance)
+    size = len(others) + 1
+    if not others:
+        return Lap(None, size)
+    in_order = sorted(others, key=lambda node: (node <= me, node))
     running = [node for node in in_order if node not in absent]
-    absent_draining = [node for node in in_order if node in absent and node != holder]
-    ends_lap = not running or distance(holder) <= distance(running[0])
-    if ends_lap and absent_draining:
-        return absent_draining[0]
-    return next(iter(running or in_order), None)
+    skipped = [node for node in in_order if node in absent and node != holder]
+    following, *_ = running or skipped or in_order
+    last = on_link(skipped[0]) if running and skipped else None
+    return Lap(on_link(following), size, last)
 
 
 def runners_up(world: World, addresses: Iterable[IPAddress], lost: AbstractSet[NodeName]) -> Mapping[IPAddress, list[NodeName]]:

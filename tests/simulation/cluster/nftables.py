@@ -241,6 +241,12 @@ def _ttl_between(low: str, high: str) -> Step:
     return lambda packet, _: packet.ttl in ttls
 
 
+@_expression(rf"{_TTL} {_SET}")
+def _ttl_in(elements: str) -> Step:
+    ttls = frozenset(map(int, _elements(elements)))
+    return lambda packet, _: packet.ttl in ttls
+
+
 @_expression(rf"{_TTL} (?:([<>]=?) )?(\d+)")
 def _ttl_compares(comparison: str | None, text: str) -> Step:
     compare = _COMPARISONS[comparison]

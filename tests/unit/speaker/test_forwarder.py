@@ -25,7 +25,7 @@ from speaker.steering.forwarding.forward_rules import IDLE_S
 from speaker.steering.forwarding.forwarder import Forwarder
 from speaker.steering.forwarding.holds import HOLD_S
 from speaker.steering.forwarding.moves import Holders
-from speaker.steering.forwarding.routes import Route
+from speaker.steering.forwarding.routes import Lap, Route
 from speaker.steering.presence import Presence
 from tests.builders_speaker import ETH0, ETH1, MAC, VIP, a_service, a_world
 
@@ -75,7 +75,7 @@ def udp_service(name: str, ready_on: str, *ports: int):
 def udp_next(node: Node, port: int):
     """Return where a node passes the datagrams of unknown flows to this port."""
     (route,) = node.step()
-    following = next((ring.next for ring in route.port_rings if port in ring.ports), route.udp_next)
+    following = next((lap.next for ports, lap in route.by_ports if port in ports), route.udp.next)
     return following if node.forwarder.loaded[VIP].udp else None
 
 
@@ -94,7 +94,7 @@ def test_an_ip_is_held_until_its_rules_are_loaded_but_not_for_ever() -> None:
     node = after_a_move()
     node.forwarder.step(node.hosts, node.now)
     assert node.forwarder.holds.until == {VIP: node.now + HOLD_S}
-    assert (node.step(), node.forwarder.holds.until) == ([Route(ALL, None, IPS[FIRST], 2, IPS[FIRST], 2)], {})
+    assert (node.step(), node.forwarder.holds.until) == ([Route(ALL, None, Lap(IPS[FIRST], 2), Lap(IPS[FIRST], 2))], {})
     stuck = after_a_move()
     stuck.forwarder.step(stuck.hosts, stuck.now + HOLD_S)
     assert not stuck.forwarder.holds.until
@@ -138,7 +138,7 @@ def test_a_starting_speaker_asks_all_speakers_and_passes_packets_to_those_with_c
         assert VIP in node.forwarder.holds.until
         node.hears(Answer(other, {}, ALL_BUCKETS if other == draining else NO_BUCKETS))
         passing = node.step()
-    assert [route.next for route in passing] == ([IPS[draining]] if draining else [])
+    assert [route.tcp.next for route in passing] == ([IPS[draining]] if draining else [])
     assert not node.forwarder.holds.until
 
 
@@ -146,7 +146,7 @@ def test_a_speaker_that_does_not_answer_the_survey_gets_no_packets() -> None:
     node = Node(FIRST, inherited={VIP, IPS[THIRD]})
     node.elect(*IPS)
     node.hears(Answer(THIRD, {}, ALL_BUCKETS))
-    assert [(route.next, route.size) for route in node.step(PATIENCE_S)] == [(IPS[THIRD], 2)]
+    assert [(route.tcp.next, route.tcp.size) for route in node.step(PATIENCE_S)] == [(IPS[THIRD], 2)]
 
 
 def test_inherited_rules_stay_while_a_node_that_they_lead_to_is_stalled() -> None:
@@ -163,9 +163,9 @@ def test_a_runner_up_without_steering_gets_packets_until_another_node_is_known_t
     node = Node(FIRST)
     node.health[SECOND] = replace(node.health[SECOND], steers=Steers.NO)
     node.elect(*IPS)
-    assert [route.next for route in node.step(PATIENCE_S)] == [IPS[SECOND]]
+    assert [route.tcp.next for route in node.step(PATIENCE_S)] == [IPS[SECOND]]
     node.hears(Answer(THIRD, {}, ALL_BUCKETS))
-    assert [(route.next, route.size) for route in node.step()] == [(IPS[THIRD], 2)]
+    assert [(route.tcp.next, route.tcp.size) for route in node.step()] == [(IPS[THIRD], 2)]
 
 
 @pytest.mark.parametrize(("connections", "survey", "buckets"), [({VIP}, False, ALL), ((), False, 0), ({VIP}, True, 0)])
@@ -236,7 +236,7 @@ def test_a_speaker_takes_over_the_rules_of_its_predecessor() -> None:
     assert node.forwarder.policies is None
     node.hears(Answer(FIRST, {str(VIP): 3}, {str(VIP): f"{ALL:x}"}))
     assert (node.step(), node.forwarder.placement.forwarded()) == (
-        [Route(ALL, None, IPS[FIRST], 2, IPS[FIRST], 2)],
+        [Route(ALL, None, Lap(IPS[FIRST], 2), Lap(IPS[FIRST], 2))],
         {VIP: {FIRST: 3}},
     )
 
@@ -282,9 +282,9 @@ def test_a_speaker_of_release_0_4_that_never_had_the_ip_gets_no_packets_after_a_
 
 def test_a_previous_owner_reports_its_connections_and_leaves_when_it_has_none_and_no_longer_answers_arp() -> None:
     node = after_a_move(FIRST)
-    assert node.step() == [Route(ALL, None, None, 1, None, 1)], "the new owner may have no rules yet"
+    assert node.step() == [Route(ALL, None, Lap(None, 1), Lap(None, 1))], "the new owner may have no rules yet"
     node.hears(Query(SECOND, (str(VIP),)))
-    assert node.step() == [Route(ALL, IPS[SECOND], IPS[SECOND], 2, IPS[SECOND], 2)]
+    assert node.step() == [Route(ALL, IPS[SECOND], Lap(IPS[SECOND], 2), Lap(IPS[SECOND], 2))]
     node.forwarder.census.counted({ip: Counter([1]) for ip in node.forwarder.to_count()}, node.now, node.now)
     answer = (SECOND, Answer(FIRST, {str(VIP): 1}, {str(VIP): f"{ALL:x}"}))
     assert node.hears(Query(SECOND)) == [answer]
@@ -374,7 +374,7 @@ def test_a_node_that_is_cut_off_passes_packets_to_the_runner_up_if_no_node_drain
     node = after_a_move()
     node.hears(Answer(FIRST, {}, {str(VIP): "0"}))
     node.hosts = Presence(missing={THIRD}, alone=True, cut_off=True)
-    assert [route.next for route in node.step()] == [IPS[THIRD]]
+    assert [route.tcp.next for route in node.step()] == [IPS[THIRD]]
 
 
 def test_shares_come_and_go_through_draining_and_a_deleted_service_leaves_nothing() -> None:
@@ -382,9 +382,9 @@ def test_shares_come_and_go_through_draining_and_a_deleted_service_leaves_nothin
     node.hears(Answer(FIRST, {}, {str(VIP): "0"}))
     shares = Shares({SECOND: 1, THIRD: 1})
     node.elect(SECOND, THIRD, shares={VIP: shares})
-    assert node.step() == [Route(shares.assignment[THIRD], IPS[THIRD], None, 1, None, 1)]
+    assert node.step() == [Route(shares.assignment[THIRD], IPS[THIRD], Lap(None, 1), Lap(None, 1))]
     node.elect(SECOND, THIRD)
-    assert node.step() == [Route(shares.assignment[THIRD], None, IPS[THIRD], 2, IPS[THIRD], 2)]
+    assert node.step() == [Route(shares.assignment[THIRD], None, Lap(IPS[THIRD], 2), Lap(IPS[THIRD], 2))]
     gone = [(SERVICE.key, node.plan.decisions[SERVICE.key], None)]
     node.forwarder.decided(a_world(me=SECOND), gone, {}, node.hosts, node.now, complete=True)
     assert not node.step()
@@ -409,7 +409,7 @@ def test_a_share_goes_back_to_its_last_holder_until_kube_proxy_is_ready() -> Non
     own = shares.assignment[THIRD]
     assert [one.holder for one in node.step() if one.buckets & own] == [IPS[SECOND]]
     node.elect(SECOND, THIRD, shares={VIP: replace(shares, waiting=False)})
-    assert Route(own, None, IPS[SECOND], 2, IPS[SECOND], 2) in node.step(CENSUS_S)
+    assert Route(own, None, Lap(IPS[SECOND], 2), Lap(IPS[SECOND], 2)) in node.step(CENSUS_S)
 
 
 def test_a_restarted_speaker_keeps_its_share_while_it_asks_kube_proxy() -> None:
@@ -442,7 +442,7 @@ def test_while_former_shares_drain_a_new_owner_gets_no_packets_before_it_has_rul
 def test_a_first_share_waits_for_its_holders_rules_while_another_node_drains() -> None:
     node = after_a_move()
     node.elect(SECOND, THIRD, shares={VIP: Shares({SECOND: 1, THIRD: 1})})
-    assert {(route.holder, route.next) for route in node.step()} == {(None, IPS[FIRST])}
+    assert {(route.holder, route.tcp.next) for route in node.step()} == {(None, IPS[FIRST])}
     node.hears(Query(THIRD, (str(VIP),)))
     assert {route.holder for route in node.step()} == {None, IPS[THIRD]}
 
@@ -516,13 +516,10 @@ def test_a_connection_counts_as_open_while_it_is_offloaded_to_a_flowtable(column
     assert forward_rules.element(flow, routes.Policy(())) == ("open", f"{FLOW.fingerprint} timeout {IDLE_S}s")
 
 
-@pytest.mark.parametrize(("absent", "expected"), [("", "bcd"), ("b", "cdb"), ("c", "bdc"), ("d", "bcd")])
+@pytest.mark.parametrize(
+    ("absent", "expected"), [("", Lap(b"b", 4)), ("b", Lap(b"c", 4, b"b")), ("c", Lap(b"b", 4, b"c")), ("bcd", Lap(b"b", 4))]
+)
 def test_a_packet_reaches_a_node_without_a_speaker_last(absent, expected):
     """Such a node may have no rule that passes the packet on."""
-    visited = ""
-    node = "a"
-    for _ in expected:
-        (route,) = routes.routes(node, {tuple("abcd"): 1}, str.encode, absent=set(absent))
-        node = route.next.decode()
-        visited += node
-    assert visited == expected
+    (route,) = routes.routes("a", {tuple("abcd"): 1}, str.encode, absent=set(absent))
+    assert route.tcp == route.udp == expected

@@ -6,13 +6,13 @@ from msgspec.structs import replace
 
 from metallb_kernel.netfilter import ruleset
 from speaker.steering.forwarding import forward_rules
-from speaker.steering.forwarding.routes import Device, Policy, Route
+from speaker.steering.forwarding.routes import Device, Lap, Policy, Route
 from speaker.steering.forwarding.tracking import Tracking
 from tests.builders_speaker import MAC, VIP
 
 PEER = ip_address("192.0.2.2")
 DEVICE = Device("eth0", MAC, ((2, "eth0"),))
-GAINED, LOST = Route(1, None, PEER, 2), Route(2, PEER, PEER, 2)
+GAINED, LOST = Route(1, None, Lap(PEER, 2)), Route(2, PEER, Lap(PEER, 2))
 
 
 def policies(*routes, ip=VIP, **options):
@@ -21,7 +21,7 @@ def policies(*routes, ip=VIP, **options):
 
 def test_only_buckets_with_older_connections_wait_for_conntrack():
     tracking, wanted = Tracking(), policies(GAINED, LOST)
-    assert tracking.loadable(wanted, policies(Route(1, PEER, None)), {VIP: 1}) == policies(GAINED)
+    assert tracking.loadable(wanted, policies(Route(1, PEER)), {VIP: 1}) == policies(GAINED)
     tracking.has_loaded(wanted)
     assert tracking.begin_reading() == {VIP: 3}
     tracking.end_reading()
@@ -49,7 +49,7 @@ def test_an_ip_is_recorded_for_as_long_as_the_sets_and_its_interface_exist():
 
 def test_each_further_placement_costs_one_rule_and_only_its_map_is_filled():
     def rules(count):
-        return forward_rules.render({VIP + n: policies(Route(n + 1, PEER, None))[VIP] for n in range(count)})
+        return forward_rules.render({VIP + n: policies(Route(n + 1, PEER))[VIP] for n in range(count)})
 
     listing = "".join(f"\tmap {name} {{\n" for name in rules(149).maps)
     first, last = (
@@ -62,5 +62,5 @@ def test_each_further_placement_costs_one_rule_and_only_its_map_is_filled():
 
 def test_a_listing_names_the_ips_and_the_neighbors_for_the_next_speaker():
     mac = bytes.fromhex("020000000007")
-    rules = forward_rules.render(policies(Route(1, PEER, mac, 2), nodes=frozenset({PEER + 1})))
+    rules = forward_rules.render(policies(Route(1, PEER, Lap(mac, 2)), nodes=frozenset({PEER + 1})))
     assert forward_rules.addresses_in("\n".join(rule for chain in rules.chains.values() for rule in chain)) == {VIP, PEER, mac}
