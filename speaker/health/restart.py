@@ -194,13 +194,13 @@ class StandIns:
         if isinstance(event, effects.Joined):
             self._returned = True
             self._ends_at = min(self._ends_at, asyncio.get_running_loop().time() + OVERLAP_S)
-        elif event.cause is not effects.Cause.FAILED:
-            if self._returned:
-                self._end("the new speaker has stopped")
-        elif (
-            self._returned or self._exchange.membership.patient
-        ):  # Otherwise it may be a pause, which the old speaker outlasts.
+            return
+        has_failed = event.cause is effects.Cause.FAILED
+        may_be_paused = not self._returned and not self._exchange.membership.patient  # The old speaker outlasts a pause.
+        if has_failed and not may_be_paused:
             self._end("the host does not respond")  # memberlist has noticed sooner than _watch().
+        elif not has_failed and self._returned:
+            self._end("the new speaker has stopped")
 
     def announced_here(self, address: IPAddress) -> None:
         """Take note that this node has announced an IP for itself."""
