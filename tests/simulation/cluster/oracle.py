@@ -63,6 +63,7 @@ class Outcome:
     exceptions: Counter[str] = field(default_factory=Counter)
     """How many losses each row of the table has allowed."""
     timeline: list[Line] = field(default_factory=list)
+    lasted_s: float = 0
 
     def find(self, symptom: str, detail: str, at: float, service: str = "") -> None:
         finding = self.findings.setdefault(symptom, Finding(symptom, detail, at, at))

@@ -94,19 +94,24 @@ def judge(story: Story, *, stop_at: str = "") -> Outcome:
     if story.layout.recommended and not outcome.findings and oracle.could_be_worse(outcome):
         with_default = replace(story, layout=replace(story.layout, recommended=False))
         # Losses only grow, so the verdict is final once the default install has lost as much.
-        default = run_story(with_default, is_enough=lambda so_far: not any(oracle.compare(outcome, so_far)))
+        default = run_story(
+            with_default, is_enough=lambda so_far: not any(oracle.compare(outcome, so_far)), min_s=outcome.lasted_s
+        )
         for symptom, detail, service in oracle.compare(outcome, default):
             outcome.find(symptom, detail, outcome.timeline[-1].at, service)
     return outcome
 
 
-def run_story(story: Story, *, is_enough: Callable[[Outcome], bool] = lambda _: False) -> Outcome:
-    """Run a story to its end, or until its outcome so far is enough."""
+def run_story(story: Story, *, is_enough: Callable[[Outcome], bool] = lambda _: False, min_s: float = 0) -> Outcome:
+    """Run a story to its end and for `min_s`, or until its outcome so far is enough."""
 
     async def script(stage: Stage) -> None:
         playing = stage.world.spawn(stage.play_all(story.events))
-        while not playing.done() and not is_enough(stage.outcome):
-            await asyncio.wait([playing], timeout=1)
+        waiting = stage.world.spawn(asyncio.sleep(min_s))
+        for task in (playing, waiting):
+            while not task.done() and not is_enough(stage.outcome):
+                await asyncio.wait([task], timeout=1)
+        stage.outcome.lasted_s = stage.world.now - stage.began_at
 
     return run_script(story.layout, script, seed=story.seed)
 
