@@ -23,7 +23,7 @@ import msgspec
 from config.model import IPAddress, NodeName
 from memberlist import effects
 from memberlist.effects import Endpoint, Member, MemberEvent
-from speaker.decide.promises import KUBERNETES_NOTICES_S
+from speaker.decide.promises import FORWARD_TO_LOST_S, KUBERNETES_NOTICES_S
 from speaker.gossip.member_view import MemberView
 
 CHECKERS: Final = 3
@@ -200,8 +200,8 @@ class HostWatch:
         previous = watch.own
         watch.own = state
         watch.probed_at = min(now, started_at + extra_s)
-        watch.probe_at = now + self._pause_s(watch)
         self._record(watch, state, watch.probed_at, now)
+        watch.probe_at = now + self._pause_s(watch, now)
         return state is not previous
 
     def tick(self, now: float) -> list[Effect]:
@@ -242,8 +242,11 @@ class HostWatch:
         """Return when tick() is due next."""
         return self._wake_at if self._wake_at < math.inf else None
 
-    def _pause_s(self, watch: Watch) -> float:
+    def _pause_s(self, watch: Watch, now: float) -> float:
         """Return how long to wait between two probes of a host."""
+        silent_s = now - self.silent_since.get(NodeName(watch.member.name), -math.inf)
+        if watch.lost and silent_s < FORWARD_TO_LOST_S:  # Its connections are given up unless its return is noticed at once.
+            return 0
         if watch.lost:
             checkers = min(CHECKERS, len(self.responding()))
             return PAUSE_S * checkers
