@@ -309,9 +309,11 @@ class _Table:
         most = max(RING_MAX, 2 * route.tcp.size - 1)
         hops = most if is_tcp else lap.size
         rules = []
-        if route.in_ring and is_tcp:
-            # A node in the ring takes the new connections that reach it, of a share only if its holder returns them.
-            rules.append(f"{_SYN} {ttl} < {TO_HOLDER - 1} accept" if shared and route.holder else f"{_SYN} accept")
+        is_others_share = shared and route.holder is not None
+        if route.in_ring and is_tcp and not is_others_share:
+            rules.append(f"{_SYN} accept")
+        elif route.in_ring and is_tcp and not group.policy.waiting:
+            rules.append(f"{_SYN} {ttl} < {TO_HOLDER - 1} accept")  # The holder has returned it.
         if route.holder is not None and (shared or search):
             rules.append(f"{ttl} >= {TO_HOLDER - 1} {self._pass(group, route.holder, TO_HOLDER)}")
         if route.in_ring and is_tcp:

@@ -394,7 +394,8 @@ class Forwarder:
         They may be unable to answer, so they join the ring at once, unless that could harm a node that is known to drain.
         """
         ours = {ip: holders for ip in addresses if self.enabled and (holders := self.placement.track(ip))}
-        runners_up = routes.runners_up(self._world, ours.keys() - self.placement.shares.keys(), self._hosts.missing)
+        served_by_others = {ip for ip in ours.keys() & self.placement.shares.keys() if ours[ip].nodes() != {self._me}}
+        runners_up = routes.runners_up(self._world, ours.keys() - served_by_others, self._hosts.missing)
         asked: dict[NodeName, list[IPAddress]] = defaultdict(list)
         for address, holders in ours.items():
             if address in runners_up:
@@ -486,7 +487,7 @@ class Forwarder:
         if policy and without_rules:
             policy = replace(policy, returning=False)
         shares = self.placement.shares.get(address)
-        is_waiting = shares.waiting if shares else address in self._waiting
+        is_waiting = not shares.can_serve(self._me) if shares else address in self._waiting
         if policy and is_waiting:
             policy = replace(policy, waiting=True)
         return policy

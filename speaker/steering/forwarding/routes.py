@@ -94,7 +94,7 @@ class Policy(msgspec.Struct, frozen=True):
     returning: bool = True
     """Whether all nodes that drain have rules, and so return the packets that they do not know."""
     waiting: bool = False
-    """Whether others may take this node for the holder, although it cannot serve new connections yet."""
+    """Whether others may take this node for the holder, although it cannot serve new connections."""
 
     @property
     def passes_on(self) -> int:
