@@ -23,7 +23,7 @@ def test_a_speaker_that_starts_before_the_cni_takes_no_ip_until_its_node_is_read
         cluster.kubectl("wait", f"node/{owner}", "--for=condition=Ready=False", "--timeout=180s")
         assert resolve(cluster, ip) == owner
         cluster.kubectl("delete", "pods", "-n", NAMESPACE, "-lcomponent=speaker", f"--field-selector=spec.nodeName={owner}")
-        wait_for(lambda: health(cluster)[owner] == "NodeNotReady", "the fault")
+        wait_for(lambda: health(cluster).get(owner) == "NodeNotReady", "the new speaker's fault")
         wait_for(lambda: resolve(cluster, ip) not in {None, owner}, "another owner", retry=CommandError)
     finally:
         cni.write_text(configuration)
