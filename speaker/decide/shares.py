@@ -60,10 +60,6 @@ class Shares(msgspec.Struct, frozen=True):
         """The part of the buckets that each node has."""
         return {node: mask.bit_count() / buckets.BUCKETS for node, mask in self.assignment.items()}
 
-    def can_serve(self, me: NodeName) -> bool:
-        """Return whether this node has an endpoint that its kube-proxy serves, even if it has no share."""
-        return not self.waiting and (me in self.weights or me in self.absent)
-
     def among(self, weights: Mapping[NodeName, int]) -> Assignment:
         """Return the buckets of each node if only these nodes served."""
         all_nodes = {**self.absent, **self.weights}
