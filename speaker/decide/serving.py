@@ -50,8 +50,7 @@ def obstacle(node: NodeName, ip: IPAddress, world: World, via: Via) -> Obstacle 
         return Obstacle.NO_ROUTES
     if health is not None and health.faults and _fails_health_check(node, ip, world, via):
         return Obstacle.UNHEALTHY
-    nodes = nodes_with_endpoints(ip, world)
-    if nodes is not None and node not in nodes:
+    if lacks_endpoint(node, ip, world):
         return Obstacle.NO_ENDPOINT
     return None
 
@@ -111,6 +110,12 @@ def _advertisement_names(ip: IPAddress, world: World) -> set[tuple[str, ...]]:
         if isinstance(match, election.Match):
             names.add(tuple(advertisement.name for advertisement in match.advertisements))
     return names
+
+
+def lacks_endpoint(node: NodeName, ip: IPAddress, world: World) -> bool:
+    """Return whether all Services on an IP are Local, and none has an endpoint on a node."""
+    nodes = nodes_with_endpoints(ip, world)
+    return nodes is not None and node not in nodes
 
 
 def nodes_with_endpoints(ip: IPAddress, world: World) -> Collection[NodeName] | None:

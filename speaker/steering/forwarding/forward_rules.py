@@ -30,7 +30,7 @@ from metallb_kernel.netfilter.ruleset import EXPIRED, Kind, Ruleset, literal
 from speaker.decide.buckets import ALL, BUCKETS
 from speaker.decide.promises import RULES_LEASE_S
 from speaker.steering.forwarding.moves import RING_MAX
-from speaker.steering.forwarding.routes import Device, Hop, Policy, Route
+from speaker.steering.forwarding.routes import Device, Hop, Lap, Policy, Route
 
 KIND: Final = Kind("netdev", port=17473, lease_s=RULES_LEASE_S, hook='type filter hook ingress device "lo" priority -20')
 
@@ -300,38 +300,53 @@ class _Table:
 
     def _route(self, group: _Group, route: Route, protocol: str) -> str:
         """Return the verdict for a packet whose connection is not open here."""
-        ttl = group.family.ttl
-        shared = group.policy.shared
-        is_tcp = protocol == "tcp"
-        search = is_tcp or group.policy.udp
-        lap = route.tcp if is_tcp else route.udp
-        # Every new UDP flow goes round, so just once. TCP has a second lap for closing connections, and allows for views that differ.
-        most = max(RING_MAX, 2 * route.tcp.size - 1)
-        hops = most if is_tcp else lap.size
-        rules = []
-        is_others_share = shared and route.holder is not None
-        if route.in_ring and is_tcp and not is_others_share:
-            rules.append(f"{_SYN} accept")
-        elif route.in_ring and is_tcp and not group.policy.waiting:
-            rules.append(f"{_SYN} {ttl} < {TO_HOLDER - 1} accept")  # The holder has returned it.
-        if route.holder is not None and (shared or search):
-            rules.append(f"{ttl} >= {TO_HOLDER - 1} {self._pass(group, route.holder, TO_HOLDER)}")
-        if route.in_ring and is_tcp:
-            # The client may have reused the ports of a closing connection, so the others come first, if they return packets.
-            after_a_lap = f"{ttl} <= {ROUND_THE_RING - lap.size}" if lap.next and group.policy.returning else ""
-            rules.append(f"{after_a_lap} {group.family.fingerprint('tcp')} @closing accept")
-        if lap.last is not None and search:
-            # The last hop of a lap leads back to its start. So the last node is due one hop earlier, or else at that one.
-            due = [ROUND_THE_RING - done for done in range(hops) if done % lap.size >= lap.size - 2]
-            rules.append(f"{ttl} {literal(due)} {self._pass(group, lap.last, ROUND_THE_RING)}")
-        if lap.next is not None and search:
-            onward = self._pass(group, lap.next, ROUND_THE_RING)
-            rules.append(f"{ttl} {ROUND_THE_RING - hops + 1}-{255 if route.holder is None else TO_HOLDER} {onward}")
+        rules = self._tcp_rules(group, route) if protocol == "tcp" else self._udp_rules(group, route)
         if route.holder is not None:
             # Two nodes that take each other for the holder pass a packet to and fro. One that cannot serve it passes it last.
-            lowest = ROUND_THE_RING - most - group.policy.waiting
-            rules.append(f"{ttl} {lowest}-{TO_HOLDER} {self._pass(group, route.holder, ROUND_THE_RING)}")
+            lowest = ROUND_THE_RING - _tcp_hops(route) - group.policy.declines
+            rules.append(f"{group.family.ttl} {lowest}-{TO_HOLDER} {self._pass(group, route.holder, ROUND_THE_RING)}")
         return self._chain("route", rules)
+
+    def _tcp_rules(self, group: _Group, route: Route) -> list[str]:
+        ttl = group.family.ttl
+        if not route.in_ring:
+            return self._first_to_holder(group, route)
+        rules = []
+        is_others_share = group.policy.shared and route.holder is not None
+        if not is_others_share:
+            rules.append(f"{_SYN} accept")
+        elif not group.policy.declines:
+            rules.append(f"{_SYN} {ttl} < {TO_HOLDER - 1} accept")  # The holder has returned it.
+        rules += self._first_to_holder(group, route)
+        # The client may have reused the ports of a closing connection, so the others come first, if they return packets.
+        others_come_first = route.tcp.next and group.policy.returning
+        after_a_lap = f"{ttl} <= {ROUND_THE_RING - route.tcp.size}" if others_come_first else ""
+        rules.append(f"{after_a_lap} {group.family.fingerprint('tcp')} @closing accept")
+        return rules + self._round_the_ring(group, route, route.tcp, _tcp_hops(route))
+
+    def _udp_rules(self, group: _Group, route: Route) -> list[str]:
+        """Every new UDP flow goes round the ring too, so there is only one lap, and only while a node drains."""
+        if group.policy.udp:
+            rules = self._first_to_holder(group, route)
+            return rules + self._round_the_ring(group, route, route.udp, route.udp.size)
+        return self._first_to_holder(group, route) if group.policy.shared else []
+
+    def _first_to_holder(self, group: _Group, route: Route) -> list[str]:
+        if route.holder is None:
+            return []
+        return [f"{group.family.ttl} >= {TO_HOLDER - 1} {self._pass(group, route.holder, TO_HOLDER)}"]
+
+    def _round_the_ring(self, group: _Group, route: Route, lap: Lap, hops: int) -> list[str]:
+        """Return the rules that pass a packet to the next node of a lap, until it has made this many hops."""
+        ttl = group.family.ttl
+        rules = []
+        if lap.last is not None:
+            due = [ROUND_THE_RING - done for done in range(hops) if _is_last_due(lap, done)]
+            rules.append(f"{ttl} {literal(due)} {self._pass(group, lap.last, ROUND_THE_RING)}")
+        if lap.next is not None:
+            highest = 255 if route.holder is None else TO_HOLDER
+            rules.append(f"{ttl} {ROUND_THE_RING - hops + 1}-{highest} {self._pass(group, lap.next, ROUND_THE_RING)}")
+        return rules
 
     def _pass(self, group: _Group, to: Hop, ttl: int) -> str:
         """Return a verdict that sends the packet to a neighbor, and remembers it for the further fragments of its datagram."""
@@ -365,6 +380,18 @@ class _Table:
             by_client = self._chain("fragment", self._by_bucket(family.client_byte, find, direct))
             rules.append(f"meta l4proto udp {family.ttl} >= {TO_HOLDER} {by_client}")
         return self._chain("fragment", rules)
+
+
+def _tcp_hops(route: Route) -> int:
+    """Return how often a TCP packet is passed on. That allows a second lap for closing connections, and views that differ."""
+    return max(RING_MAX, 2 * route.tcp.size - 1)
+
+
+def _is_last_due(lap: Lap, hops_done: int) -> bool:
+    """Return whether a packet now goes to the node without a speaker. The last hop of a lap leads back to its start."""
+    if lap.skips_last:  # The others may not have noticed its absence, and then rely on this node.
+        return hops_done >= lap.size - 2
+    return hops_done % lap.size >= lap.size - 2
 
 
 def _datagram(family: _Family, to: Hop, ttl: int) -> str:

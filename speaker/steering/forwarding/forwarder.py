@@ -25,7 +25,7 @@ from speaker.decide.health import Check, NodeHealth, Steers
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.promises import FORWARD_TO_LOST_S, PATIENCE_S
 from speaker.decide.reason import Reason
-from speaker.decide.serving import nodes_with_endpoints
+from speaker.decide.serving import lacks_endpoint
 from speaker.decide.shares import Shares
 from speaker.decide.sharing import services_at
 from speaker.decide.world import NO_NODES, Cluster, TrafficPolicy, World
@@ -487,17 +487,16 @@ class Forwarder:
         policy = self.neighbors.policy(address, holders, shared=shared, udp=udp, bypass=bypass, absent=absent)
         if policy and without_rules:
             policy = replace(policy, returning=False)
-        if policy and self._cannot_serve(address):
-            policy = replace(policy, waiting=True)
+        if policy and self._declines(address):
+            policy = replace(policy, declines=True)
         return policy
 
-    def _cannot_serve(self, address: IPAddress) -> bool:
+    def _declines(self, address: IPAddress) -> bool:
         """Return whether this node should leave new connections to others. A terminating Pod has no share, but still serves."""
         shares = self.placement.shares.get(address)
         if shares is None:
             return address in self._waiting
-        with_endpoints = nodes_with_endpoints(address, self._world)
-        return shares.waiting or (with_endpoints is not None and self._me not in with_endpoints)
+        return shares.waiting or lacks_endpoint(self._me, address, self._world)
 
     def _has_outdated_rules(self, node: NodeName) -> bool:
         """Return whether a node has no speaker, or one that has yet to replace the rules that it inherited."""

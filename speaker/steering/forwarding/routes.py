@@ -39,6 +39,8 @@ class Lap(msgspec.Struct, frozen=True):
     next: Hop | None = None
     size: int = 0
     last: Hop | None = None
+    skips_last: bool = False
+    """Whether `last` would follow this node if it had a speaker."""
 
 
 class Route(msgspec.Struct, frozen=True):
@@ -93,7 +95,7 @@ class Policy(msgspec.Struct, frozen=True):
     nodes: frozenset[IPAddress] = frozenset()
     returning: bool = True
     """Whether all nodes that drain have rules, and so return the packets that they do not know."""
-    waiting: bool = False
+    declines: bool = False
     """Whether others may take this node for the holder, although it cannot serve new connections."""
 
     @property
@@ -181,8 +183,9 @@ def _lap(
     running = [node for node in in_order if node not in absent]
     skipped = [node for node in in_order if node in absent and node != holder]
     following, *_ = running or skipped or in_order
-    last = on_link(skipped[0]) if running and skipped else None
-    return Lap(on_link(following), size, last)
+    if not running or not skipped:
+        return Lap(on_link(following), size)
+    return Lap(on_link(following), size, on_link(skipped[0]), skips_last=skipped[0] == in_order[0])
 
 
 def runners_up(world: World, addresses: Iterable[IPAddress], lost: AbstractSet[NodeName]) -> Mapping[IPAddress, list[NodeName]]:

@@ -1,0 +1,65 @@
+"""Follows a packet round a ring, through the rules of each node, while one node has no speaker."""
+
+from __future__ import annotations
+
+import random
+from ipaddress import ip_address
+from itertools import combinations
+from types import SimpleNamespace
+
+import pytest
+
+from metallb_kernel.netfilter.flows import Flow
+from speaker.decide.buckets import ALL
+from speaker.steering.forwarding import forward_rules
+from speaker.steering.forwarding.routes import Device, Policy, routes
+from tests.builders_speaker import MAC, VIP
+from tests.simulation.cluster.nftables import Packet, Table
+
+DEVICE = Device("eth0", MAC, ((1, "eth0"),))
+NODE_IPS = {node: ip_address(f"192.0.2.{number}") for number, node in enumerate("abcde", 1)}
+NODES_BY_IP = {ip: node for node, ip in NODE_IPS.items()}
+HOLDER = "a"
+
+
+def table_of(node, ring, absent):
+    own_routes = routes(node, {ring: ALL}, NODE_IPS.get, absent=absent)
+    policy = Policy(((DEVICE, own_routes),), udp=True)
+    table = Table(forward_rules.KIND, SimpleNamespace(now=0), random.Random(0))  # noqa: S311
+    table.commit(forward_rules.render({VIP: policy}), partial=False)
+    return table
+
+
+def path(protocol, ring, without_speaker, noticed_by):
+    """Return the nodes that a packet of an unknown flow visits. The node without a speaker has no rules, and keeps it."""
+    packet = Packet(Flow(protocol, "", ip_address("203.0.113.1"), 40_001, VIP, 80))
+    packet.reset("ack" if protocol == "tcp" else "")
+    visited = [HOLDER]
+    while visited[-1] != without_speaker:
+        node = visited[-1]
+        table = table_of(node, ring, {without_speaker} if node in noticed_by else set())
+        packet.mac = MAC
+        verdict = table.run('device "eth0"', packet)
+        if verdict.to is None:
+            break
+        visited.append(NODES_BY_IP[verdict.to])
+    return visited
+
+
+RINGS = [(tuple(nodes), without_speaker) for nodes in ("abc", "abcd", "abcde") for without_speaker in nodes[1:]]
+
+
+@pytest.mark.parametrize("protocol", ["tcp", "udp"])
+@pytest.mark.parametrize(("ring", "without_speaker"), RINGS)
+def test_a_packet_reaches_a_node_without_a_speaker_last(ring, without_speaker, protocol):
+    visited = path(protocol, ring, without_speaker, noticed_by=ring)
+    assert sorted(visited) == list(ring)
+    assert visited[-1] == without_speaker
+
+
+@pytest.mark.parametrize(("ring", "without_speaker"), RINGS)
+def test_a_tcp_packet_reaches_a_node_whose_return_only_some_speakers_have_noticed(ring, without_speaker):
+    others = [node for node in ring if node != without_speaker]
+    for count in range(len(others)):
+        for noticed_by in combinations(others, count):
+            assert path("tcp", ring, without_speaker, noticed_by)[-1] == without_speaker, noticed_by
