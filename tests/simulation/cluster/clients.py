@@ -130,13 +130,19 @@ class Clients:
         if service.pool.router is None and step % NEW_CLIENT_EVERY == 0:
             packet = self._new_packet(service, "new client")
             self.ask(packet.flow.address, service.pool.network)
-            self._world.after(REPLY_S, self._request_after_reply, service, packet)
+            follow_up = partial(self._request_after_reply, was_expected=self._expects_answer(service))
+            self._world.after(REPLY_S, follow_up, service, packet)
 
-    def _request_after_reply(self, service: Service, packet: Packet) -> None:
+    def _expects_answer(self, service: Service) -> bool:
+        return self.observer is not None and self.observer.expects_answer(service)
+
+    def _request_after_reply(self, service: Service, packet: Packet, *, was_expected: bool) -> None:
         """A speaker may answer late, and a host waits for that."""
         ip = packet.flow.address
         is_unanswered = self._is_in_use(service, ip) and not self._replies[ip]
-        is_late = is_unanswered and self.observer is not None and self.observer.expects_answer(service)
+        is_late = is_unanswered and self._expects_answer(service)
+        if is_late and not was_expected:  # The host asked during an exception, which has ended since.
+            return
         self._world.after(LATE_REPLY_S if is_late else 0, self._request, service, packet, Traffic.NEW_CLIENT)
 
     # ARP and NDP.
