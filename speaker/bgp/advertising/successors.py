@@ -20,6 +20,7 @@ from speaker.bgp.advertising.replacements import router_of
 from speaker.bgp.advertising.routes import BgpDecision
 from speaker.decide.health import NodeHealth, Rules, peer_id
 from speaker.decide.serving import nodes_with_endpoints, routes_are_retained, serves
+from speaker.decide.sharing import services_at
 from speaker.decide.world import Cluster, Service, World
 
 Advertisers = Collection[tuple[NodeName, PeerName]]
@@ -49,9 +50,12 @@ def predecessor(service: Service, world: World) -> NodeName | None:
 
 
 def others_may_advertise(service: Service, world: World) -> bool:
-    """Return whether a router may get the Service's route from another node."""
+    """Return whether a router may get a route to the Service's IP from another node, for any Service on that IP."""
     others = world.cluster.nodes.keys() - {world.me}
-    return any(listed_peers(service, world.cluster, node) for node in others)
+    for sharer in services_at(service.addresses[0], world):
+        if any(listed_peers(sharer, world.cluster, node) for node in others):
+            return True
+    return False
 
 
 def awaited(
