@@ -242,7 +242,10 @@ class Census:
         for address, holders in draining.items():
             own = holders.draining[self._me]
             own.heard_at = now
-            if self._connections(address) or began - own.since < CENSUS_S or address in self._handing_over:
+            # A new holder that has not seen the move yet returns the new connections to this node.
+            awaits_holder = holders.joining & holders.drained_by(self._me)
+            is_early = began - own.since < (RELOAD_S if awaits_holder else CENSUS_S)
+            if self._connections(address) or is_early or address in self._handing_over:
                 own.empty_at = None
             elif own.empty_at is None:
                 own.empty_at = self.due_at = now

@@ -158,8 +158,6 @@ class Forwarder:
             else:
                 self._waiting.discard(address)
                 is_following = self.enabled and self._planned
-                if is_following and address in self.placement.shares:  # If steering has just begun, it has no rings yet.
-                    self.placement.track(address)
                 self.placement.won(address, after.winner, now, follow=is_following and address not in shares)
 
     def depends_on(self, world: World, services: Iterable[ServiceKey], shares: Mapping[IPAddress, Shares]) -> bool:
@@ -499,9 +497,10 @@ class Forwarder:
         return shares.waiting or lacks_endpoint(self._me, address, self._world)
 
     def _has_outdated_rules(self, node: NodeName) -> bool:
-        """Return whether a node has no speaker, or one that has yet to replace the rules that it inherited."""
+        """Return whether a node has no working speaker, or one that has yet to replace the rules that it inherited."""
         health = self._world.cluster.health.get(node, NodeHealth())
-        return node not in self._hosts.members or health.reloads or health.steers is Steers.LOADING
+        has_speaker = node in self._hosts.members and node not in self._hosts.answering
+        return not has_speaker or health.reloads or health.steers is Steers.LOADING
 
     def _udp_bypass(self, address: IPAddress, holders: Holders, without_rules: frozenset[NodeName]) -> UdpBypass:
         """UDP has no SYN, so new flows go round the ring too, and a node `without_rules` would keep them."""

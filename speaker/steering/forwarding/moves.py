@@ -209,7 +209,9 @@ class Placement:
         for address, wanted in shares.items():
             if followed.get(address) is wanted and address not in forgotten:
                 continue
-            if not starting:
+            if not starting and address in before and not wanted.routed:  # If steering has just begun, it has no rings yet.
+                self.holders.setdefault(address, Holders(self._me, before[address].assignment))
+            elif not starting:
                 self.track(address)
             if wanted.routed:
                 self._follow_routed_shares(address, wanted, before.get(address), now)
