@@ -17,7 +17,7 @@ from speaker.decide import interfaces
 from speaker.decide.admission import Facts, ProbeState, admit, apply_verdicts
 from speaker.decide.health import parse_network
 from speaker.decide.plan import Decision, Plan, decide
-from speaker.decide.serving import serves
+from speaker.decide.serving import Via, serves
 from speaker.decide.world import Link, World
 from speaker.health.messages import Interface, StandInRequest
 from speaker.layer2.handover import AnnouncementReceived, Begin, Cancel, Handover, Release
@@ -87,6 +87,12 @@ def _their_links(request: StandInRequest, local: Mapping[InterfaceName, Link], l
 
 def _addresses(decisions: Iterable[Decision]) -> frozenset[IPAddress]:
     return frozenset(address for decision in decisions for address in decision.addresses)
+
+
+def _could_move(election: Decision, world: World) -> bool:
+    """Return whether a runner-up could serve the IPs. Otherwise giving up would only harm the node's other IPs."""
+    runners_up = election.ranking[1:]
+    return any(serves(node, election.addresses[0], world, Via.LAYER2) for node in runners_up)
 
 
 class ProxyArp:
@@ -171,8 +177,7 @@ class ProxyArp:
         election = decide(theirs.services[key], theirs)
         is_expected = election.winner == self.node and self._withheld.isdisjoint(election.addresses)
         is_reachable = election.announce is not None and all(map(self._reaches, election.addresses))
-        could_move = len(election.ranking) > 1  # Otherwise giving up would only harm the other IPs.
-        if is_expected and could_move and not is_reachable:
+        if is_expected and not is_reachable and _could_move(election, theirs):
             raise CannotAnswerError(f"no interface on the network of {key}")
         verdicts = {ip: admit(ip, [election], theirs, self._facts(ip, theirs), now=0) for ip in election.addresses}
         return apply_verdicts(election, verdicts, self._plan.decisions.get(key))

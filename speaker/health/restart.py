@@ -18,7 +18,7 @@ from speaker.decide import interfaces
 from speaker.decide.health import Check, Fault, Rules, Stopping, agreed_rules
 from speaker.decide.penalties import has_pool
 from speaker.decide.plan import Decision, Plan
-from speaker.decide.promises import ANSWER_S, REPLACEMENT_S
+from speaker.decide.promises import ANSWER_S, PATIENCE_S, REPLACEMENT_S
 from speaker.decide.world import Link, World
 from speaker.failover.hosts import Hosts
 from speaker.health.exchange import HealthExchange
@@ -133,9 +133,17 @@ class StandIns:
             await asyncio.sleep(REPEAT_S)
             if not self._stands_in(peer, self._exchange.me):
                 missing_at = loop.time()
-            elif loop.time() - missing_at >= REPEAT_S + self._exchange.membership.patience_s:
+                continue
+            is_known = loop.time() - missing_at >= REPEAT_S + self._exchange.membership.patience_s
+            is_needed = self._awaits_verdict() and loop.time() < began + PATIENCE_S
+            if is_known and not is_needed:
                 return True
         return False
+
+    def _awaits_verdict(self) -> bool:
+        """Return whether fast failure detection suspects a member. If that is only paused, taking its IPs needs a speaker here."""
+        has_suspect = not self._hosts.missing.keys().isdisjoint(self._hosts.members)
+        return has_suspect and not self._exchange.membership.patient
 
     def _stands_in(self, stand_in: NodeName, node: NodeName) -> bool:
         report = self._exchange.reports.get(stand_in)
