@@ -78,6 +78,7 @@ class HostProber:
                 self._rounds_to_reply(control, (KUBELET_PORT,), patience),
             )
         except OSError:  # No socket could be opened.
+            await asyncio.sleep(ROUND_S)  # The caller may try again without a pause.
             return HostState.UNKNOWN
         if alive:
             return HostState.ALIVE
