@@ -514,3 +514,13 @@ def test_a_connection_counts_as_open_while_it_is_offloaded_to_a_flowtable(column
     line = f"tcp      6 {columns}src=203.0.113.1 dst={VIP} sport=40001 dport=80 src=198.18.0.2 dst=203.0.113.1 [OFFLOAD]"
     (flow,) = flows.parse(line.encode(), {str(VIP).encode(): VIP})
     assert forward_rules.element(flow, routes.Policy(())) == ("open", f"{FLOW.fingerprint} timeout {IDLE_S}s")
+
+
+@pytest.mark.parametrize(
+    ("absent", "expected"),
+    [("", Lap(b"b", 4)), ("b", Lap(b"c", 4, b"b", skips_last=True)), ("c", Lap(b"b", 4, b"c")), ("bcd", Lap(b"b", 4))],
+)
+def test_a_lap_leaves_a_node_without_a_speaker_for_last(absent, expected):
+    """Such a node may have no rule that passes the packet on."""
+    (route,) = routes.routes("a", {tuple("abcd"): 1}, str.encode, absent=set(absent))
+    assert route.tcp == route.udp == expected
