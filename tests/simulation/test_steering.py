@@ -69,11 +69,7 @@ def test_a_pause_of_two_seconds_breaks_nothing_and_the_rules_end_with_the_connec
 
 
 @each_cluster
-def test_a_dead_nodes_connections_are_reset_before_tcp_retransmits_at_three_seconds_and_no_others(seed, direct, request):
-    if (seed, direct) == (5, True):
-        reason = "with direct server return, the survivor of two nodes may reset the connections only after 3.2 s"
-        request.applymarker(pytest.mark.xfail(strict=True, raises=AssertionError, reason=reason))
-
+def test_a_dead_nodes_connections_are_reset_before_tcp_retransmits_at_three_seconds_and_no_others(seed, direct):
     async def script(controls, owners, connections):
         node = controls.chance.choice(controls.nodes)
         served = connections.count_on(node)
