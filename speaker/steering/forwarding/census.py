@@ -207,10 +207,8 @@ class Census:
         others: set[NodeName] = set()
         for address, holders in self._holders.items():
             if address in masks or self._has_news(address):
-                own = holders.draining.get(self._me)
-                empty = 0 if own is None or own.empty_at is None else holders.drained_by(self._me)
                 unloaded = 0 if joining else holders.held_by(self._me) & self._passed_on(address)
-                masks[address] = holders.buckets_of(self._me) & ~empty & ~unloaded
+                masks[address] = self._own_buckets(address) & ~unloaded
                 others.update(node for ring in holders.rings if self._me in ring for node in ring)
                 if address in self._counts:
                     counts[str(address)] = self._connections(address, to if len(holders.rings) > 1 else None)
@@ -254,10 +252,17 @@ class Census:
 
     def _query(self, about: Mapping[NodeName, Iterable[IPAddress]], *, joining: bool) -> None:
         for node in sorted(about):
-            loaded = {} if joining else {ip: self._holders[ip].buckets_of(self._me) for ip in about[node]}
+            loaded = {} if joining else {ip: self._own_buckets(ip) for ip in about[node]}
             buckets = {str(ip): f"{mask:x}" for ip, mask in loaded.items() if mask != ALL}
             addresses = tuple(sorted(map(str, about[node])))
             self.outbox.append((node, Query(self._me, addresses, joining, buckets, survey=joining and node in self._surveyed)))
+
+    def _own_buckets(self, address: IPAddress) -> int:
+        """Return the buckets whose rings may count on this node. It stays in those for at least CENSUS_S."""
+        holders = self._holders[address]
+        own = holders.draining.get(self._me)
+        empty = 0 if own is None or own.empty_at is None else holders.drained_by(self._me)
+        return holders.buckets_of(self._me) & ~empty & ~holders.unshared
 
     def _has_news(self, address: IPAddress) -> bool:
         """Return whether this node has connections that drain, or has just lost the last."""

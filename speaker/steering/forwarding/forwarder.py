@@ -203,7 +203,7 @@ class Forwarder:
             self._drain_own_connections(asked.keys() & (self.inherited.connections or ()), now)
         if not message.joining:
             for address in asked.keys() & self.placement.holders.keys():
-                self.placement.holders[address].has_rules(message.node, asked[address])
+                self.placement.holders[address].has_rules(message.node, asked[address], until=now + CENSUS_S)
         announced = {ip: self.placement.winners.get(ip) == self._me for ip in asked}
         self.census.answer(message.node, announced, joining=message.joining)
 

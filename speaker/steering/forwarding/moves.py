@@ -57,6 +57,10 @@ class Holders:
         """The buckets whose holder is new to their ring, and has not said yet that it has loaded its rules."""
         self.by_client = False
         """Whether the bucket of a TCP connection follows from the client's IP instead of its port."""
+        self.unshared = 0
+        """The buckets that this node took when a BGP IP lost its shares. It does not know who else drains them."""
+        self._reported: dict[NodeName, tuple[int, float]] = {}
+        """The buckets for which each node has last reported rules, and until when it keeps those at least."""
 
     def buckets_of(self, node: NodeName) -> int:
         """Return the buckets that a node holds or drains."""
@@ -80,19 +84,25 @@ class Holders:
 
     def assign(self, assignment: Assignment, now: float) -> None:
         """Give buckets to their new holders."""
+        self.unshared = 0
         for node, buckets in assignment.items():
             if not (moved := buckets & ~self.held_by(node)):
                 continue
             self.joining &= ~moved
             if node != self._me:
-                self.joining |= buckets & ~self.buckets_of(node)
+                self.joining |= buckets & ~self._known_to_have_rules(node, now)
             losers = {ring[0] for ring, held in self.rings.items() if held & buckets} - {node}
             self._change(buckets, lambda ring: (node, *(other for other in ring if other != node)), now)  # noqa: B023 - called at once
             self.draining |= {loser: Draining(now, now, confirmed=True) for loser in losers & self.draining.keys()}
 
-    def has_rules(self, node: NodeName, buckets: int) -> None:
-        """Record that a node has loaded its rules for these buckets."""
+    def has_rules(self, node: NodeName, buckets: int, until: float) -> None:
+        """Record that a node has loaded its rules for these buckets. It may have seen a move that this node has yet to see."""
         self.joining &= ~(self.held_by(node) & buckets)
+        self._reported[node] = (buckets, until)
+
+    def _known_to_have_rules(self, node: NodeName, now: float) -> int:
+        reported, until = self._reported.get(node, (0, now))
+        return self.buckets_of(node) | (reported if now < until else 0)
 
     def add(self, node: NodeName, buckets: int, now: float) -> None:
         """Record that a node may have connections in these buckets."""
@@ -204,8 +214,8 @@ class Placement:
         for address in before.keys() - shares.keys():
             if address in self.winners:
                 self.won(address, self.winners[address], now, follow=True)
-            elif before[address].routed and address in self.holders:  # See is_unshared().
-                self._move(address, {self._me: ALL}, now)
+            elif before[address].routed and address in self.holders:
+                self._unshare(address, now)
         for address, wanted in shares.items():
             if followed.get(address) is wanted and address not in forgotten:
                 continue
@@ -260,6 +270,13 @@ class Placement:
             for node in sorted(strangers):
                 holders.add(node, ALL, now)
             self._moved(address, strangers, now)
+
+    def _unshare(self, address: IPAddress, now: float) -> None:
+        """See is_unshared(). Nodes that get shares again before this one must not count on it in the rings that it does not know."""
+        holders = self.holders[address]
+        known = holders.buckets_of(self._me)
+        self._move(address, {self._me: ALL}, now)
+        holders.unshared = ALL & ~known
 
     def is_unshared(self, address: IPAddress) -> bool:
         """Return whether a BGP IP has lost its shares. Each node then holds all buckets, and the last holders drain."""

@@ -427,6 +427,49 @@ def test_a_holder_that_is_new_to_some_rings_still_gets_the_packets_of_the_others
     assert {one.buckets: one.holder for one in found} == {1: IPS[SECOND], ALL - 1: None}
 
 
+@pytest.mark.parametrize(("seconds_early", "is_in_lap"), [(0.1, True), (CENSUS_S, False)])
+def test_a_holder_may_report_its_rules_just_before_this_node_sees_the_move(seconds_early, is_in_lap) -> None:
+    node = Node(FIRST)
+    node.elect(*IPS, shares={VIP: Shares({FIRST: 1, THIRD: 1})})
+    node.step(PATIENCE_S)
+    shares = Shares(dict.fromkeys(IPS, 1))
+    node.hears(Query(SECOND, (str(VIP),), buckets={str(VIP): f"{shares.assignment[SECOND]:x}"}))
+    node.step(seconds_early)
+    node.elect(*IPS, shares={VIP: shares})
+    (moved,) = (route for route in node.step() if route.holder == IPS[SECOND] and route.in_ring)
+    assert (moved.tcp.next == IPS[SECOND]) == is_in_lap
+
+
+def test_a_node_that_is_about_to_leave_a_ring_does_not_report_rules_for_it() -> None:
+    node = after_a_move(FIRST)
+    node.hears(Query(SECOND, (str(VIP),)))
+    node.hears(Answer(THIRD, {}, ALL_BUCKETS))
+    node.step(CENSUS_S)
+    node.forwarder.census.counted({VIP: Counter()}, node.now, node.now)
+    node.forwarder.census.outbox.clear()
+    node.step()
+    queries = [message for _, message in node.forwarder.census.outbox if isinstance(message, Query)]
+    assert queries == [Query(FIRST, (str(VIP),), buckets=NO_BUCKETS)]
+
+
+def test_after_a_bgp_ip_has_lost_its_shares_a_node_reports_only_the_rings_that_it_was_in() -> None:
+    node = Node(FIRST)
+    shares = Shares(dict.fromkeys(IPS, 1), routed=True)
+    placement = node.forwarder.placement
+    placement.holders[VIP] = Holders(FIRST, shares.assignment)
+    placement.shares = {VIP: shares}
+
+    def reported() -> int:
+        node.forwarder.census.answer(SECOND, {VIP: False}, joining=True)
+        _, answer = node.forwarder.census.outbox.pop()
+        return answer.masks[VIP]
+
+    placement.share({}, frozenset(), node.now, follow=True, starting=False)
+    assert reported() == shares.assignment[FIRST]
+    placement.share({VIP: shares}, frozenset(), node.now, follow=True, starting=False)
+    assert reported() == ALL
+
+
 def test_while_former_shares_drain_a_new_owner_gets_no_packets_before_it_has_rules() -> None:
     node = Node(SECOND)
     node.elect(SECOND, THIRD, shares={VIP: Shares({SECOND: 1, THIRD: 1})})
