@@ -131,7 +131,9 @@ def test_a_rollout_makes_no_rules_while_nothing_drains_and_keeps_those_of_a_move
         wait_for(lambda: observe() and cluster.rolled_out(NAMESPACE), "the rollout", retry=CommandError)
 
     def no_rules() -> bool:
-        assert not any(rules(cluster, node) for node in cluster.nodes)
+        for node in cluster.nodes:
+            found = rules(cluster, node)
+            assert not found, f"{node} has rules:\n{found}"
         return True
 
     ip = cluster.external_ip("web")
