@@ -163,6 +163,7 @@ def main() -> None:
     parser.add_argument("--idle", type=float, default=60, help="seconds without a fault, for memory, CPU and needless moves")
     parser.add_argument("--ipv6", action="store_true", help="use an IPv6 address")
     options, load = parser.parse_args(), HostLoad()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # Treat it like Ctrl-C, so that the namespaces are removed.
     subjects = [OURS, KEEPALIVED] if shutil.which(KEEPALIVED) else [OURS]
     results: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
     with tempfile.TemporaryDirectory() as directory, built(Path(directory), 6 if options.ipv6 else 4) as lan:
