@@ -18,7 +18,6 @@ FAILING_SEEDS = {
     1: "returning-node-sends-an-outdated-route",
     15: "partition-marks-a-serving-pod",
     17: "update-in-a-partition-routes-to-a-stopped-pod",
-    20: "share-moves-to-a-node-without-speaker",
 }
 
 

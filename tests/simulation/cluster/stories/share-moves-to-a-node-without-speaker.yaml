@@ -1,6 +1,5 @@
-about: With direct server return, a speaker is away for over a minute, so others take its share. Its rules still claim it after a
-  rehash.
-fails_with: 'BGP connection breaks: reaches a node that does not have it'
+about: With direct server return, a speaker is away for over a minute, so others take its share. Then the router
+  rehashes.
 seed: 20
 layout:
   nodes: 4
