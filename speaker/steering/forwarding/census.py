@@ -34,13 +34,13 @@ class Query(msgspec.Struct, frozen=True, dict=True, tag_field="kind", tag="lb.me
     addresses: tuple[str, ...] = ()
     joining: bool = False
     buckets: dict[str, str] = {}
-    """In hexadecimal, the buckets that its rules cover, unless they cover all. It may not have seen the latest move yet."""
+    """In hexadecimal, the buckets whose rings may count on its rules, unless that is all. It may not have seen the latest move yet."""
     survey: bool = False
     """Whether the sender has just started and asks every speaker. Otherwise it has a reason to expect connections here."""
 
     @cached_property
     def masks(self) -> dict[IPAddress, int]:
-        """The buckets of each IP that the sender's rules cover."""
+        """`buckets`, parsed, for each of the `addresses`."""
         return {ip_address(ip): int(self.buckets[ip], 16) & ALL if ip in self.buckets else ALL for ip in self.addresses}
 
 
