@@ -80,6 +80,10 @@ def drop(lan, host, family, hook, match):
 def wait_serving(lan, servers, node):
     """Wait until only this node has the IP, and the client reaches it."""
     wait_holder(lan, node)
+    wait_reached(lan, servers, node)
+
+
+def wait_reached(lan, servers, node):
     before = servers[node].connections
     wait_for(lambda: lan.connect(CLIENT, str(lan.ip), API_PORT, 2).close() or servers[node].connections > before, retry=OSError)
 
@@ -364,6 +368,9 @@ def test_the_ip_stays_on_a_bond_until_its_last_link_fails(lan, servers):
     assert lan.events(second, "ip_claimed") == []
     ip(lan, "sw", "link set second down")
     wait_for(lambda: second in lan.holders())
+    # A holder that nobody has reached may be the one that was cut off, and is sure only a moment after its first client.
+    wait_reached(lan, servers, second)
+    wait_checks(servers[second], 4)
     lan.plug_in(first)
     wait_serving(lan, servers, second)
 
