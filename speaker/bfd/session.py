@@ -338,7 +338,9 @@ class Session:
         self._stall_ended_at = now  # To the peer, the restart of the process was a stall.
         # The peer's timers are unknown, so its next periodic packet may come too late. It answers a Poll at once.
         self._polling = True
-        self._expires_at = now + self.detection_time_us / _US_PER_S
+        # Until that answer, assume that the peer has the same timers as this end.
+        assumed_detection_us = self.timers.detect_multiplier * self.timers.required_min_rx_us
+        self._expires_at = now + max(assumed_detection_us, SLOW_START_US) / _US_PER_S
         return self._send_and_reschedule(now)
 
     def _disable(self, now: float) -> list[Effect]:

@@ -400,6 +400,16 @@ def test_down_after_resume_is_no_path_failure() -> None:
         assert session.state is DOWN
 
 
+@pytest.mark.parametrize(("timers", "waits_s"), [(Timers(), 1.0), (Timers(detect_multiplier=10), 3.0)])
+def test_resumed_session_waits_as_long_as_its_own_timers_allow_and_at_least_a_second(timers, waits_s):
+    session = Session(timers, MINE, lambda _: 0.0)
+    session.handle(Resume(THEIRS), 7.0)
+    session.tick(7.0 + waits_s - 0.01)
+    assert session.state is UP
+    session.tick(7.0 + waits_s)
+    assert session.state is DOWN
+
+
 def test_resumed_session_stays_up_with_a_peer_that_sends_slowly() -> None:
     session = Session(Timers(required_min_rx_us=2_000_000), MINE, lambda _: 0.0)
     (packet,) = sent(session.handle(Resume(THEIRS), 7.0))
