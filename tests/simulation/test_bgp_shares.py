@@ -46,6 +46,15 @@ async def keep_connecting(connections, seconds, interval_s=0.25):
         await asyncio.sleep(interval_s)
 
 
+async def cut_power(controls, connections, node):
+    """Check that exactly the node's own connections break, and return how many those are."""
+    served = connections.count_on(node)
+    controls.cluster.power_off(node)
+    await asyncio.sleep(12)
+    assert connections.nodes_of_resets() == [node] * served
+    return served
+
+
 def annotate(controls, *, direct):
     (service,) = controls.cluster.services
     controls.stagger_watches()
@@ -105,10 +114,7 @@ def test_power_cut_and_boot_break_only_the_nodes_own_connections(seed, request):
 
     async def script(controls, connections):
         node = controls.chance.choice(controls.nodes)
-        served = connections.count_on(node)
-        controls.cluster.power_off(node)
-        await asyncio.sleep(12)
-        assert connections.nodes_of_resets() == [node] * served
+        served = await cut_power(controls, connections, node)
         await controls.start_speaker(node)
         await keep_connecting(connections, 8)
         assert len(connections.reset) == served
@@ -121,9 +127,7 @@ def test_power_cut_and_boot_break_only_the_nodes_own_connections(seed, request):
 def test_with_per_flow_ecmp_no_connection_breaks_that_opens_while_a_booted_node_gets_its_share(seed):
     async def script(controls, connections):
         node = controls.chance.choice(controls.nodes)
-        served = connections.count_on(node)
-        controls.cluster.power_off(node)
-        await asyncio.sleep(12)
+        served = await cut_power(controls, connections, node)
         await controls.start_speaker(node)
         await keep_connecting(connections, 3, interval_s=0.02)
         assert len(connections.reset) == served
@@ -135,9 +139,7 @@ def test_with_per_flow_ecmp_no_connection_breaks_that_opens_while_a_booted_node_
 def test_a_booted_node_advertises_only_once_its_rules_are_loaded():
     async def script(controls, connections):
         node = controls.nodes[0]
-        served = connections.count_on(node)
-        controls.cluster.power_off(node)
-        await asyncio.sleep(12)
+        served = await cut_power(controls, connections, node)
         node.quirks.conntrack_dump_s = 3  # The rules are then later than the BGP session.
         await controls.start_speaker(node)
         await keep_connecting(connections, 12)
