@@ -29,6 +29,8 @@ _KEYWORDS: Final = (
     (probe.Rotation, "__init__", "chance", "rng"),
     (probe, "pick", "chance", "rng"),
     (core, "pick", "chance", "rng"),
+    (profiles, "slower", "one", "first"),
+    (profiles, "slower", "other", "second"),
 )
 _METHODS: Final = ((keying.Keying, "deaf", "may_share_no_key"),)
 _ATTRIBUTES: Final = (

@@ -18,6 +18,7 @@ from memberlist.lag import LagGuard
 from memberlist.measures import NOTHING, Measures
 from memberlist.messages import Alive, Suspect
 from memberlist.probe import Prober, Rotation, pick
+from memberlist.profiles import slower
 
 SYNCHRONIZED = Measures(in_company=True)
 
@@ -57,3 +58,9 @@ def test_the_parts_of_the_core_take_the_old_keywords() -> None:
     assert Keying(None, members).deaf(None, other, 0.0) is False
     members.suspect(Suspect(1, "b", "a"), 0.0)
     assert Judge(config, members, LagGuard()).wake_at() == 4.0
+
+
+def test_slower_takes_the_keywords_of_every_release() -> None:
+    assert slower(one="ring", other="balanced") == "balanced"
+    assert slower("compat", other="balanced") == "compat"
+    assert slower(first="ring", second="balanced") == "balanced"
