@@ -58,6 +58,7 @@ class BfdEnd:
         source = network.address(self._host.name, path.peer.version)
         self._network.listening[source] = self
         receiver = self._network.listening.get(path.peer)
-        if receiver is not None and self._network.switch.passes(self._host, peer, network):
+        switch = self._network.switch
+        if receiver is not None and switch.passes(self._host, peer, network) and not switch.loses(self._host, peer):
             datagram = Datagram(packet.data, source, path.peer, path.port, TTL, network.interface)
             receiver._process.after(FRAME_S, receiver._receive, datagram)

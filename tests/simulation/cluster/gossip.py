@@ -13,7 +13,7 @@ from memberlist.config import PORT
 from memberlist.effects import Endpoint, Failure
 from tests.simulation.cluster.node import Node
 from tests.simulation.cluster.plan import FIRST
-from tests.simulation.cluster.switch import Switch
+from tests.simulation.cluster.switch import Switch, loss_between
 from tests.simulation.cluster.world import Process, World
 from tests.simulation.network import Link, Network, Power
 
@@ -60,7 +60,7 @@ class Gossip:
         for sender, to in permutations(self.ports.values(), 2):
             passes = self._switch.passes(sender.node, to.node) and {sender.node, to.node} not in self.blocked
             delay_s = self.network.link.delay_s + max(sender.node.delay_s, to.node.delay_s)
-            self.network.set_link(sender, to, cut=not passes, delay_s=delay_s)
+            self.network.set_link(sender, to, cut=not passes, delay_s=delay_s, loss=loss_between(sender.node, to.node))
 
 
 class GossipSockets:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
@@ -82,8 +83,8 @@ class Node(Host):
         self.speaker_delay_s = 0.0
         """How much longer the next start of a speaker takes."""
         self.watch_stalls = 0
-        self.in_maintenance = False
         """How many reasons there are for its speaker's watches to deliver nothing."""
+        self.in_maintenance = False
         self._world = world
         self._processes: list[Process] = []
 
@@ -93,6 +94,18 @@ class Node(Host):
         if self.paused:
             process.stop()
         return process
+
+    async def starve_speaker(self, stall_s: float, seconds: float) -> None:
+        """For a time, let the speaker run only a tenth as long as it waits. Each wait lasts up to `stall_s`."""
+        chance = self._world.chance("starve", self.name)
+        ends_at = self._world.now + seconds
+        while self.speaker is not None and self._world.now < ends_at:
+            process = self.speaker.process
+            wait_s = stall_s * chance.uniform(0.7, 1)
+            process.stop()
+            await asyncio.sleep(wait_s)
+            process.resume()
+            await asyncio.sleep(wait_s / 10)
 
     def pause(self) -> None:
         self.paused = True

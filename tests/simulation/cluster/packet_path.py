@@ -21,6 +21,7 @@ class Loss(StrEnum):
     NO_ROUTE = "the router has no route"
     SILENT_NODE = "sent to a silent node"
     FORWARDED_TO_SILENT_NODE = "forwarded to a silent node"
+    BAD_LINK = "lost on a bad link"
     DROPPED = "dropped by the steering rules"
     NO_RULES = "kube-proxy has no rules for it"
     NO_ENDPOINT = "the node has no endpoint"
@@ -54,6 +55,9 @@ class PacketPath:
         """Follow a packet until the forwarding rules of a node let it in."""
         trip = Trip([node])
         while self._switch.passes(sender, node, network):
+            if self._switch.loses(sender, node):
+                trip.loss = Loss.BAD_LINK
+                return trip
             table = node.tables.get("netdev")
             if table is None:
                 return trip
@@ -84,6 +88,8 @@ class PacketPath:
             return trip
         if not self._switch.passes(node, trip.pod.node):
             trip.loss = Loss.SILENT_POD
+        elif self._switch.loses_exchange(node, trip.pod.node) or self._switch.loses(node, sender):
+            trip.loss = Loss.BAD_LINK
         elif not trip.pod.runs:
             trip.loss = Loss.STOPPED_POD
         return trip

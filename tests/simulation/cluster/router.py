@@ -68,7 +68,7 @@ class Router:
         self._process.spawn(self._run(bfd))
 
     def reaches(self, node: Node) -> bool:
-        return self._switch.passes(node, self._host, self.network)
+        return self._switch.passes(node, self._host, self.network) and not self._switch.loses_exchange(node, self._host)
 
     def connects(self, node: Node) -> bool:
         """Return whether it reaches a node, or will after a pause."""

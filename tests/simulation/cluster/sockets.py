@@ -160,17 +160,18 @@ class DataPathProbes:
     def _resolve(self, probe: Resolve) -> bool:
         switch = self._place.switch
         host, network = switch.port_of(probe.address)
-        if switch.passes(self._place.node, host, network):
+        if switch.passes(self._place.node, host, network) and not switch.loses_exchange(self._place.node, host):
             self._replies.macs[probe.address] = host.macs[network]
             return True
-        if switch.passes(switch.outsiders["client"], self._place.node, network):
+        is_deaf = self._place.node.receive_loss == 1
+        if switch.passes(switch.outsiders["client"], self._place.node, network) and not is_deaf:
             self._replies.receiving.add(network.interface)
         return False
 
     def _send_trace(self, probe: Trace) -> None:
         switch = self._place.switch
         node, network = switch.port_of(probe.mac)
-        if not switch.passes(self._place.node, node, network):
+        if not switch.passes(self._place.node, node, network) or switch.loses(self._place.node, node):
             return
         is_tcp = probe.protocol == trace.TCP
         flow = Flow("tcp" if is_tcp else "udp", "", probe.group.source, trace.SOURCE_PORT, probe.address, probe.port)
@@ -221,7 +222,7 @@ class HostPings:
     def send(self, address: IPAddress, _ports: Collection[int]) -> None:
         place = self._place
         host, network = place.switch.port_of(address)
-        if place.switch.passes(place.node, host, network):
+        if place.switch.passes(place.node, host, network) and not place.switch.loses_exchange(place.node, host):
             round_trip_s = 2 * max(place.node.delay_s, host.delay_s)
             self._answered_at = min(self._answered_at, place.world.now + round_trip_s)
 

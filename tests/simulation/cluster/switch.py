@@ -22,7 +22,8 @@ Receiver = Callable[[bytes], None]
 class Host:
     """A machine. `dead_links` are the networks on which it is silent, although it runs.
 
-    `delay_s` slows its link for memberlist and pings, in each direction.
+    `delay_s` slows its link for memberlist and pings, in each direction. `send_loss` and `receive_loss` are the shares of
+    its packets that its links lose.
     """
 
     def __init__(self, name: str, networks: Collection[Network] = (FIRST, SECOND)) -> None:
@@ -32,11 +33,20 @@ class Host:
         self.paused = False
         self.dead_links: list[Network] = []
         self.delay_s = 0.0
+        self.send_loss = 0.0
+        self.receive_loss = 0.0
         number = HOST_NUMBERS.get(name) or 10 + int(name.removeprefix("n"))
         self.macs = {network: bytes([2, 0, 0, 0, network.number, number]) for network in networks}
 
     def __repr__(self) -> str:
         return self.name
+
+
+def loss_between(sender: Host, to: Host) -> float:
+    """Return the share of packets that are lost in one direction."""
+    if sender is to:
+        return 0
+    return 1 - (1 - sender.send_loss) * (1 - to.receive_loss)
 
 
 class Switch:
@@ -92,10 +102,24 @@ class Switch:
     def _is_cut(self, sender: Host, to: Host) -> bool:
         return any((sender in some and to in others) or (to in some and sender in others) for some, others in self._cuts)
 
+    def set_loss(self, host: Host, *, sending: float, receiving: float) -> None:
+        host.send_loss = sending
+        host.receive_loss = receiving
+        self.changed()
+
+    def loses(self, sender: Host, to: Host) -> bool:
+        """Return whether a bad link loses the next packet between two hosts."""
+        share = loss_between(sender, to)
+        return share > 0 and self._world.chance("loss", sender.name, to.name).random() < share
+
+    def loses_exchange(self, sender: Host, to: Host) -> bool:
+        """Return whether a bad link loses the next packet or its answer."""
+        return self.loses(sender, to) or self.loses(to, sender)
+
     async def by_tcp(self, sender: Host, to: Host) -> None:
         """Return when a segment has got through. TCP doubles the wait after each loss."""
         wait_s = FIRST_RETRANSMISSION_S
-        while not self.passes(sender, to):
+        while not self.passes(sender, to) or self.loses_exchange(sender, to):
             await asyncio.sleep(wait_s)
             wait_s = min(2 * wait_s, LONGEST_WAIT_S)
 
@@ -118,5 +142,7 @@ class Switch:
         is_multicast = frame[0] & 1
         for receiver, host in list(self._receivers[network].items()):
             is_addressed = is_multicast or frame[:6] == host.macs[network]
-            if is_addressed and host is not sender and self.passes(sender, host, network):
+            if not is_addressed or host is sender:
+                continue
+            if self.passes(sender, host, network) and not self.loses(sender, host):
                 receiver(frame)
