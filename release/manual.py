@@ -51,7 +51,7 @@ def files() -> dict[str, str]:
         "events.md": events_page(),
         "lbctl-flags.md": lbctl_flags_page(),
         "helm-values.md": values_page(),
-        "differences-from-metallb.md": differences_page(),
+        "metallb-edge-cases.md": differences_page(),
     }
 
 
@@ -77,10 +77,10 @@ def with_generated_end(name: str, source: str, lines: Iterable[str]) -> str:
 
 
 def differences_page() -> str:
-    """Return the page about differences from MetalLB. Only the table at its end is generated."""
+    """Return the appendix of differences from MetalLB. Only the table at its end is generated."""
     rows = ((f"`{row.name}`", row.scope, row.theirs, row.ours, row.remedy) for row in DIFFERENCES)
     lines = table(("Name", "Release and mode", "MetalLB", "metallb-py", "Remedy"), rows)
-    return with_generated_end("differences-from-metallb.md", "cli/migrate/differences.py", lines)
+    return with_generated_end("metallb-edge-cases.md", "cli/migrate/differences.py", lines)
 
 
 def annotations_page() -> str:

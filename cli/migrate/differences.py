@@ -1,7 +1,7 @@
 """The table of differences that depend on MetalLB's release or BGP mode. Pure.
 
 `lbctl migrate plan` reports the rows that concern an installation, and `make generate` writes all of them into
-docs/reference/differences-from-metallb.md.
+docs/reference/metallb-edge-cases.md.
 """
 
 from __future__ import annotations

@@ -15,9 +15,9 @@ from lab.waiting import wait_for
 IP = "192.168.20.10"
 
 
-def steps(heading):
+def steps(heading, path="docs/how-to/api-server-ip-kubeadm.md"):
     """Return the scripts of one section."""
-    page = (REPO_ROOT / "docs/how-to/api-server-ip-kubeadm.md").read_text()
+    page = (REPO_ROOT / path).read_text()
     return re.findall(r"(?s)```sh\n(.*?)```", page.split(f"\n## {heading}\n")[1].split("\n## ")[0])
 
 

@@ -68,7 +68,8 @@ def test_a_single_node_grows_to_three_which_survive_its_loss_and_then_a_power_cu
 def test_an_upgrade_from_0_6_keeps_the_ip_on_one_node_and_hands_it_over_on_three(machines, admin):
     with host_network():
         old = images.released(VERSION_0_6)
-    copy, copy_and_renew = steps("Upgrade api-ip")
+    (copy,) = steps("Upgrade api-ip")
+    (copy_and_renew,) = steps("0.7.0", "CHANGELOG.md")
     shutil.copy(old.archive, machines.paths.binaries / "old.tar")
     admin.print_manifest(f"--image={old.image}", source=old.source)
     printed = admin.init()

@@ -1,4 +1,4 @@
-"""Speakers with no more rights than docs/how-to/least-privilege.md gives them, by the commands written there.
+"""Speakers with no more rights than docs/how-to/least-privilege.md gives them.
 
 What the kernel says of the processes is the judge, and whether clients get an answer.
 """
@@ -24,9 +24,9 @@ from tests.e2e.stages import a_stage, good_answers
 pytestmark = [pytest.mark.needs("root", "nginx", "nft", "kubectl"), pytest.mark.asyncio(loop_scope="module")]
 
 PAGE = ROOT / "docs" / "how-to" / "least-privilege.md"
-LAYER2_ONLY, BGP_ONLY, BOTH = re.findall(
-    r"^```console\n\$ (.*?)^```", PAGE.read_text(encoding="utf-8"), re.DOTALL | re.MULTILINE
-)
+LAYER2_ONLY = "kubectl -n metallb-system patch daemonset speaker --type json --patch '[{op: remove, path: /spec/template/spec/containers/1}]'"
+BOTH = "kubectl replace --save-config --filename manifests/base/40-speaker.yaml"
+(BGP_ONLY,) = re.findall(r"^```console\n\$ (.*?)^```", PAGE.read_text(encoding="utf-8"), re.DOTALL | re.MULTILINE)
 NET_RAW = 13
 """Its number in linux/capability.h."""
 NONE = "0" * 16
@@ -74,7 +74,7 @@ def root_options(pid: int) -> list[str]:
 
 
 def give(lab: Lab, *commands: str) -> None:
-    """Run commands of the page, after the one that restores the defaults."""
+    """Run commands, after the one that restores the defaults."""
     for command in (BOTH, *commands):
         kubectl, *words = shlex.split(command)
         assert kubectl == "kubectl"

@@ -82,7 +82,7 @@ def before(home: Path) -> list[Step]:
 
 @pytest.mark.needs("root", "nft")
 def test_documented_migration_keeps_all_ips(tmp_path: Path) -> None:
-    page = re.sub(r"(?s)### frr-k8s\n.*?\n###", "###", PAGE.read_text())  # That needs Helm: tests/cluster/test_frr_k8s.py.
+    page = PAGE.read_text()
     # The page shows kubectl's commands without their output.
     plan, *move, convert = steps(re.sub(r"(?m)^    (kubectl .*)", r"```console\n$ \1\n...\n```", page))
     assert len(move) == 10

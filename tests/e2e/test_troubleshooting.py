@@ -1,4 +1,4 @@
-"""The pages about what is wrong, as a reader follows them: in one lab that has each trouble in turn, each answer as the page shows it."""
+"""The troubleshooting page, as a reader follows it: in one lab that has each trouble in turn, each answer as the page shows it."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.e2e.conftest import Lab
 from tests.e2e.installed import clear, install
 from tests.e2e.pages import LAB, ROOT, run, steps, unchecked
 
-PAGES = ROOT / "docs" / "troubleshooting"
+PAGE = ROOT / "docs" / "troubleshooting" / "README.md"
 MACHINES = (
     f'lab() {{ {LAB} "$@"; }}',
     'curl() { case "$*" in *//10.96.*) on=n2 ;; *) on=client ;; esac; lab exec $on -- curl "$@"; }',
@@ -28,13 +28,11 @@ CLUSTER = (
     'kubectl expose deployment web --port=80 --type=LoadBalancer --overrides=\'{"metadata":{"annotations":{"metallb.io/address-pool":"nope"}}}\'',
     "kubectl wait service web --for=jsonpath='{.status.conditions[0].type}' --timeout=60s",
 )
-ORDER = ("no-address", "no-answer", "partial-connectivity", "slow-failover", "bgp-sessions")
 
 
 @pytest.mark.needs("root", "nginx", "nft", "vtysh")
 def test_troubleshooting_examples_match_output(lab: Lab, tmp_path: Path) -> None:
-    assert {page.stem for page in PAGES.glob("*.md")} == set(ORDER)
-    todo = [step for name in ORDER for step in steps((PAGES / f"{name}.md").read_text())]
+    todo = steps(PAGE.read_text())
     assert len(todo) > 20
     install(lab)
     clear(lab)

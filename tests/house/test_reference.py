@@ -76,7 +76,7 @@ def test_the_page_about_lbctl_has_every_subcommand() -> None:
 
 
 def test_documented_limits_match_the_source() -> None:
-    page = (REFERENCE.parent / "how-to" / "sizing.md").read_text()
+    page = (REFERENCE.parent / "development" / "memory.md").read_text()
     for what, bound in (
         ("interfaces on which a speaker announces", f"{MAX_INTERFACES},"),
         ("MAC addresses that a speaker publishes", f"{MACS_MAX} "),

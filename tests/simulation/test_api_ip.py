@@ -65,7 +65,7 @@ def assert_served_if_possible(lan, story):
         lan.run(5)
     standbys = witnesses(lan)
     assert any(node.election.attempts.failing for node in standbys), story
-    # What remains are the cases that the nodes cannot tell from a fault of the standbys. The how-to lists them.
+    # What remains are the cases that the nodes cannot tell from a fault of the standbys. Decision 0018 lists them.
     holder = lan.client.next_hop
     assert holder.connection_error or holder.misrouted or holder.drops_tcp, story
     only_one_witness = len(standbys) == 1
