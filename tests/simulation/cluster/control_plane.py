@@ -169,7 +169,10 @@ class ControlPlane:
             self._create("mail", self.mail_prefers if self.mail_prefers in schedulable else schedulable[0])
 
     def _sync_daemon_set(self, workload: str, nodes: list[Node]) -> None:
-        """An update deletes one Pod at a time. A node gets its new Pod when the old one is gone."""
+        """An update deletes the unready Pods at once, and the ready ones one at a time.
+
+        A node gets its new Pod when the old one is gone.
+        """
         for node in nodes:
             if not self.pods_of(workload, node):
                 self._create(workload, node)
@@ -178,6 +181,9 @@ class ControlPlane:
             if pod.node not in nodes:
                 self.delete(pod)
         outdated = [pod for pod in pods if not self._is_current(pod)]
+        for pod in outdated:
+            if not pod.ready_in_api:
+                self.delete(pod)
         all_available = all(pod.ready_in_api and not pod.deleted for pod in pods if pod.node in nodes)
         if outdated and all_available:
             self.delete(self._world.chance("rollout", workload).choice(outdated))

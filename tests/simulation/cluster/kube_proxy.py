@@ -27,13 +27,19 @@ HEALTHY: Final = b'{"lastUpdated":"2026-01-01T00:00:00Z","nodeEligible":true,"he
 
 
 class KubeProxy:
-    """One run, from a boot until the power goes. `rules` has the endpoints of each external IP and port."""
+    """One run, from a boot until the power goes. `rules` has the endpoints of each external IP and port.
+
+    It starts `late_s` after the boot. Once it has read its Node, its health port says "healthy", although it has no rules yet.
+    They come with the first sync, and so do the healthCheckNodePorts.
+    """
 
     def __init__(
         self, world: World, api: ApiServer, control_plane: ControlPlane, node: Node, *, late_s: float, health_port: bool
     ) -> None:
         self.rules: dict[tuple[IPAddress, int], list[Pod]] = {}
         self.synced = False
+        self.first_sync_s = 0.0
+        """How much longer it is healthy without rules. Set it right after the boot."""
         self.is_watching = True
         self.process = node.start_process("kube-proxy")
         self._world = world
@@ -41,6 +47,7 @@ class KubeProxy:
         self._control_plane = control_plane
         self._node = node
         self._has_health_port = health_port
+        self._has_started = False
         self._local_endpoints: dict[int, int] = {}
         """By healthCheckNodePort."""
         self.process.spawn(self._run(late_s))
@@ -52,7 +59,7 @@ class KubeProxy:
         if health_check is not None and port != HEALTHZ_PORT:
             return health_check(ip_address(host))
         is_open = port in self._local_endpoints or (port == HEALTHZ_PORT and self._has_health_port)
-        if not self.synced or not is_open:
+        if not self._has_started or not is_open:
             return Result.REFUSED
         if self.process.closed and not await self._world.until(lambda: not self.process.closed, HEALTHZ_TIMEOUT_S):
             return Result.TIMEOUT
@@ -64,6 +71,11 @@ class KubeProxy:
     async def _run(self, late_s: float) -> None:
         await asyncio.sleep(late_s)
         self.process.spawn(self._keep_watching())
+        await self._api.wait_for(self._node)
+        self._has_started = True
+        if self.first_sync_s:
+            self._world.note(self.process.name, "has started, and has no rules yet")
+            await asyncio.sleep(self.first_sync_s)
         chance = self._world.chance("kube-proxy", self._node.name)
         services = None
         while True:
@@ -98,23 +110,27 @@ class KubeProxy:
     def _program(self, services: tuple[ServiceView, ...]) -> None:
         self.rules = {}
         self._local_endpoints = {}
-        serving: set[Pod] = set()
         for service in services:
             ready = self._usable(service, service.ready)
             for ip in service.ips:
                 self.rules[ip, service.port] = ready or self._usable(service, service.terminating)
             if service.health_port:
                 self._local_endpoints[service.health_port] = len(ready)
-            serving.update(service.ready, service.terminating)
-        self._forget_udp_flows(serving)
+            self._forget_udp_flows(service)
         self.synced = True
         self._world.note(self.process.name, "has updated its rules")
 
     def _usable(self, service: ServiceView, pods: tuple[Pod, ...]) -> list[Pod]:
         return [pod for pod in pods if pod.node is self._node or not service.health_port]
 
-    def _forget_udp_flows(self, serving: set[Pod]) -> None:
+    def _forget_udp_flows(self, service: ServiceView) -> None:
+        """Delete the flows to Pods that no longer serve. Those of a Service without endpoints stay until it has one again."""
+        serving = service.ready + service.terminating
+        if not serving:
+            return
         conntrack = self._node.conntrack
         for packet, tracked in list(conntrack.items()):
-            if packet.flow.protocol == "udp" and tracked.pod not in serving:
+            flow = packet.flow
+            is_of_service = flow.protocol == "udp" and flow.port == service.port and flow.address in service.ips
+            if is_of_service and tracked.pod not in serving:
                 del conntrack[packet]

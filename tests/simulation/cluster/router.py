@@ -47,6 +47,10 @@ class _Routes:
     stale: set[IPAddress] = field(default_factory=set)
     stale_until: float | None = None
 
+    def delete_stale(self) -> None:
+        self.preferred = {ip: preferred for ip, preferred in self.preferred.items() if ip not in self.stale}
+        self.stale.clear()
+
 
 class Router:
     """`next_hops` is the forwarding table."""
@@ -114,13 +118,14 @@ class Router:
                 for ip in ips:
                     routes.preferred.pop(ip, None)
             case "end-of-rib":
-                routes.preferred = {ip: preferred for ip, preferred in routes.preferred.items() if ip not in routes.stale}
-                routes.stale.clear()
+                routes.delete_stale()
             case "close" if self.peer.graceful_restart:
                 del self._sessions[node]
+                routes.delete_stale()  # RFC 4724, section 4.2: no route outlives two restarts in a row.
                 routes.stale = set(routes.preferred)
                 routes.stale_until = self._world.now + RESTART_TIME_S
                 self._world.note(self.peer.name, f"keeps the routes of {node} for a graceful restart")
+                self._update_forwarding()
             case "close" | "cease":
                 self._drop(node, f"after a {message}")
 
