@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import shlex
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import Path
@@ -212,7 +213,7 @@ class Supervisor:
 
     async def _write_config(self, child: Program, neighbors: tuple[Neighbor, ...]) -> None:
         self._generation += 1
-        run = f"{_PYTHON} -SE {exabgp_relay.__file__}"
+        run = shlex.join([str(_PYTHON), "-SE", exabgp_relay.__file__])
         await child.configure(config_file.render(neighbors, run=run, generation=self._generation))
 
     # Reading.

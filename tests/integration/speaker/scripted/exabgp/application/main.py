@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import signal
 import socket
 import subprocess
@@ -13,7 +14,7 @@ def main() -> None:
     config = Path(sys.argv[-1]).read_text(encoding="utf-8")
     found = re.search(r"run (.+);", config)
     assert found is not None, config
-    helper = subprocess.Popen(found[1].split(), stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    helper = subprocess.Popen(shlex.split(found[1]), stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     assert helper.stdin is not None
     assert helper.stdout is not None
     with socket.socket(socket.AF_UNIX) as test:
