@@ -1,11 +1,13 @@
 """`python3 -m release.chart` rewrites the Helm chart's generated files.
 
-The chart holds copies of what it shares with manifests/, because Flux and Git for Windows drop symbolic links.
+The chart holds copies of what it shares with manifests/, because Flux and Git for Windows drop symbolic links. For the same
+reason, lbctl has a copy of the chart's schema.
 """
 
 from __future__ import annotations
 
 import json
+import shutil
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -15,6 +17,7 @@ from release.product import CHART, ROOT
 from telemetry import tls
 
 SHARED: Final = ("crds/*.yaml", "*/prometheus/alerts.yaml", "*/prometheus/dashboard.json", "*/fast-failover/policy.yaml")
+LBCTL_SCHEMA: Final = ROOT / "cli" / "gitops" / "values.schema.json"
 DESCRIPTION: Final = "# -- "
 BOOLEAN_SECTIONS: Final = frozenset({"recommended", "fastFailover", "migration", "rbac", "crds"})
 """Sections whose switches are type-checked: the string "false" would turn them on."""
@@ -60,6 +63,7 @@ def main() -> None:
     """Write the generated files."""
     for name, text in generated().items():
         (CHART / name).write_text(text, encoding="utf-8")
+    shutil.copyfile(CHART / "values.schema.json", LBCTL_SCHEMA)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """Predicts which values of a Helm release the metallb-py chart rejects or ignores.
 
-values.schema.json links to the chart's schema. The rules of the chart's templates are repeated here, and a test compares both
+`make generate` copies the chart's schema here. The rules of the chart's templates are repeated here, and a test compares both
 with real Helm.
 """
 
