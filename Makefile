@@ -43,6 +43,7 @@ set-up-cluster-tests: PACKAGES := demo bird routers lab cluster registry
 set-up-tests:         PACKAGES := demo bird routers lab cluster registry tests system
 $(SET_UP):
 	@sh tools/set-up.sh $(PACKAGES)
+	@sh tools/restore-owner.sh
 	@$(if $(filter set-up-core,$@),$(PYTHON) -m lab.cluster.binaries --lab)
 	@$(if $(filter %-tests,$@),$(PYTHON) -m lab.cluster.binaries)
 	@$(if $(filter set-up-tests,$@),$(PYTHON) -m tests.guest_image)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from lab.network import guard
 from lab.network.isolation import isolate
+from lab.runtime import private_home
 
 
 def leave_host_network(download: Callable[[], None] | None = None) -> None:
@@ -22,3 +23,5 @@ def leave_host_network(download: Callable[[], None] | None = None) -> None:
             sys.exit(str(error))
     if isolate() is None:
         guard.install(Path(os.devnull))
+    else:
+        private_home.make_reachable()

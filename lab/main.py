@@ -214,7 +214,7 @@ def _up(where: Paths, arguments: argparse.Namespace) -> int:
     plan = topology.plan(topology.lab_id(where.root), nodes=arguments.nodes, network=arguments.net)
     nodes = ", ".join(f"{node.name} {node.ip}" for node in plan.nodes)
     print(f"lab: ready: {nodes}; client {plan.client.ip}; control plane {plan.control_plane.ip}")
-    print(f"  export KUBECONFIG={where.kubeconfig} PATH={where.binaries}:$PATH")
+    print(f"  {where.export_command}")
     print("  kubectl apply -f manifests/crds -f manifests/base")
     print(f"  {paths.LAB_COMMAND} exec client -- curl http://192.168.20.20/    # run a command on client, n1, n2, …")
     print(
@@ -349,12 +349,13 @@ def _capture(where: Paths, arguments: argparse.Namespace) -> int:
     line = capture.command(
         lifecycle.running_topology(where),
         arguments.machine,
-        arguments.write.absolute(),
         for_s=arguments.for_s,
         count=arguments.count,
         only=arguments.filter,
     )
     sys.stdout.flush()
+    with capture.create(arguments.write) as output:
+        os.dup2(output.fileno(), sys.stdout.fileno())
     os.execvp(line[0], line)  # noqa: S606 - As in _exec: Ctrl-C is for the command.
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import shlex
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -17,7 +18,7 @@ REPO_ROOT: Final = Path(__file__).resolve().parent.parent
 FILES: Final = Path(__file__).resolve().parent / "files"
 """The manifests that the lab applies: symlinks in a checkout, copies in an installed package."""
 STATE_ENV: Final = "METALLB_LAB"
-LAB_COMMAND: Final = f"{os.path.relpath(sys.executable)} -m lab"
+LAB_COMMAND: Final = f"{shlex.quote(os.path.relpath(sys.executable))} -m lab"
 """How to invoke the lab from the current directory, for use in messages."""
 
 
@@ -72,6 +73,13 @@ class Paths:
     def kubeconfig(self) -> Path:
         """The administrator's kubeconfig."""
         return self.api / "kubeconfig"
+
+    @property
+    def export_command(self) -> str:
+        """The shell command after which kubectl works with this lab."""
+        kubeconfig = shlex.quote(str(self.kubeconfig))
+        binaries = shlex.quote(str(self.binaries))
+        return f"export KUBECONFIG={kubeconfig} PATH={binaries}:$PATH"
 
     @property
     def state(self) -> Path:

@@ -21,6 +21,7 @@ from lab.network import guard
 from lab.network.guard.sitecustomize import LOG_VARIABLE
 from lab.network.isolation import isolate
 from lab.network.setns import inside
+from lab.runtime import private_home
 from lab.supervision.lifecycle import PrerequisiteError
 
 
@@ -65,6 +66,8 @@ def pytest_collectstart(collector: pytest.Collector) -> None:
         PROCESS.refusals = tempfile.NamedTemporaryFile("r")  # noqa: SIM115 - Closed by the next line's cleanup.
         collector.config.add_cleanup(PROCESS.refusals.close)
         guard.install(Path(PROCESS.refusals.name))
+    else:
+        private_home.make_reachable()
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:

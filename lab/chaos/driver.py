@@ -14,6 +14,7 @@ import asyncio
 import contextlib
 import math
 import os
+import shlex
 import signal
 import time
 from collections.abc import AsyncIterator, Coroutine, Mapping, Sequence
@@ -125,7 +126,7 @@ def chaos(paths: Paths, *, length_s: float, seed: int, nodes: int, services: int
     finally:
         lifecycle.down(paths)
     print(*found, f"chaos: seed {seed}: {len(found) or 'no'} findings; the record is in {paths.logs / 'chaos'}", sep="\n")
-    print(f"  {LAB_COMMAND} timeline --capture {paths.logs / 'chaos' / 'client.pcap'}")
+    print(f"  {LAB_COMMAND} timeline --capture {shlex.quote(str(paths.logs / 'chaos' / 'client.pcap'))}")
     return 1 if found else 0
 
 

@@ -54,7 +54,7 @@ def _up(where: Paths, options: argparse.Namespace) -> int:
     if not options.no_install:
         cluster.install()
     print(f"""cluster: ready; logs are in {where.logs}
-  export KUBECONFIG={where.kubeconfig} PATH={where.binaries}:$PATH
+  {where.export_command}
   kubectl apply -f docs/tutorial/iptool.yaml
   kubectl create deployment web --image {images.WEB}
   kubectl expose deployment web --port 80 --type LoadBalancer

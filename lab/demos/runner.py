@@ -87,8 +87,7 @@ def run(paths: Paths, demo: Demo, *, keep: bool) -> int:
             lifecycle.down(paths)
         return 1
     if keep:
-        export = f"export KUBECONFIG={paths.kubeconfig} PATH={paths.binaries}:$PATH"
-        print(f"\nThe lab is still running.\n  Use it:  {export}\n  Stop it: {LAB_COMMAND} down")
+        print(f"\nThe lab is still running.\n  Use it:  {paths.export_command}\n  Stop it: {LAB_COMMAND} down")
     print(f"\n{demo.name}: ok {done}", flush=True)
     return 0
 

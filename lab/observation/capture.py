@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import shutil
 import time
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from lab.network import netns
 from lab.network.topology import Topology
@@ -29,9 +30,11 @@ ANNOUNCEMENTS: Final = "arp or (icmp6 and (ip6[40] == 135 or ip6[40] == 136))"
 
 
 def command(
-    topology: Topology, machine: str, file: Path, *, for_s: float | None = None, count: int | None = None, only: str = ""
+    topology: Topology, machine: str, *, for_s: float | None = None, count: int | None = None, only: str = ""
 ) -> list[str]:
     """Return the dumpcap command for a host's eth0, optionally limited by time or frame count.
+
+    It writes to standard output: dumpcap drops its capabilities first, and then cannot open a file in a user's directory.
 
     Raises:
         TopologyError: the host is unknown.
@@ -39,19 +42,34 @@ def command(
     """
     if shutil.which("dumpcap", path=BASE_PATH) is None:
         raise LabError("capture needs dumpcap; install it with: apt-get install tshark")
-    words = ["dumpcap", "-q", "-P", "-i", netns.NODE_LINK, "-w", str(file)]
+    words = ["dumpcap", "-q", "-P", "-i", netns.NODE_LINK, "-w", "-"]
     words += ["-a", f"duration:{for_s:g}"] if for_s is not None else []
     words += ["-c", str(count)] if count is not None else []
     words += ["-f", only] if only else []
     return netns.enter(topology.netns(topology.machine(machine).name), words)
 
 
+def create(file: Path) -> BinaryIO:
+    """Open a file for the output of command(). Only its owner can read a new one.
+
+    Raises:
+        LabError: it cannot be written.
+    """
+    try:
+        descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+    except OSError as error:
+        raise LabError(f"cannot write the capture {file} ({error.strerror}); choose another path") from None
+    return os.fdopen(descriptor, "wb")
+
+
 @contextlib.asynccontextmanager
 async def capturing(topology: Topology, machine: str, file: Path, *, only: str = "") -> AsyncIterator[None]:
     """Capture within the context; the file is complete afterwards. Raises like command(), or when the capture does not start."""
-    process = await asyncio.create_subprocess_exec(
-        *command(topology, machine, file, only=only), stdin=asyncio.subprocess.DEVNULL, stderr=asyncio.subprocess.PIPE
-    )
+    words = command(topology, machine, only=only)
+    with create(file) as output:
+        process = await asyncio.create_subprocess_exec(
+            *words, stdin=asyncio.subprocess.DEVNULL, stdout=output, stderr=asyncio.subprocess.PIPE
+        )
     try:
         await _until_started(process, machine)
         yield

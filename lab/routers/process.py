@@ -7,6 +7,7 @@ do not make them in a busy event loop.
 from __future__ import annotations
 
 import contextlib
+import functools
 import signal
 import socket
 import subprocess
@@ -160,10 +161,9 @@ class Frr(Daemon):
         for name in ("zebra", "bfdd", "bgpd"):
             control = self.folder / f"{name}.vty"
             control.unlink(missing_ok=True)
-            more = {"bgpd": ["-p", str(self.router.port)], "bfdd": ["--bfdctl", str(self.folder / "bfdd.sock")]}.get(name, [])
             files = ("--vty_socket", str(self.folder), "-i", str(self.folder / f"{name}.pid"), "-z", str(self.folder / "zserv"))
             # Run as root, so that the directory can be anywhere, and without a telnet port.
-            words = (str(_FRR / name), "-u", "root", "-g", "frrvty", "-P", "0", *files, "-f", "/dev/null", *more)
+            words = (str(_FRR / name), "-u", "root", "-g", "frrvty", "-P", "0", *files, "-f", "/dev/null", *self._flags(name))
             self._spawn(name, *words, ready=control.exists)
         file = self.folder / "frr.conf"
         file.write_text(frr.configuration(self.router), encoding="utf-8")
@@ -171,6 +171,14 @@ class Frr(Daemon):
         if done.returncode or "%" in done.stdout:
             self.kill()
             raise RouterError(f"FRR rejected {file}: {done.stdout}{done.stderr}")
+
+    def _flags(self, name: str) -> list[str]:
+        """Return the flags that only this daemon takes."""
+        if name == "bgpd":
+            return ["-p", str(self.router.port)]
+        if name == "bfdd" and _bfdd_has_control_socket():
+            return ["--bfdctl", str(self.folder / "bfdd.sock")]
+        return []
 
     def _vtysh(self) -> Sequence[str]:
         return ["vtysh", "--vty_socket", str(self.folder)]
@@ -266,6 +274,12 @@ def started(router: Router, namespace: str, folder: Path) -> Iterator[Daemon]:
         yield made
     finally:
         made.stop()
+
+
+@functools.cache
+def _bfdd_has_control_socket() -> bool:
+    """FRR 8.4 has one, which routers on one host must not share. FRR 10.3 has none, and rejects its flag."""
+    return "--bfdctl" in _run([str(_FRR / "bfdd"), "--help"])
 
 
 def _try_query(router: Daemon, command: str) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -19,7 +20,7 @@ from lab.runtime.processes import GO_ENV
 from lab.waiting import WaitTimeoutError, wait_for
 
 ROOT = Path(__file__).parents[2]
-LAB = f"{sys.executable} -m lab"
+LAB = f"{shlex.quote(sys.executable)} -m lab"
 MARK = "----8<----"
 COMMAND_LIMIT_S = 60
 LOOKS = re.compile(

@@ -7,6 +7,7 @@ and labels.
 from __future__ import annotations
 
 import re
+import shlex
 from pathlib import Path
 from typing import Any
 
@@ -69,7 +70,7 @@ def before(home: Path) -> list[Step]:
     has_address = "--for=jsonpath='{.status.loadBalancer.ingress[0].ip}'"
     return [
         Step(f"eval $({LAB} up | grep export)", ""),
-        Step(f'lbctl() {{ {ROOT}/.venv/bin/python -m cli "$@" 2> >(grep -v "^cluster: " >&2); }}', ""),
+        Step(f'lbctl() {{ {shlex.quote(str(ROOT))}/.venv/bin/python -m cli "$@" 2> >(grep -v "^cluster: " >&2); }}', ""),
         Step("kubectl apply -f ~/metallb-native.yaml", "..."),
         Step("kubectl rollout status deployment/controller -n metallb-system --timeout=60s", "..."),
         Step("kubectl rollout status daemonset/speaker -n metallb-system --timeout=60s", "..."),

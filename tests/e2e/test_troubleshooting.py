@@ -17,7 +17,7 @@ MACHINES = (
     'curl() { case "$*" in *//10.96.*) on=n2 ;; *) on=client ;; esac; lab exec $on -- curl "$@"; }',
     'vtysh() { lab router r1 "${@:2}"; }',
     'ip() { lab exec client -- ip "$@"; }',
-    f'inspect() {{ {ROOT}/.venv/bin/lbctl "$@" --kubeconfig "$KUBECONFIG" 2> /dev/null; }}',
+    f'inspect() {{ {shlex.quote(str(ROOT))}/.venv/bin/lbctl "$@" --kubeconfig "$KUBECONFIG" 2> /dev/null; }}',
     'lbctl() { case $1 in probe) "$@" ;; *) inspect "$@" ;; esac; [ $? -le 1 ]; }',
 )  # fmt: skip
 """The reader's commands, each on the machine that the page names. lbctl ends with 1 where it has found what is wrong."""
@@ -36,7 +36,7 @@ def test_troubleshooting_examples_match_output(lab: Lab, tmp_path: Path) -> None
     assert len(todo) > 20
     install(lab)
     clear(lab)
-    probe = f'probe() {{ lab exec client -- {ROOT}/.venv/bin/lbctl probe "$@" {shlex.join(lab.handle.lbctl_flags())}; }}'
+    probe = f'probe() {{ lab exec client -- {shlex.quote(str(ROOT))}/.venv/bin/lbctl probe "$@" {shlex.join(lab.handle.lbctl_flags())}; }}'
     run([*unchecked(*MACHINES, probe, *CLUSTER), *todo], tmp_path, limit_s=580, lab=lab.paths)
     lab.user.delete("Deployment", "web", namespace="default")
     clear(lab)

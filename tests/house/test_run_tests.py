@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import subprocess
 import sys
 
@@ -14,7 +15,7 @@ pytestmark = system
 
 MAKEFILE = f"""
 good bad:
-\t{sys.executable} -m pytest -p tests.conftest $(OPTIONS) test_$@.py
+\t{shlex.quote(sys.executable)} -m pytest -p tests.conftest $(OPTIONS) test_$@.py
 bad: OPTIONS := --numprocesses 1
 a b c d:
 \t@true

@@ -118,7 +118,7 @@ async def test_the_printed_commands_upgrade_and_roll_back_a_release(tmp_path: Pa
             assert done.returncode == status, done
             return done.stderr + done.stdout
 
-        plan = f"{sys.executable} -m cli migrate plan --image-repository registry.example.org/metallb-py"
+        plan = f"{shlex.quote(sys.executable)} -m cli migrate plan --image-repository registry.example.org/metallb-py"
         assert "nothing was checked" in run(plan, 2)
         run(f"helm install metallb {stand_in(tmp_path)} -n edge --create-namespace --set frrk8s.enabled=true,psp.create=true")
         run("kubectl wait --for=condition=Established crd --all")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -50,7 +51,7 @@ def test_bash_completes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> N
     script = tmp_path / "load"
     script.write_text(capsys.readouterr().out)
     program = tmp_path / "lbctl"
-    program.write_text(f'#!/bin/sh\nexec {sys.executable} -m cli "$@"\n')
+    program.write_text(f'#!/bin/sh\nexec {shlex.quote(sys.executable)} -m cli "$@"\n')
     program.chmod(0o755)
     line = (
         f'. {script}; COMP_LINE="lbctl what-if node n1 d"; COMP_POINT=23; _python_argcomplete lbctl; echo "${{COMPREPLY[*]}}"'
