@@ -10,13 +10,24 @@ A key names anything that must be written in order. Each key has at most one req
 
 A key whose write reverted another client's rests afterwards, and twice as long each time that it is needed again meanwhile.
 
+A key that the queue knows is in one of five phases:
+
+    phase           meaning                                   next phase
+    QUEUED          it is requested, and waits for its turn   RUNNING
+    RUNNING         its write is in flight                    RESTING after a success, BACKOFF after a failure
+    RUNNING_DIRTY   it was requested again while RUNNING      QUEUED after a success, BACKOFF after a failure
+    BACKOFF         it has failed, and waits for its retry    RUNNING; QUEUED if a request resets the backoff
+    RESTING         it is done, and may not run again yet     QUEUED if it is requested; otherwise it is forgotten
+
+A write that is interrupted, or retried at once after a conflict, goes back to QUEUED.
+
 kube.worker sends the requests and supplies monotonic time in seconds, and jitter uniform in [0, 1).
 """
 
 from __future__ import annotations
 
 from collections.abc import Hashable, Mapping
-from enum import Enum
+from enum import Enum, auto
 from heapq import heappop, heappush
 from typing import Final, Generic, TypeVar
 
@@ -55,7 +66,7 @@ class QueueLimits(msgspec.Struct, frozen=True):
 
 
 class State(Enum):
-    """The state of a pending key."""
+    """The state of a pending key, as users see it."""
 
     WRITING = "writing"
     QUEUED = "queued"
@@ -71,19 +82,34 @@ class Pending(msgspec.Struct, frozen=True):
     since: float | None = None
 
 
+class _Phase(Enum):
+    """Where a key is; the module's docstring has the transitions."""
+
+    QUEUED = auto()
+    RUNNING = auto()
+    RUNNING_DIRTY = auto()
+    BACKOFF = auto()
+    RESTING = auto()
+
+
+_IN_FLIGHT: Final = (_Phase.RUNNING, _Phase.RUNNING_DIRTY)
+_BUSY: Final = (_Phase.QUEUED, *_IN_FLIGHT)
+_PENDING_STATES: Final = {
+    _Phase.QUEUED: State.QUEUED,
+    _Phase.RUNNING: State.WRITING,
+    _Phase.RUNNING_DIRTY: State.WRITING,
+    _Phase.BACKOFF: State.RETRYING,
+}
+
+
 class _Item(msgspec.Struct):
-    """The state of a key.
+    """What the queue knows of a key. A new key counts as one whose rest is over."""
 
-    `at` is when it is next due, None while it runs. `wanted` says that work is due then; otherwise the key is only resting.
-    `waits` marks a key that failed. `again` and `reset_backoff` are requests that came while it ran.
-    """
-
+    phase: _Phase = _Phase.RESTING
     at: float | None = None
-    wanted: bool = False
-    active: bool = False
-    waits: bool = False
-    again: bool = False
+    """When its wait or its rest ends. None while it is in flight."""
     reset_backoff: bool = False
+    """Whether other work was requested while it was in flight, so that a failure gets only the shortest pause."""
     contested_s: float = 0.0
     conflicts: int = 0
     failures: int = 0
@@ -92,7 +118,7 @@ class _Item(msgspec.Struct):
 
 
 class WorkQueue(Generic[K]):
-    """The queue. Invariants: an item with `at` is in the heap with it; `busy` are those active, or due without a failure."""
+    """The queue. Invariants: an item with `at` is in the heap with it; `_busy` has the keys in a phase of _BUSY."""
 
     def __init__(self, limits: QueueLimits) -> None:
         self._limits = limits
@@ -107,35 +133,33 @@ class WorkQueue(Generic[K]):
     def request(self, key: K, now: float, *, reset_backoff: bool = False) -> None:
         """Schedule a key. Pass `reset_backoff` if the work differs from what failed, to skip the pending retry delay."""
         item = self._items.setdefault(key, _Item())
-        if item.active:
-            item.again = True
+        if item.phase in _IN_FLIGHT:
+            self._enter(key, item, _Phase.RUNNING_DIRTY)
             item.reset_backoff |= reset_backoff
-        elif not item.wanted:
-            item.wanted = True
+        elif item.phase is _Phase.RESTING:
             rests_until = item.at or now
-            self._schedule(key, item, max(now + self._limits.delay_s, rests_until))
-        elif reset_backoff and item.waits:
-            self._schedule(key, item, now)
-        self._update_busy(key, item)
+            due_at = max(now + self._limits.delay_s, rests_until)
+            self._enter(key, item, _Phase.QUEUED, until=due_at)
+        elif item.phase is _Phase.BACKOFF and reset_backoff:
+            self._enter(key, item, _Phase.QUEUED, until=now)
 
     def take(self, now: float) -> K | None:
         """Return the next key; it counts as running until one of the methods below is called."""
         while self._heap and self._heap[0][0] <= now:
             at, _, key = self._heap[0]
             item = self._items.get(key)
-            if item is not None and item.at == at and item.wanted:
-                if now < self._held_until or self._active >= self._limits.concurrent:
-                    return None
+            if item is None or item.at != at:
+                heappop(self._heap)  # The key has moved on since this entry was made.
+            elif item.phase is _Phase.RESTING:
                 heappop(self._heap)
-                item.at = None
-                item.wanted = False
-                item.active = True
+                del self._items[key]
+            elif now < self._held_until or self._active >= self._limits.concurrent:
+                return None
+            else:
+                heappop(self._heap)
                 self._active += 1
-                self._update_busy(key, item)
+                self._enter(key, item, _Phase.RUNNING)
                 return key
-            heappop(self._heap)
-            if item is not None and item.at == at:
-                del self._items[key]  # It has rested, and there is no new request.
         return None
 
     def wake_at(self) -> float | None:
@@ -167,18 +191,21 @@ class WorkQueue(Generic[K]):
         else:
             item.contested_s = 0.0
         rest_s = max(self._limits.between_s, item.contested_s)
-        if item.wanted or rest_s:
-            self._schedule(key, item, now + rest_s)
+        if item.phase is _Phase.RUNNING_DIRTY:
+            self._enter(key, item, _Phase.QUEUED, until=now + rest_s)
+        elif rest_s:
+            self._enter(key, item, _Phase.RESTING, until=now + rest_s)
         else:
             del self._items[key]
-        self._update_busy(key, item)
+            self._busy.discard(key)
 
     def failed(self, key: K, error: KubeError, now: float, jitter: float) -> float:
         """Report a failure; return the seconds until the next try. 0 means at once, and not worth a log line."""
         item = self._end(key)
         if isinstance(error, Conflict) and item.conflicts + 1 < CONFLICTS_IN_A_ROW_MAX:
             item.conflicts += 1
-            return self._retry(key, item, now, 0.0)
+            self._retry(key, item, _Phase.QUEUED, now)
+            return 0.0
         pause_s = self._pause_s(item, error, jitter)
         cannot_connect = isinstance(error, Unreachable) and error.phase == "connect"
         is_overloaded = isinstance(error, Unreachable) and error.status == 429
@@ -195,12 +222,13 @@ class WorkQueue(Generic[K]):
         item.error = error.message
         if item.since is None:
             item.since = now
-        return self._retry(key, item, now, pause_s, waits=True)
+        self._retry(key, item, _Phase.BACKOFF, now + pause_s)
+        return pause_s
 
     def interrupted(self, key: K, now: float) -> None:
         """Report that the work was cancelled before it was done."""
         item = self._end(key)
-        self._retry(key, item, now, 0.0)
+        self._retry(key, item, _Phase.QUEUED, now)
 
     @property
     def is_idle(self) -> bool:
@@ -210,9 +238,9 @@ class WorkQueue(Generic[K]):
     def pending(self) -> Mapping[K, Pending]:
         """Return every key that is not done."""
         return {
-            key: Pending(_state(item), item.failures, item.error, item.since)
+            key: Pending(_PENDING_STATES[item.phase], item.failures, item.error, item.since)
             for key, item in self._items.items()
-            if item.active or item.wanted
+            if item.phase is not _Phase.RESTING
         }
 
     def tries(self, key: K) -> int:
@@ -232,31 +260,25 @@ class WorkQueue(Generic[K]):
         return pause_s
 
     def _end(self, key: K) -> _Item:
+        """Free the slot of a key that was in flight. The caller chooses its next phase."""
         item = self._items[key]
-        assert item.active, key
+        assert item.phase in _IN_FLIGHT, key
         self._active -= 1
-        item.active = False
-        item.wanted = item.again
-        item.again = False
         return item
 
-    def _retry(self, key: K, item: _Item, now: float, pause_s: float, *, waits: bool = False) -> float:
-        """Plan another try."""
-        item.wanted = True
+    def _retry(self, key: K, item: _Item, phase: _Phase, at: float) -> None:
+        """Plan another try, which also serves the requests that came meanwhile."""
         item.reset_backoff = False
-        self._schedule(key, item, now + pause_s, waits=waits)
-        self._update_busy(key, item)
-        return pause_s
+        self._enter(key, item, phase, until=at)
 
-    def _schedule(self, key: K, item: _Item, at: float, *, waits: bool = False) -> None:
-        item.at = at
-        item.waits = waits
-        self._sequence += 1
-        heappush(self._heap, (at, self._sequence, key))
-
-    def _update_busy(self, key: K, item: _Item) -> None:
-        is_due = item.wanted and not item.waits
-        if item.active or is_due:
+    def _enter(self, key: K, item: _Item, phase: _Phase, *, until: float | None = None) -> None:
+        """Change a key's phase, and keep the heap and `_busy` in step."""
+        item.phase = phase
+        item.at = until
+        if until is not None:
+            self._sequence += 1
+            heappush(self._heap, (until, self._sequence, key))
+        if phase in _BUSY:
             self._busy.add(key)
         else:
             self._busy.discard(key)
@@ -266,9 +288,3 @@ def _backoff_s(first_s: float, longest_s: float, failures: int, jitter: float) -
     doublings = min(failures, 16)
     pause_s: float = min(first_s * 2**doublings, longest_s)
     return pause_s * (1 + jitter)
-
-
-def _state(item: _Item) -> State:
-    if item.active:
-        return State.WRITING
-    return State.RETRYING if item.waits else State.QUEUED
