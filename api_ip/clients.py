@@ -1,4 +1,13 @@
-"""Tracks which clients the holder lists in its heartbeats, and which ones its successor resets. Pure."""
+"""Tracks the connections that must be reset when the IP moves. Pure.
+
+An idle watch sends nothing, so its client does not notice that the server has lost power. The next holder of the IP can
+reset the connection, but only if it knows the client's IP and port. A client therefore passes through these steps:
+
+    listed       the holder names it in a heartbeat, in turn with its other clients (OwnClients)
+    remembered   the other nodes have heard that (StrandedClients)
+    due          one of them has become the holder, and tries ATTEMPTS times to reset the connection
+    forgotten    the attempts are used up, or it has not been listed for REMEMBER_S
+"""
 
 from __future__ import annotations
 

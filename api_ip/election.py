@@ -1,6 +1,16 @@
-"""Decides whether this node holds the IP. A pure state machine; docs/development/decisions/0018 explains its rules.
+"""Decides whether this node holds the API server's IP. A pure state machine.
 
-The caller reports frames and checks, then calls step(), and calls it again at `wake_at` at the latest.
+The IP must work before Kubernetes does, so the nodes agree on the LAN alone. One node, the holder, binds the IP and
+broadcasts heartbeats. The others are standbys. A needless move breaks every watch in the cluster, so a standby
+claims the IP only for one of these reasons:
+
+    OFFERED       the holder has offered it
+    BETTER        the holder has had a worse flaw than this node for two timeouts (rank.py)
+    SILENCE       the heartbeats have stopped, and ARP or NDP probes find no host that still serves the IP
+    LAST_RESORT   no node has claimed it for a further timeout; only this reason needs no ready API server
+
+If two holders hear each other, both compare their states, flaws and MAC addresses, and the loser releases the IP.
+docs/development/decisions/0018 gives the reasons for these rules.
 """
 
 from __future__ import annotations
@@ -66,7 +76,17 @@ class _Sighting(NamedTuple):
 
 
 class Election:
-    """One node's view. `jitter`, from 0 to 1, keeps standbys from claiming together. `bound` adopts a previous process's IP."""
+    """One node's view. The node is in one of five states; a holder sends its state in its heartbeats.
+
+        watching    a standby that has lately heard of a host with the IP, or has only begun to listen
+        probing     a standby that has not, and asks who has the IP; a holder's heartbeat returns it to watching
+        READY       a holder whose API server is ready
+        OFFERING    a holder that cannot serve or is stopping; it keeps the IP until another node claims it
+        RESUMING    a holder that may have missed a successor, as after a restart or a stall; it yields if there is one
+
+    The caller reports frames and checks, then calls step(), and calls it again at `wake_at` at the latest.
+    `jitter`, from 0 to 1, keeps standbys from claiming together. `bound` adopts a previous process's IP.
+    """
 
     def __init__(self, mac: bytes, timeout_s: float, jitter: float, now: float, *, bound: bool, rank: Rank) -> None:
         self.holding = bound

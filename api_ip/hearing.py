@@ -1,6 +1,8 @@
-"""Decides whether a holder may be deaf: its frames may reach the LAN although it receives none. Pure.
+"""Decides whether the node that holds the IP may be deaf: its frames reach the LAN, but it receives none. Pure.
 
-A holder that is alone and has no clients receives nothing either. So a deaf holder keeps the IP, and still announces it at times.
+A deaf node misses the others' heartbeats, so it claims the IP and draws clients that it cannot serve. Silence is no
+proof of that fault: the last node alive receives nothing either while it has no clients. So a holder that may be deaf
+keeps the IP, but announces it less often, and says so in its heartbeats. No other holder then yields to it.
 """
 
 from __future__ import annotations
@@ -14,7 +16,11 @@ REPLY_S: Final = 1.5 * INTERVAL_S
 
 
 class Hearing:
-    """What this node has received about the IP. A new process counts as deaf until its first frame."""
+    """This node is in one of two states. Any frame about the IP from another host returns it to the first.
+
+    hearing   such a frame has arrived within three timeouts
+    deaf      none has, or the node has claimed the IP while all was silent; a new process starts here
+    """
 
     def __init__(self, timeout_s: float, now: float) -> None:
         self._quiet_s = 3 * timeout_s  # Each standby connects once per timeout.

@@ -1,4 +1,13 @@
-"""Remembers which MAC addresses have sent heartbeats, when, and whether only the copies arrived. Pure."""
+"""Remembers what the other nodes have said in their heartbeats, by MAC address. Pure.
+
+Heartbeats have an EtherType of their own, which some firewalls drop. So each is repeated inside an ARP or NDP message,
+which is called its copy. A copy is ignored if an original has arrived recently.
+
+The record shows two faults of a node that holds the IP, and both can be present at once:
+
+    filtered   FILTERED_COPIES copies in a row have arrived without an original, so something drops the EtherType
+    deaf       it has said DEAF_HEARTBEATS times in a row that it receives nothing (hearing.py)
+"""
 
 from __future__ import annotations
 
@@ -36,7 +45,7 @@ class Peers:
         self._peers: dict[bytes, _Peer] = {}
 
     def record(self, now: float, heartbeat: Heartbeat, *, copy: bool) -> bool:
-        """Take a heartbeat or its copy; return whether it is news. A copy is not while the heartbeats arrive."""
+        """Take a heartbeat or its copy; return False for a copy that only repeats a recent original."""
         peer = self._peers.pop(heartbeat.mac, _Peer(heartbeat.state))
         self._peers[heartbeat.mac] = peer  # Inserting it again moves it to the end.
         if len(self._peers) > MAX_PEERS:

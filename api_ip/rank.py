@@ -1,4 +1,10 @@
-"""Decides which flaw this node has, and so where it ranks among the ready nodes. Pure.
+"""Decides which flaw this node has, and so where it ranks among the nodes that could hold the IP. Pure.
+
+A flaw is a reason why clients may be unable to use a node although its API server is ready. The worst of these counts:
+
+1. The API server's certificate lacks the IP, or has expired.
+2. Connections between this node and others fail (reachability.py).
+3. Another cluster on the LAN uses the same IP, and has the better claim. Heartbeats name their sender's cluster.
 
 Any of the evidence can mislead, so a flaw never keeps a node from holding the IP when no better one is ready.
 """
@@ -28,7 +34,13 @@ class _Member(NamedTuple):
 
 
 class Rank:
-    """The evidence against this node. It outlasts a change of the interface."""
+    """The evidence against this node. It outlasts a change of the interface.
+
+    While another cluster is heard, the IP is contested, and the nodes count each other. This node is in one of two states:
+
+        insider    its cluster is the only one or the larger one, or is of equal size and has the IP; it starts here
+        outsider   the other cluster is larger and may be able to serve, or is of equal size and has the IP
+    """
 
     def __init__(self) -> None:
         self.cluster = UNKNOWN_CLUSTER

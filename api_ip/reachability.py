@@ -1,6 +1,8 @@
-"""Decides whose fault it is when a standby cannot connect to the holder. Pure.
+"""Decides whose fault it is when a standby cannot connect to the node that holds the IP. Pure.
 
-A failed connection has two ends. It counts against the standby, and against the holder only if a second node agrees.
+The holder cannot see that its own firewall keeps clients out. So the other nodes, the standbys, connect to it as clients
+would, and complain in their heartbeats if that fails. One complaint is no proof, because either end may be broken.
+It counts against the standby, and against the holder only if a second node agrees and no new connection gets through.
 """
 
 from __future__ import annotations
@@ -54,7 +56,15 @@ class _Complaint(NamedTuple):
 
 
 class Reachability:
-    """The failed connections that count against this node."""
+    """The failed connections that count against this node. They put it in one of four states, which `flaw` returns.
+
+        NONE              nothing counts against it
+        CANNOT_CONNECT    as a standby, it could not connect to a ready holder; this ends when it can
+        UNREACHABLE       as the holder, it failed WITNESSES nodes; retry() ends this after RETRY_S
+        FAILS_BOTH_WAYS   it has both faults
+
+    A new connection to this node as the holder returns it to the first.
+    """
 
     def __init__(self) -> None:
         self.unreachable_at: float | None = None
