@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from ipaddress import ip_address, ip_network
 from typing import Final
 
-from cli.analysis import aggregation, causes, fast_failover, node_health, peers, rollout, steering, writes
+from cli.analysis import aggregation, api_servers, causes, fast_failover, node_health, peers, rollout, steering, writes
 from cli.analysis import findings as general
 from cli.analysis.advice import fitted
 from cli.analysis.findings import Finding
@@ -270,6 +270,7 @@ def _check_overlaps(facts: Facts) -> CheckOutput:
     for pool in configured.values():
         findings += _overlaps_with_nodes(pool, facts)
         findings += _overlap_with_cluster_ips(pool, facts)
+        findings += api_servers.in_pool(pool, facts)
     return findings
 
 

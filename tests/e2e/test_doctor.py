@@ -192,6 +192,7 @@ FAULTS: dict[str, tuple[str, str, Fault]] = {
     "another program has port 7946": ("LB061", "7946", with_objects(a_stranger("docker/swarm", 7946))),
     "k3s has its own load balancer": ("LB062", "k3s", with_objects(a_stranger("rancher/klipper-lb:v0.4"))),
     "a pool has the addresses of nodes": ("LB008", "node n1", with_objects(a_pool("192.168.20.11-192.168.20.12"), ADVERTISED)),
+    "a pool has the API server": ("LB008", "API server", with_objects(a_pool("192.168.20.2/32", autoAssign=False), ADVERTISED)),
     "a pool has cluster IPs": ("LB063", "another", with_objects(a_pool("10.96.0.0/16"), ADVERTISED)),
     "the ConfigMap of MetalLB 0.12 is still there": (
         "LB064",
