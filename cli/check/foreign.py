@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping, Sequence
 from pathlib import PurePath
 from typing import Any, Final
@@ -64,7 +65,7 @@ def _of_other_product(document: Mapping[str, Any], owner: str, file: str, *, alo
 
 def _remedy(document: Mapping[str, Any], file: str, *, holds_api_server_ip: bool) -> str:
     """Advise replacing only what has a replacement."""
-    command = f"lbctl migrate convert {file}"
+    command = f"lbctl migrate convert {shlex.quote(file)}"
     if holds_api_server_ip:
         return f"keep it for the control plane's IP, and move only its Services: {command}"
     resources = converted([document], DEFAULT_NAMESPACE).documents

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
@@ -42,7 +43,7 @@ def losses(documents: Sequence[Document], speakers: Component, *, by_helm: bool)
             yield step(Section.PREREQUISITE, speakers.ref, "", text, remedy, name="bgp-outage")
         else:
             text = "frr-k8s keeps the BGP sessions of a migrated node, and a router accepts only one per node"
-            namespace = speakers.external_frr_k8s or speakers.ref.namespace
+            namespace = shlex.quote(speakers.external_frr_k8s or speakers.ref.namespace)
             remedy = f"after each node: kubectl delete -n {namespace} frrconfiguration.frrk8s.metallb.io metallb-NODE"
             yield step(Section.DURING, speakers.ref, "", text, remedy)
 

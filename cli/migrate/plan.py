@@ -7,6 +7,7 @@ differently may both announce an IP, or draw all traffic to one node.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import product
@@ -311,5 +312,5 @@ def _taints(node: Object) -> Iterator[Step]:
     if untolerated := sorted(repelling - TOLERATED_TAINTS):
         ref = reference(node)
         text = f"has the taint {', '.join(untolerated)}; metallb-py's speakers run there too, and may announce"
-        remedy = f"lbctl maintenance start {ref.name}, if it must not announce"
+        remedy = f"lbctl maintenance start {shlex.quote(ref.name)}, if it must not announce"
         yield step(Section.AFTER, ref, "spec.taints", text, remedy)

@@ -142,3 +142,9 @@ def test_the_manual_has_the_printed_commands(planner: Planner) -> None:
     commands = re.findall(r"(?m)^    (kubectl .*)", section)
     pod = re.search(r"POD=(.*)", section)[1]
     assert [command.replace("$POD", pod) for command in commands] == re.findall(r"(?m)^kubectl .*", printed)
+
+
+def test_a_namespace_from_a_file_is_quoted_in_the_command(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    daemon_set = speakers("frr-k8s")
+    daemon_set["metadata"]["namespace"] = "a; b"
+    assert "kubectl delete -n 'a; b' frrconfiguration" in Planner(tmp_path / "all.yaml", capsys).text(daemon_set, PEER)
