@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import argparse
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 from itertools import groupby
 
-from cli.documents import UNREADABLE, Document, FileProblem
-from cli.documents.trees import is_well_formed, reference
+from cli.documents import UNREADABLE, Document
 from cli.facts import interruptible
 from cli.facts.api import cluster_name
-from cli.gitops.files import real
-from cli.gitops.releases import find
 from cli.gitops.repository import read
+from cli.migrate import repository
 from cli.migrate.cluster import objects
-from cli.migrate.convert import FORMATS, converted, product
+from cli.migrate.convert import FORMATS
 from cli.migrate.helm import Upgrade, node_by_node, upgrade
 from cli.migrate.installed import BGP_MODES, Version, format_version, parse_version
 from cli.migrate.plan import Plan, Stated, plan
@@ -52,7 +50,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "convert",
         help="convert the configuration of another load balancer",
         description=f"Convert the configuration of {', '.join(FORMATS)} (MetalLB: before 0.13). "
-        "Resources go to standard output, unsupported settings to standard error.",
+        "Directories are searched recursively. Resources go to standard output, unsupported settings to standard error.",
         epilog="example: lbctl migrate convert old.yaml > new.yaml",
     )
     convert.add_argument("files", nargs="+", metavar="FILE", help=files)
@@ -180,40 +178,14 @@ def _data(migration: Plan, upgrades: Sequence[Upgrade], unread: Sequence[str], s
 
 
 def _convert(options: argparse.Namespace) -> int:
-    documents, problems = read(options.files, recursive=False)
-    sources = _with_inline_configs(documents)
-    conversion = converted([document.value for document in sources], options.namespace)
+    conversion, problems = repository.convert(options.files, options.namespace)
     if not conversion.known and not problems:
         print(f"lbctl: no supported configuration found; supported formats: {', '.join(FORMATS)}", file=sys.stderr)
         return EXIT_ERROR
     if conversion.documents:
         print(as_yaml(conversion.documents), end="")
-    by_reference = {reference(document.value): document for document in sources}
-    for note in conversion.notes:
-        source = by_reference.get(note.object)
-        if source is None:  # The note is about a converted resource.
-            problems.append(FileProblem("as converted", note))
-        else:
-            problems.append(FileProblem(source.file, note, source.line_of(note.path)))
     for problem in problems:
         print(problem, file=sys.stderr)
     if any(located.problem.code == UNREADABLE for located in problems):
         return EXIT_ERROR
     return EXIT_PROBLEM if problems else EXIT_OK
-
-
-def _with_inline_configs(documents: Sequence[Document]) -> list[Document]:
-    """Return the documents to convert, with the `configInline` of each Helm release in place of its values files."""
-    sources = [document for document in documents if isinstance(document.value, Mapping)]
-    for release in find(documents):
-        inline = release.values.get("configInline")
-        if not inline:
-            continue
-        source = release.source
-        converted_anyway = is_well_formed(source.value) and product(source.value)
-        if not converted_anyway:
-            sources = [
-                document for document in sources if real(document.file) not in release.files
-            ]  # The release has merged them.
-            sources.append(Document(source.file, {"configInline": inline}, source.line))
-    return sources

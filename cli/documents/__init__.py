@@ -39,6 +39,16 @@ class Document:
     named: bool = True
     """Both as in cli.gitops.folders.File."""
 
+    @property
+    def lines(self) -> range:
+        """The lines that it spans; none if it was taken out of another document."""
+        if not isinstance(self.node, yaml.MappingNode):
+            return range(0)
+        end = self.above + self.node.end_mark.line + 1
+        # A block ends where the next one starts, and so to the left of its own keys.
+        ends_in_own_line = self.node.flow_style or self.node.end_mark.column > self.node.start_mark.column
+        return range(self.line, end + 1 if ends_in_own_line else end)
+
     def line_of(self, path: str) -> int:
         """Return the line of a path such as `spec.addresses[0]`, or of its innermost part that exists."""
         node = self.node

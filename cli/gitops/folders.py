@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import os
+import shlex
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -80,6 +81,13 @@ def files(path: Path, *, recursive: bool) -> list[File]:
     return collected
 
 
+def parts_of(kustomization: Path) -> list[Path]:
+    """Return a kustomization, and the YAML and JSON files that it names."""
+    folder = kustomization.parent
+    _, content = _kustomization(folder)
+    return [kustomization, *filter(os.path.isfile, _mentioned_files(content, folder))]
+
+
 def _subfolders(folder: Path) -> Iterator[Path]:
     for entry in sorted(folder.iterdir()):
         is_the_chart = entry.name == "templates" and any(entry.glob("speaker*"))
@@ -124,7 +132,9 @@ def _folder(parent: File, included: set[Path], visited: set[tuple[Path, str]]) -
         yield file  # It may hold Helm values.
     unsupported = ", ".join(sorted(map(str, kustomization.keys() - SUPPORTED)))
     if unsupported:
-        yield replace(file, left_out=f"not evaluated: {unsupported}; use kubectl kustomize {folder} | lbctl check -")
+        yield replace(
+            file, left_out=f"not evaluated: {unsupported}; use kubectl kustomize {shlex.quote(str(folder))} | lbctl check -"
+        )
     names = [str(entry) for key in RESOURCES for entry in at(kustomization, key, list[Any]())]
     for name in names:
         resource = replace(file, path=folder / name)

@@ -5,10 +5,11 @@ A repository also holds CI workflows, other charts and Ansible playbooks. Proble
 
 from __future__ import annotations
 
+import contextlib
 import json
 import re
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -22,7 +23,7 @@ from config.kinds import GROUP, KINDS
 from config.problem import Finding, Problem, Severity
 
 STDIN: Final = Path("-")
-_OBJECTS: Final = re.compile(r"metallb\.io/v1|\bkind\W+(?:IPAddressPool|L2Advertisement)\b|address-pools:")
+OBJECTS: Final = re.compile(r"metallb\.io/v1|\bkind\W+(?:IPAddressPool|L2Advertisement)\b|address-pools:")
 NAMES_CHART: Final = re.compile(
     r"(?:chart(?:_?ref|_?name|\W+name)?|chartRef:\s+kind: \w+\s+name)\W+(?:[\w.:-]+/+)*metallb(?:-py)?(?![\w.-])"
     r"|helm .{0,200}(?<![\w/])\w+/metallb(?:-py)?\s",
@@ -33,10 +34,18 @@ UNREAD: Final = "helm-unread"
 """The code for Helm values that were not checked."""
 
 
-def read(names: Sequence[str], *, recursive: bool = True) -> tuple[list[Document], list[FileProblem]]:
+def content(path: Path) -> bytes:
+    """Return the content of a file, or of standard input."""
+    return sys.stdin.buffer.read() if path == STDIN else path.read_bytes()
+
+
+def read(
+    names: Sequence[str], *, recursive: bool = True, objects: re.Pattern[str] = OBJECTS, load: Callable[[Path], bytes] = content
+) -> tuple[list[Document], list[FileProblem]]:
     """Return the documents of files and folders, and what could not be read. `-` is standard input.
 
     Unless `recursive`, only what `kubectl apply` would read: no subfolders, templates or resources inside other documents.
+    `objects` matches the files whose problems matter wherever they are.
     """
     documents: list[Document] = []
     problems: list[FileProblem] = []
@@ -46,16 +55,16 @@ def read(names: Sequence[str], *, recursive: bool = True) -> tuple[list[Document
         if file.left_out:
             continue
         try:
-            data = sys.stdin.buffer.read() if file.path == STDIN else file.path.read_bytes()
+            data = load(file.path)
         except OSError as error:
             problems.append(unreadable(str(file.path), 0, f"cannot be read: {error.strerror}", ""))
             continue
-        text = data.decode(json.detect_encoding(data), "replace")
+        text = _text(data)
         if file.path.suffix in folders.PROGRAM_SUFFIXES and not file.named:
             if recursive and NAMES_CHART.search(text):
                 problems.append(FileProblem(str(file.path), Problem.of(NO_OBJECT_REF, unknown_tool(str(file.path)))))
             continue
-        has_objects = _OBJECTS.search(text)
+        has_objects = objects.search(text)
         if has_objects:
             kustomizations.update(file.via)
         named_like_values = "metallb" in str(file.path) and "values" in file.path.name
@@ -65,8 +74,7 @@ def read(names: Sequence[str], *, recursive: bool = True) -> tuple[list[Document
             continue
         # A broken file that seems unrelated is still reported if it is directly in a named folder, and is no template.
         reports_errors = related or not (file.unit or "{{" in text)
-        name = "stdin" if file.path == STDIN else str(file.path)
-        for parsed in parse_documents(name, data):
+        for parsed in parse_documents(_name(file.path), data):
             if isinstance(parsed, Document):
                 document = _deployed(replace(parsed, unit=file.unit, named=file.named), file.namespace, file.patched)
                 documents.append(document)
@@ -79,6 +87,27 @@ def read(names: Sequence[str], *, recursive: bool = True) -> tuple[list[Document
     documents = list(_synced(documents, ("Kustomization",)))
     documents = list(_synced(documents, (*STRUCTS, *patches.RELEASE_KINDS)))
     return documents, list(dict.fromkeys(problems))
+
+
+def texts(names: Sequence[str], load: Callable[[Path], bytes]) -> Iterator[tuple[str, str]]:
+    """Yield the name and text of each file that read() looks at, and of the kustomizations with their patches and values."""
+    files = _files(names, [], recursive=True)
+    paths = {real(file.path): file.path for file in files}
+    kustomizations = {path for file in files for path in file.via}
+    for kustomization in sorted(kustomizations):
+        for path in folders.parts_of(kustomization):
+            paths.setdefault(path, path)
+    for path in paths.values():
+        with contextlib.suppress(OSError):  # read() reports those that matter.
+            yield _name(path), _text(load(path))
+
+
+def _text(data: bytes) -> str:
+    return data.decode(json.detect_encoding(data), "replace")
+
+
+def _name(path: Path) -> str:
+    return "stdin" if path == STDIN else str(path)
 
 
 def _left_out(files: Sequence[folders.File], kustomizations: set[Path]) -> Iterator[FileProblem]:

@@ -16,6 +16,7 @@ from cli.migrate.reading import NO_COUNTERPART
 from cli.migrate.writing import Document, ResourceWriter
 from config.compile import STRUCTS, compile_config
 from config.cross_validation import ReferencePolicy, ValidationContext
+from config.model import Pool
 from config.problem import Problem, Severity
 from config.rules import HOST_BITS
 
@@ -36,6 +37,8 @@ class Converted:
     documents: tuple[Document, ...]
     notes: tuple[Problem, ...]
     known: int
+    pools: tuple[Pool, ...]
+    """The valid ones among the resources."""
 
 
 def product(document: Document) -> str:
@@ -59,9 +62,10 @@ def converted(documents: Sequence[Document], namespace: str) -> Converted:
     service_readers = list(services.read(documents))
     notes += (problem for reader in service_readers for problem in reader.finish())
     written = sorted(writer.documents, key=_kind_order)
-    problems = compile_config(written, {}, {}, ValidationContext(references=ReferencePolicy.WARN)).problems
-    notes += (problem for problem in problems if problem.code not in {"not-in-force", HOST_BITS})
-    return Converted(tuple(written), tuple(dict.fromkeys(notes)), known + len(service_readers))
+    compiled = compile_config(written, {}, {}, ValidationContext(references=ReferencePolicy.WARN))
+    notes += (problem for problem in compiled.problems if problem.code not in {"not-in-force", HOST_BITS})
+    pools = tuple(compiled.config.pools.values())
+    return Converted(tuple(written), tuple(dict.fromkeys(notes)), known + len(service_readers), pools)
 
 
 def _kind_order(document: Document) -> int:

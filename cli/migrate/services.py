@@ -39,6 +39,13 @@ FOREIGN_KEY: Final = re.compile(r"(?:[\w.-]+\.)?(?:kube-vip\.io|purelb\.io|opene
 STATUS_KEYS: Final = ("kube-vip.io/vipHost", "kube-vip.io/active-endpoint", "purelb.io/allocated-", "purelb.io/announcing-")
 """What the other load balancers write themselves."""
 DHCP_REQUESTS: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - kube-vip's markers
+NO_DHCP: Final = "DHCP is not supported"
+INSTEAD_OF_DHCP: Final = f"reserve the IP in the DHCP server, and request it with {ADDRESSES}"
+
+
+def asks_for_dhcp(ips: str) -> bool:
+    """Return whether a list of requested IPs has one of kube-vip's markers."""
+    return not DHCP_REQUESTS.isdisjoint(ips.split(","))
 
 
 def can_convert(document: Document) -> bool:
@@ -67,8 +74,8 @@ def _annotation(service: FieldReader, theirs: str, value: str) -> None:
     """Note the equivalent of another load balancer's annotation, or that it has none."""
     path = f"metadata.annotations[{theirs}]"
     ours = EQUIVALENTS.get(theirs)
-    if ours == ADDRESSES and DHCP_REQUESTS.intersection(value.split(",")):
-        service.warn(path, "DHCP is not supported", f"reserve the IP in the DHCP server, and request it with {ours}")
+    if ours == ADDRESSES and asks_for_dhcp(value):
+        service.warn(path, NO_DHCP, INSTEAD_OF_DHCP)
     elif ours:
         switched_on = ours == DIFFERENT_PODS and value in GO_TRUE  # We accept only one spelling.
         text = "true" if switched_on else value
