@@ -99,9 +99,9 @@ def routes(router: Router, *texts: str) -> Routes:
     for text in texts:
         document: dict[str, Any] = msgspec.json.decode(text)
         for prefix, seen in document.get("routes", {}).items():
-            found[prefix] = [
-                _parse_route(router, one) for one in seen if "aspath" in one
-            ]  # The first entry is about the prefix.
+            # FRR 10 describes the prefix in an object around its paths, and FRR 8 in an entry before them.
+            entries = seen.get("paths", []) if isinstance(seen, dict) else seen
+            found[prefix] = [_parse_route(router, entry) for entry in entries if "aspath" in entry]
     return ordered(found)
 
 

@@ -62,6 +62,12 @@ def test_output_of_all_three_routers_parses_alike() -> None:
     assert bird.routes(ROUTER, BIRD_ROUTES).keys() == {"203.0.113.1/32"}  # The connected route is not a BGP route.
 
 
+def test_routes_of_frr_10_parse_alike() -> None:
+    about_prefix, *paths = msgspec.json.decode(FRR_ROUTES)["routes"]["203.0.113.1/32"]
+    text = msgspec.json.encode({"routes": {"203.0.113.1/32": about_prefix | {"paths": paths}}}).decode()
+    assert frr.routes(ROUTER, text) == {"203.0.113.1/32": [FROM_N1, FROM_N2]}
+
+
 def test_sessions_are_known_by_the_neighbours_names() -> None:
     expected = {"n1": True, "n2": False}
     assert bird.sessions(ROUTER, "n1 BGP --- up 05:59:40 Established\nn2 BGP --- start 05:59:40 Passive\n") == expected
