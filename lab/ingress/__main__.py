@@ -25,6 +25,8 @@ def _flags(words: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--lab-directory", required=True, type=Path)
     parser.add_argument("--controller-class", default="k8s.io/ingress-nginx")
     parser.add_argument("--ingress-class", default="nginx")
+    parser.add_argument("--shutdown-grace-period", type=int, default=0)
+    parser.add_argument("--update-status", choices=("true", "false"), nargs="?", const="true", default="true")
     for name in ("publish-service", "configmap", "default-backend-service", "default-ssl-certificate"):
         parser.add_argument(f"--{name}", default="")
     for name in ("tcp-services-configmap", "udp-services-configmap"):
@@ -47,6 +49,8 @@ async def _main(words: Sequence[str]) -> int:
         nginx = group.create_task(proxy.ended(), name="nginx")
         sigterm = group.create_task(terminated.wait(), name="SIGTERM")
         await asyncio.wait({nginx, sigterm}, return_when=asyncio.FIRST_COMPLETED)
+        if terminated.is_set():
+            await asyncio.sleep(flags.shutdown_grace_period)
         for task in (controlling, nginx, sigterm):
             task.cancel()
     await proxy.stop()

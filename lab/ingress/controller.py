@@ -101,6 +101,8 @@ class Controller:
         except ConfigRejectedError as error:
             problems.append(f"nginx rejected the configuration; the previous one stays in effect: {error}")
         self._log_problems(problems)
+        if self._flags.update_status == "false":
+            return
         published = services.get(self._flags.publish_service)
         ingress = (published.status.load_balancer.ingress if published else None) or ()
         addresses = [{"ip": each.ip} if each.ip else {"hostname": each.hostname} for each in ingress]

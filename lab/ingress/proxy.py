@@ -6,7 +6,6 @@ Reloads are graceful. If nginx rejects a configuration, the previous one stays i
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import hashlib
 import signal
 import subprocess
@@ -80,9 +79,7 @@ class Proxy:
         return await self._process.wait()
 
     async def stop(self) -> None:
-        """End nginx after it has answered all open requests."""
+        """Stop listening, and wait for the open requests. nginx ends them after its worker_shutdown_timeout."""
         if self._process is not None and self._process.returncode is None:
             self._process.send_signal(signal.SIGQUIT)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(2.0):
-                    await self._process.wait()
+            await self._process.wait()

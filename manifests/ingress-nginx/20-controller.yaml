@@ -44,6 +44,10 @@ metadata:
 spec:
   selector:
     matchLabels: {app.kubernetes.io/name: ingress-nginx, app.kubernetes.io/component: controller}
+  # A node's new Pod is ready before its old one stops, so no IP or route moves.
+  # With hostPort or hostNetwork, the two cannot share a node: swap the two values.
+  updateStrategy:
+    rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   template:
     metadata:
       labels: {app.kubernetes.io/name: ingress-nginx, app.kubernetes.io/component: controller}
@@ -64,7 +68,7 @@ spec:
         - --configmap=$(POD_NAMESPACE)/ingress-nginx-controller
         - --tcp-services-configmap=$(POD_NAMESPACE)/tcp-services
         - --udp-services-configmap=$(POD_NAMESPACE)/udp-services
-        - --shutdown-grace-period=5  # Keep accepting connections until the IP has moved.
+        - --shutdown-grace-period=5  # Keep accepting connections until kube-proxy sends them elsewhere.
         env:
         - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
         - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
@@ -81,6 +85,7 @@ spec:
         readinessProbe:
           httpGet: {path: /healthz, port: 10254}
           periodSeconds: 1
+          successThreshold: 3  # A new Pod can answer 503 for 2 s after the first success.
         securityContext:
           allowPrivilegeEscalation: false
           runAsUser: 101
