@@ -19,6 +19,11 @@ spec:
         ports:
         - name: http
           containerPort: 80
+        readinessProbe:
+          tcpSocket: {port: http}
+        lifecycle:
+          preStop:  # Keep serving until every kube-proxy has dropped this Pod.
+            exec: {command: [sleep, "14"]}
 ---
 apiVersion: v1
 kind: Service
