@@ -41,6 +41,8 @@ def needed_by(items: Sequence[pytest.Item]) -> Iterator[Callable[[], object]]:
     if any(test.nodeid.startswith("tests/cluster/") for test in tests):
         yield lambda: downloads.for_cluster(KUBERNETES)
         yield binaries.kubeadm
+    if any(test.path.name == "test_leaving_ingress_nginx.py" for test in tests):
+        yield binaries.traefik
     if any(isinstance(test, GuestTest) for test in tests):
         yield guest_image.unpacked
     if any(test.path.name in USE_FIREWALLS for test in system_tests):

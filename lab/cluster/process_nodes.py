@@ -7,10 +7,11 @@ import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from kube.errors import KubeError
-from lab.cluster import ipvs_addresses
+from lab.cluster import binaries, ipvs_addresses
 from lab.cluster.host import Host
 from lab.network import netns
 from lab.network.reachability import can_connect
@@ -20,6 +21,8 @@ from lab.pods.cache import Cache
 from lab.pods.client import LabClient
 from lab.pods.kubelet import Kubelet, KubeletConfig
 from lab.pods.node_status import NodeStatusReporter
+from lab.runtime.images import ImageError
+from lab.supervision.lifecycle import PrerequisiteError
 from lab.waiting import until
 from telemetry.tasks import supervise
 
@@ -67,7 +70,8 @@ class ProcessNodes:
         self._client = client
         self._cache = cache
         self._reports = NodeStatusReporter(client, plan)
-        config = KubeletConfig(plan, paths.root, paths.pods, paths.logs, (paths.hosts / CONTROL_PLANE / "ca.crt").read_bytes)
+        ca = paths.hosts / CONTROL_PLANE / "ca.crt"
+        config = KubeletConfig(plan, paths.root, paths.pods, paths.logs, ca.read_bytes, _download)
         self.by_name = {node.name: ProcessNode(hosts[node.name], Kubelet(node, config, client)) for node in plan.nodes}
 
     @contextlib.asynccontextmanager
@@ -135,3 +139,10 @@ class ProcessNodes:
             namespace = self._topology.netns(name)
             await until(partial(can_connect, namespace, str(KUBERNETES_SERVICE), 443), f"kube-proxy's rules on {name} {logs}")
             await netns.set_sysctls(namespace, _SYSCTLS)
+
+
+def _download(program: str) -> Path:
+    try:
+        return binaries.install(programs=[program])
+    except PrerequisiteError as error:
+        raise ImageError(str(error)) from error

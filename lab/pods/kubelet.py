@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import os
 import shutil
 import signal
@@ -62,6 +63,8 @@ class KubeletConfig:
     pods: Path
     logs: Path
     ca: Callable[[], bytes]
+    download: Callable[[str], Path]
+    """Returns the directory of a program, or raises ImageError."""
 
 
 class Kubelet:
@@ -235,7 +238,7 @@ class Kubelet:
     async def _run_containers(self, state: PodState) -> None:
         """Run all containers until the Pod is deleted."""
         volumes, contents = await self._volumes.write(state.pod, state.directory)
-        commands = {container.name: self._command(state, container) for container in state.pod.spec.containers}
+        commands = {container.name: await self._command(state, container) for container in state.pod.spec.containers}
         programs = [self._program(state, each, commands[each.name], volumes, contents) for each in state.pod.spec.containers]
         async with asyncio.TaskGroup() as group:
             tasks = [
@@ -250,9 +253,13 @@ class Kubelet:
             for task in tasks:
                 task.cancel()
 
-    def _command(self, state: PodState, container: Container) -> images.Command:
+    async def _command(self, state: PodState, container: Container) -> images.Command:
         here = state.directory / container.name
-        return images.command_for(container.image, command=container.command or (), args=container.args or (), here=here)
+        command = images.command_for(container.image, command=container.command or (), args=container.args or (), here=here)
+        if not command.download:
+            return command
+        folder = await asyncio.to_thread(self._config.download, command.download)
+        return dataclasses.replace(command, cwd=folder)
 
     def _program(
         self,
@@ -290,6 +297,7 @@ class Kubelet:
         output = self._config.logs / f"{pod.metadata.namespace}_{pod.metadata.name}_{container.name}.log"
         output.touch(mode=0o600)
         os.chown(output, identity.user, -1)  # Programs open /dev/stdout.
+        downloads = [command.cwd] if command.download else []
         return processes.Program(
             argv=tuple(podspec.expand(word, env) for word in command.argv),
             scratch=here,
@@ -302,7 +310,7 @@ class Kubelet:
             user=identity.user,
             groups=identity.groups,
             hide=(self._config.state,),
-            keep=(REPO_ROOT, Path(sys.prefix), Path(sys.base_prefix), state.directory),
+            keep=(REPO_ROOT, Path(sys.prefix), Path(sys.base_prefix), state.directory, *downloads),
             read_only=security.read_only_root_filesystem and command.as_written,
             booted_at=self._booted_at,
         )

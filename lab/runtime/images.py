@@ -16,9 +16,6 @@ from typing import Final
 from lab.paths import REPO_ROOT
 
 NGINX: Final = "/usr/sbin/nginx"
-HAPROXY: Final = "/usr/sbin/haproxy"
-HAPROXY_FILE: Final = "/usr/local/etc/haproxy/haproxy.cfg"
-"""Where the image of HAProxy looks for its configuration."""
 NGINX_PAGES: Final = "/usr/share/nginx/html"
 OUR_IMAGE: Final = "metallb-py"
 """The image's name, in whatever registry."""
@@ -60,6 +57,8 @@ class Command:
     as_written: bool = True
     """Whether it runs with the user, capabilities and read-only root of its manifest."""
     cwd: Path = Path("/")
+    download: str = ""
+    """A program of lab.cluster.binaries. The kubelet fetches it, and runs the command in its directory."""
 
 
 def repository(image: str) -> str:
@@ -145,11 +144,11 @@ def _nginx(listen: int, location: str) -> Callable[[Sequence[str], Sequence[str]
     return make
 
 
-def _haproxy(command: Sequence[str], args: Sequence[str], _here: Path) -> Command:
-    """Run the host's HAProxy with the configuration that the Pod mounts."""
+def _traefik(command: Sequence[str], args: Sequence[str], _here: Path) -> Command:
+    """Run the real Traefik."""
     if command:
-        raise ImageError(f"the lab's haproxy takes args but no command, not {[*command]}")
-    return Command((HAPROXY, "-W", "-db", *(args or ("-f", HAPROXY_FILE))))
+        raise ImageError(f"the lab's traefik takes args but no command, not {[*command]}")
+    return Command(("./traefik", *args), download="traefik")
 
 
 def nginx_configuration(here: Path, http: str, *, stream: str = "", before: str = "") -> str:
@@ -180,7 +179,7 @@ http {{
 
 
 _IMAGES: Final[Mapping[str, Callable[[Sequence[str], Sequence[str], Path], Command]]] = {
-    "haproxy": _haproxy,
+    "traefik": _traefik,
     "nginx": _nginx(80, f"root {NGINX_PAGES}; index index.html;"),
     OUR_IMAGE: _ours(),
     "quay.io/metallb-py/controller": _ours("controller"),

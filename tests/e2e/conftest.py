@@ -80,11 +80,11 @@ def a_lab(name: str) -> Lab:
 
 
 @contextmanager
-def running_lab(name: str) -> Iterator[Lab]:
-    """Yield a new lab with three nodes."""
+def running_lab(name: str, nodes: int = 3) -> Iterator[Lab]:
+    """Yield a new lab."""
     made = a_lab(name)
     made.command("down")
-    made.command("up")
+    made.command("up", f"--nodes={nodes}")
     try:
         yield made
     finally:

@@ -69,7 +69,7 @@ def test_ingress_image_accepts_ingress_nginx_flags() -> None:
 @pytest.mark.parametrize(
     ("image", "command", "words"),
     [
-        ("redis:7", (), "it has haproxy, metallb-py, nginx"),
+        ("redis:7", (), "it has metallb-py, nginx"),
         ("nginx", ("sleep", "1"), "takes no command"),
         ("quay.io/metallb-py/speaker", ("/bin/speaker",), "image has metallb-py"),
     ],

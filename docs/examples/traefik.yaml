@@ -1,0 +1,83 @@
+# Traefik for the Ingresses of class nginx: see docs/how-to/leave-ingress-nginx.md. KEPT_IP is the external IP that it takes over.
+apiVersion: v1
+kind: Namespace
+metadata: {name: traefik}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata: {name: traefik, namespace: traefik}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: traefik-for-nginx}
+rules:
+- {apiGroups: [""], resources: [configmaps, namespaces, secrets, services], verbs: [get, list, watch]}
+- {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [get, list, watch]}
+- {apiGroups: [networking.k8s.io], resources: [ingresses, ingressclasses], verbs: [get, list, watch]}
+- {apiGroups: [networking.k8s.io], resources: [ingresses/status], verbs: [update]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: traefik-for-nginx}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: traefik-for-nginx}
+subjects:
+- {kind: ServiceAccount, name: traefik, namespace: traefik}
+---
+# On the same nodes as the bundled ingress-nginx, so that the IP stays on its node.
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {name: traefik, namespace: traefik}
+spec:
+  selector: {matchLabels: {app: traefik}}
+  updateStrategy:
+    rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
+  template:
+    metadata: {labels: {app: traefik}}
+    spec:
+      serviceAccountName: traefik
+      terminationGracePeriodSeconds: 300
+      nodeSelector: {kubernetes.io/os: linux}
+      containers:
+      - name: traefik
+        image: traefik:v3.7.1
+        args:
+        - --providers.kubernetesingressnginx.publishstatusaddress=KEPT_IP
+        - --providers.kubernetesingressnginx.httpentrypoint=http
+        - --providers.kubernetesingressnginx.httpsentrypoint=https
+        - --entrypoints.http.address=:8000
+        - --entrypoints.https.address=:8443
+        # A terminating Pod accepts connections for 10 s, and then drains for up to 240 s.
+        - --entrypoints.http.transport.lifecycle.requestacceptgracetimeout=10s
+        - --entrypoints.https.transport.lifecycle.requestacceptgracetimeout=10s
+        - --entrypoints.http.transport.lifecycle.gracetimeout=240s
+        - --entrypoints.https.transport.lifecycle.gracetimeout=240s
+        - --ping
+        - --global.checknewversion=false
+        - --global.sendanonymoususage=false
+        ports:
+        - {name: http, containerPort: 8000}
+        - {name: https, containerPort: 8443}
+        resources:
+          requests: {cpu: 100m, memory: 90Mi}
+        readinessProbe:
+          httpGet: {path: /ping, port: 8080}
+          initialDelaySeconds: 5  # /ping does not wait for the Ingresses to be loaded.
+          periodSeconds: 1
+          successThreshold: 3
+        securityContext:
+          allowPrivilegeEscalation: false
+          runAsUser: 65532
+          runAsNonRoot: true
+          capabilities: {drop: [ALL]}
+          seccompProfile: {type: RuntimeDefault}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: traefik, namespace: traefik}
+spec:
+  type: LoadBalancer
+  externalTrafficPolicy: Local
+  selector: {app: traefik}
+  ports:
+  - {name: http, port: 80, targetPort: http}
+  - {name: https, port: 443, targetPort: https}
