@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 from collections.abc import Callable, Collection, Container, Mapping
+from ipaddress import ip_network
 from itertools import chain
 from typing import Final
 
@@ -15,6 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from config.model import IPAddress, NodeName, ServiceKey
+from config.networks import Network
 from kube.objects import Node, ObjectKey
 from memberlist.effects import Joined, MemberEvent, MessageReceived
 from metallb_kernel.host import HostKernel
@@ -28,6 +30,7 @@ from speaker.gossip.membership import Membership
 from speaker.health.proxy_client import ProxyClient
 from speaker.inputs.observe import Observer
 from speaker.steering.avoidance.avoider import Avoider
+from speaker.steering.avoidance.endpoints import pod_networks
 from speaker.steering.forwarding import census
 from speaker.steering.forwarding.forwarder import Forwarder
 from speaker.steering.loading.kernel import Kernel
@@ -74,7 +77,7 @@ class Steering:
         self._batches_since_step = 0
         self._forwarder = Forwarder(observer.world, plan)
         self._avoider = Avoider(observer, self._own_node)
-        self.kernel = Kernel(self._forwarder, self._step_unless_deferred, host, proxy)
+        self.kernel = Kernel(self._forwarder, self._step_unless_deferred, host, proxy, self._own_clients)
         self.probes = Probes(observer.world, self._probed, host, open_port, membership.heard_at, enabled=probing)
         self._complete = self._ready = False
         self._started = False
@@ -176,6 +179,10 @@ class Steering:
 
     def _own_node(self) -> Node | None:
         return self._observer.stores.nodes.get(ObjectKey(self._observer.world.me))
+
+    def _own_clients(self) -> list[Network]:
+        own_addresses = self._forwarder.neighbors.addresses(self._observer.world.me)
+        return [*map(ip_network, own_addresses), *pod_networks(self._own_node())]
 
     def _can_forward(self) -> bool:
         return not (self.kernel.proxy_problem or self.kernel.forwarding_problem)

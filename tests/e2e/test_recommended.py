@@ -3,26 +3,28 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import time
 from collections.abc import AsyncIterator, Iterator
 
 import pytest
 
-from lab.clients.kubectl import INGRESS_MANIFESTS
+from lab.clients.kubectl import INGRESS_MANIFESTS, custom_resource
 from lab.clients.open_connections import OpenConnections
 from lab.cluster.testbed import apply_manifests
 from lab.demos.layer2 import CAFE_MANIFEST, HOST, INGRESS_NAMESPACE, INGRESS_SERVICE
 from lab.demos.runner import curl_until
 from lab.faults.model import Kill
-from lab.network.topology import CLIENT
-from lab.scenarios.planned_moves import WatchedService
-from lab.scenarios.stage import NAMESPACE, Stage
+from lab.network.setns import inside
+from lab.network.topology import CLIENT, FIRST_POOL_OFFSET
+from lab.scenarios.planned_moves import HOST_LABEL, WatchedService
+from lab.scenarios.stage import NAMESPACE, SYSTEM, Stage
 from lab.waiting import until
 from speaker.failover.marker import CONDITION_REASON
 from tests.e2e.conftest import Lab, running_lab
 from tests.e2e.doctor import checks
 from tests.e2e.owners import until_healthy
-from tests.marks import core
+from tests.marks import core, system
 
 pytestmark = [core, pytest.mark.needs("root", "nginx", "nft", "conntrack", "curl")]
 
@@ -45,7 +47,7 @@ async def stage(lab: Lab) -> AsyncIterator[Stage]:
         opened.heal()
 
 
-async def serve(lab: Lab, stage: Stage, name: str) -> tuple[WatchedService, str]:
+async def serve(lab: Lab, stage: Stage, name: str, **spec: object) -> tuple[WatchedService, str]:
     """Create a Service, and keep sending it requests. Return it with its announcing node once the speakers' self-checks pass."""
 
     async def self_checks_pass() -> bool:
@@ -54,7 +56,7 @@ async def serve(lab: Lab, stage: Stage, name: str) -> tuple[WatchedService, str]
             assert by_claim[claim]["status"] == "OK", str(by_claim[claim])
         return True
 
-    await stage.create_service(name)
+    await stage.create_service(name, **spec)
     service = WatchedService(stage, name, await stage.address_of(name))
     await until(self_checks_pass, "fast failover and traffic steering", retry=AssertionError)
     await until_healthy(stage)
@@ -90,6 +92,46 @@ async def test_a_planned_move_and_its_return_break_no_connection(lab: Lab, stage
         stage.user.execute(["lbctl", "maintenance", "stop", owner], check=True)
         await service.owned_by(owner)
         await until_answered(connections)
+    assert not connections.broken_ports
+
+
+@system
+async def test_a_planned_move_breaks_nothing_if_a_third_node_was_a_client_when_its_speaker_started(
+    lab: Lab, stage: Stage
+) -> None:
+    """The speaker cannot tell that this client is its own, as with a CNI that ignores the Node's Pod CIDRs."""
+    ip = str(stage.topology.network[FIRST_POOL_OFFSET - 1])
+    pod_ip = "203.0.113.7"
+    order = [
+        {"weight": 90, "preference": {"matchLabels": {HOST_LABEL: "n1"}}},
+        {"weight": 80, "preference": {"matchLabels": {HOST_LABEL: "n2"}}},
+    ]
+    pool = custom_resource("IPAddressPool", "used", addresses=[f"{ip}/32"], autoAssign=False)
+    advertisement = custom_resource("L2Advertisement", "used", ipAddressPools=["used"], preferredNodeSelectors=order)
+    stage.user.apply_documents([pool, advertisement])
+    service, owner = await serve(lab, stage, "used", loadBalancerIP=ip, externalTrafficPolicy="Local")
+    assert owner == "n1"
+    await stage.until_proxied("used")
+    stage.execute("n3", "ip", "address", "add", pod_ip, "dev", "lo", check=True)
+    with inside(stage.topology.netns("n3")):
+        own_client = socket.create_connection((ip, 80), timeout=10, source_address=(pod_ip, 0))
+
+    with own_client:
+        speaker = ["--namespace", SYSTEM, "--selector=component=speaker", "--field-selector=spec.nodeName=n3"]
+        stage.user.execute(["kubectl", "delete", "pod", *speaker], check=True)
+        await until(lambda: "n3" in stage.speakers(), "the new speaker")
+        await stage.until_speakers_ready()
+        await until_healthy(stage)
+        with OpenConnections(stage.topology.netns(CLIENT), {service.key: ip}, timeout_s=3, every_s=0.02) as connections:
+            await until_answered(connections)
+            stage.user.execute(["lbctl", "maintenance", "start", owner], check=True)
+            await service.owned_by("n2")
+            await until(lambda: ip in stage.run_on("n3", "nft", "list table netdev metallb-py"), "n3 to join the ring")
+            await until_answered(connections)
+            stage.user.execute(["lbctl", "maintenance", "stop", owner], check=True)
+            await service.owned_by(owner)
+            await until_answered(connections)
+    stage.execute("n3", "ip", "address", "delete", pod_ip, "dev", "lo", check=True)
     assert not connections.broken_ports
 
 

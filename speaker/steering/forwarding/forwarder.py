@@ -81,6 +81,8 @@ class Forwarder:
         self._alone = False
         self._unsurveyed: set[IPAddress] = set()
         """The IPs that this node must ask the others about before it announces them, because it has not seen who served them."""
+        self._rejoining: dict[IPAddress, set[NodeName]] = {}
+        """The IPs that drain here since a query, but have no rules yet; each with the nodes that wait for the answer."""
 
     # Inputs
 
@@ -200,12 +202,39 @@ class Forwarder:
             return
         asked = message.masks
         if not message.survey:
-            self._drain_own_connections(asked.keys() & (self.inherited.connections or ()), now)
+            self._rejoin(asked.keys() & (self.inherited.connections or ()), message.node, now)
         if not message.joining:
             for address in asked.keys() & self.placement.holders.keys():
                 self.placement.holders[address].has_rules(message.node, asked[address], until=now + CENSUS_S)
-        announced = {ip: self.placement.winners.get(ip) == self._me for ip in asked}
-        self.census.answer(message.node, announced, joining=message.joining)
+        for address in asked.keys() & self._rejoining.keys():
+            self._rejoining[address].add(message.node)
+        answerable = [ip for ip in asked if ip not in self._rejoining]
+        self._answer(message.node, answerable, joining=message.joining)
+
+    def _answer(self, node: NodeName, addresses: Iterable[IPAddress], *, joining: bool) -> None:
+        announced = {ip: self.placement.winners.get(ip) == self._me for ip in addresses}
+        self.census.answer(node, announced, joining=joining)
+
+    def _rejoin(self, addresses: Collection[IPAddress], asker: NodeName, now: float) -> None:
+        """Begin to drain connections from before the start.
+
+        The answer brings this node the packets of the whole ring, and it would reset those that its rules do not pass on.
+        So it first asks who else is in the ring, then loads its rules, and only then answers.
+        """
+        self._drain_own_connections(addresses, now)
+        for address in sorted(addresses, key=str):
+            holders = self.placement.holders.get(address)
+            if holders is not None and self._me in holders.draining:
+                self._rejoining.setdefault(address, set())
+                self._ask({asker: [address]}, now)
+
+    def _answer_for_rejoined(self) -> None:
+        due: dict[NodeName, list[IPAddress]] = defaultdict(list)
+        for address in list(filter(self._is_loaded, self._rejoining)):
+            for node in self._rejoining.pop(address):
+                due[node].append(address)
+        for node in sorted(due):
+            self._answer(node, due[node], joining=True)
 
     def _can_answer(self, message: Query) -> bool:
         """A starting speaker must neither deny its node's connections, nor join rings that its inherited rules do not follow."""
@@ -294,6 +323,8 @@ class Forwarder:
         waiting = self.census.asking or not self._planned
         policies = ((ip, self._policy(ip, holders)) for ip, holders in self.placement.holders.items())
         self.policies = None if waiting else {ip: policy for ip, policy in policies if policy}
+        if enabled:
+            self._answer_for_rejoined()
         self.census.take(self._is_loaded, now)
         self.holds.step(self.policies, self._is_loaded, now)
 

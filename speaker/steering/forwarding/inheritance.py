@@ -20,7 +20,7 @@ class Inheritance:
         self.connections: set[IPAddress] | None = None
         """The external IPs with connections that no ring of this speaker covers; None until conntrack has been read.
 
-        Conntrack also has the connections of this node's own Pods to an external IP, which need no ring.
+        Those of this node's own Pods need no ring, but cannot be told apart if the CNI ignores the Node's Pod CIDRs.
         So these count only once there is a sign that clients from outside have come here.
         """
 

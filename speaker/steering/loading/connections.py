@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Collection, Mapping
 from typing import Final, TypeAlias
 
 from config.model import IPAddress
+from config.networks import Network
 from metallb_kernel.host import Conntrack, NftTable
 from metallb_kernel.netfilter.flows import Flow
 from speaker.steering.forwarding import forward_rules
@@ -33,12 +34,23 @@ async def seed(table: NftTable, conntrack: Conntrack, buckets: Buckets, policies
         await table.add(name, batch)
 
 
-async def addresses_in_use(conntrack: Conntrack, addresses: Collection[IPAddress]) -> set[IPAddress]:
-    """Return those of the IPs to which this node has an open connection."""
+async def addresses_in_use(
+    conntrack: Conntrack, addresses: Collection[IPAddress], own_clients: Collection[Network]
+) -> set[IPAddress]:
+    """Return those of the IPs to which a client from outside has an open connection through this node."""
     in_use: set[IPAddress] = set()
     async for flows in conntrack.flows_to(addresses):
-        in_use.update(flow.address for flow in flows if not flow.ended)
+        for flow in flows:
+            is_news = not flow.ended and flow.address not in in_use
+            if is_news and not _starts_here(flow, own_clients):
+                in_use.add(flow.address)
     return in_use
+
+
+def _starts_here(flow: Flow, own_clients: Collection[Network]) -> bool:
+    if flow.client == flow.address:  # With IPVS the external IP is a local address, so the node connects from it.
+        return True
+    return any(flow.client in network for network in own_clients)
 
 
 async def count(

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from typing import Final
 
 from config.model import IPAddress
+from config.networks import Network
 from metallb_kernel.host import HostKernel
 from metallb_kernel.netfilter.flows import Frontend
 from metallb_kernel.netfilter.ruleset import Ruleset
@@ -33,7 +34,14 @@ UNSEEN: Final = "no probe has shown yet that packets for Services reach nftables
 class Kernel:
     """Each `problem` is empty while that part works. `changed` is called after anything here has changed."""
 
-    def __init__(self, forwarder: Forwarder, changed: Callable[[], None], host: HostKernel, proxy: ProxyClient) -> None:
+    def __init__(
+        self,
+        forwarder: Forwarder,
+        changed: Callable[[], None],
+        host: HostKernel,
+        proxy: ProxyClient,
+        own_clients: Callable[[], Collection[Network]],
+    ) -> None:
         self.checked = asyncio.Event()
         self.forwarding_problem = "it is starting"
         self.avoidance_problem = "it is starting"
@@ -47,7 +55,7 @@ class Kernel:
         self._now = asyncio.get_running_loop().time
         self._forwarding = host.open_table(forward_rules.KIND)
         self._avoiding = host.open_table(avoid_rules.KIND)
-        self.loader = Loader(forwarder, self._forwarding, host.conntrack, changed)
+        self.loader = Loader(forwarder, self._forwarding, host.conntrack, changed, own_clients)
         self._avoid_wake = asyncio.Event()
         self._redirects = Redirects()
         self._doomed: AbstractSet[tuple[Frontend, IPAddress]] = frozenset()

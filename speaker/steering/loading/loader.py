@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final
 
 from config.model import IPAddress
+from config.networks import Network
 from metallb_kernel.host import Conntrack, NftTable
 from metallb_kernel.netfilter.ruleset import Ruleset
 from speaker.steering.forwarding import forward_rules
@@ -27,15 +28,23 @@ LONGEST_PAUSE_S: Final = 30 * CENSUS_S
 
 
 class Loader:
-    """`changed` is called after anything here has changed."""
+    """`changed` is called after anything here has changed. `own_clients` returns the addresses of this node and its Pods."""
 
-    def __init__(self, forwarder: Forwarder, table: NftTable, conntrack: Conntrack, changed: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        forwarder: Forwarder,
+        table: NftTable,
+        conntrack: Conntrack,
+        changed: Callable[[], None],
+        own_clients: Callable[[], Collection[Network]],
+    ) -> None:
         self.hears_clients: bool | None = None
         """Whether a packet for a watched IP has arrived since the watch began; None before the first look."""
         self._forwarder = forwarder
         self._table = table
         self._conntrack = conntrack
         self._changed = changed
+        self._own_clients = own_clients
         self._now = asyncio.get_running_loop().time
         self._tracking = Tracking()
         self._watched: AbstractSet[tuple[Device, IPAddress]] = frozenset()
@@ -137,7 +146,8 @@ class Loader:
         """Find out, once, to which IPs this node had connections before this speaker started."""
         addresses = self._forwarder.to_look_up()
         if addresses is not None:
-            self._forwarder.inherited.connections = await connections.addresses_in_use(self._conntrack, addresses)
+            in_use = await connections.addresses_in_use(self._conntrack, addresses, self._own_clients())
+            self._forwarder.inherited.connections = in_use
             self._changed()
 
     async def _count(self) -> None:

@@ -21,7 +21,7 @@ async def test_a_failed_deletion_is_retried_unless_the_node_has_returned(tmp_pat
     deleted.touch()
     install_conntrack(tmp_path, monkeypatch, f"[ -e {repaired} ] || {{ {FAIL}; }}; echo ${{5#*=}} >> {deleted}")
     kernel, redirects = (
-        Kernel(Forwarder(a_world(), Plan()), lambda: None, LINUX, ProxyClient()),
+        Kernel(Forwarder(a_world(), Plan()), lambda: None, LINUX, ProxyClient(), own_clients=list),
         Redirects(flows=dict.fromkeys(FLOWS, "b")),
     )
 

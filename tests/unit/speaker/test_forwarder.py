@@ -179,7 +179,34 @@ def test_a_starting_speaker_reads_conntrack_before_it_denies_connections(connect
     node.forwarder.inherited.connections = set(connections)
     node.step()
     assert node.forwarder.to_look_up() is None
-    assert [answer.masks for _, answer in outbox if isinstance(answer, Answer)] == [{VIP: buckets}]
+    node.step(CENSUS_S)
+    assert reports(outbox) == [(SECOND, buckets)]
+
+
+def reports(outbox: list) -> list[tuple[str, int]]:
+    """Return the recipient and the buckets of each answer about VIP."""
+    return [(to, message.masks[VIP]) for to, message in outbox if isinstance(message, Answer) and VIP in message.masks]
+
+
+def test_a_node_reports_connections_from_before_its_start_only_once_its_rules_lead_round_the_ring() -> None:
+    node = after_a_move(THIRD, connections={VIP})
+    question = Query(THIRD, (str(VIP),), joining=True)
+    outbox = node.hears(Query(SECOND, (str(VIP),), joining=True))
+    node.step()
+    assert (SECOND, question) in outbox
+    assert reports(outbox) == []
+
+    node.hears(Answer(SECOND, {}, ALL_BUCKETS, others=(FIRST,)))
+    node.step()
+    assert outbox == [(FIRST, question)]
+
+    node.hears(Answer(FIRST, {}, ALL_BUCKETS))
+    node.forwarder.step(node.hosts, node.now)
+    assert reports(outbox) == [], "the rules are not loaded yet"
+
+    (route,) = node.step()
+    assert route.tcp.size == 3
+    assert reports(outbox) == [(SECOND, ALL)]
 
 
 def test_the_next_owner_learns_of_a_draining_node_that_has_no_speaker() -> None:

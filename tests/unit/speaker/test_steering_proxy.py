@@ -22,7 +22,7 @@ from tests.builders_speaker import a_world
     ],
 )
 async def test_a_kube_proxy_that_is_slow_at_boot_does_not_turn_steering_off(polls, steers):
-    kernel, check = Kernel(Forwarder(a_world("a"), Plan()), lambda: None, LINUX, ProxyClient()), ProxyCheck(0)
+    kernel, check = Kernel(Forwarder(a_world("a"), Plan()), lambda: None, LINUX, ProxyClient(), own_clients=list), ProxyCheck(0)
     for now, result in polls.items():
         check.polled(result, now, endpoints=0, works_elsewhere=True)
         kernel.proxy_polled(result, check.state is KubeProxyState.STARTING)
