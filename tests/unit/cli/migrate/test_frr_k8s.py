@@ -11,7 +11,6 @@ import pytest
 
 from cli.__main__ import main
 from cli.migrate.frr_k8s import EACH_NODE
-from cli.migrate.steps import GUIDE
 from release.product import ROOT
 from tests.unit.cli.gitops.resources import argo, flux, resource
 
@@ -138,9 +137,9 @@ def test_the_manual_has_the_printed_commands(planner: Planner) -> None:
     (upgrade,) = planner.data(release(), PEER)["upgrades"]
     printed = "\n".join(upgrade["steps"] + upgrade["rollback_steps"])
     printed = printed.replace("app.kubernetes.io/instance=lb,", "").replace("instance=lb", "instance=metallb")
-    section = (ROOT / GUIDE).read_text().partition("### frr-k8s")[2].partition("\n#")[0]
-    commands = re.findall(r"(?m)^    (kubectl .*)", section)
-    pod = re.search(r"POD=(.*)", section)[1]
+    page = (ROOT / "docs/how-to/migrate-from-frr-k8s.md").read_text()
+    commands = re.findall(r"(?m)^    (kubectl .*)", page)
+    pod = re.search(r"POD=(.*)", page)[1]
     assert [command.replace("$POD", pod) for command in commands] == re.findall(r"(?m)^kubectl .*", printed)
 
 
