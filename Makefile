@@ -1,6 +1,6 @@
 # Entry points for users and CI. The logic is in the modules that they call.
 .PHONY: help help-all demo demo-bgp lab cluster down clean bench compare generate docs parity image release
-.PHONY: simulate test-quick test test-system test-all test-long test-lowest test-oldest test-nftables test-versions
+.PHONY: simulate loss-budget test-quick test test-system test-all test-long test-lowest test-oldest test-nftables test-versions
 .PHONY: test-code test-units test-parts test-lab test-kernel test-cluster test-helm compare-apiserver
 
 PYTHON := .venv/bin/python
@@ -82,8 +82,11 @@ test-system: set-up-tests  ### containers, Helm, the guest kernel, the browser, 
 simulate: set-up-python  ### fresh stories in the simulated cluster, on all cores; needs no root; MINUTES=10, SEED=the first
 	@$(PYTHON) -m tests.simulation.cluster search $(if $(MINUTES),--minutes=$(MINUTES)) $(if $(SEED),--seed=$(SEED))
 
-test-all: set-up-tests  ## everything, in two hours or more: the real cluster with the oldest Kubernetes and with nftables, then test-long and test-lowest
-	@$(MAKE) --no-print-directory --jobs=1 --keep-going $(SET_UP_DONE) test-oldest test-nftables test-long test-lowest
+loss-budget: set-up-python  ### compare the losses of a fixed set of simulated stories with their baseline; needs no root
+	@$(PYTHON) -m tests.simulation.cluster budget
+
+test-all: set-up-tests  ## everything, in two hours or more: the real cluster with the oldest Kubernetes and with nftables, then test-long, loss-budget and test-lowest
+	@$(MAKE) --no-print-directory --jobs=1 --keep-going $(SET_UP_DONE) test-oldest test-nftables test-long loss-budget test-lowest
 
 test-long: set-up-tests  ### test and test-system with the long tests, the upgrades and, where Go is installed, MetalLB's own programs
 	@METALLB_LONG_TESTS=1 $(PYTHON) -m tests.programs

@@ -1,81 +1,92 @@
-"""What clients may lose: the one table of exceptions. docs/explanation/disruptions.md states the same rows.
+"""What one event may cost the clients: the table of limits. docs/explanation/disruptions.md states the same rows.
 
-Two oracles read it. The everyday test knows the causes from its event (tests/e2e/everyday/oracle.py), and the simulation from
-the state of its models (tests/simulation/cluster/causes.py).
+The everyday test (tests/e2e/everyday/oracle.py) and the simulation (tests/simulation/cluster/oracle.py) both read it. A limit
+depends only on the event and the set-up, never on what a speaker does. Where no row applies, no request may fail.
 """
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
-from enum import Enum, auto
+from enum import StrEnum
 from typing import Final
 
 from tests.e2e.everyday.setups import BFD_INTERVAL_MS, BFD_MULTIPLIER, HOLD_TIME_S, Mode
 
-WHILE_IT_LASTS: Final = math.inf
+RECOVERY_S: Final = 15.0
+"""After the last repair or rollout, everything works again within this time."""
+RECOVERY_AFTER_API_OUTAGE_S: Final = 120.0
+"""kube-proxy may wait for twice its longest backoff."""
+REPEAT_S: Final = 60.0
+"""A fault that comes within this time after another is a repeated one."""
+IDLE_MAX_S: Final = 600.0
+"""Traffic steering keeps a TCP connection that is idle for less than this."""
 
 
-class Cause(Enum):
-    """What has happened to a Service."""
+class Disruption(StrEnum):
+    """What happens to the cluster."""
 
-    NO_POD = auto()
-    """No Pod could serve a request."""
-    CRASHED_POD = auto()
-    """A Pod does not listen, but is still an endpoint."""
-    STOPPED_POD = auto()
-    """The same, because its node shuts down."""
-    DEAD_POD = auto()
-    """A Pod on a dead node is still an endpoint."""
-    NO_COMMON_NODE = auto()
-    """No node has Pods of all Local Services on the IP, or the only one has lost the IP with its speaker."""
-    ONLY_NODE_SHUTS_DOWN = auto()
-    ONLY_SPEAKER_RESTARTS = auto()
-    """The only node that can serve the IP has no speaker, because its Pod is replaced or it has crashed."""
-    ONLY_SPEAKER_GONE = auto()
-    """The same, but nothing stands in for it: no routes are retained, no other speaker can answer ARP, or a minute is over."""
-    CRASHED_SPEAKER = auto()
-    PAUSE = auto()
-    SHARED_IP_IN_PAUSE = auto()
-    """Fast failover may have moved it to a node that serves only some of its Services, and it takes a moment to return."""
-    DEAD_NODE = auto()
-    DEAD_LINK = auto()
-    """A node's second network passes nothing, but has carrier."""
-    DEAD_WITHOUT_SESSION = auto()
-    """A node dies while a router keeps its routes for a graceful restart."""
-    FROZEN_ROUTES = auto()
-    """A router retains the routes of a node without a speaker, and they do not match its Pods of a Local Service."""
-    PARTITION = auto()
-    SILENT_NODE = auto()
-    """A connection's node is silent for longer than a pause."""
-    TWO_SPEAKERS_DOWN = auto()
-    MOVE_WITHOUT_SPEAKER = auto()
-    """An IP must leave a terminating Pod or a node that shuts down, while the old or the new node has no speaker."""
-    NOW_LOCAL = auto()
-    """A UDP flow goes through one node to a Pod on another, and its Service has changed to Local."""
+    PLANNED = "planned work"
+    SPEAKER_REPLACED = "replaced speaker"
+    SHUTDOWN = "graceful shutdown"
+    POWEROFF = "ordinary poweroff"
+    BOOT = "boot"
+    EARLY_BOOT = "boot with stale endpoints"
+    """The node is back before Kubernetes has noticed that its Pods had stopped."""
+    NO_POD = "no Pod"
+    """No node that clients reach can serve all Services on an IP. It is a result of other events."""
+    POD_CRASH = "crashed Pod"
+    SPEAKER_CRASH = "crashed speaker"
+    SPEAKER_STOP = "stopped speaker"
+    SPEAKER_HANG = "hung speaker"
+    SLOWNESS = "slow component"
+    """A speaker is short of CPU, or a part of Kubernetes or the controller is away while nothing else changes."""
+    SESSION_REFUSED = "refused session"
+    PAUSE = "pause"
+    POWER_CUT = "power cut"
+    STARVED_POWER_CUT = "power cut among starved speakers"
+    DEAD_LINK = "dead link"
+    DEAD_SECOND_LINK = "dead second link"
+    ONE_WAY_LINK = "one-way link"
+    FLAPPING_LINK = "flapping link"
+    LOSSY_LINK = "lossy link"
 
 
-class Traffic(Enum):
-    NEW_CONNECTION = auto()
-    NEW_CLIENT = auto()
-    """A new connection from a host that must first ask by ARP or NDP."""
-    OPEN_CONNECTION = auto()
+class Traffic(StrEnum):
+    NEW_CONNECTION = "new connections"
+    NEW_CLIENT = "new clients"
+    """New connections from hosts that must first ask by ARP or NDP."""
+    INSIDE = "clients in the cluster"
+    """New connections from nodes and Pods. kube-proxy sends them to any endpoint, whatever the Service's policy is."""
+    OPEN_CONNECTION = "open connections"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Cell:
-    """Some traffic to a Service. `recommended` says whether fast failover and traffic steering are in effect."""
+    """Some traffic to a Service, and the set-up when the event begins."""
 
     mode: Mode
     policy: str
     recommended: bool
     traffic: Traffic = Traffic.NEW_CONNECTION
+    direct: bool = False
+    dns: bool = False
+    """Whether the Service's UDP port is that of DNS."""
     shares_ip: bool = False
+    only_node: bool = False
+    """Whether the event hits the only node that can serve all Services on the IP."""
+    nodes: int = 3
+    """How many nodes are on the IP's network."""
+    repeated: bool = False
+    """Whether a node or a speaker was away within REPEAT_S before."""
+
+    @property
+    def layer2(self) -> bool:
+        return self.mode.peer is None and self.traffic is not Traffic.INSIDE
 
     @property
     def bgp(self) -> bool:
-        return self.mode.peer is not None
+        return self.mode.peer is not None and self.traffic is not Traffic.INSIDE
 
     @property
     def bfd(self) -> bool:
@@ -87,51 +98,96 @@ class Cell:
 
     @property
     def cluster(self) -> bool:
-        return self.policy == "Cluster"
+        return self.policy == "Cluster" or self.traffic is Traffic.INSIDE
 
     @property
     def new_client(self) -> bool:
         return self.traffic is Traffic.NEW_CLIENT
 
+    @property
+    def is_steered(self) -> bool:
+        """Whether open connections survive when their traffic moves."""
+        return self.recommended and (self.mode.peer is None or self.direct)
+
 
 @dataclass(frozen=True, slots=True)
-class AllowedLoss:
-    """An exception: after this cause, new connections may fail for a time, or else open ones may break."""
+class Limit:
+    """For how long requests may fail, with each install. With `plus_length`, the event's own length is added."""
 
     name: str
-    cause: Cause
+    disruptions: Collection[Disruption]
+    default_s: float
+    recommended_s: float
     applies: Callable[[Cell], bool] = lambda _: True
-    limit_s: float = WHILE_IT_LASTS
-    open_connections: bool = False
+    plus_length: bool = False
+
+    def seconds(self, cell: Cell, length_s: float) -> float:
+        seconds = self.recommended_s if cell.recommended else self.default_s
+        return seconds + length_s if self.plus_length else seconds
 
 
-EXCEPTIONS: Final = (
-    AllowedLoss("Only Pod", Cause.NO_POD),
-    AllowedLoss("Crashed Pod", Cause.CRASHED_POD),
-    AllowedLoss("No common node", Cause.NO_COMMON_NODE),
-    AllowedLoss("Only route", Cause.ONLY_SPEAKER_RESTARTS, lambda cell: cell.bgp and not cell.graceful_restart),
-    AllowedLoss("Only speaker", Cause.ONLY_SPEAKER_GONE, lambda cell: cell.bgp or cell.new_client),
-    AllowedLoss("Crashed speaker", Cause.CRASHED_SPEAKER, lambda cell: cell.new_client),
-    AllowedLoss("Stopped Pod", Cause.STOPPED_POD, lambda cell: cell.cluster, limit_s=10),
-    AllowedLoss("No drain", Cause.ONLY_NODE_SHUTS_DOWN, limit_s=3),
-    AllowedLoss("Paused node", Cause.PAUSE),
-    AllowedLoss("Moved in a pause", Cause.SHARED_IP_IN_PAUSE, lambda cell: not cell.bgp and not cell.cluster),
-    AllowedLoss("Dead node, layer 2", Cause.DEAD_NODE, lambda cell: not cell.bgp, limit_s=4),
-    AllowedLoss("Dead node, BFD", Cause.DEAD_NODE, lambda cell: cell.bfd, limit_s=BFD_INTERVAL_MS * BFD_MULTIPLIER / 1000),
-    AllowedLoss("Dead node, no BFD", Cause.DEAD_NODE, lambda cell: cell.bgp and not cell.bfd, limit_s=HOLD_TIME_S),
-    AllowedLoss("Dead endpoints", Cause.DEAD_POD, lambda cell: cell.cluster and not cell.recommended, limit_s=55),
-    AllowedLoss("Dead link", Cause.DEAD_LINK, lambda cell: not cell.bgp, limit_s=10),
-    AllowedLoss("Retained route", Cause.DEAD_WITHOUT_SESSION, lambda cell: cell.graceful_restart, limit_s=120),
-    AllowedLoss("Frozen routes", Cause.FROZEN_ROUTES, lambda cell: cell.graceful_restart and not cell.cluster),
-    AllowedLoss("Partition", Cause.PARTITION, lambda cell: cell.cluster or cell.shares_ip),
-    AllowedLoss("Silent node", Cause.SILENT_NODE, open_connections=True),
-    AllowedLoss("Two speakers", Cause.TWO_SPEAKERS_DOWN, open_connections=True),
-    AllowedLoss("Forced move", Cause.MOVE_WITHOUT_SPEAKER, open_connections=True),
-    AllowedLoss("Policy change", Cause.NOW_LOCAL, open_connections=True),
+def _has_no_substitute(cell: Cell) -> bool:
+    """Return whether neither the router nor another speaker can act for the only node's speaker."""
+    lacks_route = cell.bgp and not cell.graceful_restart
+    lacks_stand_in = cell.new_client and cell.nodes == 1
+    return cell.only_node and (lacks_route or lacks_stand_in)
+
+
+def _needs_its_speaker(cell: Cell) -> bool:
+    """Nobody answers ARP for a crashed speaker, and a shared IP moves to a node that serves only some of its Services."""
+    return cell.only_node and cell.layer2 and (cell.new_client or cell.shares_ip)
+
+
+def _can_leave_bad_link(cell: Cell) -> bool:
+    """Return whether moving the IP takes all of this traffic off a node."""
+    return cell.layer2 and not cell.cluster and not cell.only_node and cell.nodes > 2
+
+
+_RESTARTS: Final = (Disruption.SPEAKER_REPLACED, Disruption.SPEAKER_CRASH)
+_NODE_LOST: Final = (Disruption.POWER_CUT, Disruption.STARVED_POWER_CUT, Disruption.DEAD_LINK, Disruption.ONE_WAY_LINK)
+_SESSION_LOST: Final = (*_NODE_LOST, Disruption.DEAD_SECOND_LINK)
+_BAD_LINK: Final = (Disruption.FLAPPING_LINK, Disruption.LOSSY_LINK)
+_BFD_S: Final = BFD_INTERVAL_MS * BFD_MULTIPLIER / 1000 + 1
+_HOLD_S: Final = HOLD_TIME_S + 1
+
+NO_LOSS: Final = Limit("No loss", (), 0, 0)
+NO_POD: Final = Limit("No Pod", [Disruption.NO_POD], 3, 3, plus_length=True)
+LIMITS: Final = (
+    # Pods.
+    NO_POD,
+    Limit("Crashed Pod", [Disruption.POD_CRASH], 2, 2),
+    # Speakers.
+    Limit("Only speaker", _RESTARTS, 1, 1, _has_no_substitute, plus_length=True),
+    Limit("Stopped speaker", [Disruption.SPEAKER_STOP], 1, 1, lambda cell: cell.only_node, plus_length=True),
+    Limit("Crashed speaker", [Disruption.SPEAKER_CRASH, Disruption.SPEAKER_HANG], 12, 12, lambda cell: cell.new_client),
+    Limit("Crashed speaker, only node", [Disruption.SPEAKER_CRASH], 1, 1, _needs_its_speaker, plus_length=True),
+    Limit("Refused session", [Disruption.SESSION_REFUSED], 1, 1, lambda cell: cell.bgp),
+    # Shutdowns.
+    Limit("Shutdown", [Disruption.SHUTDOWN], 2, 2, lambda cell: cell.cluster or cell.only_node),
+    Limit("Poweroff, BGP", [Disruption.POWEROFF], 1, 1, lambda cell: cell.bgp),
+    Limit("Poweroff, layer 2", [Disruption.POWEROFF], 1, 6, lambda cell: cell.layer2 or cell.direct),
+    Limit("Poweroff, only node", [Disruption.POWEROFF], 7, 7, lambda cell: cell.layer2 and cell.only_node),
+    Limit("Poweroff, Cluster", [Disruption.POWEROFF], 56, 5, lambda cell: cell.cluster),
+    Limit("Early boot", [Disruption.EARLY_BOOT], 3, 3, lambda cell: cell.cluster),
+    # Nodes.
+    Limit("Pause", [Disruption.PAUSE], 1, 1, plus_length=True),
+    Limit("Dead node", _NODE_LOST, 4, 1.5),
+    Limit("Dead node, forwarded", _NODE_LOST, 4, 3, lambda cell: cell.direct or (cell.layer2 and not cell.dns)),
+    Limit("Dead node, repeated", _NODE_LOST, 4, 4, lambda cell: cell.repeated),
+    Limit("Dead node, starved", [Disruption.STARVED_POWER_CUT], 5, 5),
+    Limit("Dead node, BFD", _SESSION_LOST, _BFD_S, _BFD_S, lambda cell: cell.bfd),
+    Limit("Dead node, no BFD", _SESSION_LOST, _HOLD_S, _HOLD_S, lambda cell: cell.bgp and not cell.bfd),
+    Limit("Dead node, Cluster", _NODE_LOST, 56, 1.5, lambda cell: cell.cluster),
+    # Links.
+    Limit("Dead second link", [Disruption.DEAD_SECOND_LINK], 11, 11, lambda cell: cell.layer2),
+    Limit("One-way link", [Disruption.ONE_WAY_LINK], 12, 12, lambda cell: cell.layer2 and cell.nodes <= 2),
+    Limit("Flapping link", [Disruption.FLAPPING_LINK], 8, 5, _can_leave_bad_link),
+    Limit("Lossy link", [Disruption.LOSSY_LINK], 30, 30, _can_leave_bad_link),
+    Limit("Bad link", _BAD_LINK, 2, 2, lambda cell: not _can_leave_bad_link(cell), plus_length=True),
 )
 
 
-def exceptions(cause: Cause, cell: Cell) -> list[AllowedLoss]:
-    """Return the rows that allow a loss of this traffic after a cause."""
-    is_open = cell.traffic is Traffic.OPEN_CONNECTION
-    return [row for row in EXCEPTIONS if row.cause is cause and row.open_connections == is_open and row.applies(cell)]
+def limit_of(disruption: Disruption, cell: Cell, length_s: float) -> Limit:
+    """Return the largest limit that applies."""
+    applying = [row for row in LIMITS if disruption in row.disruptions and row.applies(cell)]
+    return max(applying, key=lambda row: row.seconds(cell, length_s), default=NO_LOSS)

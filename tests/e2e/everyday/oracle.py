@@ -6,15 +6,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Sequence
+from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
 from tests import allowed_losses
-from tests.allowed_losses import WHILE_IT_LASTS, AllowedLoss, Cause
+from tests.allowed_losses import Disruption
 from tests.e2e.everyday.client import INTERVAL_S, Request
-from tests.e2e.everyday.setups import DNS, MAIL, Setup
+from tests.e2e.everyday.setups import DIRECT, DNS, MAIL, WEB, Setup
 
 PAUSE_S: Final = 1.5
 SLACK_S: Final = 4.0
@@ -36,6 +36,18 @@ class Event(StrEnum):
     COLD_BOOT = "cold boot with a late kube-proxy"
 
 
+_DISRUPTIONS: Final = {
+    Event.POD_CRASH: Disruption.POD_CRASH,
+    Event.REBOOT: Disruption.SHUTDOWN,
+    Event.SHUTDOWN: Disruption.SHUTDOWN,
+    Event.SPEAKER_REPLACED: Disruption.SPEAKER_REPLACED,
+    Event.SPEAKER_KILLED: Disruption.SPEAKER_CRASH,
+    Event.PAUSE: Disruption.PAUSE,
+    Event.POWER_CUT: Disruption.POWER_CUT,
+    Event.COLD_BOOT: Disruption.BOOT,
+}
+
+
 @dataclass(frozen=True, slots=True)
 class Cell:
     """An event in one set-up, with the default or the recommended install."""
@@ -44,28 +56,33 @@ class Cell:
     setup: Setup
     recommended: bool
 
-    def causes(self) -> Iterator[Cause]:
-        """Yield what the event does to the Service. Its node has the single Pod, and wins every layer 2 election."""
+    @property
+    def disruption(self) -> Disruption:
+        """What the event does to the Service. Its node has the single Pod, and wins every layer 2 election."""
         event = self.event
         setup = self.setup
         if setup.workload == MAIL and event in {Event.POD_CRASH, Event.SHUTDOWN, Event.POWER_CUT, Event.COLD_BOOT}:
-            yield Cause.NO_POD
-        if setup.workload == DNS and event is Event.POD_CRASH:
-            yield Cause.CRASHED_POD
-        if setup.workload != MAIL and event in {Event.REBOOT, Event.SHUTDOWN}:
-            yield Cause.STOPPED_POD
-        if setup.needs_one_node:
-            if setup.is_shared and event in {Event.DAEMON_SET_UPDATE, Event.POD_CRASH}:
-                yield Cause.NO_COMMON_NODE
-            if event in {Event.SPEAKER_REPLACED, Event.SPEAKER_KILLED}:
-                yield Cause.ONLY_SPEAKER_RESTARTS
-            if event is Event.SHUTDOWN:
-                yield Cause.ONLY_NODE_SHUTS_DOWN
-        if event is Event.PAUSE:
-            yield Cause.PAUSE
-        if event is Event.POWER_CUT:
-            yield Cause.DEAD_NODE
-            yield Cause.DEAD_POD
+            return Disruption.NO_POD
+        if setup.needs_one_node and setup.is_shared and event in {Event.DAEMON_SET_UPDATE, Event.POD_CRASH}:
+            return Disruption.NO_POD
+        keeps_its_pods = (setup.workload, event) in {(WEB, Event.POD_CRASH), (MAIL, Event.REBOOT)}
+        if keeps_its_pods:
+            return Disruption.PLANNED
+        return _DISRUPTIONS.get(event, Disruption.PLANNED)
+
+    def in_table(self) -> allowed_losses.Cell:
+        setup = self.setup
+        is_drained = self.event is Event.REBOOT
+        return allowed_losses.Cell(
+            mode=setup.mode,
+            policy=setup.policy,
+            recommended=self.recommended,
+            direct=DIRECT in setup.mode.annotations,
+            dns=setup.workload == DNS,
+            shares_ip=setup.is_shared,
+            only_node=setup.needs_one_node and not is_drained,
+            repeated=True,  # The events follow each other closely.
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,34 +108,26 @@ class Outage:
         return f"{len(self.failed)} of {self.requests} failed, for {self.length_s:.1f} s from {after_s:.1f} s ({details})"
 
 
-def _exceptions(cell: Cell) -> list[AllowedLoss]:
-    traffic = allowed_losses.Cell(cell.setup.mode, cell.setup.policy, cell.recommended)
-    rows = [row for cause in cell.causes() for row in allowed_losses.exceptions(cause, traffic)]
-    if cell.event is Event.PAUSE:  # Only of this cause is it known how long it lasts.
-        return [replace(row, limit_s=PAUSE_S) for row in rows]
-    return rows
-
-
 def must_recover(cell: Cell) -> bool:
     """Return whether a Service must answer again by the end of an event."""
     node_stays_off = cell.event in {Event.SHUTDOWN, Event.POWER_CUT}
-    if not node_stays_off:
-        return True
-    return all(row.limit_s != WHILE_IT_LASTS for row in _exceptions(cell))
+    return not node_stays_off or cell.disruption is not Disruption.NO_POD
 
 
-def objection(cell: Cell, outage: Outage, unshared: Outage) -> str | None:
+def objection(cell: Cell, outage: Outage, unshared: Outage, event_s: float) -> str | None:
     """Return why an outage is not allowed. `unshared` is that of the same Service on an IP of its own."""
     if not outage.failed:
         return None
-    exceptions = _exceptions(cell)
-    if not exceptions:
-        return "no exception applies"
-    widest = max(exceptions, key=lambda row: row.limit_s)
-    if widest.limit_s == WHILE_IT_LASTS:
+    length_s = PAUSE_S if cell.event is Event.PAUSE else event_s
+    limit = allowed_losses.limit_of(cell.disruption, cell.in_table(), length_s)
+    if limit is allowed_losses.NO_LOSS:
+        return "no loss is allowed"
+    limit_s = limit.seconds(cell.in_table(), length_s)
+    if outage.length_s > limit_s + SLACK_S:
+        return f"'{limit.name}' allows {limit_s:g} s"
+    depends_on_one_node = limit.plus_length and cell.event is not Event.PAUSE
+    if depends_on_one_node:
         return None
-    if outage.length_s > widest.limit_s + SLACK_S:
-        return f"'{widest.name}' allows {widest.limit_s:g} s"
     if outage.length_s > unshared.length_s + SLACK_S:
         return f"an IP of its own lost {unshared.length_s:.1f} s"
     return None

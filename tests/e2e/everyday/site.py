@@ -214,7 +214,9 @@ class Site(Handle):
         sys.stdout.write(f"\n{event}: {total} requests in {ended_at - began_at:.0f} s from monotonic time {began_at:.2f}\n")
         violations = []
         for setup, outage in outages.items():
-            objection = oracle.objection(Cell(event, setup, self.recommended), outage, outages[setup.unshared()])
+            objection = oracle.objection(
+                Cell(event, setup, self.recommended), outage, outages[setup.unshared()], ended_at - began_at
+            )
             if outage.failed:
                 sys.stdout.write(f"  {setup.name}: {outage}: {objection or 'allowed'}\n")
             if objection:

@@ -19,6 +19,7 @@ from lab.network.topology import lab_id
 from lab.paths import REPO_ROOT, LabError, Paths
 from lab.supervision.lifecycle import PrerequisiteError, check_host
 from tests.e2e.stories import losses, run
+from tests.e2e.stories.events import playable
 from tests.e2e.stories.run import Record
 from tests.simulation.cluster import run as model
 from tests.simulation.cluster import story
@@ -42,8 +43,14 @@ def main(options: argparse.Namespace) -> int:
     if not options.recorded:
         _leave_host_network()
     agreeing = 0
-    for name, told in stories.items():
+    for name, whole in stories.items():
         sys.stdout.write(f"Story {name}\n")
+        if whole.sequential:
+            sys.stdout.write("No result: the lab plays events at fixed times; remove `sequential`, and give each an `at`\n\n")
+            continue
+        told = playable(whole)
+        if told != whole:
+            sys.stdout.write("Both runs leave out what only the simulation can play.\n")
         for event in told.events:
             sys.stdout.write(f"{event.at:6.1f}  {event}\n")
         sys.stdout.flush()

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from lab.clients.kubectl import CommandError
 from lab.cluster.host import Service as HostService
@@ -34,6 +35,30 @@ from tests.simulation.cluster.pods import SPEAKER
 from tests.simulation.cluster.story import Event
 
 SIDECAR: Final = "bgp"
+ONLY_SIMULATED: Final = (
+    story.AddNode,
+    story.AddPeer,
+    story.CutOneWay,
+    story.FlapLink,
+    story.Idle,
+    story.LosePackets,
+    story.PowerOff,
+    story.RefuseSession,
+    story.RemoveNode,
+    story.StarvedReboot,
+    story.StarveSpeaker,
+)
+
+
+def playable(told: story.Story) -> story.Story:
+    """Return an overlapping story without what only the simulation can play."""
+    events = []
+    for event in told.events:
+        if isinstance(event, story.Reboot):
+            events.append(replace(event, first_sync_s=0))
+        elif not isinstance(event, ONLY_SIMULATED):
+            events.append(event)
+    return replace(told, layout=replace(told.layout, absent=(), inside_clients=()), events=tuple(events))
 
 
 class Player:

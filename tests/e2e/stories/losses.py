@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 import msgspec
 
 from tests.e2e.everyday.client import ANSWERED, INTERVAL_S, Request
-from tests.simulation.cluster.oracle import Outcome
+from tests.simulation.cluster.outcome import Outcome
 
 
 class Losses(msgspec.Struct, frozen=True):
@@ -18,7 +18,7 @@ class Losses(msgspec.Struct, frozen=True):
 
     @property
     def loses_traffic(self) -> bool:
-        """The rule: a single failed request or broken connection counts, whether an exception allows it or not."""
+        """The rule: a single failed request or broken connection counts, whether the promise allows it or not."""
         return self != Losses()
 
     def __str__(self) -> str:

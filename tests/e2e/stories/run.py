@@ -23,7 +23,7 @@ from tests.e2e.stories.losses import Losses
 from tests.e2e.stories.new_clients import NewClients
 from tests.e2e.stories.site import Site, running
 from tests.simulation.cluster import plan
-from tests.simulation.cluster.run import SETTLE_S, WARM_UP_S
+from tests.simulation.cluster.stage import SETTLE_S, WARM_UP_S
 from tests.simulation.cluster.story import Event, Story
 
 QUIET_S: Final = 5.0

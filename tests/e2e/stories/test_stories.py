@@ -11,6 +11,7 @@ import pytest
 from lab.supervision.cleanup import leftovers
 from tests.e2e.conftest import a_lab
 from tests.e2e.stories import losses, run
+from tests.e2e.stories.events import ONLY_SIMULATED
 from tests.e2e.stories.losses import Losses
 from tests.e2e.stories.run import Record
 from tests.marks import long
@@ -45,6 +46,6 @@ def test_the_lab_plays_every_kind_of_event_and_recovers() -> None:
     record = play_in_lab("every_event")
     notes = [text for _, text in record.timeline]
     played = {type(event) for event in record.story.events if f"SKIPPED {event}" not in notes}
-    assert played == set(get_args(story.AnyEvent))
+    assert played == set(get_args(story.AnyEvent)) - set(ONLY_SIMULATED)
     assert record.recovered
     assert record.losses["web-72"].broken, "no flow moved to another node, although the next hops changed many times"

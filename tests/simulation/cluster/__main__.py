@@ -5,19 +5,21 @@ from __future__ import annotations
 import argparse
 import secrets
 import sys
-from itertools import count, islice
+from itertools import islice
 from pathlib import Path
 
 import msgspec
 import yaml
 
-from tests.simulation.cluster import report, story
-from tests.simulation.cluster.generate import generate
-from tests.simulation.cluster.run import judge
+from tests.simulation.cluster import budget as loss_budget
+from tests.simulation.cluster import generate, report, story
+from tests.simulation.cluster.run import run_story
 from tests.simulation.cluster.search import Search, cores, shrink_and_save
+from tests.simulation.cluster.shrink import LARGEST_LOSS
 from tests.simulation.cluster.story import Story
 
 FOLDER = Path("build/stories")
+SEEDS_MAX = 10**6
 
 
 def parser() -> argparse.ArgumentParser:
@@ -26,7 +28,6 @@ def parser() -> argparse.ArgumentParser:
 
     def command(run: object) -> argparse.ArgumentParser:
         added = commands.add_parser(run.__name__, help=run.__doc__, description=run.__doc__)
-        added.add_argument("--nodes", type=int, choices=range(2, 6), default=0, help="give a seed's story this many nodes")
         added.set_defaults(run=run)
         return added
 
@@ -35,12 +36,20 @@ def parser() -> argparse.ArgumentParser:
     searching.add_argument("--stories", type=int, help="stop after this many stories")
     searching.add_argument("--seed", type=int, help="the first seed (default: a random one)")
     searching.add_argument("--event", action="append", default=[], help="only stories with this event, or another one given")
-    searching.add_argument("--jobs", type=int, default=cores(), help="how many stories run at once (default: one per core)")
+    searching.add_argument("--kind", choices=generate.KINDS, help="only stories of this kind (default: both in turn)")
     searching.add_argument("--no-shrink", action="store_true", help="only list the seeds that fail")
     showing = command(show)
     showing.add_argument("--logs", action="store_true", help="include the daemons' logs in the timeline")
-    for each in (showing, command(shrink)):
-        each.add_argument("story", help="a seed, or a YAML file")
+    shrinking = command(shrink)
+    comparing = command(budget)
+    comparing.add_argument("stories", nargs="*", help="only these, by their names in the baseline")
+    comparing.add_argument("--record", action="store_true", help="make today's losses the baseline")
+    for each in (showing, shrinking):
+        each.add_argument("story", help="a generated one, such as sequential/17 or overlapping/17/default, or a YAML file")
+    for each in (searching, showing, shrinking):
+        each.add_argument("--nodes", type=int, choices=range(2, 6), default=0, help="give a seed's story this many nodes")
+    for each in (searching, comparing):
+        each.add_argument("--jobs", type=int, default=cores(), help="how many stories run at once (default: one per core)")
     return top
 
 
@@ -52,7 +61,8 @@ def search(options: argparse.Namespace) -> int:
     wanted = tuple(events[name] for name in options.event) or story.Event
     first = secrets.randbelow(10**9) if options.seed is None else options.seed
     sys.stdout.write(f"Seeds from {first}, {options.jobs} at a time, for at most {options.minutes:g} minutes.\n")
-    drawn = (generate(seed, options.nodes) for seed in count(first))
+    kinds = [options.kind] if options.kind else generate.KINDS
+    drawn = (generate.by_name(f"{kind}/{seed}", options.nodes) for seed in range(first, first + SEEDS_MAX) for kind in kinds)
     stories = (each for each in drawn if any(isinstance(event, wanted) for event in each.events))
     run = Search(islice(stories, options.stories), 60 * options.minutes, options.jobs, FOLDER, shrinks=not options.no_shrink)
     return int(bool(run.run()))
@@ -61,26 +71,45 @@ def search(options: argparse.Namespace) -> int:
 def show(options: argparse.Namespace) -> int:
     """Run one story, and print its timeline."""
     told = _story(options)
-    outcome = judge(told)
+    outcome = run_story(told)
     name = f"{options.story} --nodes {options.nodes}" if options.nodes else options.story
     sys.stdout.write(report.describe(told, outcome, name, logs=options.logs) + "\n")
     return int(bool(outcome.findings))
 
 
 def shrink(options: argparse.Namespace) -> int:
-    """Shrink a story for each of its symptoms."""
+    """Shrink a story for each of its symptoms. If it has none, shrink it for its largest loss."""
     told = _story(options)
-    symptoms = judge(told).findings
-    for symptom in symptoms:
-        sys.stdout.write(shrink_and_save(told, symptom, FOLDER) + "\n")
-    if not symptoms:
+    outcome = run_story(told)
+    if not outcome.findings and not outcome.failures:
         sys.stdout.write("No fault.\n")
-    return int(bool(symptoms))
+        return 0
+    for symptom in outcome.findings or [LARGEST_LOSS]:
+        sys.stdout.write(shrink_and_save(told, symptom, FOLDER) + "\n")
+    return int(bool(outcome.findings))
+
+
+def budget(options: argparse.Namespace) -> int:
+    """Compare the losses of a fixed set of stories with their baseline."""
+    stories = loss_budget.stories()
+    if unknown := set(options.stories) - stories.keys():
+        sys.exit(f"{', '.join(sorted(unknown))}: no such story; {loss_budget.BASELINE} has the names")
+    chosen = {name: stories[name] for name in options.stories or stories}
+    if options.record:
+        costs = loss_budget.record(chosen, options.jobs)
+    elif missing := loss_budget.unrecorded(chosen, loss_budget.read_baseline()):
+        sys.exit(f"Some stories are new or have changed. Run: {report.COMMAND} budget --record {' '.join(missing)}")
+    else:
+        costs = loss_budget.measure(chosen, options.jobs)
+    baseline = loss_budget.read_baseline()
+    objections = [f"FAULT {objection}" for objection in loss_budget.objections(costs, baseline)]
+    sys.stdout.writelines(f"{line}\n" for line in (*loss_budget.summary(costs, baseline), *objections))
+    return int(bool(objections))
 
 
 def _story(options: argparse.Namespace) -> Story:
-    if options.story.isdecimal():
-        return generate(int(options.story), options.nodes)
+    if generated := generate.by_name(options.story, options.nodes):
+        return generated
     try:
         return story.load(Path(options.story))
     except (OSError, yaml.YAMLError, msgspec.ValidationError, ValueError) as error:

@@ -1,13 +1,16 @@
 """The clients: they keep making requests, and keep connections open, by TCP and UDP in both families.
 
 A request is tried once. Most come from a host with a neighbor cache. In layer 2 mode, others come from a host that asks anew each time.
+A layout may also have clients inside the cluster.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
 from functools import partial
 from ipaddress import ip_address
 from itertools import count, cycle, product
@@ -23,12 +26,14 @@ from tests.simulation.cluster.nftables import Packet
 from tests.simulation.cluster.node import Node, Tracked
 from tests.simulation.cluster.packet_path import Loss, Trip
 from tests.simulation.cluster.plan import FIRST, SECOND, Network
+from tests.simulation.cluster.pods import Pod
 from tests.simulation.cluster.sockets import ARP, IPV6
 
 ALERT_S: Final = 1.5
 """For this long after a change or a failure, each Service gets a request every INTERVAL_S. In between, fewer save CPU time."""
 QUIET_EVERY: Final = 7
 NEW_CLIENT_EVERY: Final = 4
+INSIDE_EVERY: Final = 3
 OPEN_EVERY: Final = 15
 SEND_EVERY: Final = 3
 QUIET_SEND_EVERY: Final = 30
@@ -38,11 +43,13 @@ OPEN_FOR_GOOD: Final = 4
 """A Service's oldest connections stay open. Of the others, a random one is closed for each new one."""
 GIVE_UP_S: Final = 15.0
 UDP_TIMEOUT_S: Final = 30.0
-REPLY_S: Final = 0.005
-LATE_REPLY_S: Final = 0.35
-"""It ends before the next host asks. Linux asks again only after a second."""
+REPLY_S: Final = 0.9
+"""How long a new client waits for an ARP or NDP reply. Linux asks again after a second."""
+ASKER_NUMBERS: Final = range(128, 250)
+"""Added to the client's IP, they give those of new clients, which are outside all pools."""
 NEIGHBOR_TIMEOUT_S: Final = 38.0
 """How long Linux keeps using a MAC address that nothing confirms."""
+CLIENT_POD_NUMBER: Final = 250
 DNS_PORT: Final = 53
 _NEIGHBOR_ADVERTISEMENT: Final = 136
 _SOURCES: Final = {
@@ -60,18 +67,27 @@ class Connection:
     node: Node
     boots: int
     tracked: Tracked
-    opened_at: float
     answered_at: float
+    is_inside: bool = False
+    """Whether its client is on `node`."""
+    is_idle: bool = False
 
     def __str__(self) -> str:
         flow = self.packet.flow
         return f"{flow.protocol} to {flow.address}, open through {self.node} to {self.tracked.pod}"
 
 
+@dataclass
+class _Asker:
+    """A host without a neighbor cache that has asked for an IP. `replies` are the nodes that it was told."""
+
+    ip: IPAddress
+    on_first_reply: Callable[[Node], None]
+    replies: list[Node] = field(default_factory=list)
+
+
 class Observer(Protocol):
     def before_requests(self) -> None: ...
-
-    def expects_answer(self, service: Service) -> bool: ...
 
     def failed(self, service: Service, traffic: Traffic, flow: Flow, trip: Trip) -> None: ...
 
@@ -92,7 +108,10 @@ class Clients:
         self._world = cluster.world
         self._host = cluster.switch.outsiders["client"]
         self._confirmed_at: dict[IPAddress, float] = {}
-        self._replies: dict[IPAddress, list[Node]] = defaultdict(list)
+        self._askers: dict[bytes, _Asker] = {}
+        """By their own IPs."""
+        self._asker_numbers = cycle(ASKER_NUMBERS)
+        self._inside_clients = list(product(cluster.layout.inside_clients, ("host", "Pod")))
         self._failed_at = 0.0
         self._sent_at = 0.0
         self._turns = defaultdict(lambda: cycle(product((4, 6), ("tcp", "udp"))))
@@ -121,45 +140,54 @@ class Clients:
             if step % (SEND_EVERY if has_changed else QUIET_SEND_EVERY) == 0:
                 self._send_on_all()
 
+    @contextmanager
+    def some_idle(self) -> Iterator[None]:
+        """Within the context, the newest TCP connection of each Service sends nothing. At the end it is used again."""
+        idle = []
+        for connections in self.connections.values():
+            outside = [connection for connection in connections if not connection.is_inside]
+            by_tcp = [connection for connection in outside if connection.packet.flow.protocol == "tcp"]
+            idle += by_tcp[-1:]
+        for connection in idle:
+            connection.is_idle = True
+        yield
+        for connection in idle:
+            connection.is_idle = False
+            connection.answered_at = self._world.now
+        self._send_on_all()
+
     def _take_turn(self, service: Service, step: int, *, is_alert: bool) -> None:
         if step % OPEN_EVERY == 0:
             self._open(service)
         if not is_alert and step % QUIET_EVERY:
             return
-        self._request(service, self._new_packet(service, "request"), Traffic.NEW_CONNECTION)
+        self._request(service)
         if service.pool.router is None and step % NEW_CLIENT_EVERY == 0:
-            packet = self._new_packet(service, "new client")
-            self.ask(packet.flow.address, service.pool.network)
-            follow_up = partial(self._request_after_reply, was_expected=self._expects_answer(service))
-            self._world.after(REPLY_S, follow_up, service, packet)
-
-    def _expects_answer(self, service: Service) -> bool:
-        return self.observer is not None and self.observer.expects_answer(service)
-
-    def _request_after_reply(self, service: Service, packet: Packet, *, was_expected: bool) -> None:
-        """A speaker may answer late, and a host waits for that."""
-        ip = packet.flow.address
-        is_unanswered = self._is_in_use(service, ip) and not self._replies[ip]
-        is_late = is_unanswered and self._expects_answer(service)
-        if is_late and not was_expected:  # The host asked during an exception, which has ended since.
-            return
-        self._world.after(LATE_REPLY_S if is_late else 0, self._request, service, packet, Traffic.NEW_CLIENT)
+            self._request_as_new_client(service)
+        if self._inside_clients and step % INSIDE_EVERY == 0:
+            self._request_from_inside(service)
 
     # ARP and NDP.
 
-    def ask(self, ip: IPAddress, network: Network) -> list[Node]:
+    def ask(self, ip: IPAddress, network: Network, on_first_reply: Callable[[Node], None] = lambda _: None) -> list[Node]:
         """Send an ARP request or a Neighbor Solicitation. Return the list to which the nodes in the replies are added."""
         request = arp.request if ip.version == 4 else ndp.solicitation
-        frame = request(self._host.macs[network], network.address("client", ip.version), ip)
-        self._cluster.switch.send(self._host, network, frame)
-        self._replies[ip] = []
-        return self._replies[ip]
+        source = network.address("client", ip.version) + next(self._asker_numbers)
+        asker = _Asker(ip, on_first_reply)
+        self._askers[source.packed] = asker
+        self._world.after(REPLY_S, self._askers.pop, source.packed, None)
+        self._cluster.switch.send(self._host, network, request(self._host.macs[network], source, ip))
+        return asker.replies
 
     def _hear(self, network: Network, frame: bytes) -> None:
         if frame[12:14] == ARP:
-            packed, mac = frame[28:32], frame[22:28]
+            packed = frame[28:32]
+            mac = frame[22:28]
+            asker = self._askers.get(frame[38:42])
         elif frame[12:14] == IPV6 and frame[54] == _NEIGHBOR_ADVERTISEMENT:
-            packed, mac = frame[62:78], frame[80:86]
+            packed = frame[62:78]
+            mac = frame[80:86]
+            asker = self._askers.get(frame[38:54])
         else:
             return
         ip = ip_address(packed)
@@ -167,8 +195,10 @@ class Clients:
             return
         node, _ = self._cluster.switch.port_of(mac)
         is_announcement = frame[0] & 1
-        if not is_announcement:
-            self._replies[ip].append(node)
+        if asker is not None and asker.ip == ip:
+            asker.replies.append(node)
+            if len(asker.replies) == 1:
+                asker.on_first_reply(node)
         is_unconfirmed = self._world.now - self._confirmed_at.get(ip, 0) > NEIGHBOR_TIMEOUT_S
         if is_announcement or is_unconfirmed:
             self._confirmed_at[ip] = self._world.now
@@ -187,29 +217,72 @@ class Clients:
         address = service.addresses[version == 6]
         return Packet(Flow(protocol, "ESTABLISHED" if protocol == "tcp" else "", source, port, address, service.port))
 
-    def _first_hop(self, service: Service, flow: Flow, traffic: Traffic) -> Node | None:
-        if traffic is Traffic.NEW_CLIENT:
-            return next(iter(self._replies[flow.address]), None)
+    def _first_hop(self, service: Service, flow: Flow) -> Node | None:
         nodes = self.first_hops(service, flow.address)
         if not nodes:
             return None
         flow_hash = flow.client_port * 2654435761 >> 7 & 0xFFFF
         return nodes[flow_hash * len(nodes) >> 16]
 
-    def _request(self, service: Service, packet: Packet, traffic: Traffic) -> Trip:
+    def try_request(self, service: Service, replies: Mapping[IPAddress, list[Node]] | None) -> Trip:
+        """Make a request that is not reported. With `replies`, it comes from a new client that has got those."""
+        packet = self._new_packet(service, "check")
+        if replies is None:
+            return self._connect(service, packet, Traffic.NEW_CONNECTION)
+        return self._connect(service, packet, Traffic.NEW_CLIENT, replies[packet.flow.address][0])
+
+    def _request(self, service: Service) -> None:
+        packet = self._new_packet(service, "request")
         ip = packet.flow.address
-        trip = self._connect(service, packet, traffic)
-        if trip.loss is None:
-            if traffic is not Traffic.NEW_CLIENT:
-                self._confirmed_at[ip] = self._world.now
-            if not self._is_in_use(service, ip) and self._is_assigned(ip):
-                self.in_use[service, ip.version] = ip
-                self._world.wake()
-            return trip
+        trip = self._connect(service, packet, Traffic.NEW_CONNECTION)
+        if trip.loss:
+            self._report(service, Traffic.NEW_CONNECTION, packet, trip)
+            return
+        self._confirmed_at[ip] = self._world.now
+        if not self._is_in_use(service, ip) and self._cluster.control_plane.has_assigned(ip):
+            self.in_use[service, ip.version] = ip
+            self._world.wake()
+
+    def _request_as_new_client(self, service: Service) -> None:
+        packet = self._new_packet(service, "new client")
+        was_in_use = self._is_in_use(service, packet.flow.address)
+
+        def connect(replier: Node | None) -> None:
+            trip = self._connect(service, packet, Traffic.NEW_CLIENT, replier)
+            if trip.loss and was_in_use:
+                self._report(service, Traffic.NEW_CLIENT, packet, trip)
+
+        def give_up() -> None:
+            if not replies:
+                connect(None)
+
+        replies = self.ask(packet.flow.address, service.pool.network, connect)
+        self._world.after(REPLY_S, give_up)
+
+    def _request_from_inside(self, service: Service) -> None:
+        """A client counts only while its own node works. Each keeps one TCP connection open."""
+        name, kind = self._world.chance("inside client", service.name).choice(self._inside_clients)
+        node = self._cluster.nodes[name]
+        is_connected = self._cluster.switch.passes(self._host, node) and not node.send_loss and not node.receive_loss
+        if not node.is_up or not is_connected:
+            return
+        flow = self._new_packet(service, "inside").flow
+        if (flow.address, flow.port) not in node.kube_proxy.inside_rules:
+            return
+        version = flow.address.version
+        source = FIRST.address(name, version) if kind == "host" else Pod("client", CLIENT_POD_NUMBER, node, 0).ips[version]
+        packet = Packet(Flow(flow.protocol, flow.state, source, flow.client_port, flow.address, flow.port))
+        is_tcp = flow.protocol == "tcp"
+        trip = self._cluster.packet_path.deliver_from_inside(packet.reset("syn" if is_tcp else ""), node)
+        if trip.loss:
+            self._report(service, Traffic.INSIDE, packet, trip)
+        elif is_tcp and all(connection.packet.flow.client != source for connection in self.connections[service]):
+            self._keep_open(service, packet, trip, is_inside=True)
+
+    def _report(self, service: Service, traffic: Traffic, packet: Packet, trip: Trip) -> None:
         self._failed_at = self._world.now
-        if self.observer is not None and self._is_in_use(service, ip):
+        if self.observer is not None and self._is_in_use(service, packet.flow.address):
             self.observer.failed(service, traffic, packet.flow, trip)
-        return trip
 
     def _is_in_use(self, service: Service, ip: IPAddress) -> bool:
         key = service, ip.version
@@ -217,11 +290,8 @@ class Clients:
             del self.in_use[key]
         return self.in_use.get(key) == ip
 
-    def _is_assigned(self, ip: IPAddress) -> bool:
-        return any(ip in view.ips for view in self._cluster.control_plane.services)
-
-    def _connect(self, service: Service, packet: Packet, traffic: Traffic) -> Trip:
-        first = self._first_hop(service, packet.flow, traffic)
+    def _connect(self, service: Service, packet: Packet, traffic: Traffic, replier: Node | None = None) -> Trip:
+        first = replier if traffic is Traffic.NEW_CLIENT else self._first_hop(service, packet.flow)
         if first is None:
             return Trip([], Loss.NO_ROUTE if service.pool.router else Loss.NO_ARP_REPLY)
         path = self._cluster.packet_path
@@ -241,13 +311,16 @@ class Clients:
         trip = self._connect(service, packet, Traffic.NEW_CONNECTION)
         if trip.loss:
             return
+        self._keep_open(service, packet, trip, is_inside=False)
+        busy = [connection for connection in self.connections[service] if not connection.is_inside and not connection.is_idle]
+        if len(busy) > OPEN_MAX:
+            self.close(self._world.chance("close", service.name).choice(busy[OPEN_FOR_GOOD:-1]))
+
+    def _keep_open(self, service: Service, packet: Packet, trip: Trip, *, is_inside: bool) -> None:
         node = trip.nodes[-1]
-        now = self._world.now
-        tracked = node.conntrack[packet] = Tracked(trip.pod, trip.pod.container)
-        connections = self.connections[service]
-        connections.append(Connection(service, packet, node, node.boots, tracked, now, now))
-        if len(connections) > OPEN_MAX:
-            self.close(self._world.chance("close", service.name).choice(connections[OPEN_FOR_GOOD:-1]))
+        tracked = Tracked(trip.pod, trip.pod.container)
+        node.conntrack[packet] = tracked
+        self.connections[service].append(Connection(service, packet, node, node.boots, tracked, self._world.now, is_inside))
 
     def close(self, connection: Connection) -> None:
         """End a connection as its client would. A UDP flow stays in conntrack for a while."""
@@ -256,7 +329,8 @@ class Clients:
         if packet.flow.protocol == "udp":
             connection.tracked.expires_at = self._world.now + UDP_TIMEOUT_S
             return
-        if first := self._first_hop(connection.service, packet.flow, Traffic.OPEN_CONNECTION):
+        first = self._first_hop(connection.service, packet.flow)
+        if first is not None and not connection.is_inside:
             self._cluster.packet_path.forward(packet.reset("rst"), self._host, first, connection.service.pool.network)
         connection.node.conntrack.pop(packet, None)
 
@@ -274,12 +348,13 @@ class Clients:
         if is_node_down or connection.tracked.container.exited or not self._is_in_use(service, packet.flow.address):
             self.close(connection)
             return
+        if connection.is_idle:
+            return
         trip = self._next_packet(connection)
         if trip.loss is None:
             connection.answered_at = self._world.now
             return
-        is_reset = trip.loss in {Loss.WRONG_NODE, Loss.FORGOTTEN}
-        if is_reset or self._world.now - connection.answered_at > GIVE_UP_S:
+        if trip.loss.resets or self._world.now - connection.answered_at > GIVE_UP_S:
             if self.observer is not None:
                 self.observer.broke(connection, trip)
             self.close(connection)
@@ -288,10 +363,14 @@ class Clients:
         """A node that lacks the flow gives the packet to some Pod, which resets a TCP connection."""
         service = connection.service
         packet = connection.packet
-        first = self._first_hop(service, packet.flow, Traffic.OPEN_CONNECTION)
+        path = self._cluster.packet_path
+        if connection.is_inside:
+            if path.tracked(connection.node, packet) is None:
+                return Trip([connection.node], Loss.FORGOTTEN)
+            return path.deliver_from_inside(packet.reset("ack"), connection.node)
+        first = self._first_hop(service, packet.flow)
         if first is None:
             return Trip([], Loss.NO_ROUTE)
-        path = self._cluster.packet_path
         trip = path.deliver(
             packet.reset("ack" if packet.flow.protocol == "tcp" else ""), self._host, first, service.pool.network
         )

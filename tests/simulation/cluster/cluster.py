@@ -52,7 +52,6 @@ class Service:
     workload: str
     pool: Pool
     health_port: int
-    direct_since: float
 
     def __post_init__(self) -> None:
         self.name = plan.service_name(self.ip, self.workload)
@@ -86,7 +85,10 @@ class Cluster:
         self._install()
         self.start_controller()
         for node in nodes:
-            self.boot(node)
+            if node in self.control_plane.nodes:
+                self.boot(node)
+            else:
+                node.power_off()
 
     def _new_pool(self, mode: str) -> Pool:
         network = plan.network_of(mode, self.layout)
@@ -105,7 +107,7 @@ class Cluster:
         for ip in self.layout.ips:
             for workload in ip.workloads:
                 health_port = FIRST_HEALTH_PORT + len(self.services)
-                self.services.append(Service(ip, workload, self.pools[ip.mode], health_port, direct_since=0))
+                self.services.append(Service(ip, workload, self.pools[ip.mode], health_port))
                 self._write_service(self.services[-1])
 
     # What a user does.
@@ -122,13 +124,22 @@ class Cluster:
             service.addresses = plan.external_ips(service.ip, renumbered=service.pool.renumbered)
         self.world.changed()
 
+    def add_peer(self, *, refuses: bool) -> None:
+        """Create a BGPPeer for a router that has none yet, if one is left."""
+        unused = [mode for mode in plan.OTHER_ROUTER if plan.peer_address(mode, self.layout) not in self._routers]
+        if not unused:
+            return
+        router = self._new_pool(unused[0]).router
+        if refuses:
+            router.refuses += self.nodes.values()
+        for document in plan.peer_documents(unused[0], router.peer, self.layout):
+            self.configure(document)
+
     def services_on(self, host: int) -> list[Service]:
         return [service for service in self.services if service.ip.host == host]
 
     def edit(self, service: Service, **changes: object) -> None:
         """Change fields of a Service's `ip`."""
-        if changes.get("direct"):
-            service.direct_since = self.world.now
         service.ip = msgspec.structs.replace(service.ip, **changes)
         self._write_service(service)
         self.world.note(service.name, f"is now {service.ip.policy}{' with direct server return' * service.ip.direct}")

@@ -30,7 +30,6 @@ class ServerContainer:
     """It serves from its start until PRE_STOP_S after it is told to stop."""
 
     def __init__(self, world: World, pod: Pod) -> None:
-        self.finished_pre_stop = False
         self._process = pod.node.start_process(pod.name)
         self._process.at_exit.append(partial(world.note, "Pod", f"{pod} stops listening"))
         world.note("Pod", f"{pod} listens")
@@ -43,11 +42,7 @@ class ServerContainer:
         return True
 
     def terminate(self) -> None:
-        self._process.after(PRE_STOP_S, self._finish)
-
-    def _finish(self) -> None:
-        self.finished_pre_stop = True
-        self.kill()
+        self._process.after(PRE_STOP_S, self.kill)
 
     def kill(self) -> None:
         self._process.kill()
@@ -61,8 +56,6 @@ class SpeakerContainer:
         self.pod = pod
         self.process = place.process
         self.terminated = False
-        self.is_replaced = False
-        """Whether it got SIGTERM because its Pod was deleted."""
         self.speaker: Speaker | None = None
         self._world = place.world
         self._stop = asyncio.Event()
@@ -124,7 +117,6 @@ class SpeakerContainer:
         return not self.process.closed and not self._not_ready()
 
     def terminate(self) -> None:
-        self.is_replaced |= self.pod.deleted and not self.terminated
         self.terminated = True
         self._world.note(self.process.name, "gets SIGTERM")
         self._stop.set()

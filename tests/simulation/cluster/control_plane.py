@@ -56,10 +56,11 @@ class ControlPlane:
         self.mail_prefers = nodes[layout.mail_on]
         self.web_on = [nodes[name] for name in layout.web_on]
         self.cordoned: list[Node] = []
-        self.heard_at = dict.fromkeys(nodes.values(), world.now)
+        self.nodes: list[Node] = []
+        """Those that have a Node object."""
+        self.heard_at: dict[Node, float] = {}
         self._world = world
         self._api = api
-        self._nodes = list(nodes.values())
         self._not_ready: list[Node] = []
         self._numbers = count(1)
         self._wake = asyncio.Event()
@@ -67,10 +68,29 @@ class ControlPlane:
         self._endpoints: dict[str, tuple[object, ...]] = {}
         """What each Service's slices were last written from."""
         api.listeners.append(self._follow)
-        for node in self._nodes:
-            api.create(NODES, _node_document(node))
+        for node in nodes.values():
+            if node.name not in layout.absent:
+                self.add_node(node)
         world.spawn(self._keep_syncing())
         world.spawn(self._monitor_nodes())
+
+    def add_node(self, node: Node) -> None:
+        self.nodes.append(node)
+        self.heard_at[node] = self._world.now
+        self._api.create(NODES, _node_document(node))
+
+    def remove_node(self, node: Node) -> None:
+        """Delete a cordoned Node, and its Pods as the garbage collector does."""
+        self._api.delete(f"{NODES}/{node}")
+        self.nodes.remove(node)
+        self.cordoned.remove(node)
+        for pod in list(self.pods.values()):
+            if pod.node is node:
+                self._api.delete(pod.path)
+        self._world.note(node.name, "is deleted")
+
+    def has_assigned(self, ip: IPAddress) -> bool:
+        return any(ip in view.ips for view in self.services)
 
     def pods_of(self, workload: str, node: Node | None = None) -> list[Pod]:
         return [pod for pod in self.pods.values() if pod.workload == workload and node in {None, pod.node}]
@@ -88,6 +108,12 @@ class ControlPlane:
             return False
         return all(pod.ready_in_api and not pod.deleted and self._is_current(pod) for pod in self.pods.values())
 
+    def has_started_all_pods(self) -> bool:
+        """Like is_rolled_out(), but by the kubelets' reports. A speaker may still keep a Pod marked as not ready."""
+        if self._wake.is_set():
+            return False
+        return all(pod.runs and pod.vouched_for and not pod.deleted and self._is_current(pod) for pod in self.pods.values())
+
     def sync_soon(self) -> None:
         self._wake.set()
 
@@ -103,7 +129,7 @@ class ControlPlane:
             self._follow_pod(pod, change)
 
     def _follow_node(self, document: Document) -> None:
-        node = next(node for node in self._nodes if node.name == document["metadata"]["name"])
+        node = next(node for node in self.nodes if node.name == document["metadata"]["name"])
         self._not_ready = [other for other in self._not_ready if other is not node]
         if not _is_ready(document):
             self._not_ready.append(node)
@@ -137,9 +163,9 @@ class ControlPlane:
             await self._world.until(lambda: self._api.up)
             self._wake.clear()
             self._sync_deployment()
-            self._sync_daemon_set("dns", self._nodes)
-            self._sync_daemon_set("web", self.web_on)
-            self._sync_daemon_set(SPEAKER, self._nodes)
+            self._sync_daemon_set("dns", self.nodes)
+            self._sync_daemon_set("web", [node for node in self.web_on if node in self.nodes])
+            self._sync_daemon_set(SPEAKER, self.nodes)
             self._sync_endpoints()
             self._world.wake()
 
@@ -164,7 +190,7 @@ class ControlPlane:
             is_replaced = current is not None and current.ready_in_api
             if pod is not current and (is_replaced or not pod.ready_in_api):
                 self.delete(pod)
-        schedulable = [node for node in self._nodes if node not in self.cordoned and node not in self._not_ready]
+        schedulable = [node for node in self.nodes if node not in self.cordoned and node not in self._not_ready]
         if current is None and schedulable:
             self._create("mail", self.mail_prefers if self.mail_prefers in schedulable else schedulable[0])
 
@@ -226,7 +252,7 @@ class ControlPlane:
     async def _monitor_nodes(self) -> None:
         while True:
             await asyncio.sleep(NODE_CHECK_S)
-            for node in self._nodes:
+            for node in self.nodes:
                 if not self._api.up:  # The controller manager restarts, and gives every node a new grace period.
                     self.heard_at[node] = self._world.now
                 elif self._world.now - self.heard_at[node] > NODE_GRACE_S:

@@ -4,23 +4,32 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from functools import singledispatchmethod
+from functools import partial, singledispatchmethod
+from typing import Final
 
+from tests.allowed_losses import Disruption
 from tests.simulation.cluster import plan, story
 from tests.simulation.cluster.cluster import Cluster
 from tests.simulation.cluster.containers import SpeakerContainer
 from tests.simulation.cluster.control_plane import NODES
 from tests.simulation.cluster.kubelet import GRACE_S
+from tests.simulation.cluster.node import Node
 from tests.simulation.cluster.plan import DRAIN_AFTER_S, SECOND
 from tests.simulation.cluster.pods import SPEAKER
 from tests.simulation.cluster.story import Event
 from tests.simulation.cluster.world import Process
 
+STARVED_BEFORE_S: Final = 5.0
+HALT_S: Final = 3.0
+"""How long a host still answers after `poweroff` has stopped its containers."""
+DRAIN_MAX_S: Final = 60.0
+
 
 class Player:
-    """A user's request waits while the API server is down."""
+    """A user's request waits while the API server is down. `next_step` is told when an event goes on with another kind of step."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, next_step: Callable[[Disruption], None] = lambda _: None) -> None:
+        self._next_step = next_step
         self._cluster = cluster
         self._world = cluster.world
         self._control_plane = cluster.control_plane
@@ -29,7 +38,9 @@ class Player:
     async def play(self, event: Event) -> None:
         """Begin an event now, and return when it has ended."""
         self._world.note("EVENT", str(event))
-        await self._play(event)
+        is_absent = any(self._nodes[name] not in self._control_plane.nodes for name in event.node_names)
+        if is_absent == isinstance(event, story.AddNode):
+            await self._play(event)
 
     @singledispatchmethod
     async def _play(self, event: Event) -> None:
@@ -113,22 +124,20 @@ class Player:
         if speaker := self._running_speaker(event.node):
             await self._stall(speaker.process, event)
 
+    @_play.register
+    async def _starve_speaker(self, event: story.StarveSpeaker) -> None:
+        await self._nodes[event.node].starve_speaker(event.stall_s, event.seconds)
+        self._world.note("END OF", str(event))
+
     # Nodes.
 
     @_play.register
     async def _maintain(self, event: story.Maintain) -> None:
         await self._api()
         node = self._nodes[event.node]
-        if node.in_maintenance:
+        if node.in_maintenance or node not in self._control_plane.nodes:
             return
-        node.in_maintenance = True
-        self._cluster.api.patch(f"{NODES}/{node}", plan.maintenance_patch(on=True))
-        if event.drain:
-            await asyncio.sleep(DRAIN_AFTER_S)
-            await self._api()
-            self._control_plane.cordoned.append(node)
-            for pod in self._control_plane.pods_of("mail", node):
-                self._control_plane.delete(pod)
+        await self._start_maintenance(node, drain=event.drain)
         await asyncio.sleep(event.seconds)
         await self._api()
         if event.drain:
@@ -136,6 +145,16 @@ class Player:
         self._cluster.api.patch(f"{NODES}/{node}", plan.maintenance_patch(on=False))
         node.in_maintenance = False
         self._world.note("END OF", str(event))
+
+    async def _start_maintenance(self, node: Node, *, drain: bool) -> None:
+        node.in_maintenance = True
+        self._cluster.api.patch(f"{NODES}/{node}", plan.maintenance_patch(on=True))
+        if drain:
+            await asyncio.sleep(DRAIN_AFTER_S)
+            await self._api()
+            self._control_plane.cordoned.append(node)
+            for pod in self._control_plane.pods_of("mail", node):
+                self._control_plane.delete(pod)
 
     @_play.register
     async def _pause(self, event: story.Pause) -> None:
@@ -149,14 +168,70 @@ class Player:
     @_play.register
     async def _reboot(self, event: story.Reboot) -> None:
         node = self._nodes[event.node]
-        if not node.powered or node.kubelet.shutting_down:
+        if not node.is_up:
             return
         if event.gracefully:
             await node.kubelet.shut_down()
+        await self._stay_off(node, event)
+
+    @_play.register
+    async def _power_off(self, event: story.PowerOff) -> None:
+        node = self._nodes[event.node]
+        if node.is_up:
+            node.kubelet.stop_with_host()
+            await asyncio.sleep(HALT_S)
+            await self._stay_off(node, event)
+
+    @_play.register
+    async def _starved_reboot(self, event: story.StarvedReboot) -> None:
+        node = self._nodes[event.node]
+        others = [other for other in self._control_plane.nodes if other is not node]
+        starving = [
+            self._world.spawn(other.starve_speaker(event.stall_s, STARVED_BEFORE_S + event.seconds)) for other in others
+        ]
+        await asyncio.sleep(STARVED_BEFORE_S)
+        if node.is_up:
+            await self._stay_off(node, event)
+        await asyncio.gather(*starving)
+
+    async def _stay_off(self, node: Node, event: story.Downtime) -> None:
         self._cluster.power_off(node)
         await asyncio.sleep(event.seconds)
-        self._cluster.boot(node, event.kube_proxy_late_s)
-        await asyncio.sleep(event.kube_proxy_late_s)
+        has_endpoints = any(pod.ready_in_api for pod in self._control_plane.pods_of("dns", node))
+        self._next_step(Disruption.EARLY_BOOT if has_endpoints else Disruption.BOOT)
+        await self._boot(node, event.kube_proxy_late_s, event.first_sync_s)
+
+    async def _boot(self, node: Node, kube_proxy_late_s: float, first_sync_s: float) -> None:
+        self._cluster.boot(node, kube_proxy_late_s)
+        proxy = node.kube_proxy
+        proxy.first_sync_s = first_sync_s
+        await self._world.until(lambda: proxy.synced or proxy.process.exited)
+
+    @_play.register
+    async def _remove_node(self, event: story.RemoveNode) -> None:
+        await self._api()
+        node = self._nodes[event.node]
+        control_plane = self._control_plane
+        in_service = [other for other in control_plane.nodes if not other.in_maintenance]
+        if node not in in_service or len(in_service) <= 2:
+            return
+        await self._start_maintenance(node, drain=True)
+        await self._world.until(lambda: not control_plane.pods_of("mail", node), DRAIN_MAX_S)
+        await self._world.until(lambda: node.is_up)
+        self._next_step(Disruption.SHUTDOWN)
+        await node.kubelet.shut_down()
+        self._cluster.power_off(node)
+        await self._api()
+        control_plane.remove_node(node)
+        node.in_maintenance = False
+
+    @_play.register
+    async def _add_node(self, event: story.AddNode) -> None:
+        await self._api()
+        node = self._nodes[event.node]
+        if node not in self._control_plane.nodes:
+            self._control_plane.add_node(node)
+            await self._boot(node, 0, event.first_sync_s)
 
     # The network.
 
@@ -174,18 +249,62 @@ class Player:
     @_play.register
     async def _cut_second_link(self, event: story.CutSecondLink) -> None:
         node = self._nodes[event.node]
-        if SECOND not in node.networks or SECOND in node.dead_links:
+        if SECOND in node.networks:
+            await self._cut_links(node, [SECOND], event.seconds, keeps_carrier=event.keeps_carrier)
+
+    @_play.register
+    async def _flap_link(self, event: story.FlapLink) -> None:
+        node = self._nodes[event.node]
+        for flap in range(event.times):
+            if flap:
+                await asyncio.sleep(event.up_s)
+            await self._cut_links(node, list(node.networks), event.down_s, keeps_carrier=False)
+
+    async def _cut_links(self, node: Node, networks: list[plan.Network], seconds: float, *, keeps_carrier: bool) -> None:
+        if node.dead_links:
             return
-
-        def repair() -> None:
-            node.dead_links.clear()
-            node.without_carrier.clear()
-
-        node.dead_links.append(SECOND)
-        if not event.keeps_carrier:
-            node.without_carrier.append(SECOND)
+        node.dead_links += networks
+        if not keeps_carrier:
+            node.without_carrier += networks
+        self._world.note(node.name, "loses a link")
         self._cluster.switch.changed()
-        await self._lasting(event, repair)
+        await asyncio.sleep(seconds)
+        node.dead_links.clear()
+        node.without_carrier.clear()
+        self._world.note(node.name, "has its link back")
+        self._cluster.switch.changed()
+
+    @_play.register
+    async def _lose_packets(self, event: story.LosePackets) -> None:
+        await self._lose(event, sending=event.share, receiving=event.share)
+
+    @_play.register
+    async def _cut_one_way(self, event: story.CutOneWay) -> None:
+        if event.direction == "sending":
+            await self._lose(event, sending=1, receiving=0)
+        else:
+            await self._lose(event, sending=0, receiving=1)
+
+    async def _lose(self, event: story.LosePackets | story.CutOneWay, *, sending: float, receiving: float) -> None:
+        set_loss = partial(self._cluster.switch.set_loss, self._nodes[event.node])
+        set_loss(sending=sending, receiving=receiving)
+        await self._lasting(event, partial(set_loss, sending=0, receiving=0))
+
+    @_play.register
+    async def _refuse_session(self, event: story.RefuseSession) -> None:
+        router = self._cluster.pools[event.mode].router
+        node = self._nodes[event.node]
+        if router is None:
+            return
+        router.refuses.append(node)
+        router.end_session(node)
+        await asyncio.sleep(event.seconds / 2)
+        if event.replaces_speaker:
+            self._next_step(Disruption.SPEAKER_REPLACED)
+            await self.play(story.ReplaceSpeaker(node=event.node, seconds=0))
+        await asyncio.sleep(event.seconds / 2)
+        router.refuses.remove(node)
+        self._world.note("END OF", str(event))
 
     # Kubernetes.
 
@@ -252,3 +371,14 @@ class Player:
         pool.deselected.remove(node)
         self._cluster.write_pool(pool)
         self._world.note("END OF", str(event))
+
+    @_play.register
+    async def _add_peer(self, event: story.AddPeer) -> None:
+        await self._api()
+        self._cluster.add_peer(refuses=event.refuses)
+
+    # Clients.
+
+    @_play.register
+    async def _idle(self, event: story.Idle) -> None:
+        await asyncio.sleep(event.seconds)

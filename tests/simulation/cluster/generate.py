@@ -1,8 +1,9 @@
-"""Makes a story from a seed. It knows no particular fault, only that events are most dangerous when they overlap."""
+"""Makes a story from a seed. It knows no particular fault."""
 
 from __future__ import annotations
 
 import random
+import re
 from collections.abc import Callable
 from typing import Final
 
@@ -14,19 +15,42 @@ from tests.simulation.cluster.story import Event, Ip, Layout, Story
 
 BGP_MODES: Final = ("bgp", "bgp-graceful", "bgp-bfd", "bgp-graceful-bfd")
 BOTH_ROUTERS: Final = 0.5
+HEAVY_LOSS: Final = 0.3
+LONG_IMAGE_PULL_S: Final = 60
+KINDS: Final = ("sequential", "overlapping")
 IPS: Final = 5
 SAME_NODE: Final = 0.5
 """How often an event happens to the node of the one that it is aimed at."""
 
 
-def generate(seed: int, nodes: int = 0) -> Story:
+def generate(seed: int, nodes: int = 0, *, sequential: bool = False) -> Story:
     """Return the story of a seed. It has two to five nodes, unless their number is given."""
-    chance = random.Random(seed)
+    chance = random.Random(f"sequential {seed}" if sequential else seed)
     layout = _layout(chance, nodes)
-    events = _Events(chance, layout).draw()
+    if sequential:
+        layout = replace(layout, proxy_health_port=True)  # It is a condition of the limits.
+        events = _Events(chance, layout).sequential()
+    else:
+        events = _Events(chance, layout).overlapping()
     if layout.second_network and chance.random() < BOTH_ROUTERS:
         layout = _with_both_routers(layout)
-    return Story(seed=seed, layout=layout, events=events)
+    return Story(sequential=sequential, seed=seed, layout=layout, events=events)
+
+
+def name_of(generated: Story) -> str:
+    return f"{'sequential' if generated.sequential else 'overlapping'}/{generated.seed}"
+
+
+def by_name(name: str, nodes: int = 0) -> Story | None:
+    """Return a story such as `sequential/17`, or `overlapping/17/default` with that install. `17` is `overlapping/17`."""
+    match = re.fullmatch(r"(?:(sequential|overlapping)/)?(\d+)(?:/(default|recommended))?", name)
+    if match is None:
+        return None
+    kind, seed, install = match.groups()
+    generated = generate(int(seed), nodes, sequential=kind == "sequential")
+    if install is None:
+        return generated
+    return replace(generated, layout=replace(generated.layout, recommended=install == "recommended"))
 
 
 def _with_both_routers(layout: Layout) -> Layout:
@@ -39,7 +63,7 @@ def _with_both_routers(layout: Layout) -> Layout:
 
 
 def _layout(chance: random.Random, nodes: int) -> Layout:
-    drawn_nodes = chance.choice((2, 3, 3, 3, 3, 4, 5))
+    drawn_nodes = chance.choice((2, 2, 3, 3, 3, 3, 4, 5))
     names = [f"n{number}" for number in range(1, (nodes or drawn_nodes) + 1)]
     recommended = chance.random() < 0.7
     second_network: tuple[str, ...] = ()
@@ -58,6 +82,7 @@ def _layout(chance: random.Random, nodes: int) -> Layout:
     # Every Service must have a node that can serve it at the start.
     mail_on = chance.choice(second_network or names)
     web_on = tuple(sorted({chance.choice(second_network or names), chance.choice(names)}))
+    spare = [name for name in names[2:] if name != mail_on and name not in web_on]
     return Layout(
         nodes=len(names),
         recommended=recommended,
@@ -66,6 +91,8 @@ def _layout(chance: random.Random, nodes: int) -> Layout:
         web_on=web_on,
         second_network=second_network,
         proxy_health_port=chance.random() < 0.9,
+        absent=tuple(spare[-1:]) if chance.random() < 0.25 else (),
+        inside_clients=(chance.choice(names),) if chance.random() < 0.4 else (),
     )
 
 
@@ -74,12 +101,34 @@ def _some(chance: random.Random, names: list[str]) -> tuple[str, ...]:
     return tuple(sorted(chance.sample(names, chance.randint(1, len(names) - 1))))
 
 
+def _has_limits(event: Event) -> bool:
+    match event:
+        case story.ReplaceSpeaker():
+            return event.seconds < LONG_IMAGE_PULL_S
+        case story.Isolate():
+            return len(event.nodes) == 1
+        case story.LosePackets():
+            return event.share >= HEAVY_LOSS
+    return event.disruption is not None
+
+
 class _Events:
     def __init__(self, chance: random.Random, layout: Layout) -> None:
         self._chance = chance
         self._layout = layout
+        self._absent = set(layout.absent)
 
-    def draw(self) -> tuple[Event, ...]:
+    def sequential(self) -> tuple[Event, ...]:
+        """Return events that meet the conditions of the promise."""
+        events: list[Event] = []
+        wanted = self._chance.choice((2, 3, 4))
+        while len(events) < wanted:
+            event = self._draw(0, self._chance.choice(self._layout.node_names))
+            if _has_limits(event):
+                events.append(event)
+        return tuple(events)
+
+    def overlapping(self) -> tuple[Event, ...]:
         chance = self._chance
         events: list[Event] = []
         for _ in range(chance.choice((2, 2, 3, 3, 4, 5))):
@@ -90,10 +139,25 @@ class _Events:
                 at = self._aim_at(target)
                 if chance.random() < SAME_NODE:
                     node = getattr(target, "node", node)
-            weights, makers = zip(*self._kinds(at, node), strict=True)
-            (make,) = chance.choices(makers, weights)
-            events.append(make())
+            event = self._draw(at, node)
+            while isinstance(event, story.Idle):
+                event = self._draw(at, node)
+            events.append(event)
         return tuple(sorted(events, key=lambda event: event.at))
+
+    def _draw(self, at: float, node: str) -> Event:
+        if node in self._absent:
+            self._absent.remove(node)
+            return story.AddNode(at=at, node=node, first_sync_s=self._delay_s())
+        weights, makers = zip(*self._kinds(at, node), strict=True)
+        (make,) = self._chance.choices(makers, weights)
+        event = make()
+        if isinstance(event, story.RemoveNode):
+            self._absent.add(node)
+        return event
+
+    def _delay_s(self) -> float:
+        return self._chance.choice((0, self._seconds(2, 20)))
 
     def _aim_at(self, event: Event) -> float:
         """Return a time soon after an event's start, within it, or soon after its end. A deleted Pod lasts PRE_STOP_S."""
@@ -114,8 +178,11 @@ class _Events:
         ip = chance.choice(layout.ips)
         workload = chance.choice(ip.workloads)
         minority = tuple(sorted({node, *chance.sample(layout.node_names, (layout.nodes - 1) // 4)}))
-        image_pull_s = seconds(60, 140) if chance.random() < 0.1 else seconds(0.5, 20)
-        kube_proxy_late_s = chance.choice((0, seconds(2, 20)))
+        image_pull_s = seconds(LONG_IMAGE_PULL_S, 140) if chance.random() < 0.1 else seconds(0.5, 20)
+        downtime = {"at": at, "node": node, "kube_proxy_late_s": self._delay_s(), "first_sync_s": self._delay_s()}
+        stall_s = seconds(0.1, 0.5)
+        is_routed = ip.mode in BGP_MODES
+        can_shrink = layout.nodes - len(self._absent) > 2
         has_second_link = node in layout.second_network
         return [
             (4, lambda: story.Update(at=at, workload=workload, node=node)),
@@ -128,9 +195,19 @@ class _Events:
             (1.5, lambda: story.StallSpeaker(at=at, node=node, seconds=seconds(1, 8))),
             (5, lambda: story.Maintain(at=at, node=node, seconds=seconds(2, 20), drain=chance.random() < 0.3)),
             (3, lambda: story.Pause(at=at, node=node, seconds=seconds(0.5, 2))),
-            (2, lambda: story.Reboot(at=at, node=node, seconds=seconds(10, 60), kube_proxy_late_s=kube_proxy_late_s)),
-            (1, lambda: story.Reboot(at=at, node=node, seconds=seconds(5, 20), gracefully=True, kube_proxy_late_s=kube_proxy_late_s)),
-            (0.5, lambda: story.Isolate(at=at, nodes=minority, seconds=seconds(3, 20))),
+            (3, lambda: story.Reboot(**downtime, seconds=seconds(10, 60))),
+            (1, lambda: story.Reboot(**downtime, seconds=seconds(5, 20), gracefully=True)),
+            (4, lambda: story.PowerOff(**downtime, seconds=seconds(10, 60))),
+            (1.5, lambda: story.StarvedReboot(**downtime, seconds=seconds(10, 60), stall_s=stall_s)),
+            (1, lambda: story.StarveSpeaker(at=at, node=node, seconds=seconds(5, 30), stall_s=stall_s)),
+            (1.5 * can_shrink, lambda: story.RemoveNode(at=at, node=node)),
+            (1.5, lambda: story.FlapLink(at=at, node=node, times=chance.randint(3, 8), down_s=seconds(3, 6), up_s=seconds(5, 10))),
+            (1.5, lambda: story.LosePackets(at=at, node=node, seconds=seconds(35, 60), share=chance.choice((0.02, HEAVY_LOSS, HEAVY_LOSS)))),
+            (1, lambda: story.CutOneWay(at=at, node=node, seconds=seconds(5, 30), direction=chance.choice(("sending", "receiving")))),
+            (3 * is_routed, lambda: story.RefuseSession(at=at, mode=ip.mode, node=node, seconds=seconds(20, 60), replaces_speaker=chance.random() < 0.5)),
+            (0.7, lambda: story.AddPeer(at=at, refuses=chance.random() < 0.5)),
+            (0.3, lambda: story.Idle(at=at, seconds=chance.choice((130, 620)))),
+            (1, lambda: story.Isolate(at=at, nodes=minority, seconds=seconds(3, 20))),
             (0.5, lambda: story.Partition(at=at, nodes=minority, seconds=seconds(3, 20))),
             (3 * has_second_link, lambda: story.CutSecondLink(at=at, node=node, seconds=seconds(3, 30), keeps_carrier=chance.random() < 0.5)),
             (1, lambda: story.StopApi(at=at, seconds=seconds(2, 20))),

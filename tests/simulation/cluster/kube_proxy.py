@@ -37,6 +37,8 @@ class KubeProxy:
         self, world: World, api: ApiServer, control_plane: ControlPlane, node: Node, *, late_s: float, health_port: bool
     ) -> None:
         self.rules: dict[tuple[IPAddress, int], list[Pod]] = {}
+        self.inside_rules: dict[tuple[IPAddress, int], list[Pod]] = {}
+        """The same for clients on the node and in its Pods, to which externalTrafficPolicy does not apply."""
         self.synced = False
         self.first_sync_s = 0.0
         """How much longer it is healthy without rules. Set it right after the boot."""
@@ -109,11 +111,13 @@ class KubeProxy:
 
     def _program(self, services: tuple[ServiceView, ...]) -> None:
         self.rules = {}
+        self.inside_rules = {}
         self._local_endpoints = {}
         for service in services:
             ready = self._usable(service, service.ready)
             for ip in service.ips:
                 self.rules[ip, service.port] = ready or self._usable(service, service.terminating)
+                self.inside_rules[ip, service.port] = list(service.ready or service.terminating)
             if service.health_port:
                 self._local_endpoints[service.health_port] = len(ready)
             self._forget_udp_flows(service)

@@ -56,6 +56,18 @@ class Kubelet:
             await self._world.until(lambda pods=pods: all(pod.finished for pod in pods))
         await self._world.until(lambda: not self._has_news, REPORT_S[1])
 
+    def stop_with_host(self) -> None:
+        """End without a report, as in a shutdown without shutdownGracePeriod. Containers get SIGTERM, and no preStop hook runs."""
+        self.shutting_down = True
+        self.process.kill()
+        for pod in self._own_pods():
+            if not pod.runs:
+                continue
+            if pod.workload == SPEAKER:
+                pod.container.terminate()
+            else:
+                pod.container.kill()
+
     def _own_pods(self) -> list[Pod]:
         return [pod for pod in self._control_plane.pods.values() if pod.node is self._node]
 

@@ -88,6 +88,10 @@ class Node(Host):
         self._world = world
         self._processes: list[Process] = []
 
+    @property
+    def is_up(self) -> bool:
+        return self.powered and not self.kubelet.shutting_down
+
     def start_process(self, name: str) -> Process:
         process = Process(self._world, f"{self.name} {name}")
         self._processes.append(process)

@@ -1,164 +1,118 @@
-"""Judges a story by what its clients see.
+"""Judges the record of a sequential story by the first two sentences of the promise. recovery.py checks the third.
 
-1. A request is served while a Pod could serve it.
-2. With traffic steering, a connection breaks only with its node or Pod.
-3. The recommended install does no worse than the default one.
+1. Planned work fails no new connection, and with traffic steering breaks no open one.
+2. One fault costs at most the seconds in tests/allowed_losses.py.
 
-The exceptions are the table in tests/allowed_losses.py. An error in a daemon is a finding too.
+An *outage* is a series of failed requests to one Service. It lasts from the first to the last, even if others succeed in
+between, and belongs to the step in which it begins. The outages of a step are added up.
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterator
-from dataclasses import dataclass, field
-from typing import Final
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Final, NamedTuple
 
-from metallb_kernel.netfilter.flows import Flow
-from tests.allowed_losses import Cause, Cell, Traffic
+from tests.allowed_losses import IDLE_MAX_S, NO_POD, Cell, Disruption, Traffic, limit_of
 from tests.e2e.everyday.client import INTERVAL_S
-from tests.simulation.cluster.causes import PAUSE_MAX_S, Causes
-from tests.simulation.cluster.clients import Clients, Connection
-from tests.simulation.cluster.cluster import Cluster, Service
-from tests.simulation.cluster.packet_path import Loss, Trip
-from tests.simulation.cluster.plan import MODES
-from tests.simulation.cluster.world import Line
+from tests.simulation.cluster import story
+from tests.simulation.cluster.clients import GIVE_UP_S
+from tests.simulation.cluster.outcome import Break, Failure, Finding, Outcome, Step
 
-PROTECTED_AFTER_S: Final = 5.0
-"""How long after it is turned on direct server return protects the connections of a BGP Service."""
-NOTED_PER_SECOND: Final = 1
-_ONLY_SPEAKER: Final = frozenset({Cause.ONLY_SPEAKER_RESTARTS, Cause.ONLY_SPEAKER_GONE})
-
-
-@dataclass
-class Finding:
-    """All losses with one symptom. `first` describes the first of them."""
-
-    symptom: str
-    first: str
-    first_at: float
-    last_at: float
-    count: int = 0
-    services: set[str] = field(default_factory=set)
-
-    def __str__(self) -> str:
-        return f"{self.symptom}: {self.count} times from {self.first_at:.1f} s to {self.last_at:.1f} s, first {self.first}"
+OUTAGE_GAP_S: Final = 3.0
+"""After this time without a failure, an outage is over."""
+_CUTS_NODE_OFF: Final = frozenset(
+    {
+        Disruption.DEAD_LINK,
+        Disruption.DEAD_SECOND_LINK,
+        Disruption.ONE_WAY_LINK,
+        Disruption.FLAPPING_LINK,
+        Disruption.LOSSY_LINK,
+    }
+)
 
 
-@dataclass
-class Outcome:
-    """What the clients saw, by Service, whether it was allowed or not. The timeline starts at 0 with the story."""
+class Cost(NamedTuple):
+    """For how long a step has made some traffic to a Service fail."""
 
-    findings: dict[str, Finding] = field(default_factory=dict)
-    failed: Counter[str] = field(default_factory=Counter)
-    """Requests, each of which stands for INTERVAL_S."""
-    failed_without_speaker: Counter[str] = field(default_factory=Counter)
-    """Those of `failed` for which the only speaker was missing. They depend on when it stops and starts, not on the install."""
-    failed_new_clients: Counter[str] = field(default_factory=Counter)
-    broken: Counter[str] = field(default_factory=Counter)
-    """Connections whose node and Pod still ran."""
-    broken_without_steering: Counter[str] = field(default_factory=Counter)
-    rehashed: set[str] = field(default_factory=set)
-    """The Services for which a router has changed its choice of nodes. Whether that breaks a connection depends on its hash."""
-    exceptions: Counter[str] = field(default_factory=Counter)
-    """How many losses each row of the table has allowed."""
-    timeline: list[Line] = field(default_factory=list)
-    lasted_s: float = 0
-
-    def find(self, symptom: str, detail: str, at: float, service: str = "") -> None:
-        finding = self.findings.setdefault(symptom, Finding(symptom, detail, at, at))
-        finding.last_at = at
-        finding.count += 1
-        if service:
-            finding.services.add(service)
+    step: Step
+    cell: Cell
+    seconds: float
+    first: Failure
 
 
-class Oracle:
-    """The clients' Observer. The story starts when it is created."""
-
-    def __init__(self, cluster: Cluster, clients: Clients, outcome: Outcome) -> None:
-        self._world = cluster.world
-        self._began_at = cluster.world.now
-        self._outcome = outcome
-        self._clients = clients
-        routed = [service for service in cluster.services if service.pool.router is not None]
-        self._next_hops = {service: clients.first_hops(service, service.addresses[0]) for service in routed}
-        self._causes = Causes(cluster, clients)
-        self._can_steer = cluster.layout.recommended and cluster.layout.proxy_health_port
-        self._noted_at: dict[tuple[Service, str], float] = {}
-
-    def before_requests(self) -> None:
-        self._causes.observe()
-        for service, before in self._next_hops.items():
-            if self._clients.first_hops(service, service.addresses[0]) != before:
-                self._outcome.rehashed.add(service.name)
-
-    def expects_answer(self, service: Service) -> bool:
-        return self._causes.exception(service, self._cell(service, Traffic.NEW_CLIENT)) is None
-
-    def failed(self, service: Service, traffic: Traffic, flow: Flow, trip: Trip) -> None:
-        is_new_client = traffic is Traffic.NEW_CLIENT
-        counter = self._outcome.failed_new_clients if is_new_client else self._outcome.failed
-        counter[service.name] += 1
-        row = self._causes.exception(service, self._cell(service, traffic))
-        if row is not None and row.cause in _ONLY_SPEAKER and not is_new_client:
-            self._outcome.failed_without_speaker[service.name] += 1
-        what = f"{flow.protocol} to {flow.address}{' from a new client' * is_new_client}"
-        self._judge(service, "request fails", what, trip, row and row.name)
-
-    def broke(self, connection: Connection, trip: Trip) -> None:
-        service = connection.service
-        self._outcome.broken[service.name] += 1
-        row = self._causes.exception_for(connection, self._cell(service, Traffic.OPEN_CONNECTION))
-        has_timed_out = trip.loss not in {Loss.WRONG_NODE, Loss.FORGOTTEN}
-        if row is None and has_timed_out:  # It has only waited as long as new connections have failed.
-            row = self._causes.exception(service, self._cell(service, Traffic.NEW_CONNECTION))
-        allowed_by = row and row.name
-        if row is None and not self._is_steered(service):
-            self._outcome.broken_without_steering[service.name] += 1
-            allowed_by = "no steering"
-        self._judge(service, "connection breaks", str(connection), trip, allowed_by)
-
-    def _cell(self, service: Service, traffic: Traffic) -> Cell:
-        is_recommended = self._can_steer and self._causes.can_avoid_dead_pods()
-        shares_ip = len(service.ip.workloads) > 1
-        return Cell(MODES[service.ip.mode], service.ip.policy, is_recommended, traffic, shares_ip)
-
-    def _is_steered(self, service: Service) -> bool:
-        if service.pool.router is None:
-            return self._can_steer
-        return self._can_steer and service.ip.direct and self._world.now - service.direct_since > PROTECTED_AFTER_S
-
-    def _judge(self, service: Service, loss: str, what: str, trip: Trip, allowed_by: str | None) -> None:
-        now = self._world.now
-        symptom = f"{'BGP' if service.pool.router else 'layer 2'} {loss}: {trip.loss}"
-        detail = f"{service} {what}, via {str(trip) or 'no node'}"
-        if allowed_by:
-            self._outcome.exceptions[allowed_by] += 1
-        else:
-            self._outcome.find(symptom, detail, now - self._began_at, service.name)
-        text = f"allowed ({allowed_by})" if allowed_by else "FAULT"
-        if now - self._noted_at.get((service, text + symptom), 0) >= 1 / NOTED_PER_SECOND:
-            self._noted_at[service, text + symptom] = now
-            self._world.timeline.append(Line(now, "client", f"{text} {symptom}: {detail}"))
+def judge_steps(outcome: Outcome) -> Iterator[Finding]:
+    for step, cell, seconds, first in costs(outcome):
+        limit = limit_of(step.disruption, cell, step.length_s)
+        limit_s = limit.seconds(cell, step.length_s)
+        if seconds > limit_s:
+            lost = f"{first.traffic} of {first.service} fail for {seconds:g} s ({first.loss})"
+            detail = f"{lost}, and '{limit.name}' allows {limit_s:.1f} s"
+            yield Finding(_symptom(step, cell, "requests fail"), detail, first.at, first.service, seconds)
+    yield from _judge_breaks(outcome)
 
 
-def could_be_worse(recommended: Outcome) -> bool:
-    """Return whether the recommended install has lost so much that the default one might do better."""
-    return any(compare(recommended, Outcome()))
+def costs(outcome: Outcome) -> Iterator[Cost]:
+    series: dict[tuple[str, Traffic], list[Failure]] = defaultdict(list)
+    for failure in outcome.failures:
+        cell = outcome.steps[0].cells[failure.service]
+        if failure.servable_for_s > NO_POD.seconds(cell, 0):
+            series[failure.service, failure.traffic].append(failure)
+    for (service, traffic), failures in series.items():
+        outages = _outages(failures)
+        for step in outcome.steps:
+            own = [outage for outage in outages if _step_at(outage[0].at, outcome.steps) is step]
+            if own:
+                seconds = sum(outage[-1].at - outage[0].at + INTERVAL_S for outage in own)
+                yield Cost(step, replace(step.cells[service], traffic=traffic), round(seconds, 1), own[0][0])
 
 
-def compare(recommended: Outcome, default: Outcome) -> Iterator[tuple[str, str, str]]:
-    """Yield symptom, detail and Service wherever the recommended install does worse on the same story.
+def _outages(failures: Sequence[Failure]) -> list[list[Failure]]:
+    outages: list[list[Failure]] = []
+    for failure in failures:
+        if not outages or failure.at - outages[-1][-1].at > OUTAGE_GAP_S:
+            outages.append([])
+        outages[-1].append(failure)
+    return outages
 
-    The two runs differ in their delays, and with direct server return more requests meet a paused node. So a difference of
-    one pause is allowed.
-    """
-    for service, failed in recommended.failed.items():
-        lost_s = (failed - recommended.failed_without_speaker[service]) * INTERVAL_S
-        default_s = default.failed[service] * INTERVAL_S
-        if lost_s > default_s + PAUSE_MAX_S:
-            yield "the recommended install loses more requests", f"{service}: {lost_s:.1f} s against {default_s:.1f} s", service
-    for service, broken in recommended.broken_without_steering.items():
-        if not default.broken[service] and service not in default.rehashed:
-            yield "the recommended install breaks more connections", f"{service}: {broken} against none", service
+
+def _step_at(time: float, steps: Sequence[Step]) -> Step:
+    """What happens at the very end of a step, when the idle connections are used again, still belongs to it."""
+    return next((step for step in reversed(steps) if step.began_at < time), steps[0])
+
+
+def _judge_breaks(outcome: Outcome) -> Iterator[Finding]:
+    forbidden: dict[tuple[str, str], list[Break]] = defaultdict(list)
+    for broken in outcome.breaks:
+        step = _step_at(broken.at, outcome.steps)
+        if not _may_break(broken, step):
+            symptom = _symptom(step, step.cells[broken.service], "connections break")
+            forbidden[symptom, broken.service].append(broken)
+    for (symptom, service), breaks in forbidden.items():
+        first = breaks[0]
+        detail = f"{len(breaks)} of {service}, first {first.protocol} through {first.node} ({first.loss})"
+        yield Finding(symptom, detail, first.at, service, len(breaks))
+
+
+def _may_break(broken: Break, step: Step) -> bool:
+    """These are the conditions that the manual states for open connections."""
+    cell = step.cells[broken.service]
+    if not cell.is_steered or step.disruption in _CUTS_NODE_OFF:
+        return True
+    limit_s = limit_of(step.disruption, cell, step.length_s).seconds(cell, step.length_s)
+    if not broken.loss.resets and limit_s > GIVE_UP_S:  # It has waited no longer than new connections may fail.
+        return True
+    match step.event:
+        case story.TogglePolicy():
+            return broken.protocol == "udp" and broken.node != broken.pod_node
+        case story.ToggleDirect(host=host):
+            return cell.bgp and broken.service.endswith(f"-{host}")
+        case story.Idle():
+            return step.length_s >= IDLE_MAX_S
+    return False
+
+
+def _symptom(step: Step, cell: Cell, loss: str) -> str:
+    protocol = "layer 2" if cell.mode.peer is None else "BGP"
+    return f"{step.disruption}: {protocol} {loss}"

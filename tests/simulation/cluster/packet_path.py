@@ -5,13 +5,16 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
+from config.model import IPAddress
 from tests.simulation.cluster.control_plane import ControlPlane
 from tests.simulation.cluster.nftables import ACCEPT, DROP, Packet
 from tests.simulation.cluster.node import Node, Tracked
-from tests.simulation.cluster.plan import Network
+from tests.simulation.cluster.plan import FIRST, Network
 from tests.simulation.cluster.pods import Pod
 from tests.simulation.cluster.switch import Host, Switch
 from tests.simulation.cluster.world import World
+
+ProxyRules = dict[tuple[IPAddress, int], list[Pod]]
 
 
 class Loss(StrEnum):
@@ -30,6 +33,11 @@ class Loss(StrEnum):
     SPLIT_HANDSHAKE = "the handshake reaches two nodes"
     WRONG_NODE = "reaches a node that does not have it"
     FORGOTTEN = "its conntrack entry was deleted"
+
+    @property
+    def resets(self) -> bool:
+        """Whether it ends an open connection at once. After any other loss, the client waits."""
+        return self in {Loss.WRONG_NODE, Loss.FORGOTTEN}
 
 
 @dataclass(slots=True)
@@ -79,11 +87,20 @@ class PacketPath:
         trip = self.forward(packet, sender, first, network)
         if trip.loss:
             return trip
+        return self._reach_pod(packet, sender, trip, "prerouting", trip.nodes[-1].kube_proxy.rules)
+
+    def deliver_from_inside(self, packet: Packet, node: Node) -> Trip:
+        """Follow a packet of the node itself, or of one of its Pods. It is translated before it reaches any network."""
+        client = packet.flow.client
+        hook = "output" if client == FIRST.address(node.name, client.version) else "prerouting"
+        return self._reach_pod(packet, node, Trip([node]), hook, node.kube_proxy.inside_rules)
+
+    def _reach_pod(self, packet: Packet, sender: Host, trip: Trip, hook: str, rules: ProxyRules) -> Trip:
         node = trip.nodes[-1]
         if tracked := self.tracked(node, packet):
             trip.pod = tracked.pod
         else:
-            self._choose_endpoint(packet, trip)
+            self._choose_endpoint(packet, trip, hook, rules)
         if trip.pod is None:
             return trip
         if not self._switch.passes(node, trip.pod.node):
@@ -98,15 +115,15 @@ class PacketPath:
         tracked = node.conntrack.get(packet)
         return tracked if tracked and tracked.expires_at > self._world.now else None
 
-    def _choose_endpoint(self, packet: Packet, trip: Trip) -> None:
+    def _choose_endpoint(self, packet: Packet, trip: Trip, hook: str, rules: ProxyRules) -> None:
         node = trip.nodes[-1]
         flow = packet.flow
         avoiding = node.tables.get("inet")
-        verdict = ACCEPT if avoiding is None else avoiding.run("nat hook prerouting", packet)
+        verdict = ACCEPT if avoiding is None else avoiding.run(f"nat hook {hook}", packet)
         if verdict is not ACCEPT:
             trip.pod = self._control_plane.pods_by_ip[verdict.to]
             return
-        endpoints = node.kube_proxy.rules.get((flow.address, flow.port))
+        endpoints = rules.get((flow.address, flow.port))
         if endpoints is None:
             trip.loss = Loss.NO_RULES
         elif not endpoints:

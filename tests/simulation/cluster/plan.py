@@ -124,7 +124,7 @@ def _by_name(operator: str, nodes: Collection[str]) -> list[Document]:
     return [{"matchExpressions": [{"key": HOSTNAME, "operator": operator, "values": sorted(nodes)}]}]
 
 
-def _peer(mode: str, peer: Peer, layout: Layout) -> list[Document]:
+def peer_documents(mode: str, peer: Peer, layout: Layout) -> list[Document]:
     *profiles, bgp_peer = objects.bgp_peer(peer, str(peer_address(mode, layout)), dual_stack=True)
     if network_of(mode, layout) is SECOND:
         bgp_peer["spec"]["nodeSelectors"] = _by_name("In", layout.second_network)
@@ -137,7 +137,7 @@ def configuration(layout: Layout) -> list[Document]:
     for mode in modes_of(layout):
         documents.append(pool(mode))
         if peer := MODES[mode].peer:
-            documents += _peer(mode, peer, layout)
+            documents += peer_documents(mode, peer, layout)
         documents.append(advertisement(mode, layout))
     return documents
 

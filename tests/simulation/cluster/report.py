@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
-from tests.e2e.everyday.client import INTERVAL_S
-from tests.simulation.cluster.oracle import Outcome
+from tests.simulation.cluster.outcome import Outcome
 from tests.simulation.cluster.story import Story, dump
 from tests.simulation.cluster.world import Line
 
@@ -21,9 +21,9 @@ def describe(story: Story, outcome: Outcome, name: object, *, logs: bool = False
     """Return the story, its timeline, what its clients saw, and the command that replays it from a seed or a file."""
     lines = [line for line in outcome.timeline if line.at >= 0 and (logs or not line.logged)]
     losses = []
-    for service in sorted(outcome.failed | outcome.failed_new_clients | outcome.broken):
-        lost = f"{outcome.failed[service] * INTERVAL_S:.1f} s lost"
-        new_clients = f"{outcome.failed_new_clients[service]} requests of new clients failed"
-        losses.append(f"{service}: {lost}, {new_clients}, {outcome.broken[service]} connections broke")
+    lost_s = outcome.lost_s()
+    for service in sorted({*lost_s, *outcome.broken}):
+        seconds = lost_s.get(service, Counter()).total()
+        losses.append(f"{service}: {seconds:.1f} s lost, {outcome.broken[service]} connections broke")
     verdicts = [f"FAULT {finding}" for finding in outcome.findings.values()] or ["No fault."]
     return "\n".join([dump(story), timeline(lines), "", *losses, *verdicts, f"Replay it with: {COMMAND} show {name}"])

@@ -74,16 +74,16 @@ class Router:
     def reaches(self, node: Node) -> bool:
         return self._switch.passes(node, self._host, self.network) and not self._switch.loses_exchange(node, self._host)
 
-    def connects(self, node: Node) -> bool:
-        """Return whether it reaches a node, or will after a pause."""
-        return self._switch.connects(node, self._host, self.network)
-
     def has_session(self, node: Node) -> bool:
         return node in self._sessions
 
     def retains_routes(self, node: Node) -> bool:
         """Return whether it has routes from a node, but no session that would tell it of the node's death."""
         return node in self._routes and self._routes[node].stale_until is not None
+
+    def end_session(self, node: Node) -> None:
+        if node in self._sessions:
+            self._drop(node, "because its configuration has changed")
 
     def accept(self, node: Node, on_lost: Callable[[], None]) -> Session:
         if node in self._sessions:

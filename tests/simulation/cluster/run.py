@@ -12,108 +12,22 @@ from functools import partial
 from typing import Any, Final
 
 import structlog
-from msgspec.structs import replace
 
-from tests.simulation.cluster import clocks, oracle, report
-from tests.simulation.cluster.clients import Clients
-from tests.simulation.cluster.cluster import Cluster
-from tests.simulation.cluster.events import Player
-from tests.simulation.cluster.oracle import Oracle, Outcome
-from tests.simulation.cluster.story import Event, Layout, Story
+from tests.simulation.cluster import clocks, report
+from tests.simulation.cluster.outcome import Finding, Outcome
+from tests.simulation.cluster.stage import Stage
+from tests.simulation.cluster.story import Layout, Story
 from tests.simulation.cluster.world import Line, World
 from tests.simulation.virtual_time import Gate, VirtualLoop
 
 BOOTED_AT: Final = 1000.0
 """The daemons take the time 0 for "never"."""
-SETTLE_S: Final = 180.0
-"""It exceeds the longest image pull of a generated story."""
-WARM_UP_S: Final = 5.0
-"""The clients open their first connections meanwhile."""
-QUIET_S: Final = 2.0
 
 
-class Stage:
-    """A cluster with its clients, for a script to act on. The oracle writes to `outcome`."""
-
-    def __init__(self, world: World, layout: Layout, flags: Sequence[str], outcome: Outcome) -> None:
-        self.world = world
-        self.outcome = outcome
-        self.cluster = Cluster(world, layout, flags)
-        self.clients = Clients(self.cluster)
-        self.play = Player(self.cluster).play
-        self.began_at = world.now
-
-    async def warm_up(self) -> None:
-        self.world.spawn(self.clients.run())
-        assert await self.settle(), "the cluster did not start"
-        await asyncio.sleep(WARM_UP_S)
-        await self._wait_until_quiet()
-        self.began_at = self.world.now
-        self.clients.observer = Oracle(self.cluster, self.clients, self.outcome)
-
-    async def settle(self) -> bool:
-        """Wait until all Pods are ready, and every IP has answered. Return False if that does not happen."""
-        control_plane = self.cluster.control_plane
-        return await self.world.until(lambda: control_plane.is_rolled_out() and self.clients.all_in_use(), SETTLE_S)
-
-    async def _wait_until_quiet(self) -> None:
-        for _ in range(int(SETTLE_S)):
-            if self.world.now - self.world.changed_at >= QUIET_S:
-                return
-            await asyncio.sleep(1)
-
-    async def play_all(self, events: Sequence[Event]) -> None:
-        """Play events at their times, and wait until nothing moves any more."""
-        began_at = self.world.now
-
-        async def play_in_time(event: Event) -> None:
-            await asyncio.sleep(began_at + event.at - self.world.now)
-            await self.play(event)
-            await asyncio.sleep(event.aftermath_s)
-
-        await asyncio.gather(*(self.world.spawn(play_in_time(event)) for event in events))
-        if not await self.settle():
-            self.outcome.find("the cluster does not recover", "a Pod is not ready, or an IP never answers", self._now)
-        await self._wait_until_quiet()
-
-    def timeline(self) -> list[Line]:
-        """Return what has happened. The time 0 is the end of the warm-up."""
-        return [line._replace(at=line.at - self.began_at) for line in self.world.timeline]
-
-    @property
-    def _now(self) -> float:
-        return self.world.now - self.began_at
-
-
-def judge(story: Story, *, stop_at: str = "") -> Outcome:
-    """Run a story. If it has the recommended install, and only allowed losses, compare them with those of the default one.
-
-    The story ends early when it shows the symptom `stop_at`.
-    """
-    outcome = run_story(story, is_enough=lambda so_far: stop_at in so_far.findings)
-    if story.layout.recommended and not outcome.findings and oracle.could_be_worse(outcome):
-        with_default = replace(story, layout=replace(story.layout, recommended=False))
-        # Losses only grow, so the verdict is final once the default install has lost as much.
-        default = run_story(
-            with_default, is_enough=lambda so_far: not any(oracle.compare(outcome, so_far)), min_s=outcome.lasted_s
-        )
-        for symptom, detail, service in oracle.compare(outcome, default):
-            outcome.find(symptom, detail, outcome.timeline[-1].at, service)
-    return outcome
-
-
-def run_story(story: Story, *, is_enough: Callable[[Outcome], bool] = lambda _: False, min_s: float = 0) -> Outcome:
-    """Run a story to its end and for `min_s`, or until its outcome so far is enough."""
-
-    async def script(stage: Stage) -> None:
-        playing = stage.world.spawn(stage.play_all(story.events))
-        waiting = stage.world.spawn(asyncio.sleep(min_s))
-        for task in (playing, waiting):
-            while not task.done() and not is_enough(stage.outcome):
-                await asyncio.wait([task], timeout=1)
-        stage.outcome.lasted_s = stage.world.now - stage.began_at
-
-    return run_script(story.layout, script, seed=story.seed)
+def run_story(story: Story) -> Outcome:
+    """Run a story to its end. The findings say where it violates the promise."""
+    play = Stage.play_in_sequence if story.sequential else Stage.play_overlapping
+    return run_script(story.layout, partial(play, events=story.events), seed=story.seed)
 
 
 def run_script(
@@ -153,7 +67,7 @@ async def _run(
     outcome.timeline = stage.timeline()
     for line in outcome.timeline:
         if line.logged and "Traceback" in line.text:
-            outcome.find("an exception is raised", f"{line.source}: {line.text}", line.at)
+            outcome.add(Finding("an exception is raised", f"{line.source}: {line.text}", line.at))
     stage.clients.observer = None
 
 

@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from tests.simulation.cluster import report, story
-from tests.simulation.cluster.run import judge
+from tests.simulation.cluster.generate import name_of
+from tests.simulation.cluster.run import run_story
 from tests.simulation.cluster.shrink import shrink
 from tests.simulation.cluster.story import Story
 
@@ -36,9 +37,9 @@ class Search:
     folder: Path
     shrinks: bool = True
 
-    def run(self) -> dict[str, list[int]]:
-        """Return the seeds that show each symptom."""
-        seeds: dict[str, list[int]] = defaultdict(list)
+    def run(self) -> dict[str, list[str]]:
+        """Return the names of the stories that show each symptom."""
+        seeds: dict[str, list[str]] = defaultdict(list)
         judged = failed = 0
         began_at = reported_at = time.monotonic()
         # The workers collect garbage once per story, which is faster than the automatic collections.
@@ -60,12 +61,12 @@ class Search:
                     for symptom in result.symptoms:
                         if self.shrinks and not seeds[symptom]:
                             running.add(workers.submit(shrink_and_save, result.story, symptom, self.folder))
-                        seeds[symptom].append(result.story.seed)
+                        seeds[symptom].append(name_of(result.story))
                 if time.monotonic() - reported_at >= PROGRESS_S:
                     reported_at = time.monotonic()
                     _say(f"{reported_at - began_at:.0f} s: {judged} stories, {failed} failed, {len(seeds)} symptoms")
         for symptom, found_by in sorted(seeds.items()):
-            _say(f"{symptom}: seeds {' '.join(map(str, sorted(found_by)))}")
+            _say(f"{symptom}: {' '.join(sorted(found_by))}")
         _say(f"stories: {judged - failed} passed, {failed} failed")
         return seeds
 
@@ -80,14 +81,14 @@ def shrink_and_save(failing: Story, symptom: str, folder: Path) -> str:
     folder.mkdir(parents=True, exist_ok=True)
     path = folder / f"{failing.seed}-{symptom.replace(':', '').replace(' ', '-')}.yaml"
     path.write_text(story.dump(shrunk))
-    return report.describe(shrunk, judge(shrunk), path) + "\n"
+    return report.describe(shrunk, run_story(shrunk), path) + "\n"
 
 
 def _judge(fresh: Story) -> _Judged:
     try:
-        symptoms = list(judge(fresh).findings)
+        symptoms = list(run_story(fresh).findings)
     except (Exception, SystemExit) as error:
-        error.add_note(f"in the story of seed {fresh.seed}")
+        error.add_note(f"in the story {name_of(fresh)}")
         raise
     gc.collect()
     return _Judged(fresh, symptoms)

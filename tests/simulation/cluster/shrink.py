@@ -1,31 +1,51 @@
-"""Shrinks a story to the shortest one that still shows a symptom."""
+"""Shrinks a story to the shortest one that still shows a symptom, at about the same size."""
 
 from __future__ import annotations
 
 import gc
 from collections.abc import Callable, Iterator
 from functools import cache
+from typing import Final
 
 from msgspec.structs import replace
 
-from tests.simulation.cluster.oracle import Finding
+from tests.simulation.cluster.outcome import Finding, Outcome
 from tests.simulation.cluster.plan import service_name
-from tests.simulation.cluster.run import judge
+from tests.simulation.cluster.run import run_story
 from tests.simulation.cluster.story import Event, Layout, Story
+
+KEPT_SIZE: Final = 0.8
+"""A shrunk story keeps this share of the loss. Otherwise a long outage would end up as one lost request."""
+LARGEST_LOSS: Final = "largest loss"
+"""In place of a symptom: the seconds that the worst Service loses, whether the promise allows them or not."""
+_OPTIONS: Final = ("drain", "gracefully", "replaces_speaker", "refuses")
+_DELAYS: Final = ("kube_proxy_late_s", "first_sync_s")
 
 
 def shrink(story: Story, symptom: str) -> Story:
     """Return the shortest story that could be found with the same symptom."""
 
     @cache
-    def finding_of(candidate: Story) -> Finding | None:
+    def findings_of(candidate: Story) -> dict[str, Finding]:
         gc.collect()
-        return judge(candidate, stop_at=symptom).findings.get(symptom)
+        outcome = run_story(candidate)
+        _add_largest_loss(outcome)
+        return outcome.findings
 
-    assert finding_of(story), f"the story does not show: {symptom}"
-    shortcut = _only_what_is_concerned(story, finding_of(story))
-    shrunk = shrink_while(shortcut if finding_of(shortcut) else story, finding_of)
-    return replace(shrunk, fails_with=symptom)
+    def fails(candidate: Story) -> bool:
+        finding = findings_of(candidate).get(symptom)
+        return finding is not None and finding.size >= KEPT_SIZE * original.size
+
+    original = findings_of(story)[symptom]
+    shortcut = _only_ip_of(story, original.service)
+    shrunk = shrink_while(shortcut if fails(shortcut) else story, fails)
+    symptoms = findings_of(shrunk).keys() - {LARGEST_LOSS}
+    return replace(shrunk, fails_with="; ".join(sorted(symptoms)))
+
+
+def _add_largest_loss(outcome: Outcome) -> None:
+    for service, by_cause in outcome.lost_s().items():
+        outcome.add(Finding(LARGEST_LOSS, service, 0, service, by_cause.total()))
 
 
 def shrink_while(story: Story, fails: Callable[[Story], object]) -> Story:
@@ -45,11 +65,12 @@ def _repeat(step: Callable[[Story], Iterator[Story]], story: Story, fails: Calla
     return story
 
 
-def _only_what_is_concerned(story: Story, finding: Finding) -> Story:
-    """Leave out the other IPs, and the events after the fault. That saves most of the runs."""
-    ips = [ip for ip in story.layout.ips if finding.services & {service_name(ip, workload) for workload in ip.workloads}]
-    story = replace(story, events=tuple(event for event in story.events if event.at <= finding.first_at))
-    return _with_layout(story, ips=tuple(ips[:1] or story.layout.ips))
+def _only_ip_of(story: Story, service: str) -> Story:
+    """Leave out the other IPs at once. That saves most of the runs."""
+    for ip in story.layout.ips:
+        if any(service == service_name(ip, workload) for workload in ip.workloads):
+            return _with_layout(story, ips=(ip,))
+    return story
 
 
 def _fewer_events(story: Story) -> Iterator[Story]:
@@ -76,12 +97,15 @@ def _plainer_layout(story: Story) -> Iterator[Story]:
     layout = story.layout
     last = layout.node_names[-1]
     if layout.nodes > 3 and last != layout.mail_on and layout.web_on != (last,) and layout.second_network != (last,):
-        web_on = tuple(node for node in layout.web_on if node != last)
-        second_network = tuple(node for node in layout.second_network if node != last)
-        yield _with_layout(story, nodes=layout.nodes - 1, web_on=web_on, second_network=second_network)
+        remaining = {}
+        for field in ("web_on", "second_network", "absent", "inside_clients"):
+            remaining[field] = tuple(node for node in getattr(layout, field) if node != last)
+        yield _with_layout(story, nodes=layout.nodes - 1, **remaining)
     if all(ip.mode != "layer2-second" for ip in layout.ips):
         yield _with_layout(story, second_network=())
     yield _with_layout(story, proxy_health_port=True)
+    yield _with_layout(story, inside_clients=())
+    yield _with_layout(story, absent=())
     for index, ip in enumerate(layout.ips):
         plainer = [replace(ip, direct=False), *(replace(ip, workloads=(workload,)) for workload in ip.workloads)]
         if ip.mode == "layer2-second":
@@ -93,9 +117,8 @@ def _plainer_layout(story: Story) -> Iterator[Story]:
 
 def _plainer_events(story: Story) -> Iterator[Story]:
     for index, event in enumerate(story.events):
-        plainer = [replace(event, **{option: False}) for option in ("drain", "gracefully") if getattr(event, option, False)]
-        if getattr(event, "kube_proxy_late_s", 0):
-            plainer.append(replace(event, kube_proxy_late_s=0))
+        plainer = [replace(event, **{option: False}) for option in _OPTIONS if getattr(event, option, False)]
+        plainer += [replace(event, **{delay: 0}) for delay in _DELAYS if getattr(event, delay, 0)]
         if getattr(event, "seconds", 0) > 6:
             plainer.append(replace(event, seconds=round(event.seconds / 2, 1)))
         for changed in plainer:
@@ -109,6 +132,5 @@ def _with_layout(story: Story, **changes: object) -> Story:
 
 
 def _fits(event: Event, layout: Layout) -> bool:
-    nodes = getattr(event, "nodes", [getattr(event, "node", "n1")])
     has_ip = any(getattr(event, "host", ip.host) == ip.host and getattr(event, "mode", ip.mode) == ip.mode for ip in layout.ips)
-    return has_ip and set(nodes) <= set(layout.node_names)
+    return has_ip and set(event.node_names) <= set(layout.node_names)

@@ -1,6 +1,7 @@
 """A story is data: a cluster, and what happens to it. The simulation and the lab play the same stories.
 
-Events may overlap in any way. One that makes no sense when its time has come, such as pausing a node that is off, is skipped.
+In a *sequential* story, the cluster settles between the events. In an *overlapping* one, they may overlap in any way.
+An event that makes no sense when its time has come, such as pausing a node that is off, is skipped.
 """
 
 from __future__ import annotations
@@ -10,6 +11,8 @@ from typing import ClassVar, Literal
 
 import msgspec
 import yaml
+
+from tests.allowed_losses import Disruption
 
 ModeName = Literal["layer2", "layer2-second", "bgp", "bgp-graceful", "bgp-bfd", "bgp-graceful-bfd"]
 """The modes of the everyday table, and a layer 2 pool whose L2Advertisement names the interface of the second network."""
@@ -45,6 +48,10 @@ class Layout(_Data, frozen=True, kw_only=True):
     """The nodes that have a second network. If there are any, the router r2 is there."""
     proxy_health_port: bool = True
     """Whether kube-proxy answers on port 10256."""
+    absent: tuple[str, ...] = ()
+    """The nodes that have not joined the cluster yet."""
+    inside_clients: tuple[str, ...] = ()
+    """The nodes on which the host and a Pod are clients of the external IPs."""
 
     @property
     def node_names(self) -> list[str]:
@@ -52,12 +59,21 @@ class Layout(_Data, frozen=True, kw_only=True):
 
 
 class Event(_Data, frozen=True, kw_only=True, tag_field="event", tag=True):
-    """`at` counts seconds from the start of the story."""
+    """`at` counts seconds from the start of the story. In a sequential story, it counts from when the cluster has settled."""
 
-    at: float
+    at: float = 0
 
+    disruption: ClassVar[Disruption | None] = Disruption.PLANNED
+    """It selects the limits. An event without one is promised only recovery."""
     aftermath_s: ClassVar[float] = 4
     """How long after the event's end IPs may still move. A node that has been unhealthy is held down for 15 s."""
+
+    @property
+    def node_names(self) -> tuple[str, ...]:
+        """The nodes that it names."""
+        if hasattr(self, "node"):
+            return (self.node,)
+        return getattr(self, "nodes", ())
 
     def __str__(self) -> str:
         fields = msgspec.structs.asdict(self)
@@ -81,6 +97,8 @@ class CrashPod(Event, frozen=True, kw_only=True):
     workload: WorkloadName
     node: str
 
+    disruption = Disruption.POD_CRASH
+
 
 class ToggleWebPod(Event, frozen=True, kw_only=True):
     """A node gets a Pod of web, or loses its Pod unless that is the last."""
@@ -97,9 +115,13 @@ class ReplaceSpeaker(Event, frozen=True, kw_only=True):
     node: str
     seconds: float
 
+    disruption = Disruption.SPEAKER_REPLACED
+
 
 class RollOutSpeakers(Event, frozen=True, kw_only=True):
     """All speakers are replaced, one at a time."""
+
+    disruption = Disruption.SPEAKER_REPLACED
 
 
 class KillSpeaker(Event, frozen=True, kw_only=True):
@@ -108,6 +130,8 @@ class KillSpeaker(Event, frozen=True, kw_only=True):
     node: str
     seconds: float
 
+    disruption = Disruption.SPEAKER_CRASH
+
 
 class StopSpeaker(Event, frozen=True, kw_only=True):
     """A speaker gets SIGTERM although its Pod stays, as after a failed liveness probe. It restarts `seconds` after its exit."""
@@ -115,12 +139,26 @@ class StopSpeaker(Event, frozen=True, kw_only=True):
     node: str
     seconds: float
 
+    disruption = Disruption.SPEAKER_STOP
+
 
 class StallSpeaker(Event, frozen=True, kw_only=True):
     """A speaker's process does not run, as after SIGSTOP. The kernel, ExaBGP and BFD do."""
 
     node: str
     seconds: float
+
+    disruption = Disruption.SPEAKER_HANG
+
+
+class StarveSpeaker(Event, frozen=True, kw_only=True):
+    """A speaker gets a tenth of a CPU, and waits up to `stall_s` for each turn."""
+
+    node: str
+    seconds: float
+    stall_s: float
+
+    disruption = Disruption.SLOWNESS
 
 
 # Nodes.
@@ -140,16 +178,58 @@ class Pause(Event, frozen=True, kw_only=True):
     node: str
     seconds: float
 
+    disruption = Disruption.PAUSE
 
-class Reboot(Event, frozen=True, kw_only=True):
-    """A node loses power, or shuts down `gracefully`. It is off for `seconds`, and its kube-proxy may start late."""
+
+class Downtime(Event, frozen=True, kw_only=True):
+    """A node is off for `seconds`, and boots. Its kube-proxy may start late, and then take long for its first sync."""
 
     node: str
     seconds: float
-    gracefully: bool = False
     kube_proxy_late_s: float = 0
+    first_sync_s: float = 0
 
     aftermath_s: ClassVar[float] = 8
+
+
+class Reboot(Downtime, frozen=True, kw_only=True):
+    """A node loses power, or its kubelet shuts it down `gracefully`."""
+
+    gracefully: bool = False
+
+    @property
+    def disruption(self) -> Disruption:
+        return Disruption.SHUTDOWN if self.gracefully else Disruption.POWER_CUT
+
+
+class PowerOff(Downtime, frozen=True, kw_only=True):
+    """An ordinary `poweroff`: the host stops the kubelet and the containers, and nobody tells Kubernetes."""
+
+    disruption = Disruption.POWEROFF
+
+
+class StarvedReboot(Downtime, frozen=True, kw_only=True):
+    """A node loses power while the other speakers are short of CPU, as in StarveSpeaker."""
+
+    stall_s: float
+
+    disruption = Disruption.STARVED_POWER_CUT
+
+
+class RemoveNode(Event, frozen=True, kw_only=True):
+    """A node is put into maintenance, drained, shut down gracefully and deleted. At least two nodes remain."""
+
+    node: str
+
+
+class AddNode(Event, frozen=True, kw_only=True):
+    """An absent or removed node boots, and joins the cluster."""
+
+    node: str
+    first_sync_s: float = 0
+
+    aftermath_s: ClassVar[float] = 8
+    disruption = Disruption.BOOT
 
 
 # The network.
@@ -162,6 +242,7 @@ class Isolate(Event, frozen=True, kw_only=True):
     seconds: float
 
     aftermath_s: ClassVar[float] = 20
+    disruption = Disruption.DEAD_LINK
 
 
 class Partition(Event, frozen=True, kw_only=True):
@@ -171,6 +252,7 @@ class Partition(Event, frozen=True, kw_only=True):
     seconds: float
 
     aftermath_s: ClassVar[float] = 20
+    disruption = None
 
 
 class CutSecondLink(Event, frozen=True, kw_only=True):
@@ -181,6 +263,53 @@ class CutSecondLink(Event, frozen=True, kw_only=True):
     keeps_carrier: bool = False
 
     aftermath_s: ClassVar[float] = 20
+    disruption = Disruption.DEAD_SECOND_LINK
+
+
+class LosePackets(Event, frozen=True, kw_only=True):
+    """A node loses a share of the packets that it sends, and of those that it receives."""
+
+    node: str
+    seconds: float
+    share: float
+
+    aftermath_s: ClassVar[float] = 20
+    disruption = Disruption.LOSSY_LINK
+
+
+class CutOneWay(Event, frozen=True, kw_only=True):
+    """A node's links fail in one direction."""
+
+    node: str
+    seconds: float
+    direction: Literal["sending", "receiving"]
+
+    aftermath_s: ClassVar[float] = 20
+    disruption = Disruption.ONE_WAY_LINK
+
+
+class FlapLink(Event, frozen=True, kw_only=True):
+    """A node's links lose their carrier several times."""
+
+    node: str
+    times: int
+    down_s: float
+    up_s: float
+
+    aftermath_s: ClassVar[float] = 20
+    disruption = Disruption.FLAPPING_LINK
+
+
+class RefuseSession(Event, frozen=True, kw_only=True):
+    """A pool's router ends its session with a node, and accepts no new one. Halfway, an operator may delete the speaker's Pod."""
+
+    mode: ModeName
+    node: str
+    seconds: float
+    replaces_speaker: bool = False
+
+    aftermath_s: ClassVar[float] = 20
+    disruption = Disruption.SESSION_REFUSED
 
 
 # Kubernetes.
@@ -191,12 +320,16 @@ class StopApi(Event, frozen=True, kw_only=True):
 
     seconds: float
 
+    disruption = Disruption.SLOWNESS
+
 
 class StallWatches(Event, frozen=True, kw_only=True):
     """The watches of a node's speaker deliver nothing, and then catch up."""
 
     node: str
     seconds: float
+
+    disruption = Disruption.SLOWNESS
 
 
 class StallKubeProxy(Event, frozen=True, kw_only=True):
@@ -205,11 +338,15 @@ class StallKubeProxy(Event, frozen=True, kw_only=True):
     node: str
     seconds: float
 
+    disruption = Disruption.SLOWNESS
+
 
 class KillController(Event, frozen=True, kw_only=True):
     """The controller gets SIGKILL, and restarts after `seconds`."""
 
     seconds: float
+
+    disruption = Disruption.SLOWNESS
 
 
 # Edits.
@@ -243,6 +380,21 @@ class Deselect(Event, frozen=True, kw_only=True):
     seconds: float
 
 
+class AddPeer(Event, frozen=True, kw_only=True):
+    """A BGPPeer is created for another router, which may not be set up yet. No client is behind it."""
+
+    refuses: bool = False
+
+
+# Clients.
+
+
+class Idle(Event, frozen=True, kw_only=True):
+    """Nothing happens, so the idle connections of a sequential story stay idle for long."""
+
+    seconds: float
+
+
 AnyEvent = (
     Update
     | CrashPod
@@ -266,6 +418,17 @@ AnyEvent = (
     | ToggleDirect
     | ChangePrefix
     | Deselect
+    | StarveSpeaker
+    | PowerOff
+    | StarvedReboot
+    | RemoveNode
+    | AddNode
+    | LosePackets
+    | CutOneWay
+    | FlapLink
+    | RefuseSession
+    | AddPeer
+    | Idle
 )
 
 
@@ -274,10 +437,16 @@ class Story(_Data, frozen=True, kw_only=True):
 
     about: str = ""
     fails_with: str = ""
-    """The symptom of a stored story whose fault has not been fixed yet."""
+    """The symptoms of a stored story whose fault has not been fixed yet, with semicolons between them."""
+    sequential: bool = False
     seed: int
     layout: Layout
     events: tuple[AnyEvent, ...]
+
+    def __post_init__(self) -> None:
+        for event in self.events:
+            if self.sequential and event.disruption is None:
+                raise ValueError(f"events: no limit is promised for {event}; remove it, or remove `sequential`")
 
 
 def dump(story: Story) -> str:

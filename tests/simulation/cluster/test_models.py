@@ -35,7 +35,7 @@ def show(*arguments: str, hash_seed: str = "0") -> subprocess.CompletedProcess[s
 
 
 def test_a_seed_gives_the_same_trace_with_another_hash_seed():
-    first, second = (show("5", "--logs", hash_seed=hash_seed).stdout for hash_seed in ("1", "2"))
+    first, second = (show("21", "--logs", hash_seed=hash_seed).stdout for hash_seed in ("1", "2"))
     assert "first_garp_sent" in first
     assert "BGP session established" in first
     assert first == second
@@ -61,7 +61,7 @@ def test_a_story_with_an_unknown_field_is_rejected_with_its_path(tmp_path):
 
 
 def test_stories_survive_a_file_and_cover_all_events_and_sizes(tmp_path):
-    stories = [generate(seed) for seed in range(300)]
+    stories = [generate(seed, sequential=seed % 2 == 0) for seed in range(600)]
     assert {type(event) for told in stories for event in told.events} == set(story.AnyEvent.__args__)
     assert {told.layout.nodes for told in stories} == {2, 3, 4, 5}
     path = tmp_path / "story.yaml"
@@ -114,7 +114,7 @@ def test_an_exception_in_a_daemon_is_a_finding():
         await asyncio.sleep(1)
 
     (finding,) = run_script(SMALL, script).findings.values()
-    assert "ValueError" in finding.first
+    assert "ValueError" in finding.detail
 
 
 def test_an_unknown_nftables_expression_is_rejected():

@@ -1,14 +1,13 @@
 """The oracle allows the losses of the table and no others, and a failing story shrinks to its cause."""
 
 import asyncio
-from collections import Counter
 
 import pytest
 
-from tests.simulation.cluster import story
-from tests.simulation.cluster.oracle import Outcome, compare
+from tests.simulation.cluster import oracle, story
+from tests.simulation.cluster.control_plane import SERVICES
 from tests.simulation.cluster.run import run_script, run_story
-from tests.simulation.cluster.shrink import shrink_while
+from tests.simulation.cluster.shrink import LARGEST_LOSS, shrink, shrink_while
 from tests.simulation.cluster.story import Ip, Layout, Story
 
 LOCAL = Ip(host=70, mode="layer2", policy="Local", workloads=("dns",))
@@ -21,55 +20,95 @@ def owner_of(stage, ip: Ip):
     return stage.clients.neighbors[service.addresses[0]]
 
 
+def layout_with(ip: Ip, *, recommended=False) -> Layout:
+    return Layout(nodes=3, recommended=recommended, ips=(ip,))
+
+
+def symptoms_of_sabotage(layout: Layout, sabotage) -> list[str]:
+    """Let a function damage the IP's owner in a step in which nothing may be lost."""
+
+    async def script(stage):
+        stage.world.after(1, sabotage, owner_of(stage, layout.ips[0]))
+        await stage.play_in_sequence([story.Idle(seconds=2)])
+
+    return sorted(run_script(layout, script).findings)
+
+
 @pytest.mark.parametrize(
-    ("ip", "event", "exception"),
+    ("ip", "event"),
     [
-        (ROUTED, story.CrashPod(at=0, workload="mail", node="n1"), "Only Pod"),
-        (ROUTED, story.ReplaceSpeaker(at=0, node="n1", seconds=1), "Only route"),
-        (CLUSTER, story.Pause(at=0, node="n1", seconds=1.5), "Paused node"),
-        (CLUSTER, story.Reboot(at=0, node="n1", seconds=60), "Dead endpoints"),
+        (ROUTED, story.ReplaceSpeaker(node="n1", seconds=1)),
+        (CLUSTER, story.Pause(node="n1", seconds=1.5)),
+        (CLUSTER, story.Reboot(node="n1", seconds=60)),
     ],
 )
-def test_a_documented_loss_is_seen_and_allowed(ip, event, exception):
-    outcome = run_story(Story(seed=0, layout=Layout(nodes=3, recommended=False, ips=(ip,)), events=(event,)))
-    assert outcome.exceptions[exception]
+def test_a_documented_loss_is_measured_and_allowed(ip, event):
+    outcome = run_story(Story(sequential=True, seed=0, layout=layout_with(ip), events=(event,)))
+    assert list(oracle.costs(outcome))
     assert not outcome.findings
 
 
-def test_a_request_that_fails_without_a_cause_is_a_finding():
+def test_a_request_that_no_pod_could_serve_is_no_loss():
     async def script(stage):
-        owner_of(stage, LOCAL).kube_proxy.rules.clear()
+        stage.cluster.power_off(stage.cluster.nodes["n1"])
         await asyncio.sleep(2)
 
-    outcome = run_script(Layout(nodes=3, recommended=False, ips=(LOCAL,)), script)
-    assert list(outcome.findings) == ["layer 2 request fails: kube-proxy has no rules for it"]
+    outcome = run_script(layout_with(ROUTED), script)
+    assert outcome.failed["mail-72"]
+    assert outcome.lost_s() == {}
 
 
-def test_a_loss_that_outlasts_its_exception_is_a_finding():
+def test_a_service_that_stops_answering_fails_its_step_and_the_recovery():
+    on_one_node = Ip(host=70, mode="layer2", policy="Local", workloads=("mail",))
+    assert symptoms_of_sabotage(layout_with(on_one_node), lambda owner: owner.kube_proxy.rules.clear()) == [
+        "no recovery: new clients fail",
+        "no recovery: old clients fail",
+        "planned work: layer 2 requests fail",
+    ]
+
+
+def test_an_outage_beyond_its_limit_is_a_finding_with_its_length():
     async def script(stage):
-        stage.cluster.power_off(owner_of(stage, LOCAL))
-        await asyncio.sleep(15)
+        await stage.play_in_sequence([story.Reboot(node=owner_of(stage, LOCAL).name, seconds=12)])
 
-    outcome = run_script(Layout(nodes=3, recommended=False, ips=(LOCAL,)), script, flags=["--ml-wan-config"])
-    assert outcome.exceptions["Dead node, layer 2"]
-    assert outcome.findings["layer 2 request fails: sent to a silent node"].first_at == pytest.approx(5, abs=0.3)
+    outcome = run_script(layout_with(LOCAL), script, flags=["--ml-wan-config"])
+    assert outcome.findings["power cut: layer 2 requests fail"].size >= 12
 
 
-@pytest.mark.parametrize("recommended", [False, True])
-def test_a_broken_connection_is_a_finding_only_with_steering(recommended):
+@pytest.mark.parametrize(("recommended", "expected"), [(False, []), (True, ["planned work: layer 2 connections break"])])
+def test_a_broken_connection_is_a_finding_only_with_steering(recommended, expected):
+    layout = layout_with(CLUSTER, recommended=recommended)
+    assert symptoms_of_sabotage(layout, lambda owner: owner.conntrack.clear()) == expected
+
+
+def test_two_owners_are_no_recovery():
     async def script(stage):
-        owner_of(stage, CLUSTER).conntrack.clear()
-        await asyncio.sleep(4)
+        first, *others = stage.cluster.nodes.values()
+        with stage.cluster.switch.cut([first], others):
+            await stage.check_recovery()
 
-    outcome = run_script(Layout(nodes=3, recommended=recommended, ips=(CLUSTER,)), script)
-    assert outcome.broken["dns-71"]
-    assert list(outcome.findings) == ["layer 2 connection breaks: its conntrack entry was deleted"] * recommended
+    assert list(run_script(layout_with(LOCAL), script).findings) == ["no recovery: an IP has not exactly one owner"]
 
 
-@pytest.mark.parametrize(("failed", "is_worse"), [(60, False), (80, True)])
-def test_the_recommended_install_may_lose_one_pause_more_than_the_default(failed, is_worse):
-    recommended = Outcome(failed=Counter(web=failed))
-    assert bool(list(compare(recommended, Outcome(failed=Counter(web=50))))) is is_worse
+def test_a_service_without_its_ip_is_no_recovery():
+    async def script(stage):
+        stage.cluster.controller.kill()
+        stage.cluster.api.patch(f"{SERVICES}/dns-70/status", {"status": {"loadBalancer": {"ingress": []}}})
+        await stage.check_recovery()
+
+    assert "no recovery: a Service has lost its IP" in run_script(layout_with(LOCAL), script).findings
+
+
+def test_a_sequential_story_with_a_partition_is_rejected():
+    with pytest.raises(ValueError, match="no limit is promised for Partition"):
+        Story(sequential=True, seed=0, layout=layout_with(LOCAL), events=(story.Partition(nodes=("n1",), seconds=5),))
+
+
+def test_shrinking_keeps_the_size_of_a_loss():
+    long_outage = story.ReplaceSpeaker(node="n1", seconds=16)
+    events = (long_outage, story.KillController(at=1, seconds=1))
+    shrunk = shrink(Story(seed=0, layout=layout_with(ROUTED), events=events), LARGEST_LOSS)
+    assert shrunk.events == (long_outage,)
 
 
 def test_shrinking_leaves_only_what_the_failure_needs():

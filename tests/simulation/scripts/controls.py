@@ -11,7 +11,8 @@ from tests.simulation.cluster import plan
 from tests.simulation.cluster.control_plane import NODES
 from tests.simulation.cluster.node import Node
 from tests.simulation.cluster.plan import Network
-from tests.simulation.cluster.run import Stage, run_script
+from tests.simulation.cluster.run import run_script
+from tests.simulation.cluster.stage import Stage
 from tests.simulation.cluster.story import Layout
 
 WAIT_S: Final = 300.0

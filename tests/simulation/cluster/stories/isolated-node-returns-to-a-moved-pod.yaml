@@ -1,5 +1,4 @@
 about: With direct server return, a Pod moves while its node is isolated. The node returns, and sends a connection to the old Pod.
-fails_with: 'BGP connection breaks: reaches a node that does not have it'
 seed: 1403
 layout:
   nodes: 3

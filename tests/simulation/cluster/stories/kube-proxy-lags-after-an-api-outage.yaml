@@ -1,5 +1,4 @@
 about: After an outage of the API server, kube-proxy backs off for longer than a node waits for it.
-fails_with: 'layer 2 request fails: the node has no endpoint'
 seed: 30141
 layout:
   nodes: 3

@@ -1,5 +1,4 @@
 about: A new speaker announces nothing for a while, because the only other node is dead.
-fails_with: 'layer 2 request fails: sent to a silent node'
 seed: 32
 layout:
   nodes: 2

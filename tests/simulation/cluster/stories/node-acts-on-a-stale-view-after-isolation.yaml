@@ -1,5 +1,4 @@
 about: A node returns from isolation, and answers for the IP although its Pod has stopped meanwhile.
-fails_with: 'layer 2 request fails: sent to a stopped Pod'
 seed: 28
 layout:
   nodes: 2

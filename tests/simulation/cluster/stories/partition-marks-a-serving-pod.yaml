@@ -1,5 +1,4 @@
 about: In a partition, a node takes an IP, and then its Pod is marked as not ready.
-fails_with: 'layer 2 request fails: the node has no endpoint'
 seed: 32154
 layout:
   nodes: 3

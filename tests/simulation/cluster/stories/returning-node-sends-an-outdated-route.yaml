@@ -1,6 +1,5 @@
 about: A node is isolated while the only other speaker that it knows is lost, so it offers a shared IP. On its return, the router
   gets that route for a moment.
-fails_with: 'BGP request fails: the node has no endpoint'
 seed: 1
 layout:
   nodes: 3

@@ -1,5 +1,4 @@
 about: A node dies while another has no speaker. That node's rules go on passing packets to the dead one.
-fails_with: 'BGP request fails: forwarded to a silent node'
 seed: 32030
 layout:
   nodes: 2

@@ -1,5 +1,4 @@
 about: A node is isolated for five seconds. The recommended install breaks BGP connections that the default one keeps.
-fails_with: the recommended install breaks more connections
 seed: 40
 layout:
   nodes: 3

@@ -1,5 +1,4 @@
 about: One node is isolated while the IP's node loses power. The third node takes over only after 6 s.
-fails_with: 'layer 2 request fails: sent to a silent node'
 seed: 51
 layout:
   nodes: 3

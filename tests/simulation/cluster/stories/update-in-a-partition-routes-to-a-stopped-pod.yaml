@@ -1,5 +1,4 @@
 about: The speakers are partitioned during a rolling update. A node advertises until after its terminating Pod has stopped.
-fails_with: 'BGP request fails: sent to a stopped Pod'
 seed: 17
 layout:
   nodes: 3

@@ -1,0 +1,11 @@
+about: A node that alone loses 30 % of its packets must give up its IP.
+fails_with: 'lossy link: layer 2 requests fail'
+sequential: true
+seed: 0
+layout:
+  nodes: 3
+  recommended: false
+  ips:
+  - {host: 65, mode: layer2, policy: Local, workloads: [dns]}
+events:
+- {event: LosePackets, node: n1, seconds: 45, share: 0.3}
