@@ -47,6 +47,7 @@ from speaker.layer2.responder.request_sampler import RequestSampler
 from speaker.reporting import status_view
 from speaker.reporting.metrics import Metrics
 from speaker.reporting.status import StatusReporter
+from speaker.restart.stand_ins import StandIns
 from speaker.steering.direct_return import DirectReturn
 from speaker.steering.runner import Steering
 from telemetry.log_protocol import Logger
@@ -109,6 +110,7 @@ class Reconciler:
         bgp: Announcer | None = None,
         direct_return: DirectReturn | None = None,
         health: HealthMonitor | None = None,
+        stand_ins: StandIns | None = None,
         steering: Steering | None = None,
     ) -> None:
         self.plan = plan
@@ -120,6 +122,7 @@ class Reconciler:
         self._ownership = ownership
         self._bgp = bgp
         self._health = health
+        self._stand_ins = stand_ins
         self._steering = steering
         self._direct_return = direct_return
         self._reporter = reporter
@@ -314,9 +317,9 @@ class Reconciler:
             self._steer(batch)
         touched_ips = sorted(batch.touched_ips, key=status_view.by_family)
         self._ownership.apply(touched_ips, batch.successors, batch.sticky_decisions, batch.slow_handovers)
-        if self._health is not None and batch.changes:
+        if self._stand_ins is not None and batch.changes:
             # This node may be answering on behalf of a restarting speaker, whose IPs may have changed.
-            self._health.follow((change.key, change.after) for change in batch.changes)
+            self._stand_ins.follow((change.key, change.after) for change in batch.changes)
         if self._bgp is not None:
             with failures.isolate("BGP", "applying the routes"):
                 self._bgp.flush(configured=self._observer.stores.bgp_known, all_decided=not self._backlog)

@@ -2,9 +2,9 @@
 
 They reach the world outside the process through speaker/edges.py.
 
-On SIGTERM the speaker finds out why it stops (departure.py). If its Pod is only being replaced, as in
+On SIGTERM the speaker finds out why it stops (restart/departure.py). If its Pod is only being replaced, as in
 a rollout, no IP moves. Another speaker "stands in": it answers ARP and NDP on this node's behalf until
-the new Pod runs (health/restart.py).
+the new Pod runs (restart/stand_ins.py).
 
 Otherwise it keeps answering until other nodes have announced its IPs, so that no IP is without an owner.
 """
@@ -21,10 +21,10 @@ from kube.auth import Credentials
 from kube.client import KubeClient
 from kube.informer import Reflector
 from speaker.decide.health import Stopping
-from speaker.departure import Departure, find_departure
 from speaker.edges import Edges, linux_edges
 from speaker.layer2.host import reverse_path, strict_arp
 from speaker.reconcile import Reconciler
+from speaker.restart.departure import Departure, find_departure
 from speaker.settings import Settings
 from speaker.subsystems.api import ApiSubsystem
 from speaker.subsystems.bgp import BgpSubsystem
@@ -74,6 +74,7 @@ class Speaker:
             problems=self.api.report_problems,
             bgp=self.bgp.announcer,
             health=self.membership.health,
+            stand_ins=self.layer2.stand_ins,
             direct_return=self.layer2.direct_return,
             steering=self.steering.steering,
         )
@@ -123,22 +124,21 @@ class Speaker:
     async def leave(self) -> tuple[Departure, bool]:
         """End the BGP sessions and leave memberlist. Return why, and whether this node keeps layer 2 IPs meanwhile."""
         context = self.context
-        health = self.membership.health
         departure = await find_departure(
             context.client,
             context.namespace,
             context.settings.pod_name,
             node_is_draining=self.api.stores.is_node_draining(context.me),
-            deletion_seen=health.is_pod_deleted,
+            deletion_seen=self.membership.is_pod_deleted,
         )
         context.log.info("speaker_stopping", cause=departure.value)
         # Finding a stand-in takes seconds. The routes stay until then, so that they are missing no longer than the speaker.
-        keeps_ips = departure is Departure.POD_DELETED and await health.keep_ips(Stopping.REPLACED)
-        health.before_closing_sessions()
+        keeps_ips = departure is Departure.POD_DELETED and await self.layer2.keep_ips(Stopping.REPLACED)
+        self.membership.health.before_closing_sessions()
         async with asyncio.TaskGroup() as group:
             group.create_task(self.bgp.leave(departure), name="leave the routers")
             if departure is Departure.POD_STAYS:
-                keeps_ips = await health.keep_ips(Stopping.MAY_SHUT_DOWN)
+                keeps_ips = await self.layer2.keep_ips(Stopping.MAY_SHUT_DOWN)
             await self.membership.leave(None if keeps_ips else self.reconciler.hand_over_all)
         # The handover needs the sockets, so they are closed last.
         self.layer2.close()

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable
-from typing import Final
+from typing import Final, Protocol
 
 from msgspec.structs import replace
 
@@ -28,15 +27,29 @@ Their watches back off for up to a minute, and they report the Node every 10 s.
 """
 
 
+class SteeringRules(Protocol):
+    """The forwarding rules that an announcement may have to wait for; see steering/runner.py."""
+
+    def held_until(self, address: IPAddress) -> float:
+        """Return until when to wait for the rules of an IP; 0 once they are loaded."""
+
+    def is_starting(self) -> bool:
+        """Return whether this node has no forwarding rules yet, but should have them soon."""
+
+
 class Admission:
     """The reconcile loop calls sync() with each snapshot, and then decide() for each Service that may have changed."""
 
     def __init__(
-        self, plan: Plan, dirty: asyncio.Event, split_brain: SplitBrainGuard, conflicts: ConflictDetector, proxy_gate: ProxyGate
+        self,
+        plan: Plan,
+        dirty: asyncio.Event,
+        split_brain: SplitBrainGuard,
+        conflicts: ConflictDetector,
+        proxy_gate: ProxyGate,
+        steering: SteeringRules | None = None,
     ) -> None:
-        self.wait_for_rules_until: Callable[[IPAddress], float] = lambda _: 0.0
-        self.is_steering_starting: Callable[[], bool] = lambda: False
-        """Both are replaced if traffic steering is on."""
+        self._steering = steering
         self._plan = plan
         self._split_brain = split_brain
         self._conflicts = conflicts
@@ -87,12 +100,19 @@ class Admission:
 
     def is_delayed(self, ip: IPAddress) -> bool:
         """Return whether frames about an owned IP must be queued. It is called for every frame, so the cheap test comes first."""
-        return bool(self.wait_for_rules_until(ip)) and ip in self._elections and self._verdict(ip).answer is not Answer.YES
+        return bool(self._wait_for_rules_until(ip)) and ip in self._elections and self._verdict(ip).answer is not Answer.YES
 
     def explain(self, decision: Decision) -> Decision:
         """Return a decision for /status, with the reason why its frames are queued, if they are."""
         delay = next((self._verdict(ip) for ip in decision.addresses if decision.announces(ip) and self.is_delayed(ip)), None)
         return decision if delay is None else replace(decision, reason=delay.reason, detail=delay.detail)
+
+    def is_steering_starting(self) -> bool:
+        """Return whether traffic steering is on, and has yet to load its first rules."""
+        return self._steering is not None and self._steering.is_starting()
+
+    def _wait_for_rules_until(self, ip: IPAddress) -> float:
+        return 0.0 if self._steering is None else self._steering.held_until(ip)
 
     def _postpone_move(self, election: Decision) -> Decision:
         """Return the election to follow, which is the previous one while the new winner has no speaker."""
@@ -150,7 +170,7 @@ class Admission:
             conflict_probe=self._conflicts.state.result(ip),
             previous_owner=self._previous_owners.get(ip),
             wait_for_proxy_until=self._proxy_gate.group_deadline(starting, self._world) if starting else 0.0,
-            wait_for_rules_until=self.wait_for_rules_until(ip),
+            wait_for_rules_until=self._wait_for_rules_until(ip),
         )
         return admit(ip, self._elections[ip].examples(), self._world, facts, self._now())
 

@@ -1,1 +1,1 @@
-"""Node health: local checks, data path probes, and keeping IPs in place while a speaker restarts. Start at monitor.py."""
+"""Node health: local checks, data path probes, and the reports that speakers exchange. Start at monitor.py."""

@@ -238,6 +238,11 @@ def ready_nodes(nodes: Store[objects.Node], names: Iterable[NodeName]) -> Mappin
     return ready
 
 
+def pod_key(namespace: str, name: str) -> objects.ObjectKey:
+    """Return the key of a Pod in its store."""
+    return objects.ObjectKey(f"{namespace}/{name}")
+
+
 def ready_speakers(pods: Store[objects.Pod], me: NodeName) -> Mapping[NodeName, IPAddress]:
     """Return the other nodes whose speaker Pod is ready and not being deleted, with its address."""
     addresses = {}

@@ -63,6 +63,7 @@ class Ownership:
     """The IPs of this node. `plan` gives the interfaces of each; `dirty` is set to wake the reconcile loop.
 
     `repeat_s` is the interval of periodic announcements; 0 disables them. `memberlist` is None if it is disabled.
+    `on_announced` is called after the first announcement of each IP.
     """
 
     def __init__(
@@ -79,6 +80,7 @@ class Ownership:
         moves: MoveListener | None = None,
         is_delayed: Callable[[IPAddress], bool] = lambda _: False,
         memberlist: Membership | None = None,
+        on_announced: Callable[[IPAddress], None] = lambda _: None,
     ) -> None:
         self._plan = plan
         self._gossip = gossip
@@ -87,12 +89,21 @@ class Ownership:
         self._log = log
         self._dirty = dirty
         self._loop = asyncio.get_running_loop()
-        self._engine = Engine(counters, log, open_socket, on_claim=self.on_claim, on_change=dirty.set, repeat_s=repeat_s)
+        self._engine = Engine(
+            counters,
+            log,
+            open_socket,
+            on_claim=self.on_claim,
+            on_change=dirty.set,
+            on_announced=on_announced,
+            before_announcing=self._before_announcing,
+            is_held=is_delayed,
+            repeat_s=repeat_s,
+        )
         self.handover = Handover()
         self._memberlist = memberlist
         self._moves = moves
         if moves is not None:
-            self._engine.before_announcing, self._engine.is_held = moves.announcing, is_delayed
             moves.attach(self.handover, self._engine.send_held)
         self._handed_over = asyncio.Event()
         self.defense = Defense(sticky_table.me)
@@ -213,9 +224,9 @@ class Ownership:
             self._healed_partitions = healed_partitions
             self._engine.announce(self._engine.owned(), once=True)
 
-    def notify_of_announcements(self, listener: Callable[[IPAddress], None]) -> None:
-        """Have a function called after the first announcement of each IP."""
-        self._engine.on_announced = listener
+    def _before_announcing(self, addresses: Collection[IPAddress]) -> None:
+        if self._moves is not None:
+            self._moves.announcing(addresses)
 
     def announced_as_stand_in(self, address: IPAddress) -> None:
         """Take note that this host has announced an IP for another node, which ends its handover."""

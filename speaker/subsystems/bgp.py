@@ -15,8 +15,8 @@ from speaker.bgp.peers.neighbors import NodeFacts
 from speaker.bgp.peers.router_watch import RouterWatch
 from speaker.bgp.sessions.bfd_watch import PathWatch
 from speaker.bgp.sessions.session_watch import SessionWatch
-from speaker.departure import Departure
 from speaker.reporting.bgp import BgpReport, warn_about_bgpextras
+from speaker.restart.departure import Departure
 from speaker.subsystems.api import ApiSubsystem
 from speaker.subsystems.context import Context, Tasks
 

@@ -10,7 +10,7 @@ from speaker.admission.conflict_detection import ConflictDetector
 from speaker.admission.proxy_gate import ProxyGate
 from speaker.admission.runner import Admission
 from speaker.admission.split_brain import SplitBrainGuard
-from speaker.decide.health import NodeHealth
+from speaker.decide.health import NodeHealth, Stopping
 from speaker.decide.world import World
 from speaker.inputs.stores import internal_ips
 from speaker.layer2.host import bound_ips, networks, strict_arp
@@ -20,6 +20,7 @@ from speaker.layer2.responder.ping import PingResponder
 from speaker.layer2.responder.request_sampler import RequestSampler
 from speaker.reporting import node_events
 from speaker.reporting.probe_api import ProbeApi
+from speaker.restart.stand_ins import StandIns
 from speaker.return_path.runner import ReturnPaths
 from speaker.steering.direct_return import DirectReturn
 from speaker.steering.runner import Steering
@@ -36,6 +37,7 @@ class Layer2Subsystem:
         proxy_gate: Finds out whether this node's kube-proxy serves a Service yet.
         admission: Decides whether this node may answer now for an IP that it has won.
         ownership: Announces the admitted IPs, replies for them, and hands them over.
+        stand_ins: Answers for a node whose speaker is being replaced; None without memberlist or node health.
         direct_return: Spreads an IP's connections over several nodes (direct server return).
         return_paths: Routes replies back through the VLAN that their requests came from.
         probe_api: Runs the network probes that lbctl requests.
@@ -68,11 +70,7 @@ class Layer2Subsystem:
         )
         self.proxy_gate = ProxyGate(context.me, self._own_ips, membership.health.has_proxy, self._recheck, edges.kube_proxy)
         self._split_brain = SplitBrainGuard(make_prober, self._recheck)
-        self.admission = Admission(context.plan, context.dirty, self._split_brain, self._conflicts, self.proxy_gate)
-        if steering is not None:
-            # Replace two callbacks, so that an IP also waits until its steering rules are loaded.
-            self.admission.wait_for_rules_until = steering.held_until
-            self.admission.is_steering_starting = steering.is_starting
+        self.admission = Admission(context.plan, context.dirty, self._split_brain, self._conflicts, self.proxy_gate, steering)
 
         self.ownership = Ownership(
             context.plan,
@@ -86,11 +84,9 @@ class Layer2Subsystem:
             moves=steering,
             is_delayed=self.admission.is_delayed,
             memberlist=membership.memberlist,
+            on_announced=self._announced,
         )
-        if stand_ins := membership.health.stand_ins:
-            # A stand-in has a second responder, and the two do not hear each other's frames.
-            stand_ins.on_announced = self.ownership.announced_as_stand_in
-            self.ownership.notify_of_announcements(stand_ins.announced_here)
+        self.stand_ins = self._new_stand_ins(membership)
         self.direct_return = DirectReturn(
             context.plan, self.proxy_gate.ask, api.l2_status.warn, context.metrics.steering.shares
         )
@@ -114,6 +110,26 @@ class Layer2Subsystem:
             log,
             edges.packet_socket,
         )
+
+    def _new_stand_ins(self, membership: MembershipSubsystem) -> StandIns | None:
+        if membership.exchange is None or membership.hosts is None:
+            return None
+        context = self._context
+        return StandIns(
+            membership.exchange,
+            membership.hosts,
+            context.plan,
+            self._api.observer,
+            context.metrics,
+            context.edges.packet_socket,
+            enabled=context.settings.stand_in,
+            on_announced=self.ownership.announced_as_stand_in,
+        )
+
+    def _announced(self, address: IPAddress) -> None:
+        """A stand-in has a second responder, and the two do not hear each other's frames."""
+        if self.stand_ins is not None:
+            self.stand_ins.announced_here(address)
 
     def _world(self) -> World:
         return self._api.observer.world
@@ -167,7 +183,7 @@ class Layer2Subsystem:
         context = self._context
         api = self._api
         warn_on_node = partial(node_events.warn, api.recorder, context.me)
-        return {
+        tasks: Tasks = {
             "networks": partial(networks.run, context.links, api.state, context.settings.excluded),
             "kube-proxy-gate": self.proxy_gate.run,
             "overheard": self.request_sampler.run,
@@ -181,6 +197,13 @@ class Layer2Subsystem:
                 context.edges.kernel.read_sysctl,
             ),
         }
+        if self.stand_ins is not None:
+            tasks["restart-holds"] = self.stand_ins.run
+        return tasks
+
+    async def keep_ips(self, stopping: Stopping) -> bool:
+        """Return whether a peer now answers for the IPs that this node keeps, until its next speaker does."""
+        return self.stand_ins is not None and await self.stand_ins.find_stand_in(stopping)
 
     def close(self) -> None:
         """Stop answering ARP and NDP, and probing."""

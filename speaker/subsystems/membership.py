@@ -23,8 +23,11 @@ from speaker.gossip.membership import Membership, NoMembership
 from speaker.gossip.own_address import own_address
 from speaker.gossip.sticky import StickyTable
 from speaker.health import blocked_port
+from speaker.health.checks import HealthChecker
+from speaker.health.exchange import HealthExchange
+from speaker.health.from_api import ApiMembership
 from speaker.health.monitor import HealthMonitor
-from speaker.inputs.stores import internal_ips, other_speakers, pod_fingerprint, ready_nodes, ready_speakers
+from speaker.inputs.stores import internal_ips, other_speakers, pod_fingerprint, pod_key, ready_nodes, ready_speakers
 from speaker.layer2.ownership import SpeakerSource
 from speaker.reporting import node_events
 from speaker.subsystems.api import ApiSubsystem
@@ -41,7 +44,9 @@ class MembershipSubsystem:
         sticky_table: The current node of each IP with a sticky election.
         memberlist: This speaker's membership in the cluster; None if memberlist is disabled.
         hosts: Probes the host of a speaker that stops responding; None without memberlist.
-        health: Checks this node, and exchanges the results with the other speakers.
+        exchange: Exchanges health reports with the other speakers; None without memberlist or node health.
+        checks: Checks this node and probes others; None without `exchange`.
+        health: Updates this node's report, and shows its faults.
         source: Gives elections the live speakers, with their health if that is enabled.
     """
 
@@ -50,6 +55,7 @@ class MembershipSubsystem:
         self._api = api
         self._pods: Store[Any] = Store()
         """The cache of speaker Pods."""
+        self._own_pod = pod_key(context.namespace, context.settings.pod_name)
         self._pods_changed = asyncio.Event()
         self._failover: FastFailover | None = None
         self._address_inputs: tuple[object, ...] = ()
@@ -57,9 +63,19 @@ class MembershipSubsystem:
         self.sticky_table = StickyTable(context.me)
         self.memberlist = self._new_memberlist()
         self.hosts = self._new_hosts()
-        self.health = self._new_health_monitor()
-        # The health monitor has a source only with node health. Otherwise use plain memberlist, if enabled.
-        self.source: SpeakerSource = self.health.source or self.memberlist or NoMembership()
+        self.exchange = self._new_exchange()
+        self.checks = self._new_checks()
+        self._from_api = self._new_api_membership()
+        self.source: SpeakerSource = self.exchange or self.memberlist or self._from_api or NoMembership()
+        self.health = HealthMonitor(
+            api.observer,
+            self.exchange,
+            self.checks,
+            api.recorder,
+            context.metrics,
+            dirty=context.dirty,
+            follow_address=self._follow_address,
+        )
 
     def _new_memberlist(self) -> Membership | None:
         context = self._context
@@ -101,32 +117,34 @@ class MembershipSubsystem:
         enabled = settings.fast_failover or settings.traffic_steering
         return Hosts(self.memberlist, addresses, self._context.edges.host_probes, enabled=enabled)
 
-    def _new_health_monitor(self) -> HealthMonitor:
+    def _new_exchange(self) -> HealthExchange | None:
+        if self.memberlist is None or not self._context.settings.node_health:
+            return None
+        return HealthExchange(self._context.me, self.memberlist, self._context.dirty)
+
+    def _new_checks(self) -> HealthChecker | None:
+        if self.exchange is None:
+            return None
         context = self._context
-        settings = context.settings
-        own_pod = f"{context.namespace}/{settings.pod_name}"
-        monitor = HealthMonitor(self._api.observer, self._pods, own_pod, self._api.recorder, context.metrics)
-        # The monitor calls this in every reconcile iteration, even with node health turned off.
-        monitor.follow_address = self._follow_address
-        if not settings.node_health:
-            return monitor
-        if self.memberlist is not None and self.hosts is not None:
-            monitor.use_memberlist(
-                self.memberlist,
-                self.hosts,
-                context.links,
-                context.plan,
-                context.dirty,
-                stand_in=settings.stand_in,
-                proxy=context.edges.kube_proxy,
-                open_probe_sockets=context.edges.data_path_probes,
-                open_socket=context.edges.packet_socket,
-                uptime_s=context.edges.uptime_s(),
-            )
-        elif settings.pod_name:
-            # Without memberlist, health is derived from the Pods and Nodes in the API server.
-            monitor.use_api(self._pods_changed, context.dirty)
-        return monitor
+        checks = HealthChecker(
+            self.exchange,
+            self._api.observer,
+            context.links,
+            context.dirty,
+            context.edges.kube_proxy,
+            context.edges.data_path_probes,
+            context.edges.uptime_s(),
+        )
+        # Joining with a fault that is about to end, or without one that is about to begin, would move this node's IPs.
+        self.exchange.membership.prerequisites += [checks.proxy_known, checks.carrier_known]
+        return checks
+
+    def _new_api_membership(self) -> ApiMembership | None:
+        """Without memberlist, health is derived from the Pods and Nodes in the API server."""
+        settings = self._context.settings
+        if self.memberlist is not None or not settings.node_health or not settings.pod_name:
+            return None
+        return ApiMembership(self._own_pod, self._pods, self._api.stores.nodes, self._context.dirty)
 
     def _follow_address(self, world: World) -> None:
         """Update memberlist's own address if the Nodes or this node's interfaces have changed."""
@@ -144,7 +162,7 @@ class MembershipSubsystem:
     def reflectors(self) -> dict[str, Reflector[Any]]:
         """Return the watch on speaker Pods by task name, if memberlist or node health needs it."""
         gossip = self._context.settings.gossip
-        if gossip is None and self.health.source is None:
+        if gossip is None and self._from_api is None:
             return {}
         pods = self._api.watch(
             resources.PODS,
@@ -158,7 +176,12 @@ class MembershipSubsystem:
 
     def tasks(self, caches_synced: asyncio.Event) -> Tasks:
         """Return the tasks. memberlist joins only after `caches_synced` is set."""
-        tasks: Tasks = dict(self.health.tasks)
+        tasks: Tasks = {}
+        if self.checks is not None:
+            tasks["kube-proxy-check"] = self.checks.poll_kube_proxy
+            tasks["data-path-probes"] = self.checks.probe
+        if self._from_api is not None:
+            tasks["speaker-pods"] = partial(self._from_api.run, self._pods_changed)
         if self.memberlist is not None and self.hosts is not None:
             tasks["hosts"] = self.hosts.run
             tasks["lost-hosts"] = partial(self._watch_lost_hosts, self.memberlist, self.hosts)
@@ -185,6 +208,11 @@ class MembershipSubsystem:
         """Return the other nodes that have a speaker Pod which is not being deleted."""
         pods = [pod for pod in self._pods.snapshot().values() if not pod.metadata.deletion_timestamp]
         return {NodeName(pod.spec.node_name) for pod in pods} - {self._context.me, NodeName("")}
+
+    def is_pod_deleted(self) -> bool:
+        """Return whether the watch has shown that this speaker's Pod is being deleted."""
+        pod = self._pods.get(self._own_pod)
+        return pod is not None and bool(pod.metadata.deletion_timestamp)
 
     def has_other_pods(self) -> bool:
         """Return whether other speakers go on running. In an uninstall none does."""

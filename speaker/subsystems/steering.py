@@ -25,9 +25,8 @@ class SteeringSubsystem:
         if membership.memberlist is None or membership.hosts is None:
             self._reporter.problems(forwarding_problem="it needs memberlist", avoidance_problem="it needs memberlist")
             return
-        health = membership.health
         # The other speakers learn from this node's health report whether its steering works.
-        publish_steering_state = health.publish_steers
+        publish_steering_state = membership.health.publish_steers
         self.steering = Steering(
             api.observer,
             context.plan,
@@ -47,11 +46,12 @@ class SteeringSubsystem:
             "steering-flows": kernel.deleting.run,
             "steering-probes": self.steering.probes.run,
         }
-        health.follow_reach(kernel.traced)
         # Steering works only beside kube-proxy. Node health polls that anyway, unless it is turned off.
-        health_polls_proxy = health.follow_proxy(kernel.proxy_polled)
-        if not health_polls_proxy:
+        if membership.checks is None:
             self._tasks["kube-proxy-check"] = kernel.poll_proxy
+        else:
+            membership.checks.proxy_listeners.append(kernel.proxy_polled)
+            membership.checks.reach_listeners.append(kernel.traced)
 
     def tasks(self) -> Tasks:
         """Return the tasks."""

@@ -157,7 +157,7 @@ SPEAKER: dict[str, list[Permission]] = {
     "speaker/admission/advertisers.py list_all SERVICE_BGP_STATUSES": some("list", "servicebgpstatuses", OURS),
     "speaker/processes/preload.py list_all resource_of('BGPPeer')": some("list", "bgppeers", OURS),
     "speaker/subsystems/bgp_readiness.py list_all STATES": some("list", "configurationstates", OURS),
-    "speaker/departure.py get PODS": some("get", "pods"),
+    "speaker/restart/departure.py get PODS": some("get", "pods"),
 }
 
 

@@ -34,7 +34,7 @@ def simulate(script, seed=0, *, conflict_detection=False, starts_itself=False):
 
 def publish_rules(node, rules):
     """Make a speaker claim the election rules of another release."""
-    exchange = speaker_on(node).membership.health.source
+    exchange = speaker_on(node).membership.exchange
     node.speaker.process.soon(partial(exchange.update, rules=rules))
 
 

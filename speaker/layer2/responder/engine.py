@@ -74,6 +74,9 @@ class Engine:
 
     It calls `on_claim` when another host claims an owned IP, and `on_change` when the set of unusable links changes. `repeat_s`
     is the interval of periodic announcements; 0 disables them.
+
+    It calls `on_announced` after the first announcement of an IP, and `before_announcing` before owned IPs are announced again.
+    Frames about an IP for which `is_held` is true wait for send_held().
     """
 
     def __init__(
@@ -84,14 +87,14 @@ class Engine:
         *,
         on_claim: Callable[[Claimed], None],
         on_change: Callable[[], None] = lambda: None,
+        on_announced: Callable[[IPAddress], None] = lambda _: None,
+        before_announcing: Callable[[Collection[IPAddress]], None] = lambda _: None,
+        is_held: Callable[[IPAddress], bool] = lambda _: False,
         repeat_s: float = 0,
     ) -> None:
-        self.before_announcing: Callable[[Collection[IPAddress]], None] = lambda _: None
-        """Called before IPs that are already owned are announced again."""
-        self.on_announced: Callable[[IPAddress], None] = lambda _: None
-        """Called after the first announcement of an IP."""
-        self.is_held: Callable[[IPAddress], bool] = lambda _: False
-        """Frames about an IP for which this is true wait for send_held()."""
+        self._on_announced = on_announced
+        self._before_announcing = before_announcing
+        self._is_held = is_held
         self._held: dict[tuple[InterfaceName, bytes], tuple[SendFrame, bool]] = {}
         self._deferred: list[SendFrame] = []
         self._deferred_timer = Timer(self._send_deferred)
@@ -121,7 +124,7 @@ class Engine:
     def active_on(self, name: InterfaceName) -> Iterable[IPAddress]:
         """Yield the IPs for which an interface sends frames at once."""
         for address, allowed in self.owned().items() if name in self._links else ():
-            if name in allowed and not self.is_held(address) and self._segments.active(name, address, allowed).name == name:
+            if name in allowed and not self._is_held(address) and self._segments.active(name, address, allowed).name == name:
                 yield address
 
     def shared_segments(self) -> list[tuple[Link, Link]]:
@@ -161,7 +164,7 @@ class Engine:
         if back := {
             name for name, link in self._links.items() if link.carrier and not (name in before and before[name].carrier)
         }:
-            self.before_announcing([address for address, on in self.owned().items() if on & back])
+            self._before_announcing([address for address, on in self.owned().items() if on & back])
         self._perform(self._responder.handle(SetInterfaces(states), self._loop.time()), self._open)
         self._announce_on(moved)
         left_out = sum(why == TOO_MANY for _, why in self._unusable.values())
@@ -239,7 +242,7 @@ class Engine:
     def announce(self, addresses: Iterable[IPAddress], *, once: bool = False) -> None:
         """Announce these addresses again if they are owned, in all rounds or just once."""
         again = frozenset(addresses)
-        self.before_announcing(again)
+        self._before_announcing(again)
         self._perform(self._responder.handle(Announce(again, once), self._loop.time()), ())
 
     def send_held(self) -> None:
@@ -347,7 +350,7 @@ class Engine:
         first: list[SendFrame] = []
         for effect in effects:
             match effect:
-                case SendFrame() if self.is_held(effect.address):
+                case SendFrame() if self._is_held(effect.address):
                     self._held.setdefault((effect.interface, effect.frame), (effect, unicast))
                 case SendFrame() if may_defer and self._may_mislead(effect):
                     self._deferred.append(effect)
@@ -361,7 +364,7 @@ class Engine:
                     assert_never(effect)
         for effect in first:  # After all frames are sent: writing log lines takes longer than sending.
             self._log.info("first_garp_sent", address=str(effect.address), interface=effect.interface)
-            self.on_announced(effect.address)
+            self._on_announced(effect.address)
 
     def _send(self, effect: SendFrame) -> bool:
         """Send and count a frame; return whether it was the first announcement of its address."""

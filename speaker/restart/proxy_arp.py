@@ -6,7 +6,7 @@ It follows that node's elections as its speaker would: admit() says what it may 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from ipaddress import ip_address
 
 from msgspec.structs import replace
@@ -106,6 +106,7 @@ class ProxyArp:
         counters: Counters,
         log: Logger,
         open_socket: OpenSocket,
+        on_announced: Callable[[IPAddress], None] = lambda _: None,
     ) -> None:
         self.node = node
         self._request = request
@@ -128,7 +129,7 @@ class ProxyArp:
             link = self._local[name]
             return _OwnSource(open_socket(link.name, protocol), link.mac)
 
-        self.engine = Engine(counters, log, open_on_local_link, on_claim=self._on_claim)
+        self.engine = Engine(counters, log, open_on_local_link, on_claim=self._on_claim, on_announced=on_announced)
 
     def start(self, decisions: Mapping[ServiceKey, Decision], world: World, in_use: Iterable[IPAddress]) -> None:
         """Begin to answer, without gratuitous ARP: nothing has moved. IPs `in_use` need no conflict detection.

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from speaker.departure import Departure, find_departure
+from speaker.restart.departure import Departure, find_departure
 from tests.unit.kube.responder import connected, responding
 
 POD = {"name": "speaker-a", "namespace": "metallb-system"}

@@ -23,10 +23,10 @@ from speaker.decide.world import Link, World
 from speaker.failover.hosts import Hosts
 from speaker.health.exchange import HealthExchange
 from speaker.health.messages import Interface, Message, StandInRejected, StandInRequest
-from speaker.health.proxy_arp import CannotAnswerError, ProxyArp
 from speaker.inputs.conditions import never_announced
 from speaker.inputs.observe import Observer
 from speaker.layer2.responder.engine import Counters
+from speaker.restart.proxy_arp import CannotAnswerError, ProxyArp
 from telemetry.log import get_logger
 
 OVERLAP_S: Final = 5.0
@@ -51,7 +51,10 @@ def _describe(link: Link) -> Interface:
 
 
 class StandIns:
-    """Finds a stand-in for this node, and stands in for one other node at a time."""
+    """Finds a stand-in for this node, and stands in for one other node at a time. Unless `enabled`, it does neither.
+
+    `on_announced` is called when this host has announced an IP for the other node. No socket hears the frames of its own host.
+    """
 
     def __init__(
         self,
@@ -61,6 +64,9 @@ class StandIns:
         observer: Observer,
         counters: Counters,
         open_socket: OpenSocket,
+        *,
+        enabled: bool,
+        on_announced: Callable[[IPAddress], None],
     ) -> None:
         self._exchange = exchange
         self._hosts = hosts
@@ -69,10 +75,8 @@ class StandIns:
         self._counters = counters
         self._open_socket = open_socket
         self._log = get_logger("health")
-        self.enabled = True
-        """If not, this speaker neither asks for a stand-in nor is one."""
-        self.on_announced: Callable[[IPAddress], None] = lambda _: None
-        """Called when this host has announced an IP for the other node. No socket hears the frames of its own host."""
+        self._enabled = enabled
+        self._on_announced = on_announced
         self._stopping = False
         self._rejected_by: set[NodeName] = set()
         self._proxy: ProxyArp | None = None
@@ -87,7 +91,7 @@ class StandIns:
         """Return whether a peer now answers for this node, so that this speaker may stop without handing its IPs over."""
         self._stopping = True
         world = self._observer.world
-        if not self.enabled or not world.cluster.health or world.join_wait:
+        if not self._enabled or not world.cluster.health or world.join_wait:
             return False
         if stopping is Stopping.MAY_SHUT_DOWN and agreed_rules(world.cluster.health) < Rules.STOPPING:
             return False  # Older speakers would leave all IPs here.
@@ -161,7 +165,7 @@ class StandIns:
     def _begin(self, node: NodeName, request: StandInRequest) -> None:
         world, last = self._observer.world, self._exchange.reports.get(node)
         if (
-            not self.enabled
+            not self._enabled
             or self._stopping
             or world.join_wait
             or last is None
@@ -170,8 +174,9 @@ class StandIns:
         ):
             return
         self._end("the speaker is back")
-        self._proxy = ProxyArp(node, request, _steady_links(world), self._counters, self._log, self._open_socket)
-        self._proxy.engine.on_announced = self.on_announced
+        self._proxy = ProxyArp(
+            node, request, _steady_links(world), self._counters, self._log, self._open_socket, self._on_announced
+        )
         self._host = self._hosts.members[node]
         self._returned = False
         self._ends_at = asyncio.get_running_loop().time() + REPLACEMENT_S

@@ -7,8 +7,8 @@ from prometheus_client import CollectorRegistry
 
 from speaker.decide.plan import decide
 from speaker.health.messages import Interface, StandInRequest
-from speaker.health.proxy_arp import CannotAnswerError, ProxyArp
 from speaker.reporting.metrics import Metrics
+from speaker.restart.proxy_arp import CannotAnswerError, ProxyArp
 from tests.builders_speaker import OTHER_MAC, a_service, a_world
 from tests.unit.speaker.health.builders import LINK, SUBNET
 from tests.wires import Lines, Wires
