@@ -139,7 +139,7 @@ class Core:
         self._keying = Keying(keyring, members)
         self._prober = Prober(config, members, self._awareness, rng, self.lag, several_keys=several_keys)
         self._resolver = SuspicionResolver(config, members, self.lag)
-        self._safeguards = Safeguards(config, members) if config.safeguards else None
+        self._safeguards = Safeguards(config, members, self.lag) if config.safeguards else None
         self._exchanges = Exchanges(config, members, self._prober, envelope, nonces, self._keying)
         self._outbox = Outbox(config, members, self._queue, envelope, nonces, self._keying)
 

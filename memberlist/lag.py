@@ -1,17 +1,30 @@
 """Detects event loop stalls and clock jumps, so that this process does not suspect others for its own delays.
 
-After a stall, probes look unanswered although their acks are waiting in the socket. The guard compares when each timer was due
-with when it ran. probe.py consults it for every failed probe, and suspicion_resolver.py before declaring a death.
+A stall is the time from when a timer was due until it ran. There are two kinds:
+
+    sudden   The whole host may have been paused, and have lost the answers that it was waiting for. So the probes and checks
+             that overlap the stall are repeated, and after a long one no member is declared dead for two probe intervals.
+    usual    It follows a similar one, so the process is short of CPU. A repeated probe would only meet the next stall. The
+             answers wait in the sockets, which the agent reads before it judges, so nothing is repeated or suspended.
+
+This limits the doubt: in a series of stalls, each sudden one must be more than twice as long as those before it.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from typing import Final
+from typing import Final, NamedTuple
 
 _REMEMBERED_S: Final = 30.0
 _REMEMBERED: Final = 256
-_STARVED_WITHIN: Final = 4  # probe intervals, of which stalls take more than half
+_SERIES_GAP_S: Final = 5.0
+"""For how long after a stall a similar one is usual."""
+
+
+class _Stall(NamedTuple):
+    ended_at: float
+    length_s: float
+    is_sudden: bool
 
 
 class LagGuard:
@@ -19,9 +32,11 @@ class LagGuard:
 
     def __init__(self) -> None:
         self._latest: float | None = None
-        self._stalls: deque[tuple[float, float]] = deque(maxlen=_REMEMBERED)  # (end time, duration)
+        self._stalls: deque[_Stall] = deque(maxlen=_REMEMBERED)
         self.judging_from = 0.0
         self.longest_s = 0.0
+        self.usual_s = 0.0
+        """The longest usual stall of late, by which any step may be delayed; 0 while the process has enough CPU."""
 
     def clamped(self, now: float, interval_s: float) -> float:
         """Return a time that never goes backwards. A backward jump suspends failure verdicts for two intervals."""
@@ -32,26 +47,30 @@ class LagGuard:
         return now
 
     def served(self, due: float | None, now: float, *, interval_s: float, worth_noting_s: float) -> None:
-        """Record that work due at `due` ran at `now`. A stall longer than one interval suspends failure verdicts for two.
+        """Record that work due at `due` ran at `now`."""
+        if due is not None and now - due > worth_noting_s:
+            self._record(due, now, interval_s)
+        elif self.usual_s and now > self._stalls[-1].ended_at + _SERIES_GAP_S:
+            self.usual_s = 0.0
 
-        So do many short ones, which show that this process is short of CPU.
-        """
-        if due is None or now - due <= worth_noting_s:
-            return
-        late_s = now - due
-        self.longest_s = max(self.longest_s, late_s)
-        while self._stalls and self._stalls[0][0] < now - _REMEMBERED_S:
-            self._stalls.popleft()
-        self._stalls.append((now, late_s))
-        if late_s > interval_s or self._is_starved(now, interval_s):
+    def _record(self, due: float, now: float, interval_s: float) -> None:
+        length_s = now - due
+        self.longest_s = max(self.longest_s, length_s)
+        series = self._since(due - _SERIES_GAP_S)
+        is_sudden = all(length_s > 2 * stall.length_s for stall in series)
+        if not is_sudden:
+            usual_lengths_s = [stall.length_s for stall in series if not stall.is_sudden]
+            self.usual_s = max([length_s, *usual_lengths_s])
+        elif length_s > interval_s:
             self.judging_from = max(self.judging_from, now + 2 * interval_s)
+        while self._stalls and self._stalls[0].ended_at < now - _REMEMBERED_S:
+            self._stalls.popleft()
+        self._stalls.append(_Stall(now, length_s, is_sudden))
 
-    def _is_starved(self, now: float, interval_s: float) -> bool:
-        window_s = _STARVED_WITHIN * interval_s
-        stalled_s = sum(late_s for ended, late_s in self._stalls if ended > now - window_s)
-        return 2 * stalled_s > window_s
+    def _since(self, start: float) -> list[_Stall]:
+        return [stall for stall in self._stalls if stall.ended_at > start]
 
     def stalled(self, since: float, longer_than_s: float) -> bool:
-        """Return whether a stall longer than `longer_than_s` ended after `since`."""
-        recent_s = (late_s for ended, late_s in self._stalls if ended > since)
-        return any(late_s > longer_than_s for late_s in recent_s)
+        """Return whether a sudden stall longer than `longer_than_s` ended after `since`."""
+        sudden = (stall for stall in self._since(since) if stall.is_sudden)
+        return any(stall.length_s > longer_than_s for stall in sudden)

@@ -8,8 +8,8 @@ One probe of one member is a "round". An ack by UDP ends it at any point:
     probe_interval_s      suspect the target; this comes later while we seem slow ourselves (awareness.py)
 
 The members that we ask for indirect pings are "helpers". A helper that gets no ack either replies
-with a "nack". If this process stalls during a round, a missing ack proves nothing, so the round is
-"voided": it ends without a suspicion, and is repeated.
+with a "nack". After a sudden stall of this process (lag.py), a missing ack proves nothing, so the
+round is "voided": it ends without a suspicion, and is repeated.
 
 Members form a hash ring (watch.py), on which those after us are our "successors". Three kinds of
 round can run side by side. SWIM has only the first; the others come with extensions (extensions.py).
@@ -61,7 +61,9 @@ _WATCH_USUAL_WAIT_S: Final = _WATCH_TIMEOUT_S / 2
 _TIMEOUT_SHARE_MAX: Final = 0.45
 """The most of a probe interval that a direct ping may take: indirect pings need as long again."""
 _VOIDED_MAX: Final = 3
-"""How many times in a row a voided round is repeated."""
+"""How many times in a row a round may be voided. The next one counts."""
+_STARVED_ROUND_S: Final = 0.68
+"""Up to this length, that of the `patient` profile, a round grows while this process is short of CPU."""
 _RUMOUR_PROBERS: Final = 5
 """How many members probe a new suspect on average, at any cluster size."""
 REST_AFTER_S: Final = 5.0
@@ -467,7 +469,18 @@ class Prober:
 
     def round_s(self) -> float:
         """Return the maximum duration of an extra round that starts now."""
-        return self._awareness.scaled(self._duration_s(Reason.RUMOUR))
+        return self._length_s(Reason.RUMOUR)
+
+    def _length_s(self, reason: Reason) -> float:
+        """Return how long a round that starts now waits for an ack."""
+        normal_s = self._duration_s(reason)
+        scaled_s = self._awareness.scaled(normal_s)
+        if not (self._lag.usual_s and self._config.safeguards):
+            return scaled_s
+        # The target may be as short of CPU as we are. But the stalls delay every step anyway, and
+        # with safeguards a wrong suspicion is harmless, because the target's kernel answers for it.
+        limit_s = max(normal_s, _STARVED_ROUND_S)
+        return min(scaled_s + self._lag.usual_s, limit_s)
 
     def _uses_watch_timings(self, reason: Reason) -> bool:
         """With watches enabled, extra rounds use the short timings of watches too."""
@@ -509,7 +522,7 @@ class Prober:
             started=now,
             retry_at=now + timeout_s / 2 if self._config.extensions.retry else None,
             escalate_at=now + timeout_s,
-            deadline=now + self._awareness.scaled(self._duration_s(reason)),
+            deadline=now + self._length_s(reason),
             lag_allowed_s=self._lag_allowed_s(reason),
             voided=voided,
         )
@@ -603,7 +616,8 @@ class Prober:
         target = self._members.get(probe.target)
         # After a long stall or a clock jump, LagGuard allows no verdicts until `judging_from`.
         recovering_from_stall = now < self._lag.judging_from
-        if recovering_from_stall or self._lag.stalled(probe.started, probe.lag_allowed_s):
+        is_doubtful = recovering_from_stall or self._lag.stalled(probe.started, probe.lag_allowed_s)
+        if is_doubtful and probe.voided < _VOIDED_MAX:
             return self._void(probe, target, now)
         if target is not None and target.incarnation != probe.incarnation:
             return []  # It has refuted or rejoined since the round began.
@@ -614,7 +628,10 @@ class Prober:
 
     def _accuse(self, target: Record, probe: Round, now: float) -> list[ProbeEffect]:
         """Suspect the target of a failed round, and note if its host refused the TCP ping."""
-        effects = self._members.accuse(target, now)
+        suspected_since = now
+        if self._lag.usual_s:  # The round may have ended late, and the target has had that time to answer.
+            suspected_since = max(probe.deadline, now - self._duration_s(probe.reason))
+        effects = self._members.accuse(target, suspected_since)
         port_is_closed = probe.stream is StreamOutcome.REFUSED
         if port_is_closed and target.suspicion is not None and self._config.extensions.kernel_check:
             target.suspicion.process_gone = True
@@ -627,7 +644,7 @@ class Prober:
         if target is None or target.state in GONE:
             return []
         is_probed_anyway = probe.reason is Reason.WATCHED or probe.target in self.probing
-        if is_probed_anyway or probe.voided >= _VOIDED_MAX:
+        if is_probed_anyway:
             return []
         return list(self._begin(target, Reason.RUMOUR, now, voided=probe.voided + 1))
 

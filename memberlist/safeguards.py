@@ -4,7 +4,7 @@
     a member is suspected                                 the checkers test its host and tell it, ten times a second
     the suspect's kernel accepts or refuses a connection  the process is slow or restarting: wait, for up to RESTART_LIMIT_S
     the suspect sends a packet                            the link is slow: the suspicion lasts at least PATIENCE_S
-    this member hears others again after a silence        it was cut off itself: no verdicts for as long again
+    this member hears others again after a silence        it was cut off itself: each suspect gets as long again, once
     another member declares a death                       it counts as an accusation, unless this member's own suspicion agrees
     a member is declared dead                             the leaders tell it until it is reaped, so that it can refute at once
     a dead member is back within FALSE_WITHIN_S           back off: no profile faster than `patient` for BACK_OFF_S
@@ -25,6 +25,7 @@ from typing import Final
 
 from memberlist.config import Config, suspicion_min_s
 from memberlist.effects import Cause, CheckLiveness, Effect, Joined, Left, Liveness, Notify
+from memberlist.lag import LagGuard
 from memberlist.members import Members, Record
 from memberlist.messages import Dead, State, Suspect
 from memberlist.suspicion import Suspicion
@@ -46,10 +47,11 @@ _CHECK_TIMEOUT_S: Final = 0.9  # A repeated SYN would look like a slow link.
 class Safeguards:
     """Core calls this for every packet, timer and member event. `heard_at` is when the last packet arrived."""
 
-    def __init__(self, config: Config, members: Members) -> None:
+    def __init__(self, config: Config, members: Members, lag: LagGuard | None = None) -> None:
         self._base_config = config  # As the application passed it.
         self._config = config  # With the active profile's timings.
         self._members = members
+        self._lag = lag or LagGuard()
         self.heard_at = -math.inf
         self.backing_off_until: float | None = None
         self.found_slow_link = False
@@ -69,6 +71,10 @@ class Safeguards:
     def _timeout_s(self) -> float:
         return suspicion_min_s(self._config, len(self._members))
 
+    def _waited_s(self, since: float, now: float) -> float:
+        """Return how much of a wait the network must explain. Lack of CPU may cause one stall here, and one at the other end."""
+        return now - since - 2 * self._lag.usual_s
+
     def heard(self, sender: Record, now: float) -> bool:
         """Record a packet; return whether this member has been cut off until now."""
         if sender.suspicion is not None:
@@ -84,7 +90,7 @@ class Safeguards:
         timeout_s = self._timeout_s
         # Silence is unusual only since a ping has gone unanswered.
         first_suspicion_at = min(suspicion.since for suspicion in suspicions)
-        silent_s = now - max(last_heard_at, first_suspicion_at)
+        silent_s = self._waited_s(max(last_heard_at, first_suspicion_at), now)
         if silent_s < timeout_s / 2:
             return False
         others_return_s = min(silent_s, _RETURN_LIMIT_S)
@@ -96,12 +102,16 @@ class Safeguards:
 
     def _delay_verdicts(self) -> None:
         for record in self._members.suspects():
-            if record.suspicion is not None:
-                record.suspicion.hold(self._verdicts_from, limit_s=math.inf)
+            suspicion = record.suspicion
+            assert suspicion is not None
+            # A neighbor that is short of CPU is silent again and again, which must not keep a dead member alive.
+            if suspicion.since < self._verdicts_from and not suspicion.reprieved:
+                suspicion.reprieved = True
+                suspicion.hold(self._verdicts_from, limit_s=math.inf)
 
     def hears_nobody(self, now: float) -> bool:
         """Return whether no packet has arrived for a whole suspicion timeout."""
-        return now - self.heard_at >= self._timeout_s
+        return self._waited_s(self.heard_at, now) >= self._timeout_s
 
     def doubts(self, verdict: Dead, now: float) -> bool:
         """Return whether a death needs this member's own verdict: its sender may just have been cut off."""
@@ -154,7 +164,7 @@ class Safeguards:
         if suspicion is not None and outcome is not Liveness.SILENT:
             suspicion.answered_at = now
             suspicion.hold(now + PATIENCE_S, limit_s=RESTART_LIMIT_S)
-            if now - asked_at >= self._timeout_s:
+            if self._waited_s(asked_at, now) >= self._timeout_s:
                 self.backing_off_until = now + BACK_OFF_S
                 self.found_slow_link = True
 
@@ -215,7 +225,17 @@ class Safeguards:
                 self._checks[self._last_check] = record.suspicion, now
                 checks.append(CheckLiveness(self._last_check, record.endpoint, _CHECK_TIMEOUT_S))
             self._members.tell_now(Suspect(record.incarnation, record.name, self._config.name), record.endpoint)
+        if suspects and self._lag.usual_s:
+            self._show_presence()
         return checks
+
+    def _show_presence(self) -> None:
+        """In a small cluster, the others may hear only this member, and would take its stalls for an outage of their own."""
+        if self._members.living() > CHECKERS + 1:
+            return
+        for record in self._members:
+            if record.state is State.ALIVE and record is not self._members.own:
+                self._members.tell_now(self._members.own_alive(), record.endpoint)
 
     def wake_at(self) -> float | None:
         """Return when tick is next due."""

@@ -89,6 +89,8 @@ class Suspicion:
         """Whether the suspect's host refused a TCP connection."""
         self.disputed = False
         """Whether another member has declared the suspect dead, and we doubt it. We then check the host ourselves."""
+        self.reprieved = False
+        """Whether the deadline has been delayed because we were cut off ourselves. That happens only once."""
         self.answered_at = -math.inf
         """When the suspect's host last answered our TCP check."""
 

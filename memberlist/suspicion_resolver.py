@@ -1,16 +1,23 @@
 """Declares a suspect dead when its suspicion times out.
 
-Without kernel_check the timeout alone decides, as in SWIM. With it, a TCP connection to the suspect is tried first:
+Without kernel_check the timeout alone decides, as in SWIM. With it, a TCP connection to the suspect is tried first: the "check".
+Each suspect is in one of these stages:
 
-    timeout     the host or the path is down: declare it dead
-    refused     the process is gone: declare it dead, immediately if a second accuser agrees (but see safeguards.py)
-    connected   the process is busy or stopped: check again, for up to SLOW_LIMIT_S (5 s)
+    stage       meaning                                            next step
+    UNCHECKED   no check has started                               start one, so that it ends with the timeout
+    CHECKING    the check has no result yet                        as for FAILED, once the result is overdue
+    BUSY        it connected: the process is busy or stopped       at the timeout, extend that and return to UNCHECKED
+    FAILED      it timed out or was refused                        at the timeout, declare the suspect dead
+    DECIDED     checks are off, or the host has refused a          the same; after a refusal at once, unless safeguards.py
+                connection and a second accuser agrees             waits for a restart
 
-A check that overlaps a stall of this process is repeated (lag.py).
+A check that got no answer during a sudden stall of this process (lag.py) is repeated. No stage lasts beyond both the timeout
+and SLOW_LIMIT_S (5 s).
 """
 
 from __future__ import annotations
 
+from enum import Enum, auto
 from typing import Final
 
 import msgspec
@@ -23,6 +30,16 @@ from memberlist.suspicion import SLOW_LIMIT_S, Suspicion
 
 RECHECK_S: Final = 0.1  # with up to ten members; longer with more, since the suspect's kernel queues every connection
 _OVERDUE_S: Final = 0.05  # a later result counts as a timeout
+
+
+class _Stage(Enum):
+    """See the table above."""
+
+    UNCHECKED = auto()
+    CHECKING = auto()
+    BUSY = auto()
+    FAILED = auto()
+    DECIDED = auto()
 
 
 class Check(msgspec.Struct):
@@ -85,39 +102,56 @@ class SuspicionResolver:
             due = suspicion.deadline
         return max(due, self._lag.judging_from)
 
+    def _stage(self, name: str, suspicion: Suspicion) -> _Stage:
+        if not self._config.extensions.kernel_check or _is_known_gone(suspicion):
+            return _Stage.DECIDED
+        check = self._checks.get(name)
+        if check is None or check.suspicion is not suspicion:
+            return _Stage.UNCHECKED
+        if check.outcome is None:
+            return _Stage.CHECKING
+        return _Stage.BUSY if check.outcome is Liveness.ANSWERED else _Stage.FAILED
+
     def _next_at(self, record: Record) -> float:
+        """Return when a suspect's next step is due."""
         suspicion = record.suspicion
         assert suspicion is not None
         due = self._due_at(suspicion)
-        if not self._config.extensions.kernel_check:
-            return due
-        check = self._checks.get(record.name)
-        if check is None or check.suspicion is not suspicion:
-            # Start the check early, so that its result is there when the suspicion times out.
-            return due if _is_known_gone(suspicion) else due - CHECK_S
-        if check.outcome is None:
-            return max(due, check.asked_at + CHECK_S + _OVERDUE_S)
-        return due
+        match self._stage(record.name, suspicion):
+            case _Stage.UNCHECKED:
+                return due - CHECK_S - self._lag.usual_s
+            case _Stage.CHECKING:
+                overdue_at = self._checks[record.name].asked_at + CHECK_S + _OVERDUE_S
+                return max(due, overdue_at)
+            case _:
+                return due
 
     def _resolve(self, record: Record, now: float) -> list[Effect]:
+        """Take a suspect's next step if it is due."""
         suspicion = record.suspicion
         if suspicion is None or now < self._next_at(record):
             return []
-        due = self._due_at(suspicion)
-        out_of_time = now >= max(due, suspicion.since + SLOW_LIMIT_S)
-        if not self._config.extensions.kernel_check or _is_known_gone(suspicion) or out_of_time:
+        limit_at = max(self._due_at(suspicion), suspicion.since + SLOW_LIMIT_S)
+        if now >= limit_at:
             return self._declare(record, now)
-        check = self._checks.get(record.name)
-        if check is None or check.suspicion is not suspicion:
-            return self._ask(record, suspicion, now)
-        if check.outcome is Liveness.ANSWERED:
-            suspicion.hold(now + RECHECK_S * max(1.0, len(self._members) / 10))
-            if suspicion.deadline - now > CHECK_S:  # Otherwise there is no time for another check before SLOW_LIMIT_S.
-                del self._checks[record.name]
-            return []
-        if check.outcome is not Liveness.REFUSED and self._lag.stalled(check.asked_at, CHECK_S / 4):
-            return self._ask(record, suspicion, now)
-        return self._declare(record, now)
+        match self._stage(record.name, suspicion):
+            case _Stage.UNCHECKED:
+                return self._ask(record, suspicion, now)
+            case _Stage.BUSY:
+                self._extend(record, suspicion, now)
+                return []
+            case _Stage.CHECKING | _Stage.FAILED if self._may_have_missed_answer(self._checks[record.name]):
+                return self._ask(record, suspicion, now)
+            case _:
+                return self._declare(record, now)
+
+    def _may_have_missed_answer(self, check: Check) -> bool:
+        return check.outcome is not Liveness.REFUSED and self._lag.stalled(check.asked_at, CHECK_S / 4)
+
+    def _extend(self, record: Record, suspicion: Suspicion, now: float) -> None:
+        suspicion.hold(now + RECHECK_S * max(1.0, len(self._members) / 10))
+        if suspicion.deadline - now > CHECK_S:  # Otherwise there is no time for another check before SLOW_LIMIT_S.
+            del self._checks[record.name]
 
     def _ask(self, record: Record, suspicion: Suspicion, now: float) -> list[Effect]:
         self._last_number += 1

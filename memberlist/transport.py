@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import select
 import socket
 from collections.abc import Callable
 from contextlib import suppress
@@ -56,6 +57,12 @@ def _liveness(code: int) -> Liveness:
     return Liveness.REFUSED if code in {errno.ECONNREFUSED, errno.ECONNRESET} else Liveness.SILENT
 
 
+def _connect_has_ended(sock: socket.socket) -> bool:
+    poll = select.poll()
+    poll.register(sock, select.POLLOUT)
+    return bool(poll.poll(0))
+
+
 class _Stream(msgspec.Struct):
     number: int
     sock: socket.socket
@@ -68,6 +75,7 @@ class _Check(msgspec.Struct):
     number: int
     sock: socket.socket
     timer: asyncio.TimerHandle | None = None
+    connecting: bool = False
 
 
 class Sockets(Protocol):
@@ -85,7 +93,7 @@ class Sockets(Protocol):
         """Send a datagram."""
 
     def read_waiting(self) -> None:
-        """Report the datagrams that have arrived."""
+        """Report the datagrams and the results of checks that have arrived."""
 
     def check_liveness(self, number: int, to: Endpoint, timeout_s: float) -> None:
         """Find out whether a host's kernel answers."""
@@ -190,7 +198,11 @@ class Transport:
             self._report(PacketRefused(to))
 
     def read_waiting(self) -> None:
-        """Drain received packets, so that no member is suspected while its ack is unread."""
+        """Report finished checks and received packets, so that no member is judged while its answer is unread."""
+        for check in list(self._checks.values()):
+            is_open = check.number in self._checks  # A report may close the transport.
+            if is_open and check.connecting and _connect_has_ended(check.sock):
+                self._connected(check)
         for _ in range(_TURNS_BEFORE_JUDGING):
             if not self._read_packets():
                 return
@@ -225,10 +237,18 @@ class Transport:
         except OSError as fault:
             code = fault.errno or errno.EIO
         if code == errno.EINPROGRESS:
-            check.timer = self._loop.call_later(timeout_s, self._answered, check, Liveness.SILENT)
+            check.connecting = True
+            check.timer = self._loop.call_later(timeout_s, self._timed_out, check)
             self._loop.add_writer(sock, self._connected, check)
         else:
             check.timer = self._loop.call_later(0, self._answered, check, _liveness(code))
+
+    def _timed_out(self, check: _Check) -> None:
+        """After a stall, the event loop may run the timer before it looks at the socket."""
+        if _connect_has_ended(check.sock):
+            self._connected(check)
+        else:
+            self._answered(check, Liveness.SILENT)
 
     def _connected(self, check: _Check) -> None:
         code = check.sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
