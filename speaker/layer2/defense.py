@@ -93,12 +93,17 @@ class Conflict(msgspec.Struct, frozen=True):
     foreign: bool = False
     """Whether it was reported as a foreign host. Until then, an unknown MAC address may be a speaker's."""
 
+    def is_fresh(self, now: float) -> bool:
+        """Return whether a defense would follow the last claim closely. Otherwise it is late."""
+        return now < self.last_s + FOREIGN_AFTER_S
+
 
 class _Address(msgspec.Struct):
     claimants: dict[bytes, Conflict] = msgspec.field(default_factory=dict)
     reported: dict[bytes, tuple[float, int]] = msgspec.field(default_factory=dict)
     """When each claimant was last reported, and with which count."""
     defended_at: float = float("-inf")
+    defended_late: bool = False
 
 
 class Defense:
@@ -186,8 +191,9 @@ class Defense:
         interval_s = MEMBER_DEFEND_INTERVAL_S if members_only else DEFEND_INTERVAL_S
         if now - known.defended_at >= interval_s:
             known.defended_at = now
+            known.defended_late = not any(conflict.is_fresh(now) for conflict in unanswered.values())
             effects.append(Defend(address))
-        elif any(now < conflict.last_s + FOREIGN_AFTER_S for conflict in unanswered.values()):
+        elif any(self._still_needs_answer(known, mac, now) for mac in unanswered):
             # A speaker may give the IP up in silence, and clients would go on sending to it. So the defense is only postponed.
             self._due[address] = now + SETTLE_S
         for mac, conflict in recent.items():
@@ -198,6 +204,16 @@ class Defense:
             elif claiming_s >= BESIDE_METALLB_AFTER_S or not self._may_be_metallb(now):
                 self._unknown.setdefault((address, mac), now + FOREIGN_AFTER_S)
         return effects
+
+    def _still_needs_answer(self, known: _Address, mac: bytes, now: float) -> bool:
+        """Return whether to keep a defense that the rate limit postpones.
+
+        A speaker that receives nothing ignores a defense and goes on announcing, so its last claim needs an answer, however late.
+        But no late defense follows another: two speakers that are not each other's members would take turns for ever.
+        """
+        if known.claimants[mac].is_fresh(now):
+            return True
+        return mac in self._speakers.node_of and not known.defended_late
 
     def _observe(self, speakers: Speakers, now: float) -> None:
         if speakers is self._speakers:

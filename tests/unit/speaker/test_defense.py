@@ -74,6 +74,19 @@ def test_a_speakers_claim_within_the_interval_is_answered_at_its_end() -> None:
     assert claims.wake_at() is None
 
 
+def test_a_lost_speakers_last_claim_is_answered_late_but_its_answer_to_that_is_not() -> None:
+    claims = Defense(A)
+    claims.handle(Speakers(nodes("a"), macs={B: [OURS]}), 0.0)
+    defended_at = []
+    for step in range(240):
+        now = step / 4
+        effects = claims.handle(claim(OURS), now) if now in {1, 2, 12} else claims.tick(now)
+        if Defend(VIP) in effects:
+            defended_at.append(now)
+    assert defended_at == [1.25, 11.25]
+    assert claims.wake_at() is None
+
+
 def test_released_ip_is_not_defended() -> None:
     claims = Defense(A)
     for wait_s in (0.1, SETTLE_S):
