@@ -775,6 +775,20 @@ _ALL: Final = (
         "Write the network's address if that is intended. Otherwise write first-last; Services outside it then get another IP.",
         Symptom.NONE,
     ),
+    Code(
+        "LB180",
+        "Unreliable link",
+        "A node's link keeps failing or loses many packets. If the fault is known to be that node's, its IPs move to other nodes.",
+        "Check the node's cable, NIC and switch port. If several nodes report it, check the switch.",
+        Symptom.NONE,
+    ),
+    Code(
+        "LB181",
+        "Speaker short of CPU",
+        "A speaker keeps waiting for CPU. Its IPs stay, but its ARP replies and failovers are late.",
+        "Remove the speaker's CPU limit, raise its CPU request, or reduce the load on the node or its hypervisor.",
+        Symptom.NONE,
+    ),
 )
 
 CODES: Final[Mapping[str, Code]] = {code.number: code for code in _ALL}

@@ -45,6 +45,7 @@ class Config:
     safeguards: wait for slow and restarting members, and verify deaths (safeguards.py). The detection times below then hold
     for hosts that are silent.
     grants_patience: use no profile faster than `patient` while a living member asks for that (Agent.be_patient).
+    report_impairments: report a lack of CPU (lag.py), and locate packet loss with extra pings (loss_survey.py).
     """
 
     name: str
@@ -85,6 +86,7 @@ class Config:
     report_pings: bool = False
     safeguards: bool = False
     grants_patience: bool = False
+    report_impairments: bool = False
 
     def __post_init__(self) -> None:
         _check_names_and_addresses(self)

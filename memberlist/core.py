@@ -61,6 +61,7 @@ from memberlist.effects import (
     SendMessage,
     SendReliably,
     SetUserState,
+    Starved,
     StreamAccepted,
     StreamConnected,
     StreamEnded,
@@ -87,6 +88,7 @@ from memberlist.suspicion_resolver import SuspicionResolver
 
 _CRC_SINCE: Final = 5  # the first protocol version with checksums
 _REPORT_GAP_S: Final = 10.0  # the minimum interval between reports of one kind of rejection
+_STARVED_GAP_S: Final = 5.0  # the interval between reports of a lack of CPU
 _NOTED_LAG_SHARE: Final = 0.1  # fraction of the probe interval; shorter stalls are ignored
 _ADDRESS_LENGTHS: Final = (4, 16)  # IPv4 and IPv6, in bytes
 
@@ -148,6 +150,7 @@ class Core:
         self._push_pull_at: float | None = None
         self._wake_due: float | None = None  # The last result of wake_at(), for _measure_lag().
         self._last_call_at = 0.0
+        self._starvation_check_at = 0.0
 
         # Each handle() and tick() ends by reacting to what has changed since these values were seen.
         self._seen_changes = -1  # The member table's change counter.
@@ -328,7 +331,15 @@ class Core:
         effects += reactions
         effects += self._send_urgent(now)
         effects += self._report_completed_leave()
+        if self.lag.usual_s:
+            effects += self._report_starvation(now)
         return effects
+
+    def _report_starvation(self, now: float) -> list[Effect]:
+        if now < self._starvation_check_at or not self._base_config.report_impairments:
+            return []
+        self._starvation_check_at = now + _STARVED_GAP_S
+        return [Notify(Starved(self.lag.usual_s))] if self.lag.is_starved() else []
 
     def _react_to_changes(self, effects: list[Effect], now: float) -> list[Effect]:
         """Update the parts if the member table, or a reason for slow timings, has changed.

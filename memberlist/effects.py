@@ -173,6 +173,21 @@ class PingCompleted:
     payload: bytes
 
 
+@dataclass(frozen=True, slots=True)
+class LossMeasured:
+    """This `share` of pings gets no reply; `is_own` if other members lose few. Repeated while it lasts, with Config.report_impairments."""
+
+    share: float
+    is_own: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Starved:
+    """This process keeps stalling, for up to `longest_s`. Repeated while it lasts, with Config.report_impairments."""
+
+    longest_s: float
+
+
 MemberEvent: TypeAlias = (
     Joined
     | Updated
@@ -188,6 +203,8 @@ MemberEvent: TypeAlias = (
     | MessageReceived
     | UserStateReceived
     | PingCompleted
+    | LossMeasured
+    | Starved
 )
 
 

@@ -19,6 +19,9 @@ _REMEMBERED_S: Final = 30.0
 _REMEMBERED: Final = 256
 _SERIES_GAP_S: Final = 5.0
 """For how long after a stall a similar one is usual."""
+_STARVED_STALLS: Final = 10
+_STARVED_S: Final = 3.0
+"""This many usual stalls in 30 s, which take this long together, are worth a report."""
 
 
 class _Stall(NamedTuple):
@@ -69,6 +72,11 @@ class LagGuard:
 
     def _since(self, start: float) -> list[_Stall]:
         return [stall for stall in self._stalls if stall.ended_at > start]
+
+    def is_starved(self) -> bool:
+        """Return whether the lack of CPU is serious and has lasted for a while."""
+        lengths_s = [stall.length_s for stall in self._stalls if not stall.is_sudden]
+        return bool(self.usual_s) and len(lengths_s) >= _STARVED_STALLS and sum(lengths_s) >= _STARVED_S
 
     def stalled(self, since: float, longer_than_s: float) -> bool:
         """Return whether a sudden stall longer than `longer_than_s` ended after `since`."""

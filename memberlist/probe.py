@@ -40,6 +40,7 @@ from memberlist.config import WATCH_VERDICT_S, Config
 from memberlist.effects import Effect, Endpoint, Failure, Notify, PingCompleted
 from memberlist.lag import LagGuard
 from memberlist.loss import LossMeter
+from memberlist.loss_survey import LossSurvey
 from memberlist.members import GONE, Members, Record
 from memberlist.messages import Ack, IndirectPing, Message, Nack, Ping, State, Suspect
 from memberlist.rng import Rng
@@ -283,6 +284,7 @@ class Prober:
         self._round_trips: dict[str, RoundTrip] = {}
         self._known_nack_senders: set[str] = set()  # Helpers whose nack has once arrived in time.
         self.loss = LossMeter()
+        self._survey = LossSurvey(members, rng, self._new_ping)
         self.answered = 0
         self.voided = 0
 
@@ -327,6 +329,18 @@ class Prober:
             effects += self._tick_round(probe, now)
         effects += self._tick_schedule(now)
         effects += self._tick_watches(now)
+        effects += self._tick_survey(now)
+        return effects
+
+    def _tick_survey(self, now: float) -> list[ProbeEffect]:
+        due = self._survey.wake_at()
+        if due is None or now < due:
+            return []
+        effects: list[ProbeEffect] = []
+        if loss := self._survey.judge(now):
+            effects.append(Notify(loss))
+        for helper, request in self._survey.next_batch(now):
+            effects.append(Transmit(helper, (request,), piggyback=False))
         return effects
 
     def _tick_round(self, probe: Round, now: float) -> list[ProbeEffect]:
@@ -372,9 +386,10 @@ class Prober:
 
     def wake_at(self) -> float | None:
         """Return when tick is next due."""
-        if not (self.rounds or self._relays or self._watch_at):
+        survey_at = self._survey.wake_at()
+        if not (self.rounds or self._relays or self._watch_at or survey_at):
             return self._next_probe_at
-        times: list[float | None] = []
+        times = [survey_at]
         if self.round is None:  # The next regular round cannot start while one is running.
             times.append(self._next_probe_at)
         for probe in self.rounds:
@@ -606,6 +621,8 @@ class Prober:
         self.answered += 1
         self._awareness.adjust(-1)  # A lower score is healthier.
         self.loss.note(now, answered=first_ping_answered)
+        if self._config.report_impairments:
+            self._survey.probed(now, first_ping_answered=first_ping_answered)
 
     def _expire(self, probe: Round, now: float) -> list[ProbeEffect]:
         """Finish a round that got no ack by UDP."""
@@ -695,6 +712,7 @@ class Prober:
         """Handle an ack: finish its round, or forward it to the member that requested the ping."""
         probe = self._rounds_by_sequence.get(sequence)
         if probe is None:
+            self._survey.replied(sequence, is_ack=True)
             return self._forward_ack(sequence)
         has_escalated = probe.escalate_at is None
         was_relayed = has_escalated and source != probe.endpoint
@@ -740,6 +758,7 @@ class Prober:
         """Count a nack. It proves that our own network works, and does not end the round."""
         probe = self._rounds_by_sequence.get(sequence)
         if probe is None:
+            self._survey.replied(sequence, is_ack=False)
             return
         probe.nacks += 1
         if source is not None and source in probe.asked:

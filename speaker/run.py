@@ -169,6 +169,7 @@ class Speaker:
             "direct_server_return": self.layer2.direct_return.status(),
             "return_paths": self.layer2.return_paths.report(),
             "probes": self.membership.health.probe_status(),
+            "impairments": self.membership.health.impairment_status(),
             "fast_failover": self.membership.fast_failover_report(),
             "bfd": self.bgp.bfd.report(),
             "interfaces": reverse_path.report(self.reconciler.world.links, read_sysctl),

@@ -9,10 +9,11 @@ from cli.analysis.findings import Finding
 from cli.facts.model import Facts, Status
 from config.model import NodeName
 from config.text import join_limited
-from speaker.decide.health import IGNORED, Check, Health, NodeHealth
+from speaker.decide.health import IGNORED, UNRELIABLE_LINK, Check, Health, NodeHealth
 from speaker.decide.reason import Reason
 from speaker.health import status
 from speaker.health.datapath import State
+from speaker.health.impairments import Kind
 
 _INTENDED = frozenset({Check.NODE_DRAINING, Check.NO_INTERFACE})
 """Failed checks that may be intentional."""
@@ -28,7 +29,7 @@ def health(facts: Facts) -> Health:
 
 def problems(node: NodeHealth) -> list[str]:
     """Return the failed checks that need attention."""
-    lasting = [fault for fault in node.faults if not fault.recovering]
+    lasting = [fault for fault in node.faults if not fault.is_over]
     return [str(fault) for fault in lasting if fault.check not in _INTENDED]
 
 
@@ -71,7 +72,8 @@ def summary(name: str, facts: Facts) -> str:
         return "unknown"
     states = set()
     for fault in node.faults:
-        states.add("recovering" if fault.recovering else fault.check.value)
+        states.add("recovering" if fault.is_over else fault.reason)
+    states.update(_impairments(name, facts))
     words = sorted(states)
     if node.stand_in is not None:
         words.append(f"restarting, {node.stand_in} stands in")
@@ -80,10 +82,31 @@ def summary(name: str, facts: Facts) -> str:
     return "unknown" if name in unverified(facts) else "OK"
 
 
+def _impairments(name: str, facts: Facts) -> Status:
+    """Return what a node's own speaker reports, by kind."""
+    reported: Status = facts.speakers.get(name, {}).get("impairments", {})
+    return reported
+
+
+@lru_cache(maxsize=2)
+def with_bad_link(facts: Facts) -> frozenset[str]:
+    """Return the nodes whose link flaps or loses packets. Such a node's own speaker may not have responded."""
+    ranked_last = [name for name, node in health(facts).items() if UNRELIABLE_LINK in node.faults]
+    reporting = [name for name in facts.speakers if _impairments(name, facts).keys() - {Kind.SPEAKER_STARVED}]
+    return frozenset(ranked_last).union(reporting)
+
+
 def findings(facts: Facts) -> Iterator[Finding]:
-    """Yield a finding for each unhealthy node."""
+    """Yield the findings about each unhealthy or impaired node."""
     for name, node in health(facts).items():
-        if failed_checks := problems(node):
+        failed_checks = problems(node)
+        for kind, impairment in _impairments(name, facts).items():
+            code = "LB181" if kind == Kind.SPEAKER_STARVED else "LB180"
+            text = f"Node {name}: {impairment['detail']}."
+            yield Finding(code, text, impairment["remedy"], advisory=not impairment["ranks_last"])
+            if impairment["ranks_last"]:  # Name it only once.
+                failed_checks = [check for check in failed_checks if check != str(UNRELIABLE_LINK)]
+        if failed_checks:
             yield Finding("LB075", f"Node {name} is unhealthy: {'; '.join(failed_checks)}.")
 
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from ipaddress import ip_address
 from typing import Any
 
-from cli.analysis import endpoints, interfaces, reachability
+from cli.analysis import endpoints, interfaces, node_health, reachability
 from cli.analysis.advice import fitted
 from cli.analysis.checks import CheckResult
 from cli.analysis.findings import Finding, by_severity
@@ -105,7 +105,8 @@ def _distribute(wanted: Sequence[_Ranked], probers: Sequence[str], facts: Facts)
         on_subnet = [node for node in other_nodes if _reaches(networks.get(node), probe.address)]
         free = [node for node in on_subnet if load[node] < MAX_TARGETS]
         if free:
-            prober = _best_prober(free, endpoints.ready_nodes(probe.service, facts), load)
+            reliable = [node for node in free if node not in node_health.with_bad_link(facts)]
+            prober = _best_prober(reliable or free, endpoints.ready_nodes(probe.service, facts), load)
             probes.setdefault(prober, []).append(probe)
             load[prober] += 1
         elif on_subnet:
@@ -164,6 +165,8 @@ def evaluate(facts: Facts, probed: Sequence[tuple[str, Probe, ProbeResult]], lef
             inconclusive[f"TCP probe from node {node} failed: {error}"] += 1
             if _is_conclusive(facts, probe, result):
                 findings += _findings(facts, node, probe, result)
+        elif bad_link := _silenced_by(facts, node, probe, result):
+            inconclusive[f"{probe.service}: a probe got no reply, but the link of node {bad_link} is unreliable"] += 1
         elif not _is_conclusive(facts, probe, result):
             inconclusive[f"who replied: the speaker on node {probe.owner} does not report its MAC addresses"] += 1
         else:
@@ -215,6 +218,18 @@ def _connection(result: ProbeResult) -> ProbeResult:
 
 def _said(result: ProbeResult) -> str | None:
     return _connection(result).get("said")
+
+
+def _silenced_by(facts: Facts, prober: str, probe: Probe, result: ProbeResult) -> str:
+    """Return a node other than the owner whose bad link may have lost the probe; empty if there is none."""
+    crossed: set[str | None] = {prober}
+    if result["replies"]:
+        if _said(result) != "nothing" or not _all_from_nodes(result["replies"]):
+            return ""
+        service = facts.service(probe.service)
+        if service is not None and service.spec.external_traffic_policy != "Local":
+            crossed |= endpoints.ready_nodes(probe.service, facts) - {probe.owner}
+    return min(node_health.with_bad_link(facts).intersection(crossed), default="")
 
 
 def _doubt_about_timeout(facts: Facts, node: str, probe: Probe, answered: Container[str]) -> str:

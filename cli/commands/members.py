@@ -6,6 +6,7 @@ import argparse
 from dataclasses import asdict
 
 from cli.analysis import causes, node_health
+from cli.analysis.findings import by_severity
 from cli.analysis.members import Member, members
 from cli.facts import collect
 from cli.facts.model import Facts
@@ -16,13 +17,14 @@ from cli.output.formats import format_data, format_message, format_table
 def render(facts: Facts, output: str) -> int:
     """Print the members; return the exit status: 0 all are healthy, 1 one is not, 2 unknown."""
     listed = members(facts)
-    findings = [*causes.speaker_findings(facts), *node_health.findings(facts)]
+    failures, warnings = by_severity(node_health.findings(facts))
+    findings = [*causes.speaker_findings(facts), *failures]
     if output in {"json", "yaml"}:
         print(format_data([{**asdict(member), "state": member.state} for member in listed], output))
     else:
         rows = [_row(member) for member in listed]
         print(format_table(("NODE", "SPEAKER", "L2 SERVICES", "POD", "MEMBERLIST", "HEALTH"), rows, wide=output == "wide"))
-        for finding in findings:
+        for finding in (*findings, *warnings):
             print(format_message(f"{finding.code}: {finding.text}"))
     if facts.daemons is None and not facts.speakers:
         return EXIT_ERROR

@@ -130,7 +130,19 @@ class Fault(msgspec.Struct, frozen=True, order=True, array_like=True):
         network = parse_network(self.network)
         return network.network_address if network.num_addresses == 1 else None
 
+    @property
+    def reason(self) -> str:
+        """Its name in metrics, Events and lbctl."""
+        return "UnreliableLink" if self == UNRELIABLE_LINK else self.check.value
+
+    @property
+    def is_over(self) -> bool:
+        """Whether only the hold-down is left, so that nothing needs repair."""
+        return self.recovering and self != UNRELIABLE_LINK
+
     def __str__(self) -> str:
+        if self == UNRELIABLE_LINK:
+            return f"{self.reason}: its link has been flapping or losing packets"
         scope = self.network
         if scope in OFF_LINK.values():
             kind = f"L2Advertisement {self.advertisement}" if self.advertisement else "routed IPs"
@@ -142,6 +154,10 @@ class Fault(msgspec.Struct, frozen=True, order=True, array_like=True):
             message = "it cannot reply through the gateway"
         subject = f"{self.check} ({scope})" if scope else str(self.check)
         return f"{subject}: {message}"
+
+
+UNRELIABLE_LINK: Final = Fault(Check.UNREACHABLE, recovering=True)
+"""The node forwards, but its link flaps or loses packets. Older speakers could not decode a new Check, and rank this alike."""
 
 
 def peer_id(name: PeerName) -> int:

@@ -11,7 +11,7 @@ from config.model import InterfaceAddress, NodeName
 from config.networks import Network
 from kube.objects import ObjectKey
 from metallb_kernel.timer import Timer, wait_until
-from speaker.decide.health import Check, Fault, parse_network
+from speaker.decide.health import UNRELIABLE_LINK, Check, Fault, parse_network
 from speaker.decide.world import Link
 from speaker.health import gateways, local, report, status, targets
 from speaker.health.boot import BootWait
@@ -23,6 +23,7 @@ from speaker.health.probe_sockets import DataPathSockets
 from speaker.health.prober import PERIOD_S, ROUND_S, Prober
 from speaker.health.probes import Notify
 from speaker.health.proxy_client import ProxyClient
+from speaker.health.reliability import Reliability
 from speaker.health.report import KubeProxyState
 from speaker.health.traces import Reach, TraceResults
 from speaker.health.verdicts import Verdicts
@@ -82,12 +83,17 @@ class HealthChecker:
         self._groups: Mapping[str, targets.ProbeGroup] | None = {}
         """None when they must be built again."""
         self._timer = Timer(self._publish)
+        self.reliability = Reliability(exchange, self._on_impairments_changed)
         exchange.on_message.append(self._received)
         observer.stores.nodes.follow(is_not_ready, self._on_readiness_changed)
 
     def _on_readiness_changed(self, node: ObjectKey) -> None:
         if node == ObjectKey(self._exchange.me):
             self._dirty.set()
+
+    def _on_impairments_changed(self) -> None:
+        self._publish()
+        self._dirty.set()
 
     def sync(self) -> None:
         """Repeat the local checks if their inputs have changed."""
@@ -230,9 +236,11 @@ class HealthChecker:
     def _publish(self) -> None:
         now = self._loop.time()
         proxy_faults = [Fault(Check.KUBE_PROXY_FAILING)] if self._proxy.failing else []
+        link_faults = [UNRELIABLE_LINK] if self.reliability.ranks_last else []
         failing = self._local_faults.union(
             self._verdicts.failing(now),
             proxy_faults,
+            link_faults,
             self._gateways.failing,
             self._boot.failing(now),
         )

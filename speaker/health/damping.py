@@ -84,7 +84,8 @@ class Damper:
             if raised.clears_at is None and fault not in failing:
                 raised.clears_at = now + raised.hold_down_s
             if not raised.is_cleared(now):
-                published.append(replace(fault, recovering=raised.clears_at is not None))
+                is_held_down = raised.clears_at is not None
+                published.append(replace(fault, recovering=True) if is_held_down else fault)
         return tuple(sorted(published))
 
     def is_undecided(self, now: float) -> bool:

@@ -37,6 +37,13 @@ class ProbePassed(msgspec.Struct, frozen=True, tag="probe-passed/v1"):
     node: NodeName
 
 
+class WasLost(msgspec.Struct, frozen=True, tag="was-lost/v1"):
+    """The recipient is back after it counted as dead for `lost_s`. `confirmed` says that most members stayed in contact."""
+
+    lost_s: float
+    confirmed: bool
+
+
 class Interface(msgspec.Struct, frozen=True):
     """An interface of a node whose speaker restarts."""
 
@@ -60,7 +67,7 @@ class StandInRejected(msgspec.Struct, frozen=True, tag="hold-rejected/v1"):
 
 
 ProbeMessage = ProbeFailed | ProbeRequest | ProbePassed
-Message = ProbeMessage | StandInRequest | StandInRejected
+Message = ProbeMessage | WasLost | StandInRequest | StandInRejected
 _DECODER = msgspec.json.Decoder(tuple[NodeName, Message])
 
 

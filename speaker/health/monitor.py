@@ -9,10 +9,11 @@ from typing import Any, Final
 from kube.events import EventRecorder
 from speaker.bgp.advertising.eligibility import peers_of_node
 from speaker.decide.evidence import Evidence
-from speaker.decide.health import Check, Fault, GatewayState, Steers, peer_id
+from speaker.decide.health import UNRELIABLE_LINK, Check, Fault, GatewayState, Steers, peer_id
 from speaker.decide.world import World
 from speaker.health.checks import HealthChecker
 from speaker.health.exchange import HealthExchange
+from speaker.health.impairments import Impairment, Kind
 from speaker.health.report import PEERS_DOWN_MAX, Report
 from speaker.inputs.observe import Observer
 from speaker.reporting import node_events
@@ -48,6 +49,7 @@ class HealthMonitor:
         self._follow_address = follow_address
         self._log = get_logger("health")
         self._reported: tuple[Fault, ...] = ()
+        self._impairments: Mapping[Kind, Impairment] = {}
         self._bgp_starting = True
         self._set_metric()
         if exchange is not None:
@@ -63,6 +65,7 @@ class HealthMonitor:
         self._follow_address(world)
         if self._checks is not None and self._exchange is not None:
             self._checks.sync()
+            self._report_impairments(self._checks.reliability.impairments)
             peers = peers_of_node(world.cluster, world.me)
             down = sorted(peer_id(peer.name) for peer in peers if not bgp_sessions.get(peer.name))
             usable = any(bgp_sessions.values()) and len(down) <= PEERS_DOWN_MAX
@@ -95,6 +98,10 @@ class HealthMonitor:
         """Return the state of this speaker's data path probes for /status."""
         return {} if self._checks is None else self._checks.probe_status()
 
+    def impairment_status(self) -> Mapping[str, Any]:
+        """Return this node's impairments for /status."""
+        return {kind.value: impairment._asdict() for kind, impairment in self._impairments.items()}
+
     def before_closing_sessions(self) -> None:
         """On SIGTERM, tell the other speakers that the end of the BGP sessions is no sign of a network fault."""
         world = self._observer.world
@@ -107,8 +114,8 @@ class HealthMonitor:
             return
         world = self._observer.world
         for fault in faults:
-            if fault not in self._reported and not fault.recovering:
-                self._log.warning("node_unhealthy", reason=fault.check.value, detail=str(fault))
+            if fault not in self._reported and not fault.is_over:
+                self._log.warning("node_unhealthy", reason=fault.reason, detail=str(fault))
                 node_events.warn(self._recorder, world.me, "NodeUnhealthy", str(fault))
         if not faults and world.cluster.health:
             self._log.info("node_healthy")
@@ -116,7 +123,22 @@ class HealthMonitor:
         self._reported = faults
         self._set_metric()
 
+    def _report_impairments(self, impairments: Mapping[Kind, Impairment]) -> None:
+        if impairments == self._impairments:
+            return
+        for kind, impairment in impairments.items():
+            before = self._impairments.get(kind)
+            if before is None or before.remedy != impairment.remedy:
+                self._log.warning("node_impaired", reason=kind.value, detail=impairment.detail, remedy=impairment.remedy)
+                note = f"{kind}: {impairment.detail}. {impairment.remedy}"
+                node_events.warn(self._recorder, self._observer.world.me, "NodeImpaired", note)
+        self._impairments = impairments
+        self._set_metric()
+
     def _set_metric(self) -> None:
-        for check in Check:
-            failed = any(one.check is check for one in self._reported)
-            self._metrics.node_unhealthy.labels(self._observer.world.me, check.value).set(failed)
+        me = self._observer.world.me
+        failed = {fault.reason for fault in self._reported}
+        for reason in (*Check, UNRELIABLE_LINK.reason):
+            self._metrics.node_unhealthy.labels(me, str(reason)).set(reason in failed)
+        for kind in Kind:
+            self._metrics.node_impaired.labels(me, kind.value).set(kind in self._impairments)

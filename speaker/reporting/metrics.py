@@ -113,6 +113,12 @@ class Metrics:
             ["node", "reason"],
             registry=registry,
         )
+        self.node_impaired = Gauge(
+            "metallb_speaker_node_impaired",
+            "1 while this node's link flaps or loses packets, or its speaker is short of CPU.",
+            ["node", "reason"],
+            registry=registry,
+        )
         self._announced = Gauge(
             "metallb_speaker_announced",
             "1 for each Service IP that this node announces.",
