@@ -1,4 +1,4 @@
-"""The pages about what is wrong, as a reader follows them: in one lab that has each trouble in turn, each answer as the page shows it."""
+"""The troubleshooting page, as a reader follows it: in one lab that has each trouble in turn, each answer as the page shows it."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from tests.e2e.conftest import Lab
 from tests.e2e.installed import clear, install
 from tests.e2e.pages import LAB, ROOT, run, steps, unchecked
 
-PAGES = ROOT / "docs" / "troubleshooting"
+PAGE = ROOT / "docs" / "troubleshooting" / "README.md"
 MACHINES = (
     f'lab() {{ {LAB} "$@"; }}',
     'curl() { case "$*" in *//10.96.*) on=n2 ;; *) on=client ;; esac; lab exec $on -- curl "$@"; }',
     'vtysh() { lab router r1 "${@:2}"; }',
     'ip() { lab exec client -- ip "$@"; }',
-    f'inspect() {{ {ROOT}/.venv/bin/lbctl "$@" --kubeconfig "$KUBECONFIG" 2> /dev/null; }}',
+    f'inspect() {{ {shlex.quote(str(ROOT))}/.venv/bin/lbctl "$@" --kubeconfig "$KUBECONFIG" 2> /dev/null; }}',
     'lbctl() { case $1 in probe) "$@" ;; *) inspect "$@" ;; esac; [ $? -le 1 ]; }',
 )  # fmt: skip
 """The reader's commands, each on the machine that the page names. lbctl ends with 1 where it has found what is wrong."""
@@ -28,17 +28,15 @@ CLUSTER = (
     'kubectl expose deployment web --port=80 --type=LoadBalancer --overrides=\'{"metadata":{"annotations":{"metallb.io/address-pool":"nope"}}}\'',
     "kubectl wait service web --for=jsonpath='{.status.conditions[0].type}' --timeout=60s",
 )
-ORDER = ("no-address", "no-answer", "partial-connectivity", "slow-failover", "bgp-sessions")
 
 
 @pytest.mark.needs("root", "nginx", "nft", "vtysh")
 def test_troubleshooting_examples_match_output(lab: Lab, tmp_path: Path) -> None:
-    assert {page.stem for page in PAGES.glob("*.md")} == set(ORDER)
-    todo = [step for name in ORDER for step in steps((PAGES / f"{name}.md").read_text())]
+    todo = steps(PAGE.read_text())
     assert len(todo) > 20
     install(lab)
     clear(lab)
-    probe = f'probe() {{ lab exec client -- {ROOT}/.venv/bin/lbctl probe "$@" {shlex.join(lab.handle.lbctl_flags())}; }}'
+    probe = f'probe() {{ lab exec client -- {shlex.quote(str(ROOT))}/.venv/bin/lbctl probe "$@" {shlex.join(lab.handle.lbctl_flags())}; }}'
     run([*unchecked(*MACHINES, probe, *CLUSTER), *todo], tmp_path, limit_s=580, lab=lab.paths)
     lab.user.delete("Deployment", "web", namespace="default")
     clear(lab)
