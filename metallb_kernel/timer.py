@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from typing import Final
+
+_STEP_S: Final = 0.1
 
 
 class Timer:
@@ -39,6 +42,32 @@ class Timer:
         self.at = None
         self._handle = None
         self._callback()
+
+
+@asynccontextmanager
+async def timeout_without_stalls(seconds: float) -> AsyncIterator[None]:
+    """Like asyncio.timeout(), but counted in short steps, of which a stall of this process uses up only one.
+
+    Use it where a timeout is blamed on the other side. A process that is short of CPU would otherwise fail at every attempt.
+    """
+    loop = asyncio.get_running_loop()
+    steps_left = round(seconds / _STEP_S)
+
+    def step() -> None:
+        nonlocal steps_left
+        steps_left -= 1
+        if steps_left > 0:
+            timer.set(loop.time() + _STEP_S)
+        else:
+            timeout.reschedule(loop.time())
+
+    timer = Timer(step)
+    async with asyncio.timeout(None) as timeout:
+        timer.set(loop.time() + _STEP_S)
+        try:
+            yield
+        finally:
+            timer.cancel()
 
 
 async def wait_until(event: asyncio.Event, at: float | None) -> None:

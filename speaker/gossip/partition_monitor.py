@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
-from metallb_kernel.timer import Timer
+from metallb_kernel.timer import Timer, timeout_without_stalls
 from speaker.gossip.partition_guard import Event, NodeReadEnded, PartitionGuard, ReadNode
 from telemetry.log_protocol import Logger
 
@@ -58,7 +58,7 @@ class PartitionMonitor:
         begun = asyncio.get_running_loop().time()
         error = "interrupted"
         try:
-            async with asyncio.timeout(NODE_READ_LIMIT_S):
+            async with timeout_without_stalls(NODE_READ_LIMIT_S):
                 error = await self._read()
         except TimeoutError:
             error = f"timed out after {NODE_READ_LIMIT_S:g} s"

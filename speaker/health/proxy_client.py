@@ -11,6 +11,7 @@ from typing import Final, TypeAlias
 from config.model import IPAddress
 from metallb_kernel import local_http
 from metallb_kernel.local_http import Response
+from metallb_kernel.timer import timeout_without_stalls
 from speaker.health import kube_proxy
 from speaker.health.kube_proxy import Result
 
@@ -29,7 +30,7 @@ async def http_get(host: str, port: int, path: str) -> Response | Result:
     try:
         with socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as connection:
             connection.connect_ex((host, port))  # Sending waits for the connection, or fails with its error.
-            async with asyncio.timeout(HEALTHZ_TIMEOUT_S):
+            async with timeout_without_stalls(HEALTHZ_TIMEOUT_S):
                 await loop.sock_sendall(connection, b"")
                 connected = True
                 reader, writer = await asyncio.open_connection(sock=connection)
