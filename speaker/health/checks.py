@@ -20,7 +20,7 @@ from speaker.health.exchange import HealthExchange
 from speaker.health.kube_proxy import ProxyCheck, Result
 from speaker.health.messages import Message, ProbeFailed, ProbePassed, ProbeRequest
 from speaker.health.probe_sockets import DataPathSockets
-from speaker.health.prober import PERIOD_S, ROUND_S, Prober
+from speaker.health.prober import PERIOD_S, ROUND_S, Pace, Prober
 from speaker.health.probes import Notify
 from speaker.health.proxy_client import ProxyClient
 from speaker.health.reliability import Reliability
@@ -171,10 +171,10 @@ class HealthChecker:
                 with closing(self._open_sockets()) as sockets:
                     while True:
                         self._round(sockets)
-                        if self._prober.resting:
+                        if self._prober.pace is Pace.RESTING:
                             self._suspected.clear()
                             await wait_until(self._suspected, sent_at + PERIOD_S)
-                        elif self._prober.calm:
+                        elif self._prober.pace is Pace.ROUTINE:
                             sent_at = self._loop.time()
                             await wait_until(sockets.all_answered, sent_at + ROUND_S)
                         else:

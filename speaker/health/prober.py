@@ -1,8 +1,18 @@
-"""Keeps a path (datapath.py) for each node that this speaker probes, runs their rounds, and passes messages to them."""
+"""Keeps a path (datapath.py) for each node that this speaker probes, runs their rounds, and passes messages to them.
+
+Every other round is "regular": it probes each path that this speaker judges. The rounds between probe only urgent paths.
+What a round has sent sets its pace, which says when checks.py begins the next:
+
+    pace      the round has sent          it ends
+    URGENT    probes of an urgent path    after ROUND_S, because verdicts are counted in rounds
+    ROUTINE   only regular probes         when all are answered, or after ROUND_S
+    RESTING   nothing                     PERIOD_S after the last probes, or when another speaker reports a suspicion
+"""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
+from enum import Enum, auto
 from typing import Final
 
 from config.model import IPAddress, NodeName
@@ -15,7 +25,14 @@ from speaker.health.traces import TraceSender
 
 ROUND_S: Final = 1.0
 PERIOD_S: Final = 4.0
-"""The length of two rounds while no path is urgent. Nothing is sent in the second."""
+
+
+class Pace(Enum):
+    """See the table above."""
+
+    URGENT = auto()
+    ROUTINE = auto()
+    RESTING = auto()
 
 
 class Prober:
@@ -26,14 +43,8 @@ class Prober:
         self._macs: dict[IPAddress, bytes] = {}
         self._groups: Mapping[str, ProbeGroup] = {}
         self._traces = TraceSender()
-        self._even = True
-        self.calm = False
-        """Whether no path is urgent, so that the current round may end when all is answered."""
-
-    @property
-    def resting(self) -> bool:
-        """Whether nothing was sent in the current round, which may last for the rest of PERIOD_S."""
-        return self.calm and self._even
+        self._is_regular_round = False
+        self.pace = Pace.RESTING
 
     def observed(self) -> Iterator[tuple[str, NodeName, Path]]:
         """Yield the paths that this speaker judges, with scope and node."""
@@ -44,7 +55,7 @@ class Prober:
     ) -> list[Effect]:
         """Evaluate the last round and begin the next. `node_of` has the node of each MAC address that speakers publish."""
         has_new_mac = not replies.macs.keys() <= self._macs.keys()
-        self._even = not self._even and not has_new_mac  # Probe a new node at once.
+        self._is_regular_round = has_new_mac or not self._is_regular_round  # Probe a new node at once.
         self._macs |= replies.macs
         if groups is not self._groups:
             self._forget_outdated_macs(groups.values())
@@ -54,7 +65,7 @@ class Prober:
             if (scope, node) not in self._paths:
                 self._paths[scope, node] = Path(node)
         effects: list[Effect] = []
-        self.calm = True
+        self.pace = Pace.ROUTINE if self._is_regular_round else Pace.RESTING
         for (scope, node), path in list(self._paths.items()):
             group = groups.get(scope)
             path.is_observer = (scope, node) in observed
@@ -62,17 +73,17 @@ class Prober:
             if group is not None and node in group.peers and is_needed:
                 effects += path.settle(group, world, replies, node_of)
                 is_awaited = node in group.starting and not path.passes
-                is_regular_turn = path.is_observer and not self._even
+                is_regular_turn = path.is_observer and self._is_regular_round
                 if is_awaited or path.is_urgent or is_regular_turn:
                     effects += path.probe(group, world, self._macs)
                 if is_awaited or path.is_urgent:  # probe() may have changed that.
-                    self.calm = False
+                    self.pace = Pace.URGENT
                 continue
             # A failing path waits for a speaker that has crashed, and forgotten its verdict.
             lacks_speaker = group is not None and node not in group.peers and node in world.cluster.nodes
             if not (lacks_speaker and path.state is State.FAILING):
                 del self._paths[scope, node]
-        if not self._even:
+        if self._is_regular_round:
             effects += self._traces.traces(world, groups.values(), self._macs)
         return effects
 

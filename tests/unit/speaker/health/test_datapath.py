@@ -10,7 +10,7 @@ from speaker.decide.world import TrafficPolicy
 from speaker.health import messages
 from speaker.health.datapath import State
 from speaker.health.messages import ProbeFailed, ProbePassed
-from speaker.health.prober import Prober
+from speaker.health.prober import Pace, Prober
 from speaker.health.probes import Notify, Replies, Resolve, Syn
 from speaker.health.targets import groups, scopes
 from speaker.health.verdicts import REPEAT_S, Verdicts
@@ -178,7 +178,7 @@ def test_a_prober_rests_only_while_its_paths_are_healthy(healthy):
     network, rested = Network().warmed_up(), []
     for _ in range(8):
         network.run(1, lambda *_: healthy)
-        rested.append(network.probers["a"].resting)
+        rested.append(network.probers["a"].pace is Pace.RESTING)
     assert sum(rested[4:]) == (2 if healthy else 0)
 
 
