@@ -83,19 +83,25 @@ class Flaps:
             self._flapping_until = max(self._flapping_until, now + lasted_s)
         self._returned_at = now
 
-    def update(self, now: float, *, heard_at: float = math.inf) -> None:
-        """Follow the time. `heard_at` is when a packet last came from another speaker."""
+    def update(self, now: float, *, heard_at: float = math.inf, silence_is_own: bool = False) -> None:
+        """Follow the time.
+
+        `heard_at` is when a packet last came from another speaker. `silence_is_own` says that the failure of one other
+        speaker would not explain a silence.
+        """
         steady_at = self._returned_at + WINDOW_S
         cut_off_at = heard_at + ANSWER_S
+        is_cut_off_again = silence_is_own and cut_off_at <= min(now, steady_at)
+        look_again_at = cut_off_at if now < cut_off_at else now + ANSWER_S
         if now < self._flapping_until:
             self.state = State.FLAPPING
             self.wake_at = self._flapping_until
-        elif now >= steady_at:
+        elif is_cut_off_again and self.state is not State.STEADY:
+            self.state = State.FLAPPING
+            self.wake_at = look_again_at
+        elif now < steady_at:
+            self.state = State.WARNED
+            self.wake_at = min(look_again_at, steady_at)
+        else:
             self.state = State.STEADY
             self.wake_at = None
-        elif now >= cut_off_at:
-            self.state = State.FLAPPING
-            self.wake_at = now + ANSWER_S
-        else:
-            self.state = State.WARNED
-            self.wake_at = min(cut_off_at, steady_at)

@@ -83,9 +83,14 @@ class Reliability:
         flaps.outage_ended(began_at, now)
         self._update()
 
+    def _is_silence_own(self) -> bool:
+        speakers = self._membership.speakers
+        has_two_others = len(speakers.members or ()) > 2
+        return has_two_others or bool(speakers.isolation) or not speakers.carrier
+
     def _update(self) -> None:
         now = self._loop.time()
-        self._own_flaps.update(now, heard_at=self._membership.heard_at())
+        self._own_flaps.update(now, heard_at=self._membership.heard_at(), silence_is_own=self._is_silence_own())
         self._unlocated_flaps.update(now)
         current = {}
         wake_times = [self._own_flaps.wake_at, self._unlocated_flaps.wake_at]

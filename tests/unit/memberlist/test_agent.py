@@ -316,6 +316,18 @@ async def test_host_check_outcomes() -> None:
     assert len(reported) == 5
 
 
+async def test_a_finished_check_is_reported_before_the_event_loop_has_seen_it() -> None:
+    reported: list[object] = []
+    transport = Transport(reported.append)
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        transport.check_liveness(1, Endpoint.of(*listening.getsockname()), 0.05)
+        connection, _ = listening.accept()
+        with connection:
+            transport.read_waiting()
+    transport.close()
+    assert reported == [LivenessChecked(1, Liveness.ANSWERED)]
+
+
 async def test_queued_packets_can_be_drained_on_demand() -> None:
     reported: list[object] = []
     transport = Transport(reported.append)

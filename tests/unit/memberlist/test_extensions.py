@@ -87,6 +87,23 @@ def test_long_stall_suspends_verdicts_for_two_intervals() -> None:
     assert guard.judging_from == pytest.approx(1.7)
 
 
+def test_only_a_stall_that_stands_out_from_its_series_suspends_verdicts() -> None:
+    guard = LagGuard()
+    for second in range(1, 21):
+        guard.served(second, second + 0.5, interval_s=0.1, worth_noting_s=0.01)
+    assert guard.judging_from == pytest.approx(1.7)
+    assert not guard.stalled(2.0, 0.01)
+    assert guard.is_starved()
+
+    guard.served(21.0, 23.0, interval_s=0.1, worth_noting_s=0.01)
+    assert guard.judging_from == pytest.approx(23.2)
+    assert guard.usual_s == 0.5
+
+    guard.served(30.0, 30.0, interval_s=0.1, worth_noting_s=0.01)
+    assert guard.usual_s == 0
+    assert not guard.is_starved()
+
+
 def test_old_stalls_expire() -> None:
     guard = LagGuard()
     guard.served(1.0, 1.5, interval_s=0.1, worth_noting_s=0.01)

@@ -1,0 +1,275 @@
+"""Starved speakers still fail over, a node with a bad link ranks last, and false alarms move nothing."""
+
+import asyncio
+import os
+
+import pytest
+from msgspec.structs import replace
+
+from tests.marks import LONG, system
+from tests.simulation.cluster.plan import FIRST
+from tests.simulation.scripts.controls import run, speaker_on
+from tests.simulation.scripts.owners import Owners, layout_with_homes
+
+pytestmark = system
+
+SEEDS = range(int(os.environ.get("SEEDS", "3" if LONG else "1")))
+SIZES = [2, 3, 5] if LONG or len(SEEDS) > 1 else [2, 3]
+both_installs = pytest.mark.parametrize("recommended", [False, True], ids=["default", "recommended"])
+
+
+def simulate(script, nodes=3, *, recommended=False):
+    """Run a script once every node announces one IP."""
+
+    async def with_owners(controls):
+        owners = Owners(controls)
+        await owners.settle(6 + controls.chance.random())
+        await script(controls, owners)
+
+    for seed in SEEDS:
+        run(layout_with_homes(nodes, recommended=recommended), with_owners, seed=seed)
+
+
+def starve(controls, nodes, stall_s, seconds):
+    for node in nodes:
+        controls.world.spawn(node.starve_speaker(stall_s, seconds))
+
+
+def set_loss(controls, nodes, share):
+    for node in nodes:
+        controls.cluster.switch.set_loss(node, sending=share, receiving=share)
+
+
+async def flap(controls, node, *, times, up_s=10, carrier=False):
+    for _ in range(times):
+        await (controls.silence(node, 5) if carrier else controls.unplug(node, 5, FIRST))
+        await asyncio.sleep(up_s)
+
+
+def logged(controls, text):
+    """Return the nodes whose speaker has logged a text."""
+    return {node.name for node in controls.nodes if controls.lines(text, node.name)}
+
+
+def ever_ranked_last(controls):
+    return logged(controls, "node_unhealthy reason=UnreliableLink")
+
+
+def impaired(controls, reason):
+    """Return the nodes whose metric shows an impairment now."""
+    names = set()
+    for node, speaker in controls.speakers().items():
+        (metric,) = speaker.context.metrics.node_impaired.collect()
+        if any(sample.value and sample.labels["reason"] == reason for sample in metric.samples):
+            names.add(node.name)
+    return names
+
+
+def clients_moves(controls, ip):
+    """Return the nodes to which the client has sent an IP's traffic, in order."""
+    return [line.split()[-1] for line in controls.lines(f"sends {ip} to", "client")]
+
+
+def announced(node):
+    return set(speaker_on(node).layer2.ownership.owned())
+
+
+# Lack of CPU.
+
+
+@both_installs
+@pytest.mark.parametrize("size", SIZES)
+@pytest.mark.parametrize("stall_s", [0.1, 0.5])
+def test_starved_speakers_take_over_from_a_dead_node(stall_s, size, recommended):
+    async def script(controls, owners):
+        dead, *survivors = controls.nodes
+        starve(controls, survivors, stall_s, 10)
+        await asyncio.sleep(3)
+        controls.cluster.power_off(dead)
+        await asyncio.sleep(3 if recommended else 5)
+        assert owners.homes_left() == {"n1"}
+
+    simulate(script, size, recommended=recommended)
+
+
+@both_installs
+@pytest.mark.parametrize("starved", ["n2", "n3"])
+def test_one_starved_speaker_does_not_hold_up_a_failover(starved, recommended):
+    async def script(controls, owners):
+        starve(controls, [controls.node(starved)], 0.35, 10)
+        controls.cluster.power_off(controls.node("n1"))
+        await asyncio.sleep(5)
+        assert owners.homes_left() == {"n1"}
+
+    simulate(script, recommended=recommended)
+
+
+@both_installs
+@pytest.mark.parametrize("names", [["n1"], ["n1", "n2", "n3"]])
+def test_starvation_alone_is_reported_and_moves_nothing(names, recommended):
+    async def script(controls, owners):
+        starve(controls, map(controls.node, names), 0.5, 30)
+        await asyncio.sleep(30)
+        assert impaired(controls, "SpeakerStarved") == set(names)
+        await asyncio.sleep(21)
+        assert impaired(controls, "SpeakerStarved") == set()
+        assert logged(controls, "PacketLoss") == set()
+        assert owners.moves == []
+
+    simulate(script, recommended=recommended)
+
+
+# Flapping.
+
+
+@both_installs
+@pytest.mark.parametrize(
+    ("size", "times", "up_s", "carrier"), [(3, 8, 10, False), (2, 3, 10, False), (3, 3, 30, True), (5, 3, 3, True)]
+)
+def test_a_flapping_link_causes_two_failovers(size, times, up_s, carrier, recommended):
+    async def script(controls, owners):
+        ips = controls.cluster.services[0].addresses
+        earlier = [len(clients_moves(controls, ip)) for ip in ips]
+        await flap(controls, controls.node("n1"), times=times, up_s=up_s, carrier=carrier)
+        for ip, start in zip(ips, earlier, strict=True):
+            is_at_home = [node == "n1" for node in clients_moves(controls, ip)[start:]]
+            assert is_at_home == [False, True, False]
+        assert owners.homes_left() == {"n1"}
+        assert ever_ranked_last(controls) == {"n1"}
+        assert logged(controls, "node_impaired reason=LinkFlapping") == {"n1"}
+        await asyncio.sleep(25)
+        assert owners.current == owners.home
+
+    simulate(script, size, recommended=recommended)
+
+
+def test_after_an_outage_the_crash_of_the_only_other_speaker_is_no_flap():
+    async def script(controls, owners):
+        n1, n2 = controls.nodes
+        await flap(controls, n1, times=1)
+        await controls.kill_speaker(n2)
+        await asyncio.sleep(15)
+        assert ever_ranked_last(controls) == set()
+        assert set(owners.current.values()) == {n1}
+
+    simulate(script, 2)
+
+
+def test_two_nodes_only_report_flapping_while_both_have_carrier():
+    async def script(controls, _):
+        await flap(controls, controls.node("n1"), times=3, up_s=5, carrier=True)
+        assert impaired(controls, "LinkFlapping") == {"n1", "n2"}
+        assert ever_ranked_last(controls) == set()
+
+    simulate(script, 2)
+
+
+@both_installs
+def test_one_outage_and_short_pauses_are_no_flapping(recommended):
+    async def script(controls, owners):
+        n1 = controls.node("n1")
+        for seconds in (4.5, 2, 2):
+            n1.pause()
+            await asyncio.sleep(seconds)
+            n1.resume()
+            await asyncio.sleep(3)
+            assert owners.current == owners.home
+        assert logged(controls, "node_impaired") == set()
+
+    simulate(script, recommended=recommended)
+
+
+@both_installs
+@pytest.mark.parametrize("size", SIZES)
+def test_a_flapping_switch_is_no_nodes_fault(size, recommended):
+    async def script(controls, owners):
+        await asyncio.gather(*(flap(controls, node, times=3, up_s=5) for node in controls.nodes))
+        assert ever_ranked_last(controls) == set()
+        assert owners.current == owners.home
+
+    simulate(script, size, recommended=recommended)
+
+
+# Packet loss.
+
+
+@both_installs
+@pytest.mark.parametrize(("size", "sending", "receiving"), [(3, 0.3, 0.3), (3, 0.3, 0), (5, 0, 0.3)])
+def test_a_lossy_node_gives_up_its_ips_until_it_is_repaired(size, sending, receiving, recommended):
+    async def script(controls, owners):
+        n1 = controls.node("n1")
+        controls.cluster.switch.set_loss(n1, sending=sending, receiving=receiving)
+        await asyncio.sleep(30)
+        assert n1 not in owners.current.values()
+        assert impaired(controls, "PacketLoss") == {"n1"}
+        await asyncio.sleep(10)
+        assert announced(n1) == set()
+        set_loss(controls, [n1], 0)
+        await asyncio.sleep(65)
+        assert owners.current == owners.home
+        assert owners.homes_left() == {"n1"}
+
+    simulate(script, size, recommended=recommended)
+
+
+@both_installs
+@pytest.mark.parametrize(
+    ("size", "lossy", "share", "reporting"),
+    [(3, 1, 0.02, set()), (3, 3, 0.2, {"n1", "n2", "n3"}), (2, 1, 0.2, {"n1", "n2"})],
+    ids=["slight", "everywhere", "two nodes"],
+)
+def test_loss_that_is_slight_or_not_one_nodes_moves_nothing(size, lossy, share, reporting, recommended):
+    async def script(controls, owners):
+        set_loss(controls, controls.nodes[:lossy], share)
+        await asyncio.sleep(60)
+        assert impaired(controls, "PacketLoss") == reporting
+        assert ever_ranked_last(controls) == set()
+        assert owners.moves == []
+
+    simulate(script, size, recommended=recommended)
+
+
+@both_installs
+def test_a_lossy_node_keeps_the_ips_that_only_it_can_serve(recommended):
+    async def script(controls):
+        n1 = controls.node("n1")
+        await controls.wait_for_pods()
+        set_loss(controls, [n1], 0.3)
+        await asyncio.sleep(40)
+        assert ever_ranked_last(controls) == {"n1"}
+        assert announced(n1) == set(controls.cluster.services[0].addresses)
+
+    layout = layout_with_homes(3, recommended=recommended)
+    local = replace(layout.ips[0], policy="Local")
+    run(replace(layout, ips=(local,), web_on=("n1",)), script)
+
+
+@both_installs
+def test_a_lossy_node_withdraws_its_routes(recommended):
+    async def script(controls):
+        def next_hops():
+            service = controls.cluster.services[0]
+            return [{node.name for node in controls.stage.clients.first_hops(service, ip)} for ip in service.addresses]
+
+        await controls.wait_for(lambda: next_hops() == [{"n1", "n2", "n3"}] * 2)
+        await asyncio.sleep(10)
+        set_loss(controls, [controls.node("n1")], 0.3)
+        await asyncio.sleep(30)
+        assert next_hops() == [{"n2", "n3"}] * 2
+
+    layout = layout_with_homes(3, recommended=recommended)
+    routed = replace(layout.ips[0], mode="bgp")
+    run(replace(layout, ips=(routed,)), script)
+
+
+@both_installs
+def test_of_two_nodes_the_healthy_one_wins_the_clients_back_from_a_deaf_one(recommended):
+    async def script(controls, _):
+        deaf, healthy = controls.nodes
+        controls.cluster.switch.set_loss(deaf, sending=0, receiving=1)
+        await asyncio.sleep(18)
+        for service in controls.cluster.services:
+            for ip in service.addresses:
+                assert list(controls.stage.clients.first_hops(service, ip)) == [healthy]
+
+    simulate(script, 2, recommended=recommended)
