@@ -112,7 +112,7 @@ def main() -> int:
     parser.add_argument("--resume", action="store_true", help="keep the runs that are in the output directory")
     parser.add_argument("--output", type=Path, default=Path("build/comparison"))
     options = parser.parse_args()
-    programs = _metallb_programs()
+    programs = metallb_programs()
     leave_host_network(downloads.for_cluster)
     options.output.mkdir(parents=True, exist_ok=True)
     for name, mode in MODES.items():
@@ -163,7 +163,8 @@ def _write_report(output: Path) -> None:
     (output / "comparison.md").write_text("\n".join(sections), encoding="utf-8")
 
 
-def _metallb_programs() -> Path:
+def metallb_programs() -> Path:
+    """Return the directory with MetalLB's programs; exit if they are missing and cannot be built."""
     if not (named := os.environ.get("METALLB_BIN")) and shutil.which("go"):
         metallb.build("controller")
         return metallb.build("speaker").parent
@@ -203,7 +204,7 @@ def _load_table(mode: Mode, results: Sequence[Result]) -> str:
             cell += mode.runs_of(results, product, scenario)
         cells.append(cell)
     table = _table_head("the host", mode)
-    table += _line("faults measured", [str(len(cell)) for cell in cells])
+    table += table_line("faults measured", [str(len(cell)) for cell in cells])
     table += _figures("load average", cells, lambda run: run.load)
     table += _figures("CPU time used", cells, lambda run: run.cpu_percents[0], " %")
     table += _figures("CPU time stolen by the hypervisor", cells, lambda run: run.cpu_percents[1], " %")
@@ -219,15 +220,16 @@ def _longest_wait_s(run: Result) -> float:
 
 
 def _table_head(heading: str, mode: Mode) -> str:
-    return _line(heading, list(mode.columns.values())) + _line("---", ["---"] * len(mode.columns))
+    return table_line(heading, list(mode.columns.values())) + table_line("---", ["---"] * len(mode.columns))
 
 
 def _figures(title: str, cells: list[list[Result]], figure: Callable[[Result], float], unit: str = "") -> str:
     """Return a line of a table. Each cell holds the runs of one product."""
-    return _line(title, [_spread(map(figure, cell), unit) for cell in cells])
+    return table_line(title, [_spread(map(figure, cell), unit) for cell in cells])
 
 
-def _line(title: str, texts: Sequence[str]) -> str:
+def table_line(title: str, texts: Sequence[str]) -> str:
+    """Return a line of a Markdown table."""
     return f"| {title} | {' | '.join(texts)} |\n"
 
 

@@ -21,6 +21,11 @@ UDP_SOURCES: Final = tuple(f"{NETWORKS['default']}.{200 + one}" for one in range
 _PROFILE_CHANGED: Final = re.compile(r'"gossip_profile_changed".*"profile":"(\w+)","configured":"(\w+)"')
 
 
+def shows_backoff(log: str) -> bool:
+    """Return whether the last profile in a speaker's log is not the configured one."""
+    return any(profile != configured for profile, configured in _PROFILE_CHANGED.findall(log)[-1:])
+
+
 class Testbed(testbed.Testbed):
     """A testbed that can also create the targets of the pool `nic`."""
 
@@ -41,7 +46,7 @@ class Testbed(testbed.Testbed):
         for pod in self.pods("speaker"):
             folder = self.cluster.hosts[pod["spec"]["nodeName"]].disk / "log" / "pods"
             log = max(folder.glob(f"*_{pod['metadata']['uid']}/speaker/*.log"), key=lambda one: int(one.stem))
-            if any(profile != configured for profile, configured in _PROFILE_CHANGED.findall(log.read_text())[-1:]):
+            if shows_backoff(log.read_text()):
                 return True
         return False
 

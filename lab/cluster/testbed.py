@@ -78,6 +78,11 @@ _PLAIN.update({name + UDP: replace(one, app="udp-echo") for name, one in _PLAIN.
 TARGETS: Final = _PLAIN | {DIRECT + name: target for name, target in _PLAIN.items()}
 
 
+def usual_owner(ip: str, nodes: Collection[str]) -> str:
+    """Return the winner of the layer 2 election among healthy nodes, which is the same in both products."""
+    return min(nodes, key=lambda node: hashlib.sha256(f"{node}#{ip}".encode()).digest())
+
+
 def apply_manifests(cluster: Handle, *components: str, manifests: Path = MANIFESTS, tag: str = "") -> None:
     """Apply the manifests with some of their components, and optionally another image tag. The rollout is not awaited."""
     with tempfile.TemporaryDirectory() as folder:
@@ -233,13 +238,9 @@ class Testbed:
         return {name: found.get(ip, set()) for name, ip in self.ips.items()}
 
     def _usual_nodes(self, target: Target, ip: str) -> set[str]:
-        """Return all nodes for BGP, else the winner of the layer 2 election, which is the same in both products."""
+        """Return all nodes for BGP, else the winner of the layer 2 election."""
         nodes = self.cluster.nodes
-        return (
-            set(nodes)
-            if target.pool == "bgp"
-            else {min(nodes, key=lambda one: hashlib.sha256(f"{one}#{ip}".encode()).digest())}
-        )
+        return set(nodes) if target.pool == "bgp" else {usual_owner(ip, nodes)}
 
     def _free_ip(self, target: Target, taken: Collection[str]) -> str:
         node = sorted(self.cluster.nodes, key=lambda one: one != self.victim)[target.node]
