@@ -78,7 +78,7 @@ class Speaker:
             direct_return=self.layer2.direct_return,
             steering=self.steering.steering,
         )
-        bgp_readiness = BgpReadiness(context, self.api.observer, self.bgp.announcer, self.membership.health.predecessor)
+        bgp_readiness = BgpReadiness(context, self.api.observer, self.bgp.announcer, self.membership.health.sessions)
         self.telemetry = TelemetrySubsystem(context, self.layer2, self.bgp, bgp_readiness, self.reconciler, self.report)
 
     async def serve(self, stop: asyncio.Event) -> None:

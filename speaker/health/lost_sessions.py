@@ -4,18 +4,23 @@ A missing session alone proves nothing: the router may never have accepted this 
 
 * The previous speaker on this node had it, and its router is not down for everybody.
 * It fails for a reason that every new speaker would meet, such as a deleted Secret, and another speaker still has it.
+
+Another rollout replaces a speaker that is not Ready at once. So that speaker passes on which sessions it waits for, and its successor
+waits for them too. A successor of the same revision does not: deleting the Pod is how an operator goes on without a session.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, Final, NamedTuple
+
+from msgspec.structs import replace
 
 from config.model import PeerName
 from config.problem import Problem, Severity
 from speaker.bgp.exabgp.reasons import NO_EXABGP
 from speaker.decide.health import peer_id
-from speaker.health.report import Report
+from speaker.health.report import Report, SessionRecord
 
 _NODE_SPECIFIC_CODES: Final = frozenset({"duplicate", "kernel", "no-device", "no-link-local", "no-router"})
 """The errors that a BGPPeer can have on one node while it works on others."""
@@ -37,18 +42,68 @@ class OtherSession(NamedTuple):
     up: bool
 
 
+class SessionHistory:
+    """Carries the knowledge of sessions from this node's previous speaker to its next.
+
+    `last_report` returns the previous speaker's report, if a stand-in has passed it on. `revision` returns that of this speaker's Pod.
+    """
+
+    def __init__(self, last_report: Callable[[], Report | None], revision: Callable[[], str]) -> None:
+        self._last_report = last_report
+        self._revision = revision
+        self._worked: set[int] = set()
+        self._is_ready = False
+
+    def predecessor(self) -> Report | None:
+        """Return the previous speaker's report, as far as it binds this one."""
+        report = self._last_report()
+        if report is None or self._is_ready:
+            return None
+        if report.sessions is not None and report.sessions.revision == self._revision():
+            return replace(report, sessions=SessionRecord(report.sessions.worked))
+        return report
+
+    def became_ready(self) -> None:
+        """Stop waiting for the sessions of earlier speakers."""
+        self._is_ready = True
+
+    def record(self, established: Mapping[str, bool]) -> SessionRecord | None:
+        """Take the state of each of this node's BGPPeers, and return what to publish."""
+        states = {peer_id(PeerName(name)): is_up for name, is_up in established.items()}
+        up = {peer for peer, is_up in states.items() if is_up}
+        self._worked = up | (self._worked & states.keys())
+
+        predecessor = self.predecessor()
+        known = set(states)
+        if predecessor is not None and predecessor.sessions is not None:  # These BGPPeers may be invalid now.
+            known.update(predecessor.sessions.worked, predecessor.sessions.awaited)
+        if not known:
+            return None
+        awaited = sorted(peer for peer in known - up if _had_session(predecessor, peer))
+        revision = self._revision() if awaited else ""
+        return SessionRecord(tuple(sorted(self._worked)), tuple(awaited), revision)
+
+
 def had_any_session(predecessor: Report | None) -> bool:
     """Return whether the last report of the previous speaker shows a session."""
-    return predecessor is not None and (predecessor.bgp or predecessor.bgp_restarting)
-
-
-def _had_session(predecessor: Report | None, peer: PeerName) -> bool:
-    """Return whether the previous speaker had the session of a BGPPeer that it knew."""
     if predecessor is None:
         return False
+    awaited_any = predecessor.sessions is not None and bool(predecessor.sessions.awaited)
+    return predecessor.bgp or predecessor.bgp_restarting or awaited_any
+
+
+def _had_session(predecessor: Report | None, peer: int) -> bool:
+    """Return whether the previous speaker had a session, or waited for it. Without its record, presume that it knew the BGPPeer."""
+    if predecessor is None:
+        return False
+    if predecessor.sessions is not None:
+        if peer in predecessor.sessions.awaited:
+            return True
+        if peer not in predecessor.sessions.worked:
+            return False
     if predecessor.bgp_restarting:  # It had them all, and may have closed them before this report.
         return True
-    return predecessor.bgp and peer_id(peer) not in predecessor.peers_down
+    return predecessor.bgp and peer not in predecessor.peers_down
 
 
 def missing_sessions(
@@ -60,12 +115,14 @@ def missing_sessions(
         if problem.object.kind == "BGPPeer" and problem.severity is Severity.ERROR:
             errors.setdefault(PeerName(problem.object.name), problem)
     invalid_peers = errors.keys() - valid_peers
-    # A report does not tell an established session from a BGPPeer that was never valid, so infer it from the rest.
-    had_invalid_peer = had_any_session(predecessor) and not valid_peers
+    has_record = predecessor is not None and predecessor.sessions is not None
 
     missing = []
     for peer in sorted(down.keys() | invalid_peers):
-        had_it = had_invalid_peer if peer in invalid_peers else _had_session(predecessor, peer)
+        if has_record or peer in valid_peers:
+            had_it = _had_session(predecessor, peer_id(peer))
+        else:  # Nothing tells an established session from a BGPPeer that was never valid, so infer it from the rest.
+            had_it = had_any_session(predecessor) and not valid_peers
         if peer in errors:
             cause = errors[peer].message
             fails_everywhere = errors[peer].code not in _NODE_SPECIFIC_CODES

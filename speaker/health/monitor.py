@@ -14,6 +14,7 @@ from speaker.decide.world import World
 from speaker.health.checks import HealthChecker
 from speaker.health.exchange import HealthExchange
 from speaker.health.impairments import Impairment, Kind
+from speaker.health.lost_sessions import SessionHistory
 from speaker.health.report import PEERS_DOWN_MAX, Report
 from speaker.inputs.observe import Observer
 from speaker.reporting import node_events
@@ -40,7 +41,9 @@ class HealthMonitor:
         *,
         dirty: asyncio.Event,
         follow_address: Callable[[World], None],
+        pod_revision: Callable[[], str],
     ) -> None:
+        self.sessions = SessionHistory(self._predecessor, pod_revision)
         self._observer = observer
         self._exchange = exchange
         self._checks = checks
@@ -72,11 +75,14 @@ class HealthMonitor:
             if usable:
                 self._bgp_starting = False
             starting = self._bgp_starting and any(peer.graceful_restart for peer in peers)
-            self._exchange.update(bgp=usable, peers_down=tuple(down[:PEERS_DOWN_MAX]), bgp_starting=starting)
+            established: dict[str, bool] = {peer.name: False for peer in peers}
+            established.update(bgp_sessions)
+            record = self.sessions.record(established)
+            self._exchange.update(bgp=usable, peers_down=tuple(down[:PEERS_DOWN_MAX]), bgp_starting=starting, sessions=record)
         own = world.cluster.health.get(world.me)
         self._report(() if own is None else own.faults)
 
-    def predecessor(self) -> Report | None:
+    def _predecessor(self) -> Report | None:
         """Return the last report of this node's previous speaker, if a stand-in has passed it on."""
         return None if self._exchange is None else self._exchange.predecessor
 

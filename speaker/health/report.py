@@ -29,6 +29,17 @@ class KubeProxyState(IntEnum):
     SYNCED = 2
 
 
+class SessionRecord(msgspec.Struct, frozen=True, array_like=True):
+    """What a speaker's successor needs to know of its BGP sessions, each by its peer_id(); see lost_sessions.py."""
+
+    worked: tuple[int, ...] = ()
+    """Those that this speaker has established at some time."""
+    awaited: tuple[int, ...] = ()
+    """Those that an earlier speaker had and this one lacks, until it is Ready."""
+    revision: str = ""
+    """The DaemonSet revision of its Pod, while any are awaited."""
+
+
 class Report(msgspec.Struct, frozen=True, array_like=True, tag="health1"):
     """What a speaker publishes. `stands_in_for` is a restarting node, with its last report.
 
@@ -52,6 +63,8 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag="health1"):
     bgp_starting: bool = False
     bgp_restarting: bool = False
     stopping: Stopping = Stopping.NO
+    sessions: SessionRecord | None = None
+    """None without BGP, and if the speaker or its stand-in is of release 0.9 or older."""
 
     def __post_init__(self) -> None:
         for address in self.addresses:
@@ -70,7 +83,7 @@ def unpack(packed: bytes) -> InterfaceAddress:
 
 
 def encode(report: Report) -> bytes:
-    """Return the metadata. If it is too long, `macs` and `stands_in_for` are dropped, and then the worst fault stands for the node."""
+    """Return the metadata. If it is too long, optional fields are dropped, and then the worst fault stands for the node."""
     encodings = map(msgspec.msgpack.encode, _shortened(report))
     return next(data for data in encodings if len(data) <= SIZE_MAX)
 
@@ -78,6 +91,12 @@ def encode(report: Report) -> bytes:
 def _shortened(report: Report) -> Iterator[Report]:
     """Yield the report, and then ever shorter versions of it."""
     yield report
+    report = replace(report, sessions=None)
+    yield report
+    if report.stands_in_for is not None:
+        node, last_report = report.stands_in_for
+        report = replace(report, stands_in_for=(node, replace(last_report, sessions=None)))
+        yield report
     report = replace(report, macs={})
     yield report
     report = replace(report, stands_in_for=None)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any, Final
 
 from config import bgp_sessions
@@ -14,8 +14,7 @@ from kube.errors import KubeError
 from speaker.bgp.announcer import Announcer
 from speaker.bgp.exabgp.reasons import describe_down_reason
 from speaker.bgp.peers.neighbors import NO_ROUTER
-from speaker.health.lost_sessions import OtherSession, had_any_session, missing_sessions, why_lost
-from speaker.health.report import Report
+from speaker.health.lost_sessions import OtherSession, SessionHistory, had_any_session, missing_sessions, why_lost
 from speaker.inputs.observe import Observer
 from speaker.subsystems.context import Context
 
@@ -26,19 +25,17 @@ _OTHERS_UNKNOWN: Final = "reading the BGP sessions of the other speakers"
 
 
 class BgpReadiness:
-    """Keep run() running. `predecessor` returns the last report of this node's previous speaker, if it is known.
+    """Keep run() running.
 
     The other speakers publish their sessions in their ConfigurationStates. Those are read only while a session may be lost, so
     an ordinary start costs no request.
     """
 
-    def __init__(
-        self, context: Context, observer: Observer, announcer: Announcer, predecessor: Callable[[], Report | None]
-    ) -> None:
+    def __init__(self, context: Context, observer: Observer, announcer: Announcer, history: SessionHistory) -> None:
         self._context = context
         self._observer = observer
         self._announcer = announcer
-        self._predecessor = predecessor
+        self._history = history
         self._others: set[OtherSession] | None = None
         self._others_wanted = asyncio.Event()
         self._logged = ""
@@ -54,26 +51,29 @@ class BgpReadiness:
         return f"waiting for BGP sessions: {', '.join(waiting)}" if waiting else ""
 
     def lost(self) -> str:
-        """Return why the rollout must stop at this speaker, or an empty string."""
+        """Return why the rollout must stop at this speaker. An empty string makes the speaker Ready."""
         is_configured = self._observer.stores.bgp_known
         reason = self._lost_sessions() if is_configured else self._lost_configuration()
         if reason not in {"", _OTHERS_UNKNOWN, self._logged}:
             self._logged = reason
             self._context.log.warning("speaker_not_ready", reason=reason, consequence="a rollout stops at this node")
+        if not reason:
+            self._history.became_ready()
+            self._context.dirty.set()
         return reason
 
     def _lost_configuration(self) -> str:
         others = self._other_sessions()
         if others is None:
             return _OTHERS_UNKNOWN
-        uses_bgp = had_any_session(self._predecessor()) or any(session.up for session in others)
+        uses_bgp = had_any_session(self._history.predecessor()) or any(session.up for session in others)
         return _NO_CONFIGURATION if uses_bgp else ""
 
     def _lost_sessions(self) -> str:
         compiled = self._observer.compiled
         valid_peers = {peer.name for peer in compiled.config.peers}
         problems = (*compiled.problems, *self._announcer.peering_set.problems)
-        missing = missing_sessions(valid_peers, self._down(), problems, self._predecessor())
+        missing = missing_sessions(valid_peers, self._down(), problems, self._history.predecessor())
         if not missing:
             return ""
         others = self._other_sessions()

@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from config.model import IPAddress, NodeName
-from kube import resources
+from kube import objects, resources
 from kube.informer import Reflector
 from kube.store import Store
 from speaker.decide.world import World
@@ -75,6 +75,7 @@ class MembershipSubsystem:
             context.metrics,
             dirty=context.dirty,
             follow_address=self._follow_address,
+            pod_revision=self._pod_revision,
         )
 
     def _new_memberlist(self) -> Membership | None:
@@ -213,6 +214,12 @@ class MembershipSubsystem:
         """Return whether the watch has shown that this speaker's Pod is being deleted."""
         pod = self._pods.get(self._own_pod)
         return pod is not None and bool(pod.metadata.deletion_timestamp)
+
+    def _pod_revision(self) -> str:
+        pod: objects.Pod | None = self._pods.get(self._own_pod)
+        if pod is None or pod.metadata.labels is None:
+            return ""
+        return pod.metadata.labels.get("controller-revision-hash", "")
 
     def has_other_pods(self) -> bool:
         """Return whether other speakers go on running. In an uninstall none does."""

@@ -87,6 +87,47 @@ def test_router_that_refuses_new_sessions_stops_the_rollout_and_layer2_goes_on()
     run(LAYOUT, script)
 
 
+def test_further_rollouts_stop_at_the_same_node_until_its_pod_is_deleted():
+    async def script(controls):
+        control_plane = controls.cluster.control_plane
+        await controls.wait_for_pods()
+        router_of(controls).refuses[:] = controls.nodes
+        await stops_at_first_node(controls)
+        (stopped,) = [node for node in controls.nodes if node.speaker.why_not_ready()]
+
+        for seconds in (BGP_WAIT_S / 2, 1.5 * BGP_WAIT_S):  # The first of these speakers is replaced before its verdict.
+            control_plane.revisions[SPEAKER] += 1
+            control_plane.sync_soon()
+            await asyncio.sleep(seconds)
+            assert stopped.speaker.pod.revision == control_plane.revisions[SPEAKER]
+        assert "which the previous speaker had" in stopped.speaker.why_not_ready()
+        assert [node for node in controls.nodes if not router_of(controls).has_session(node)] == [stopped]
+
+        router_of(controls).refuses[:] = [stopped]
+        control_plane.delete(stopped.speaker.pod)
+        await controls.wait_for_pods()
+        assert all(node.speaker.pod.revision != FIRST_REVISION for node in controls.nodes)
+
+    run(LAYOUT, script)
+
+
+def test_peer_that_is_added_during_a_replacement_and_never_works_does_not_stop_it():
+    async def script(controls):
+        await controls.wait_for_pods()
+        node = controls.node("n1")
+        controls.cluster._new_pool("bgp-graceful").router.refuses.append(node)
+        address = str(plan.peer_address("bgp-graceful", LAYOUT))
+        await controls.delete_speaker(node)
+        write_peer(controls, "new", peerAddress=address, nodeSelectors=[{"matchLabels": {plan.HOSTNAME: "n1"}}])
+        await controls.start_speaker(node)
+        await asyncio.sleep(BGP_WAIT_S / 2)
+        assert node.speaker.why_not_ready() == "waiting for BGP sessions: new"
+        await asyncio.sleep(BGP_WAIT_S)
+        assert node.speaker.why_not_ready() == ""
+
+    run(LAYOUT, script)
+
+
 def test_unreadable_configuration_stops_the_rollout():
     async def script(controls):
         await controls.wait_for_pods()

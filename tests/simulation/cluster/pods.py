@@ -78,7 +78,8 @@ class Pod:
         labels = SPEAKER_LABELS if self.workload == SPEAKER else {"app": self.workload}
         kind = "ReplicaSet" if self.workload == "mail" else "DaemonSet"
         owner = {"apiVersion": "apps/v1", "kind": kind, "name": self.workload, "uid": self.workload}
-        metadata = {"name": self.name, "labels": labels, "ownerReferences": [owner]}
+        revision = {"controller-revision-hash": str(self.revision)}
+        metadata = {"name": self.name, "labels": labels | revision, "ownerReferences": [owner]}
         return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {"nodeName": self.node.name}}
 
     def status(self) -> Document:

@@ -6,8 +6,8 @@ from config.model import ObjectRef
 from config.problem import Problem, Severity
 from speaker.bgp.exabgp.reasons import NO_EXABGP
 from speaker.decide.health import peer_id
-from speaker.health.lost_sessions import OtherSession, missing_sessions, why_lost
-from speaker.health.report import Report
+from speaker.health.lost_sessions import OtherSession, SessionHistory, missing_sessions, why_lost
+from speaker.health.report import Report, SessionRecord
 
 SPECS = {
     "tor": {"peerAddress": "192.0.2.1"},
@@ -68,3 +68,37 @@ def test_other_problems_prove_nothing(problem):
 @pytest.mark.parametrize(("valid", "expected"), [((), True), (("spine",), False)])
 def test_invalid_peer_of_this_node_alone_counts_if_it_was_the_last(valid, expected):
     assert stops(valid=valid, down={}, problems=[error("unresolved")], predecessor=HAD_ALL, others=()) == expected
+
+
+INVALID = {"valid": (), "down": {}, "problems": [error("unresolved")], "others": ()}
+RECORDED_TOR = Report(bgp=True, sessions=SessionRecord(worked=(peer_id("tor"),)))
+
+
+def successor_of(report, revision):
+    return SessionHistory(lambda: report, lambda: revision)
+
+
+@pytest.mark.parametrize("fault", [{}, INVALID], ids=["silent", "invalid"])
+@pytest.mark.parametrize("worked", [True, False])
+def test_peer_counts_only_if_it_worked_before_the_predecessor_closed_its_sessions(fault, worked):
+    history = successor_of(None, "first")
+    history.record({"spine": True, "tor": worked})
+    closed = history.record({"spine": False, "tor": False})
+    assert stops(**fault, predecessor=Report(bgp_restarting=True, sessions=closed)) == worked
+
+
+@pytest.mark.parametrize(("revision", "expected"), [("third", True), ("second", False)])
+@pytest.mark.parametrize(
+    ("first", "established", "fault"),
+    [(HAD_ALL, {"tor": False}, {}), (RECORDED_TOR, {"tor": False}, {}), (RECORDED_TOR, {}, INVALID)],
+)
+def test_lost_session_binds_a_successor_of_another_revision(first, established, fault, revision, expected):
+    second = Report(sessions=successor_of(first, "second").record(established))
+    assert stops(**fault, predecessor=successor_of(second, revision).predecessor()) == expected
+
+
+def test_speaker_that_became_ready_without_a_session_does_not_pass_it_on():
+    history = successor_of(RECORDED_TOR, "second")
+    history.became_ready()
+    second = Report(sessions=history.record({"tor": False}))
+    assert not stops(predecessor=successor_of(second, "third").predecessor())

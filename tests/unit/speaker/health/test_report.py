@@ -9,7 +9,7 @@ import pytest
 from memberlist import profiles
 from speaker.decide.health import ADDRESSES_MAX, Check, Fault
 from speaker.health import messages, status
-from speaker.health.report import KubeProxyState, Report, cluster_health, decode, encode, pack
+from speaker.health.report import KubeProxyState, Report, SessionRecord, cluster_health, decode, encode, pack
 
 FAULT = Fault(Check.NOT_FORWARDING, "::/0")
 ADDRESSES = tuple(pack(ip_interface(f"2001:db8:{n}::1/64")) for n in range(ADDRESSES_MAX))
@@ -35,6 +35,12 @@ def test_reports_are_compatible_without_session_states():
         (FAULT,), bgp=True
     )
     assert decode(msgspec.msgpack.encode(Released((FAULT,), bgp=True))) == Report((FAULT,), bgp=True)
+
+
+def test_a_long_session_record_does_not_displace_a_stand_in():
+    record = SessionRecord(worked=tuple(range(1000, 1200)))
+    report = Report(stands_in_for=("b", Report(bgp=True, sessions=record)), sessions=record)
+    assert decode(encode(report)) == Report(stands_in_for=("b", Report(bgp=True)))
 
 
 def test_a_dead_trunk_with_many_vlans_becomes_one_fault_that_fits():
