@@ -21,7 +21,7 @@ from tests.house.manifests import RECOMMENDED
 from tests.isolation import host_network
 from tests.programs import skip_if_missing
 
-PREVIOUS_RELEASE = os.environ.get("METALLB_PREVIOUS_RELEASE", "2098e9de")
+PREVIOUS_RELEASE = os.environ.get("METALLB_PREVIOUS_RELEASE", "61f6d43a")
 CONFIGURATION = ("bgpadvertisements", "l2advertisements", "bgppeers", "bfdprofiles", "communities", "ipaddresspools")
 
 

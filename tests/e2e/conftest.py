@@ -99,15 +99,22 @@ def lab(worker_id: str) -> Iterator[Lab]:
         yield made
 
 
-@pytest.fixture(scope="module")
-def old_release() -> Iterator[Path]:
-    """Yield the sources of 0.7.0 in a virtual environment, so that the programs which its speaker starts are old too."""
+@contextmanager
+def release_at(commit: str) -> Iterator[Path]:
+    """Yield the sources of a release in a virtual environment, so that the programs which its speaker starts are old too."""
     with tempfile.TemporaryDirectory() as name:
-        folder = unpack_released(Path(name), "96110a78")
+        folder = unpack_released(Path(name), commit)
         folder.chmod(0o755)  # The bgp container runs as nobody.
         venv.create(folder, symlinks=True)
         (packages,) = folder.glob("lib/*/site-packages")
         (packages / "release.pth").write_text(f"{folder}\n{sysconfig.get_path('purelib')}\n")
+        yield folder
+
+
+@pytest.fixture(scope="module")
+def old_release() -> Iterator[Path]:
+    """Yield the sources of 0.7.0."""
+    with release_at("96110a78") as folder:
         yield folder
 
 

@@ -1,10 +1,13 @@
-"""Everyday work halfway through an upgrade from 0.7.0. Its speakers still lose connections, so only owners and routes count."""
+"""Halfway through an upgrade: everyday work beside 0.7.0, and a flapping link beside 0.9.0. Only owners and routes count."""
 
 from __future__ import annotations
 
+import asyncio
+import json
 import subprocess
 import tempfile
 import threading
+import time
 from collections import Counter
 from collections.abc import Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -14,14 +17,21 @@ from pathlib import Path
 
 import pytest
 
-from lab.clients.kubectl import MANIFESTS, documents
+from lab.cluster.base_handle import Handle
+from lab.cluster.testbed import apply_manifests
+from lab.faults.model import LinkDown
 from lab.network import netns
 from lab.network.topology import CLIENT
-from tests.e2e.conftest import ROOT, Lab, running_lab
+from lab.observation import daemons
+from lab.scenarios.stage import SYSTEM, Stage
+from lab.waiting import TIMEOUT_S, until
+from speaker.decide.election import elect
+from tests.e2e.conftest import ROOT, Lab, release_at, running_lab
 from tests.e2e.everyday import events
 from tests.e2e.everyday.oracle import Event
 from tests.e2e.everyday.setups import BGP, LAYER2, Setup
 from tests.e2e.everyday.site import OTHER, VICTIM, Site
+from tests.e2e.owners import answering, until_healthy
 from tests.e2e.wire import questions
 from tests.marks import long
 
@@ -33,6 +43,9 @@ pytestmark = [
 
 HANDOVER_ROUNDS = 2
 """In a handover both nodes answer, for less than a second. A round of ARP requests for all IPs takes 0.8 s."""
+FLAPS = 3
+AGREEMENT_S = 5
+"""How long speakers that see each other may disagree while news spreads. A hold-down lasts three times as long."""
 
 
 class MixedSite(Site):
@@ -47,21 +60,24 @@ def lab() -> Iterator[Lab]:
         yield made
 
 
-def install(lab: Lab, old_release: Path) -> None:
-    """Install this checkout, with the old release's speakers on all nodes but one."""
+def install(lab: Lab, old_release: Path, old_nodes: Collection[str], *components: str) -> None:
+    """Install this checkout, with the old release's speakers on some nodes."""
     script = f"""
 import os, sys
 python, sources = sys.executable, "{ROOT}"
-if os.environ["HOSTNAME"] != "{VICTIM}":
+if os.environ["HOSTNAME"] in {list(old_nodes)}:
     python, sources = "{old_release}/bin/python", "{old_release}"
 os.chdir(sources)
 os.execv(python, [python, "-IS", "cli/entry.py", *sys.argv[1:]])
 """
-    manifests = list(documents(MANIFESTS))
-    (speakers,) = (document for document in manifests if document["kind"] == "DaemonSet")
-    for container in speakers["spec"]["template"]["spec"]["containers"]:
-        container["command"] = ["python3", "-c", script]
-    lab.user.apply_documents(manifests)
+    apply_manifests(lab.handle, *components)
+    containers = [{"name": name, "command": ["python3", "-c", script]} for name in ("speaker", "bgp")]
+    patch = {"spec": {"template": {"spec": {"containers": containers}}}}
+    lab.user.run("patch", "daemonset/speaker", f"--namespace={SYSTEM}", f"--patch={json.dumps(patch)}")
+
+
+def runs_release(lab: Handle, node: str, release: Path) -> bool:
+    return str(release) in Path(f"/proc/{lab.speakers()[node]}/cmdline").read_text(encoding="utf-8")
 
 
 @contextmanager
@@ -109,10 +125,10 @@ def watch_routes(site: Site, findings: list[str], excused: Collection[Setup] = (
 
 
 def test_no_ip_has_two_owners_or_loses_its_last_route(lab: Lab, old_release: Path) -> None:
-    install(lab, old_release)
+    install(lab, old_release, set(lab.handle.nodes) - {VICTIM})
     site = MixedSite(lab.paths, (LAYER2, BGP), recommended=False)
     site.build()
-    assert str(old_release) in Path(f"/proc/{site.speakers()[OTHER]}/cmdline").read_text(encoding="utf-8")
+    assert runs_release(site, OTHER, old_release)
     findings: list[str] = []
     # The exception "No common node". When that node is back, old speakers withdraw without waiting for its route.
     without_common_node = [setup for setup in site.ips if setup.is_shared and setup.needs_one_node]
@@ -124,3 +140,84 @@ def test_no_ip_has_two_owners_or_loses_its_last_route(lab: Lab, old_release: Pat
             events.drain(site, OTHER)
             events.drain(site)
     assert findings == []
+
+
+@pytest.fixture(scope="module")
+def previous_release() -> Iterator[Path]:
+    with release_at("61f6d43a") as folder:
+        yield folder
+
+
+async def expose_each_ranking(stage: Stage) -> dict[str, str]:
+    """Create a Service for each order of the nodes, so that any disagreement shows. Return the usual owner of each IP."""
+    candidates = list(stage.topology.network)[100:200]
+    await stage.add_layer2_pool("default", addresses=[f"{candidates[0]}-{candidates[-1]}"])
+    await stage.add_web_servers()
+    ips = {tuple(elect(ip, stage.nodes, {})): str(ip) for ip in candidates}
+    for ranking, ip in ips.items():
+        await stage.create_service("-".join(ranking), {"metallb.io/loadBalancerIPs": ip})
+    return {ip: ranking[0] for ranking, ip in ips.items()}
+
+
+async def flap(stage: Stage, node: str) -> None:
+    """Cut a node's link several times, each time until the others have declared it dead."""
+
+    async def members_by_node() -> dict[str, set[str]]:
+        members = {}
+        for status in await daemons.statuses(stage.paths):
+            if status["component"] == "speaker":
+                known = status["gossip"]["members"]
+                members[status["node"]] = {member["name"] for member in known if member["state"] in {"alive", "suspect"}}
+        return members
+
+    async def is_dead() -> bool:
+        members = await members_by_node()
+        return all(node not in members[other] for other in stage.nodes if other != node)
+
+    async def is_back() -> bool:
+        return await members_by_node() == {name: set(stage.nodes) for name in stage.nodes}
+
+    for _ in range(FLAPS):
+        await asyncio.sleep(2)
+        stage.inject(LinkDown(node))
+        await until(is_dead, f"the death of {node}", retry=KeyError)
+        stage.heal()
+        await until(is_back, f"the return of {node}")
+
+
+def watch_return(stage: Stage, homes: dict[str, str]) -> float:
+    """Check that each IP has one owner until all stay at home. Return after how many seconds they were there."""
+    began_at = time.monotonic()
+    away_at = began_at
+    agreed_at = dict.fromkeys(homes, began_at)
+    with ThreadPoolExecutor(len(homes)) as threads:
+        while (now := time.monotonic()) < away_at + AGREEMENT_S:
+            answers = threads.map(lambda ip: answering(stage, ip), homes)
+            for ip, owners in zip(homes, answers, strict=True):
+                if len(owners) == 1:
+                    agreed_at[ip] = now
+                if owners != {homes[ip]}:
+                    away_at = now
+                assert now - agreed_at[ip] < AGREEMENT_S, f"{ip} has the owners {sorted(owners)}"
+            assert now - began_at < TIMEOUT_S, "the IPs do not return"
+    return away_at - began_at
+
+
+@pytest.mark.parametrize("components", [(), ("recommended",)], ids=["default", "recommended"])
+async def test_old_and_new_speakers_agree_on_owners_after_a_link_flaps(
+    previous_release: Path, lab: Lab, components: tuple[str, ...]
+) -> None:
+    install(lab, previous_release, [OTHER], *components)
+    async with Stage.opened(lab.paths) as stage:
+        await stage.until_speakers_ready()
+        assert [node for node in stage.nodes if runs_release(stage, node, previous_release)] == [OTHER]
+        homes = await expose_each_ranking(stage)
+        await until_healthy(stage)
+        await until(lambda: all(answering(stage, ip) == {home} for ip, home in homes.items()), "the usual owners")
+
+        await flap(stage, VICTIM)
+        held_down_s = watch_return(stage, homes)
+        assert held_down_s > AGREEMENT_S, "the node did not rank last, so there was nothing to disagree about"
+
+        await flap(stage, OTHER)
+        watch_return(stage, homes)

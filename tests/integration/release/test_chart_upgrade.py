@@ -24,6 +24,7 @@ RELEASED = {
     "0.6": "6623d3ac",
     "0.7": "96110a78",
     "0.8": "2098e9de",
+    "0.9": "61f6d43a",
 }
 DOUBTFUL = (
     "speaker.wanConfig=true",
