@@ -6,7 +6,8 @@ import asyncio
 import re
 from typing import Final, NamedTuple
 
-BODY_MAX: Final = 1 << 17
+BODY_MAX: Final = 1 << 19
+"""The metrics of a kube-proxy that has just started take about 100 KB."""
 
 
 class Response(NamedTuple):

@@ -1,39 +1,70 @@
-"""Keeps a node that has just booted from taking IPs until it is known to forward. Pure.
+"""Keeps a node whose Service proxy has just started from taking IPs until it is known to forward. Pure.
 
-Its Service proxy may start well after the speaker, and need not have a health port: Cilium's is off by default. So the node publishes
+A health port cannot tell: kube-proxy is healthy before it has rules, and Cilium's port is off by default. So the node publishes
 KubeProxyStarting itself, which speakers of all releases rank alike. It still announces an IP that no healthier node can.
+
+| state    | meaning                            | next state                                            |
+|----------|------------------------------------|-------------------------------------------------------|
+| watching | no recent sign of missing rules    | waiting at a sign                                     |
+| waiting  | the fault is published             | watching, STARTUP_S after the last sign               |
+| over     | for as long as this speaker runs   |                                                       |
+
+There are three signs: the host has just booted, the health port opens, and kube-proxy's metrics lack a sync. Only the first needs the
+uptime, which says nothing about a node in a container, or one that joins long after its boot.
+
+It is over when the metrics show a sync, when probes pass, and LATE_STARTUP_S after the speaker's start. A proxy without metrics is
+also trusted if it was healthy from the start. Otherwise every restart of a speaker soon after a boot would move the node's IPs.
 """
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
 from speaker.decide.health import Check, Fault, parse_network
 from speaker.decide.world import World
-from speaker.health.kube_proxy import LATE_STARTUP_S, STARTUP_S
+from speaker.health.kube_proxy import LATE_STARTUP_S, STARTUP_S, FirstSync
 
 STARTING: Final = Fault(Check.KUBE_PROXY_STARTING)
 
 
 class BootWait:
-    """A state machine: failing() must be called again at wake_at(). `uptime_s` is the host's when the speaker starts.
-
-    The wait ends after STARTUP_S at the latest. By then, probes that can tell have reported the node as NotForwarding.
-    """
+    """A state machine: failing() must be called again at wake_at(). `uptime_s` is the host's when the speaker starts."""
 
     def __init__(self, now: float, uptime_s: float) -> None:
-        has_just_booted = uptime_s < LATE_STARTUP_S
-        self._ends_at = now + STARTUP_S if has_just_booted else None
+        self._over_at = now + LATE_STARTUP_S
+        self._waits_until: float | None = None
+        self._first_sync: FirstSync | None = None
+        """The last result of asking the proxy."""
         self._unproven: set[int] | None = None
         """The IP versions in which no probe has passed; None until the Services are known."""
+        has_just_booted = uptime_s < LATE_STARTUP_S
+        if has_just_booted:
+            self._wait(now)
 
     def follow(self, world: World) -> None:
         """Take note of the first snapshot. Without another node or a Service, there is no working IP to take."""
-        if self._ends_at is None or self._unproven is not None:
+        if self._unproven is not None:
             return
         self._unproven = {address.version for service in world.services.values() for address in service.addresses}
         if not self._unproven or len(world.cluster.nodes) == 1:
-            self.end()
+            self._end()
+
+    def proxy_polled(self, first_sync: FirstSync, now: float) -> None:
+        """Record what the proxy says about its start."""
+        if self.is_over(now):
+            return
+        before = self._first_sync
+        self._first_sync = first_sync
+        match first_sync:
+            case FirstSync.DONE:
+                self._end()
+            case FirstSync.PENDING:
+                self._wait(now)
+            case FirstSync.UNKNOWN if before is FirstSync.NOT_STARTED:
+                self._wait(now)
+            case FirstSync.UNKNOWN if before is None or self._waits_until is None:
+                self._end()
 
     def probe_passed(self, fault: Fault) -> None:
         """Record that another node's probe has disproved a fault. A proxy programs each IP family separately."""
@@ -41,18 +72,26 @@ class BootWait:
             return
         self._unproven.discard(parse_network(fault.network).version)
         if not self._unproven:
-            self.end()
+            self._end()
 
-    def end(self) -> None:
-        """Wait no longer."""
-        self._ends_at = None
+    def is_over(self, now: float) -> bool:
+        """Return whether the proxy need no longer be asked about its start."""
+        return now >= self._over_at
 
     def failing(self, now: float) -> list[Fault]:
         """Return the faults to publish."""
-        if self._ends_at is not None and now >= self._ends_at:
-            self.end()
-        return [] if self._ends_at is None else [STARTING]
+        if self._waits_until is not None and now >= self._waits_until:
+            self._waits_until = None
+        return [] if self._waits_until is None else [STARTING]
 
     def wake_at(self) -> float | None:
-        """Return when the wait ends; None if it is over."""
-        return self._ends_at
+        """Return when the wait ends; None if the node is not waiting."""
+        return self._waits_until
+
+    def _wait(self, now: float) -> None:
+        """After STARTUP_S, failed probes keep the IPs of the node's subnets away. They give no verdict on a new routed path."""
+        self._waits_until = min(now + STARTUP_S, self._over_at)
+
+    def _end(self) -> None:
+        self._over_at = -inf
+        self._waits_until = None

@@ -142,22 +142,29 @@ class HealthChecker:
             began = self._loop.time()
             was_failing = self._proxy.failing
             result = await self._proxy_client.get_healthz()
+            await self._check_first_sync(result)
             elsewhere = any(other.proxy is KubeProxyState.SYNCED for other in self._exchange.others())
             self._proxy.polled(result, self._loop.time(), endpoints=self._observer.endpoint_changes, works_elsewhere=elsewhere)
             for listener in self.proxy_listeners:
                 listener(result, self._proxy.state is KubeProxyState.STARTING)
             self._exchange.update(proxy=self._proxy.state)
-            ends_boot = self._proxy.state is KubeProxyState.SYNCED and self._boot.wake_at() is not None
-            if ends_boot:
-                self._boot.end()
-            if ends_boot or self._proxy.failing != was_failing:
+            if self._proxy.failing != was_failing:
                 self._publish()
             self.proxy_known.set()
             await asyncio.sleep(began + self._proxy.interval_s - self._loop.time())
             for _ in range(QUIET_INTERVALS):
-                if not self._proxy.is_current(self._observer.endpoint_changes) or self._other_proxy_fails():
+                is_current = self._proxy.is_current(self._observer.endpoint_changes)
+                if not is_current or self._other_proxy_fails() or not self._boot.is_over(self._loop.time()):
                     break
                 await asyncio.sleep(self._proxy.interval_s)
+
+    async def _check_first_sync(self, health: Result) -> None:
+        if self._boot.is_over(self._loop.time()):
+            return
+        first_sync = await self._proxy_client.get_first_sync(health)
+        if first_sync is not None:
+            self._boot.proxy_polled(first_sync, self._loop.time())
+            self._publish()
 
     def _other_proxy_fails(self) -> bool:
         return any(other.proxy is not KubeProxyState.SYNCED for other in self._exchange.others())

@@ -1,7 +1,8 @@
-"""Evaluates kube-proxy's /healthz responses. Its rules keep working while it restarts, so a restart is not a fault."""
+"""Evaluates kube-proxy's /healthz and metrics. Its rules keep working while it restarts, so a restart is not a fault."""
 
 from __future__ import annotations
 
+import re
 from enum import Enum, auto
 from typing import Any, Final
 
@@ -13,27 +14,40 @@ STARTUP_S: Final = 30.0
 """How long after the speaker's start a closed port may mean that the node is booting."""
 LATE_STARTUP_S: Final = 300.0
 """The same if kube-proxy answers on other nodes. A new node may still be pulling its image."""
-OTHER_FAMILY_S: Final = 3.0
-"""A starting kube-proxy is healthy once one IP family has its rules, and does not say whether it runs another."""
 DOWN_S: Final = 60.0
 """How long kube-proxy may be unhealthy, as in a restart, before that is a fault."""
 STUCK_POLLS: Final = 3
 """How many results in a row must be TIMEOUT or STALE before kube-proxy counts as hung."""
+_SYNC_METRICS: Final = b"\nkubeproxy_sync_proxy_rules_"
+_LAST_SYNC: Final = re.compile(_SYNC_METRICS + rb"last_timestamp_seconds(\S*) [1-9]")
+"""Captures the labels of a time that is set. Before a sync it is 0, or missing."""
 
 
 class Result(Enum):
-    """The result of one request."""
+    """The result of one request for /healthz."""
 
     SYNCED = auto()
+    """No update is overdue. That is also so before the first sync: see FirstSync."""
     BOTH_SYNCED = auto()
     """The response lists both IP families, as it can since Kubernetes 1.33."""
     NOT_SYNCED = auto()
+    """kube-proxy has not even started its sync loop."""
     STALE = auto()
     """kube-proxy itself says that its rules are out of date."""
     REFUSED = auto()
     TIMEOUT = auto()
     """The connection was accepted, and then nothing came."""
     FILTERED = auto()
+
+
+class FirstSync(Enum):
+    """Whether the proxy has written its rules since it started."""
+
+    NOT_STARTED = auto()
+    PENDING = auto()
+    DONE = auto()
+    UNKNOWN = auto()
+    """It runs, and has no metrics that tell."""
 
 
 class _Body(msgspec.Struct, rename="camel"):
@@ -59,6 +73,17 @@ def parse(status: int, content: bytes) -> Result:
     return Result.BOTH_SYNCED if has_both_families else Result.SYNCED
 
 
+def parse_metrics(content: bytes, health: Result) -> FirstSync:
+    """Classify kube-proxy's metrics. `health` tells how many IP families it runs."""
+    if _SYNC_METRICS not in content:
+        return FirstSync.UNKNOWN
+    synced_families = _LAST_SYNC.findall(content)
+    if synced_families == [b""]:  # Older releases have one time for both IP families, which the first of them sets.
+        return FirstSync.UNKNOWN
+    families = 2 if health is Result.BOTH_SYNCED else 1
+    return FirstSync.DONE if len(synced_families) >= families else FirstSync.PENDING
+
+
 class ProxyCheck:
     """`state` is published undamped; `failing` is a fault. A port that never answered is not: there may be no kube-proxy."""
 
@@ -70,8 +95,6 @@ class ProxyCheck:
         self._has_synced = False
         self._good_at = now
         """When kube-proxy was last synced, or no worse than on the other nodes; at first, when the speaker started."""
-        self._starting_until = now
-        """Until then, a kube-proxy that has just started may still lack the rules of its second IP family."""
         self._endpoints = 0
         """The count of endpoint changes at `_good_at`."""
         self._stuck_polls = 0
@@ -79,7 +102,6 @@ class ProxyCheck:
     def polled(self, result: Result, now: float, *, endpoints: int, works_elsewhere: bool) -> None:
         """Record a result. `endpoints` counts endpoint changes: a hung kube-proxy does harm only after one."""
         if result is Result.BOTH_SYNCED:
-            self._starting_until = now  # No further IP family can follow.
             result = Result.SYNCED
         synced = result is Result.SYNCED
         stuck = result in {Result.TIMEOUT, Result.STALE}
@@ -96,9 +118,6 @@ class ProxyCheck:
             self.seen = False  # It was only slow to start.
         if not self.seen:
             self._await_start(result, now, works_elsewhere=works_elsewhere)
-            return
-        may_lack_a_family = now < self._starting_until
-        if may_lack_a_family and works_elsewhere:
             return
 
         self.state = KubeProxyState.SYNCED if synced else KubeProxyState.UNKNOWN
@@ -126,10 +145,9 @@ class ProxyCheck:
     def _await_start(self, result: Result, now: float, *, works_elsewhere: bool) -> None:
         """Tell a kube-proxy that is starting from a node that has none."""
         startup_s = LATE_STARTUP_S if works_elsewhere else STARTUP_S
-        may_yet_listen = result is Result.REFUSED and now - self._good_at < startup_s
-        if result is Result.NOT_SYNCED or may_yet_listen:
+        may_be_starting = result in {Result.REFUSED, Result.NOT_SYNCED}
+        if may_be_starting and now - self._good_at < startup_s:
             self.state = KubeProxyState.STARTING
-            self._starting_until = now + self.interval_s + OTHER_FAMILY_S
         else:
             self.state = KubeProxyState.UNKNOWN
 

@@ -13,9 +13,10 @@ from metallb_kernel import local_http
 from metallb_kernel.local_http import Response
 from metallb_kernel.timer import timeout_without_stalls
 from speaker.health import kube_proxy
-from speaker.health.kube_proxy import Result
+from speaker.health.kube_proxy import FirstSync, Result
 
 HEALTHZ_PORT: Final = 10256
+METRICS_PORT: Final = 10249
 HEALTHZ_TIMEOUT_S: Final = 2.0
 
 HttpGet: TypeAlias = Callable[[str, int, str], Awaitable[Response | Result]]
@@ -54,6 +55,17 @@ class ProxyClient:
         if isinstance(response, Result):
             return response
         return kube_proxy.parse(*response)
+
+    async def get_first_sync(self, health: Result) -> FirstSync | None:
+        """Return how far the proxy has started, given the result of get_healthz(); None if it hangs or cannot be reached."""
+        if health in {Result.REFUSED, Result.NOT_SYNCED}:
+            return FirstSync.NOT_STARTED
+        if health in {Result.TIMEOUT, Result.FILTERED}:
+            return None
+        response = await self._get_locally(METRICS_PORT, "/metrics")
+        if isinstance(response, Result):
+            return FirstSync.UNKNOWN
+        return kube_proxy.parse_metrics(response.body, health)
 
     async def get_service_health(self, address: IPAddress, port: int) -> Response | Result:
         """Return the response on a Service's healthCheckNodePort, at one of the node's addresses."""

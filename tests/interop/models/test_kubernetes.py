@@ -17,7 +17,7 @@ from kube.resources import DAEMON_SETS, ENDPOINT_SLICES, NODES, PODS, SERVICES, 
 from lab.network.setns import inside
 from lab.waiting import until
 from metallb_kernel.netfilter.flows import Flow
-from speaker.health.kube_proxy import Result
+from speaker.health.kube_proxy import FirstSync, Result
 from speaker.health.proxy_client import ProxyClient
 from tests.api_servers import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, Server, client_of, rbac_in_force, running_server
 from tests.interop import peers
@@ -66,8 +66,9 @@ def on_node(script: str) -> str:
 # The first sync.
 
 
-async def answers_of(proxy: ProxyClient) -> Result:
-    return await proxy.get_healthz()
+async def answers_of(proxy: ProxyClient) -> tuple[Result, FirstSync | None]:
+    health = await proxy.get_healthz()
+    return health, await proxy.get_first_sync(health)
 
 
 @pytest.fixture(scope="module")
@@ -107,9 +108,12 @@ def act_as_proxy(kubeconfig: Path) -> None:
 async def test_kube_proxy_is_healthy_before_it_has_rules(mode, modeled_answers, tmp_path):
     before_sync, after_sync = modeled_answers
 
-    async def answers(expected) -> bool:
+    def ask_on_node():
         with inside(US):
-            assert await answers_of(ProxyClient()) == expected
+            return asyncio.run(answers_of(ProxyClient()))
+
+    async def answers(expected) -> bool:
+        assert await asyncio.to_thread(ask_on_node) == expected
         return True
 
     def has_rules() -> bool:

@@ -10,7 +10,7 @@ from typing import Final
 from config.model import IPAddress
 from metallb_kernel.local_http import Response
 from speaker.health.kube_proxy import Result
-from speaker.health.proxy_client import HEALTHZ_PORT, HEALTHZ_TIMEOUT_S
+from speaker.health.proxy_client import HEALTHZ_PORT, HEALTHZ_TIMEOUT_S, METRICS_PORT
 from tests.simulation.cluster.api import ApiServer
 from tests.simulation.cluster.control_plane import ControlPlane, ServiceView
 from tests.simulation.cluster.node import Node
@@ -24,6 +24,13 @@ FIRST_BACKOFF_S: Final = 0.8
 MAX_BACKOFF_S: Final = 30.0
 """Of client-go's watches. Each wait is twice the one before, and jitter makes it up to twice as long again."""
 HEALTHY: Final = b'{"lastUpdated":"2026-01-01T00:00:00Z","nodeEligible":true,"healthy":true,"status":{"IPv4":{},"IPv6":{}}}'
+METRICS: Final = b"""
+kubeproxy_sync_proxy_rules_service_changes_pending 0
+"""
+METRICS_OF_SYNC: Final = b"""
+kubeproxy_sync_proxy_rules_last_timestamp_seconds{ip_family="IPv4"} 1.7672256e+09
+kubeproxy_sync_proxy_rules_last_timestamp_seconds{ip_family="IPv6"} 1.7672256e+09
+"""
 
 
 class KubeProxy:
@@ -40,13 +47,13 @@ class KubeProxy:
         self.synced = False
         self.first_sync_s = 0.0
         """How much longer it is healthy without rules. Set it right after the boot."""
+        self.own_ports = [HEALTHZ_PORT, METRICS_PORT] if health_port else []
         self.is_watching = True
         self.process = node.start_process("kube-proxy")
         self._world = world
         self._api = api
         self._control_plane = control_plane
         self._node = node
-        self._has_health_port = health_port
         self._has_started = False
         self._local_endpoints: dict[int, int] = {}
         """By healthCheckNodePort."""
@@ -56,15 +63,17 @@ class KubeProxy:
         """Answer a speaker's request. The kernel accepts the connection also while the process is stopped."""
         await asyncio.sleep(RESPONSE_S)
         health_check = self._node.quirks.health_check
-        if health_check is not None and port != HEALTHZ_PORT:
+        if health_check is not None and port not in {HEALTHZ_PORT, METRICS_PORT}:
             return health_check(ip_address(host))
-        is_open = port in self._local_endpoints or (port == HEALTHZ_PORT and self._has_health_port)
+        is_open = port in self._local_endpoints or port in self.own_ports
         if not self._has_started or not is_open:
             return Result.REFUSED
         if self.process.closed and not await self._world.until(lambda: not self.process.closed, HEALTHZ_TIMEOUT_S):
             return Result.TIMEOUT
         if port == HEALTHZ_PORT:
             return Response(200, HEALTHY)
+        if port == METRICS_PORT:
+            return Response(200, METRICS + METRICS_OF_SYNC if self.synced else METRICS)
         endpoints = self._local_endpoints.get(port, 0)
         return Response(200 if endpoints else 503, b'{"localEndpoints": %d}' % endpoints)
 

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from speaker.decide.health import Check, Fault
 from speaker.health.boot import STARTING, BootWait
-from speaker.health.kube_proxy import LATE_STARTUP_S, STARTUP_S
+from speaker.health.kube_proxy import LATE_STARTUP_S, STARTUP_S, FirstSync, Result, parse_metrics
 from tests.builders_speaker import a_service, a_world
 
 DUAL_STACK = replace(a_service(), addresses=(ip_address("192.0.2.100"), ip_address("2001:db8::100")))
@@ -47,3 +47,50 @@ def test_the_wait_ends_without_any_probe():
 )
 def test_no_wait(world, uptime_s):
     assert started(world, uptime_s).failing(0) == []
+
+
+@pytest.mark.parametrize("uptime_s", [20, 86400])
+@pytest.mark.parametrize(
+    ("first", "from_10_s_on", "ends_at"),
+    [
+        (FirstSync.DONE, FirstSync.PENDING, 0),
+        (FirstSync.UNKNOWN, FirstSync.PENDING, 0),
+        (FirstSync.PENDING, FirstSync.DONE, 10),
+        (FirstSync.PENDING, FirstSync.PENDING, LATE_STARTUP_S),
+        (FirstSync.PENDING, FirstSync.UNKNOWN, 9 + STARTUP_S),
+        (FirstSync.NOT_STARTED, FirstSync.UNKNOWN, 10 + STARTUP_S),
+    ],
+)
+def test_the_proxy_decides_when_the_wait_ends_whatever_the_uptime(uptime_s, first, from_10_s_on, ends_at):
+    wait = started(a_world("a b", DUAL_STACK), uptime_s)
+    waited_until = 0
+    for now in range(400):
+        wait.proxy_polled(first if now < 10 else from_10_s_on, now)
+        if wait.failing(now):
+            waited_until = now + 1
+    assert waited_until == ends_at
+
+
+def test_passing_probes_overrule_the_metrics():
+    wait = started(a_world("a b", DUAL_STACK))
+    wait.probe_passed(IPV4)
+    wait.probe_passed(IPV6)
+    wait.proxy_polled(FirstSync.PENDING, 1)
+    assert wait.failing(1) == []
+
+
+@pytest.mark.parametrize(
+    ("samples", "health", "expected"),
+    [
+        (['{ip_family="IPv4"} 1.7e+09', '{ip_family="IPv6"} 1.7e+09'], Result.BOTH_SYNCED, FirstSync.DONE),
+        (['{ip_family="IPv6"} 1.7e+09'], Result.BOTH_SYNCED, FirstSync.PENDING),
+        (['{ip_family="IPv4"} 1.7e+09'], Result.SYNCED, FirstSync.DONE),
+        ([" 0"], Result.SYNCED, FirstSync.PENDING),
+        ([" 1.7e+09"], Result.SYNCED, FirstSync.UNKNOWN),
+        pytest.param([], Result.SYNCED, FirstSync.UNKNOWN, id="another program"),
+    ],
+)
+def test_the_metrics_must_show_a_sync_of_each_ip_family(samples, health, expected):
+    lines = [f"kubeproxy_sync_proxy_rules_last_timestamp_seconds{sample}" for sample in samples]
+    content = "\n".join(["go_threads 9", *lines])
+    assert parse_metrics(content.encode(), health) is expected

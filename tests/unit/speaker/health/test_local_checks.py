@@ -166,14 +166,7 @@ def test_a_restart_or_the_absence_of_kube_proxy_is_no_fault():
     assert polled([Result.REFUSED] * 100) == (KubeProxyState.STARTING, False), "the other nodes have one, so it is late"
     assert polled([Result.REFUSED] * 400) == (KubeProxyState.UNKNOWN, False)
     assert polled([Result.NOT_SYNCED] * 100) == (KubeProxyState.STARTING, False)
-
-
-def test_a_booting_kube_proxy_gets_time_for_its_second_ip_family():
-    assert polled([Result.NOT_SYNCED, Result.SYNCED]) == (KubeProxyState.STARTING, False)
-    assert polled([Result.NOT_SYNCED, *[Result.SYNCED] * 4]) == (KubeProxyState.SYNCED, False)
-    assert polled([Result.NOT_SYNCED, Result.SYNCED], elsewhere=False) == (KubeProxyState.SYNCED, False)
-    assert polled([Result.NOT_SYNCED, Result.BOTH_SYNCED]) == (KubeProxyState.SYNCED, False)
-    assert polled([Result.SYNCED]) == (KubeProxyState.SYNCED, False)
+    assert polled([Result.NOT_SYNCED] * 400) == (KubeProxyState.UNKNOWN, False)
 
 
 def test_a_hung_kube_proxy_is_a_fault_once_endpoints_change_unless_all_hang():
