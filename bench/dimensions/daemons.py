@@ -33,10 +33,12 @@ from speaker import run, settings
 from speaker.decide.evidence import Evidence, subnet_id
 from speaker.decide.failover_scope import Scope
 from speaker.decide.health import NodeHealth, Rules, Steers
+from speaker.decide.peer_table import Event
 from speaker.decide.world import Speakers
 from speaker.failover import marker
 from speaker.failover.host_watch import HostWatch
 from speaker.failover.selection import Selection
+from speaker.gossip import member_events
 from speaker.inputs import cache_transform, stores
 from speaker.steering.probe.results import Results
 from telemetry.log import get_logger
@@ -159,7 +161,7 @@ class Speaker(Daemon):
 
     def _tell_hosts(self, event: effects.MemberEvent) -> None:
         now = asyncio.get_running_loop().time()
-        self._hosts.view.handle(event, now)
+        member_events.record(event, self._hosts.peers, now)
         self._hosts.handle(event, now)
 
     def lose_node(self) -> None:
@@ -168,7 +170,7 @@ class Speaker(Daemon):
         health = _health(SURVIVORS, steers=self._recommended)
         self.speakers = replace(self.speakers, members=frozenset(SURVIVORS), health=health, died={VICTIM: now})
         self._tell_hosts(effects.Left(_member(VICTIM), effects.Cause.FAILED, ME))
-        self._hosts.silent_since[VICTIM] = now
+        self._hosts.peers.handle(VICTIM, Event.PROBE_UNANSWERED, now)
         self.dirty.set()
 
     async def choose_pods(self, slices: Sequence[EndpointSlice]) -> None:

@@ -22,7 +22,7 @@ from memberlist.config import PORT
 from memberlist.keyring import metallb_keyring
 from speaker.decide.health import Rules, Steers
 from speaker.failover.host_watch import CHECKERS, Findings, HostState
-from speaker.gossip import peers
+from speaker.gossip import speaker_info
 from speaker.health import report
 
 LAN: Final = IPv4Network("198.18.192.0/18")
@@ -143,7 +143,7 @@ class Crowd:
                     for one in self._members.values()
                     if one.node not in self._off
                 )
-                info = peers.encode(name_of(0), (), announcing=True) if self._profile else b""
+                info = speaker_info.encode(name_of(0), (), announcing=True) if self._profile else b""
                 self._table = streams.encode(messages.PushPull(tuple(rows), user_state=info))
             writer.write(streams.frame(self._table, self._envelope, _NONCES, self._key))
             await writer.drain()

@@ -14,6 +14,7 @@ from config.model import NodeName
 from config.networks import Network
 from speaker.decide import election, penalties
 from speaker.decide.health import Stopping, agreed_rules
+from speaker.decide.peer_table import Phase, phase, session_facts
 from speaker.decide.plan import NAMED_MAX, Decision
 from speaker.decide.world import Cluster, Service, TrafficPolicy
 
@@ -43,7 +44,7 @@ def compare(before: Cluster, after: Cluster, me: NodeName) -> NodeChanges:
     demoted = penalties.demoted(before) | penalties.demoted(after)
     touched.update(name for name in demoted if before.health.get(name) != after.health.get(name))
     touched.update(name for name, _ in _away(before) ^ _away(after))
-    touched.update(name for name, *_ in _sessions(before) ^ _sessions(after))
+    touched.update(name for name, _ in _sessions(before) ^ _sessions(after))
     touched.update(before.may_advertise ^ after.may_advertise)
     outside_before = penalties.partial_subnets(before)
     outside_after = penalties.partial_subnets(after)
@@ -91,14 +92,14 @@ def _lacking(node: NodeName, outside: Mapping[Network, frozenset[NodeName]]) -> 
 
 
 def _away(cluster: Cluster) -> set[tuple[NodeName, Stopping]]:
-    return {(node, health.stopping) for node, health in cluster.health.items() if health.is_away}
+    return {(node, health.stopping) for node, health in cluster.health.items() if phase(health) is Phase.AWAY}
 
 
-def _sessions(cluster: Cluster) -> set[tuple[NodeName, bool, tuple[int, ...], bool]]:
+def _sessions(cluster: Cluster) -> set[tuple[NodeName, object]]:
     """Return all that tells which routers have the routes of each node."""
     if not cluster.config.bgp_advertisements:
         return set()
-    return {(node, health.bgp, health.peers_down, health.is_restarting) for node, health in cluster.health.items()}
+    return {(node, session_facts(health)) for node, health in cluster.health.items()}
 
 
 def _without(outside: Mapping[Network, frozenset[NodeName]], nodes: set[NodeName]) -> Mapping[Network, frozenset[NodeName]]:

@@ -170,6 +170,8 @@ class NodeHealth(msgspec.Struct, frozen=True):
 
     `stand_in` is the node that answers ARP and NDP for it while its speaker restarts. `peers_down` has the peer_id() of each
     BGPPeer that selects the node and has no established session. `rules` are the newest election rules that its speaker knows.
+
+    For what the fields about a restart mean together, ask phase() and routes() in peer_table.py.
     """
 
     faults: tuple[Fault, ...] = ()
@@ -191,24 +193,6 @@ class NodeHealth(msgspec.Struct, frozen=True):
     """It stays in effect while a peer stands in."""
     reloads: bool = False
     """Whether `steers` is that of the previous speaker, whose rules the new one has yet to replace."""
-
-    @property
-    def has_outdated_rules(self) -> bool:
-        """Whether its forwarding rules may not follow a change: its speaker is leaving, away or still loading them."""
-        return self.is_away or self.reloads or self.steers is Steers.LOADING
-
-    @property
-    def is_away(self) -> bool:
-        """Whether the node has no speaker, or soon will have none, but keeps IPs."""
-        return self.stand_in is not None or self.stopping is not Stopping.NO
-
-    @property
-    def is_restarting(self) -> bool:
-        """Whether its speaker is stopping, away or starting, while the node is expected to go on forwarding."""
-        is_draining = any(fault.check is Check.NODE_DRAINING for fault in self.faults)
-        if is_draining or self.stopping is Stopping.MAY_SHUT_DOWN:
-            return False
-        return self.bgp_restarting or self.is_away or self.bgp_starting
 
     def faults_for(self, address: IPAddress, advertisements: Collection[str] = ()) -> list[Fault]:
         """Return the faults that affect an IP. One working L2Advertisement of those given is enough."""

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from enum import Enum, auto
 
-from config.model import IPAddress, NodeName, Peer
-from config.selectors import selects
+from config.model import IPAddress, NodeName
 from speaker.decide import election, memo
 from speaker.decide.health import Penalty
-from speaker.decide.world import Cluster, Service, TrafficPolicy, World
+from speaker.decide.peer_table import Routes, routes
+from speaker.decide.world import Service, TrafficPolicy, World
 
 
 class Via(Enum):
@@ -46,7 +46,7 @@ def obstacle(node: NodeName, ip: IPAddress, world: World, via: Via) -> Obstacle 
     if _has_lost_speaker(node, world, via):
         return Obstacle.NO_SPEAKER
     health = cluster.health.get(node)
-    if health is not None and via is Via.BGP and not routers_have_routes(node, cluster):
+    if health is not None and via is Via.BGP and routes(node, cluster) is Routes.NONE:
         return Obstacle.NO_ROUTES
     if health is not None and health.faults and _fails_health_check(node, ip, world, via):
         return Obstacle.UNHEALTHY
@@ -72,18 +72,6 @@ def _has_lost_speaker(node: NodeName, world: World, via: Via) -> bool:
     if world.join_wait:  # Until this speaker has joined, all others seem to be missing.
         return False
     return not (via is Via.BGP and node in world.cluster.may_advertise)
-
-
-def routers_have_routes(node: NodeName, cluster: Cluster) -> bool:
-    """Return whether a node that reports its health has an established session, or routes that outlast its speaker."""
-    return cluster.health[node].bgp or any(routes_are_retained(node, peer, cluster) for peer in cluster.config.all_peers)
-
-
-def routes_are_retained(node: NodeName, peer: Peer, cluster: Cluster) -> bool:
-    """Return whether a router keeps a node's routes while its speaker restarts."""
-    if not peer.graceful_restart or not cluster.health[node].is_restarting:
-        return False
-    return selects(peer.node_selectors, cluster.nodes[node].labels)
 
 
 def _fails_health_check(node: NodeName, ip: IPAddress, world: World, via: Via) -> bool:

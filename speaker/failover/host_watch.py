@@ -23,8 +23,8 @@ import msgspec
 from config.model import IPAddress, NodeName
 from memberlist import effects
 from memberlist.effects import Endpoint, Member, MemberEvent
+from speaker.decide.peer_table import Event, Host, PeerTable
 from speaker.decide.promises import FORWARD_TO_LOST_S, KUBERNETES_NOTICES_S
-from speaker.gossip.member_view import MemberView
 
 CHECKERS: Final = 3
 WITNESSES: Final = 12
@@ -55,6 +55,14 @@ class HostState(StrEnum):
     UNKNOWN = "unknown"  # Live members' hosts do not answer either.
 
 
+_EVENTS: Final = {
+    HostState.ALIVE: Event.PROBE_ANSWERED,
+    HostState.SILENT: Event.PROBE_UNANSWERED,
+    HostState.UNCONFIRMED: Event.PROBE_UNANSWERED,
+    HostState.UNKNOWN: Event.PROBE_INCONCLUSIVE,
+}
+
+
 class Findings(msgspec.Struct, frozen=True, tag_field="kind", tag="lb.metallb-py.io/host-findings/v1"):
     """What a checker has found. MetalLB and older releases ignore this message."""
 
@@ -81,12 +89,11 @@ Effect: TypeAlias = Probe | Send
 
 
 class Watch(msgspec.Struct, eq=False):
-    """What is known about a host, or about one `address` of it. `state` was last confirmed at `checked_at`."""
+    """The probing of a host, or of one `address` of it. `state` is the last finding, from `checked_at`."""
 
     member: Member
     waiting_since: float  # For a checker's word.
     address: IPAddress | None = None
-    lost_at: float = math.inf  # Infinite while the member is only suspected.
     ends_at: float = math.inf
     state: HostState | None = None
     checked_at: float = -math.inf
@@ -97,21 +104,14 @@ class Watch(msgspec.Struct, eq=False):
     probe_at: float = -math.inf
     told: HostState | None = None
 
-    @property
-    def lost(self) -> bool:
-        """Whether the member has left or was declared dead."""
-        return self.lost_at < math.inf
-
 
 class HostWatch:
-    """One speaker's view of the hosts. Call tick() after every input and at wake_at()."""
+    """Schedules the probes, and enters the findings into `peers`. Call tick() after every input and at wake_at()."""
 
-    def __init__(self, view: MemberView) -> None:
-        self.view = view
+    def __init__(self, peers: PeerTable) -> None:
+        self.peers = peers
         self.watches: dict[NodeName, Watch] = {}
-        """The members that are suspected or gone."""
         self.followed: list[Watch] = []
-        self.silent_since: dict[NodeName, float] = {}
         self._needed: Container[str | None] = ()
         self._order: list[NodeName] | None = None
         self._words: dict[NodeName, dict[NodeName, tuple[HostState, float]]] = {}
@@ -120,18 +120,9 @@ class HostWatch:
         self._wake_at = math.inf
 
     @property
-    def alone(self) -> bool:
-        """Whether all other hosts are silent, or all other members are missing and none of their hosts answers."""
-        if self.silent_since and self._all_others_silent():
-            return True
-        states = {watch.state for watch in self.watches.values()} - {None}
-        none_answers = bool(states) and HostState.ALIVE not in states
-        return none_answers and self.view.others.keys() <= self.watches.keys()
-
-    @property
     def repeat_s(self) -> int:
         """The interval at which unchanged findings are repeated; 0 for after every probe."""
-        return len(self.view.others) // TOLD_PER_SECOND
+        return len(self.peers.members) // TOLD_PER_SECOND
 
     @property
     def fresh_s(self) -> float:
@@ -141,30 +132,25 @@ class HostWatch:
     def responding(self) -> list[NodeName]:
         """Return the members that are not suspected, including this one, in order."""
         if self._order is None:
-            self._order = sorted(self.view.names - self.watches.keys())
+            self._order = sorted(self.peers.names - self.watches.keys())
         return self._order
 
     def controls(self) -> tuple[Member, ...]:
         """Return the two responding members after this one, which spreads control probes over the nodes."""
         order = self.responding()
-        rank = bisect_left(order, self.view.me)
+        rank = bisect_left(order, self.peers.me)
         steps = range(1, min(3, len(order)))
         successors = [order[(rank + step) % len(order)] for step in steps]
-        return tuple(self.view.others[name] for name in successors if name in self.view.others)
+        return tuple(self.peers.members[name] for name in successors if name in self.peers.members)
 
     def handle(self, event: MemberEvent, now: float) -> bool:
-        """Handle a memberlist event that `view` has seen; return whether it mattered."""
+        """Handle a memberlist event that `peers` has seen; return whether it mattered."""
         match event:
             case effects.Joined(member=member) | effects.Refuted(member=member):
-                self._heard(NodeName(member.name))
-                self._forget(NodeName(member.name))
+                self._forget(NodeName(member.name), now)
             case effects.Suspected(member=member) | effects.Left(member=member):
                 # Probing starts with the suspicion, so that the result is ready at the declaration.
-                watch = self.watches.setdefault(NodeName(member.name), Watch(member, now))
-                if isinstance(event, effects.Left):
-                    watch.lost_at = now
-                    watch.ends_at = now + LINGER_S
-                self._order = None
+                self._watch(member, now)
             case effects.MessageReceived(payload=payload):
                 return self._receive(payload, now)
             case _:
@@ -173,14 +159,20 @@ class HostWatch:
 
     def lost_earlier(self, member: Member, now: float) -> None:
         """Watch the host of a member that was lost before this speaker joined."""
-        watch = Watch(member, now, lost_at=now, ends_at=now + LINGER_S)
-        self.watches.setdefault(NodeName(member.name), watch)
+        self.peers.handle(NodeName(member.name), Event.NOT_FOUND, now)
+        self._watch(member, now)
+
+    def _watch(self, member: Member, now: float) -> None:
+        node = NodeName(member.name)
+        watch = self.watches.setdefault(node, Watch(member, now))
+        watch.ends_at = self.peers[node].gone_at + LINGER_S
+        self.peers.handle(node, Event.WATCH_BEGAN, now)
         self._order = None
 
     def keep(self, needed: Container[str | None], now: float) -> None:
         """Go on watching these hosts, however long they have been lost."""
         for node, watch in self.watches.items():
-            if watch.lost and node in self._needed:
+            if self.peers[node].is_gone and node in self._needed:
                 watch.ends_at = now + LINGER_S
         self._needed = needed
 
@@ -206,14 +198,14 @@ class HostWatch:
 
     def tick(self, now: float) -> list[Effect]:
         """Do what is due."""
-        rank = bisect_left(self.responding(), self.view.me) if self.watches else 0
+        rank = bisect_left(self.responding(), self.peers.me) if self.watches else 0
         to_probe = list(self.followed)
         to_tell = []
         deadlines = [math.inf]
         for node, watch in list(self.watches.items()):
             if now >= watch.ends_at:
                 if node not in self._needed:
-                    self._forget(node)
+                    self._forget(node, now)
                     continue
                 watch.ends_at = now + LINGER_S
             word, said_at = self._word(node, now)
@@ -244,13 +236,15 @@ class HostWatch:
 
     def _pause_s(self, watch: Watch, now: float) -> float:
         """Return how long to wait between two probes of a host."""
-        silent_s = now - self.silent_since.get(NodeName(watch.member.name), -math.inf)
-        if watch.lost and silent_s < FORWARD_TO_LOST_S:  # Its connections are given up unless its return is noticed at once.
-            return 0
-        if watch.lost:
-            checkers = min(CHECKERS, len(self.responding()))
-            return PAUSE_S * checkers
-        return PAUSE_S / 2 if watch.address else PAUSE_S
+        if watch.address:
+            return PAUSE_S / 2
+        row = self.peers[NodeName(watch.member.name)]
+        if not row.is_gone:
+            return PAUSE_S
+        if row.host is Host.SILENT and now - row.silent_at < FORWARD_TO_LOST_S:
+            return 0  # Its connections are given up unless its return is noticed at once.
+        checkers = min(CHECKERS, len(self.responding()))
+        return PAUSE_S * checkers
 
     def _probe(self, watches: list[Watch], now: float) -> list[Effect]:
         """Start the probes that are due: those of followed addresses first, then the most overdue."""
@@ -287,13 +281,13 @@ class HostWatch:
         recipients = self._recipients()
         if not recipients:
             return []
-        payloads = [msgspec.json.encode(Findings(self.view.me, hosts)) for hosts in messages]
+        payloads = [msgspec.json.encode(Findings(self.peers.me, hosts)) for hosts in messages]
         return [Send(recipients, payload) for payload in payloads]
 
     def _recipients(self) -> tuple[Endpoint, ...]:
         """Return the responding members after this one. A speaker believes only those before it."""
-        later_names = [name for name in self.responding() if name > self.view.me]
-        members = [self.view.others[name] for name in later_names if name in self.view.others]
+        later_names = [name for name in self.responding() if name > self.peers.me]
+        members = [self.peers.members[name] for name in later_names if name in self.peers.members]
         return tuple(Endpoint(member.address, member.port) for member in members)
 
     def _receive(self, payload: bytes, now: float) -> bool:
@@ -301,9 +295,9 @@ class HostWatch:
             findings = msgspec.json.decode(payload, type=Findings)
         except (msgspec.DecodeError, UnicodeDecodeError):
             return False
-        if findings.checker in self.view.others and findings.checker < self.view.me:
+        if findings.checker in self.peers.members and findings.checker < self.peers.me:
             for node, state in findings.hosts.items():
-                if node in self.watches or node in self.view.others:  # The suspicion may still be on its way.
+                if node in self.watches or node in self.peers.members:  # The suspicion may still be on its way.
                     words = self._words.setdefault(node, {})
                     words[findings.checker] = (state, now)
         return True
@@ -327,22 +321,11 @@ class HostWatch:
         else:
             watch.failed_at = now
         if watch.address is None:
-            if state is HostState.ALIVE:
-                self._heard(NodeName(watch.member.name))
-            elif state is not HostState.UNKNOWN:
-                self.silent_since.setdefault(NodeName(watch.member.name), now)
+            self.peers.handle(NodeName(watch.member.name), _EVENTS[state], now)
 
-    def _all_others_silent(self) -> bool:
-        return self.view.others.keys() <= self.silent_since.keys()
-
-    def _heard(self, node: NodeName) -> None:
-        if node in self.silent_since and self._all_others_silent():
-            self.silent_since.clear()  # This node may have been cut off, so the others' silence must be shown again.
-        self.silent_since.pop(node, None)
-
-    def _forget(self, node: NodeName) -> None:
+    def _forget(self, node: NodeName, now: float) -> None:
+        self.peers.handle(node, Event.WATCH_ENDED, now)
         self.watches.pop(node, None)
-        self.silent_since.pop(node, None)
         self._words.pop(node, None)
         self._order = None
 

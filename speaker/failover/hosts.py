@@ -1,6 +1,6 @@
 """The speaker's one watcher of hosts: connects host_watch.py to memberlist and the host probe.
 
-Fast failover, traffic steering and a stand-in all read it. It needs no API server, and sends nothing while all members respond.
+Its findings go into the table of peers. It needs no API server, and sends nothing while all members respond.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from config.model import IPAddress, NodeName
 from memberlist.effects import Member, MemberEvent
 from memberlist.messages import State
 from metallb_kernel.timer import wait_until
+from speaker.decide.peer_table import Host
 from speaker.failover import host_probe
 from speaker.failover.host_sockets import OpenPings
 from speaker.failover.host_watch import CHECKERS, HostState, HostWatch, Probe, Send, Watch
@@ -36,11 +37,8 @@ class Hosts:
         *,
         enabled: bool,
     ) -> None:
-        self.watch = HostWatch(membership.view)
-        self.members: Mapping[NodeName, Member] = membership.view.others
-        """The other members, including suspected ones. Always the same object."""
-        self.silent_since: Mapping[NodeName, float] = self.watch.silent_since
-        """When each silent host was found so, by the event loop's clock. Always the same object."""
+        self.watch = HostWatch(membership.peers)
+        self._peers = membership.peers
         self.listeners: list[Callable[[], None]] = []
         """Called after a member is suspected, lost or back, and after each finding about a host."""
         self._membership = membership
@@ -55,29 +53,14 @@ class Hosts:
         if enabled:
             membership.listeners.append(self._on_event)
 
-    @property
-    def missing(self) -> Mapping[NodeName, Member]:
-        """The members that are suspected, or gone and still watched."""
-        return {node: watch.member for node, watch in self.watch.watches.items()}
-
-    @property
-    def answering(self) -> set[NodeName]:
-        """The missing members whose host answered the last probe."""
-        return {node for node, watch in self.watch.watches.items() if watch.state is HostState.ALIVE}
-
-    @property
-    def alone(self) -> bool:
-        """Whether all other hosts are silent, or all other members are missing and none of their hosts answers."""
-        return self.watch.alone
-
     def keep(self, needed: Container[str | None]) -> None:
         """Say which lost hosts must stay watched. A watch ends a minute after its host was lost or last needed."""
         self.watch.keep(needed, self._now())
 
     def expect(self, speakers: Mapping[NodeName, IPAddress]) -> None:
         """Watch the hosts that may have died before this speaker joined: their Nodes are ready, but they are not members."""
-        missing = sorted(speakers.keys() - self.members.keys())
-        most_are_missing = len(missing) > 1 + len(self.members)  # Then the fault is probably here.
+        missing = sorted(speakers.keys() - self._peers.members.keys())
+        most_are_missing = len(missing) > 1 + len(self._peers.members)  # Then the fault is probably here.
         if not self._enabled or most_are_missing:
             return
         for node in missing:
@@ -110,7 +93,8 @@ class Hosts:
                         continue
                     group.create_task(self._probe(effect), name="probe host")
                     probes_whole_host = effect.address is None
-                    if probes_whole_host and effect.target.name not in self.answering:
+                    host = self._peers[NodeName(effect.target.name)].host
+                    if probes_whole_host and host is not Host.ANSWERS:
                         group.create_task(self._await_late_reply(effect.target), name="await a late reply")
                 for listener in self.listeners:
                     listener()

@@ -18,6 +18,7 @@ import msgspec
 from config.model import NodeName
 from memberlist.effects import Endpoint
 from speaker.decide import promises
+from speaker.decide.peer_table import Host
 from speaker.failover.host_watch import CHECKERS, FRESH_S, LINGER_S, TURN_S, HostState, HostWatch, Send, Watch
 
 DEAD_NODES_MAX: Final = 3
@@ -80,8 +81,8 @@ class Quorum:
         self, hosts: HostWatch, speaker_nodes: Callable[[], Iterable[str] | None], patient: Callable[[], bool] = lambda: False
     ) -> None:
         self._hosts = hosts
-        self._view = hosts.view
-        self._me = hosts.view.me
+        self._peers = hosts.peers
+        self._me = hosts.peers.me
         self._speaker_nodes = speaker_nodes
         self._patient = patient
         self._incidents: dict[NodeName, _Incident] = {}
@@ -96,8 +97,8 @@ class Quorum:
             vote = msgspec.json.decode(payload, type=Vote)
         except (msgspec.DecodeError, UnicodeDecodeError):
             return None
-        from_member = vote.voter in self._view.others
-        about_known_node = vote.node in self._hosts.watches or vote.node in self._view.others
+        from_member = vote.voter in self._peers.members
+        about_known_node = vote.node in self._hosts.watches or vote.node in self._peers.members
         if not from_member or not about_known_node:
             return None
         votes = self._votes.setdefault(vote.node, {})
@@ -137,7 +138,7 @@ class Quorum:
             self.forget(node)
         due: list[Effect] = []
         for node, watch in watches.items():
-            if watch.lost:
+            if self._peers[node].is_gone:
                 incident = self._incidents.setdefault(node, _Incident(watch))
                 marks = self._mark(node, incident, now)  # Before the vote, which says whether this speaker is marking.
                 due += self._vote(incident, now)
@@ -154,7 +155,7 @@ class Quorum:
     def unreachable(self, now: float) -> frozenset[str]:
         """Return the suspected and lost nodes whose host is not known to be alive."""
         watches = self._watches(now)
-        return frozenset(node for node, watch in watches.items() if watch.state is not HostState.ALIVE)
+        return frozenset(node for node in watches if self._peers[node].host is not Host.ANSWERS)
 
     def majority(self, node: NodeName, now: float) -> int:
         """Return how many speakers find the node's host dead, or 0 if that does not allow marking its Pods now."""
@@ -184,7 +185,7 @@ class Quorum:
             return 0
 
         silent_votes = 1 + host_states.count(HostState.SILENT)
-        speakers = max(incident.speakers, len(self._view.names))  # Members may have joined since they were counted.
+        speakers = max(incident.speakers, len(self._peers.names))  # Members may have joined since they were counted.
         return silent_votes if 2 * silent_votes > speakers else 0
 
     def coordinates(self) -> bool:
@@ -203,21 +204,21 @@ class Quorum:
         nodes_with_pod = self._speaker_nodes()
         if nodes_with_pod is None:
             return 0
-        return len({*nodes_with_pod, *self._view.names, *self._watches(now)})
+        return len({*nodes_with_pod, *self._peers.names, *self._watches(now)})
 
     def _voted_states(self, node: NodeName, now: float) -> list[HostState]:
         """Return what the fresh votes of the other members say about a host."""
         fresh_since = now - self._hosts.fresh_s
         votes = self._votes.get(node, {})
         fresh_votes = [vote for vote, received_at in votes.values() if received_at >= fresh_since]
-        return [vote.host for vote in fresh_votes if vote.voter in self._view.others]
+        return [vote.host for vote in fresh_votes if vote.voter in self._peers.members]
 
     def _watches(self, now: float) -> dict[NodeName, Watch]:
         """Return the watches, without those of hosts lost so long ago that Kubernetes has noticed."""
-        return {node: watch for node, watch in self._hosts.watches.items() if now < watch.lost_at + LINGER_S}
+        return {node: watch for node, watch in self._hosts.watches.items() if now < self._peers[node].gone_at + LINGER_S}
 
     def _coordinators(self) -> list[NodeName]:
-        names = self._view.names
+        names = self._peers.names
         if self._coordinators_chosen_from is not names:
             self._coordinator_names = heapq.nsmallest(CHECKERS, names)
             self._coordinators_chosen_from = names
@@ -233,7 +234,7 @@ class Quorum:
         return Vote(self._me, node, host, incident.handled, marking)
 
     def _send(self, nodes: Iterable[NodeName], vote: Vote) -> Send:
-        members = [self._view.others[name] for name in nodes if name != self._me]
+        members = [self._peers.members[name] for name in nodes if name != self._me]
         recipients = tuple(Endpoint(member.address, member.port) for member in members)
         return Send(recipients, msgspec.json.encode(vote))
 
@@ -268,7 +269,7 @@ class Quorum:
 
     def _mark(self, node: NodeName, incident: _Incident, now: float) -> list[Effect]:
         """Start marking the node's Pods if a majority allows it and it is this speaker's turn."""
-        silent_for_s = incident.watch.probed_at - self._hosts.silent_since.get(node, now)
+        silent_for_s = incident.watch.probed_at - self._peers[node].silent_at
         may_be_paused = silent_for_s <= promises.PAUSE_S
         waits_out_pause = may_be_paused and (incident.deferred or self._patient())
         left_to_others = not self.coordinates() or self._others_at_work(node, now)

@@ -1,8 +1,8 @@
 """This speaker's membership in the memberlist cluster: which speakers are alive, and whether this one may announce yet.
 
 The reconcile loop reads the `speakers` snapshot; a change sets `dirty`. This module runs the memberlist agent and dispatches
-its events to member_view.py (members), peers.py and sticky.py (user messages) and partition_monitor.py (isolation). joiner.py
-contacts the other speakers. NoMembership replaces it when memberlist is disabled.
+its events to decide/peer_table.py (members), speaker_info.py and sticky.py (user messages) and partition_monitor.py (isolation).
+joiner.py contacts the other speakers. NoMembership replaces it when memberlist is disabled.
 """
 
 from __future__ import annotations
@@ -27,17 +27,17 @@ from memberlist.errors import ConfigError
 from memberlist.keyring import metallb_keyring
 from memberlist.transport import MakeSockets, Transport
 from metallb_kernel.timer import wait_until
+from speaker.decide.peer_table import PeerTable
 from speaker.decide.promises import PATIENCE_S
 from speaker.decide.world import Speakers
+from speaker.gossip import member_events
 from speaker.gossip.event_log import log_line
 from speaker.gossip.joiner import Joiner
 from speaker.gossip.key_mismatch import mismatch_message
-from speaker.gossip.member_view import MemberView
-from speaker.gossip.outsiders import Outsiders
 from speaker.gossip.own_address import OwnAddress
 from speaker.gossip.partition_guard import CarrierChanged, IsolationBegan, IsolationEnded, MemberLost
 from speaker.gossip.partition_monitor import PartitionMonitor
-from speaker.gossip.peers import LocalInfo, Peers
+from speaker.gossip.speaker_info import LocalInfo, SpeakerInfos
 from speaker.gossip.sticky import StickyTable
 from speaker.settings import AUTO, MEMBERLIST_OVERRIDES, MemberlistSettings
 from telemetry.log_protocol import Logger
@@ -138,13 +138,13 @@ class Membership:
         self.configured_address = self._config.bind_address
         self.port = self._config.bind_port
         self._address = OwnAddress(self.configured_address)
-        self.view = MemberView(me)
+        self.peers = PeerTable(me, ready_pods)
         self._patience_reason = ""
         self._settled = False
         self._joiner = Joiner(
             me,
             self._config.bind_port,
-            lambda: self.view.names,
+            lambda: self.peers.names,
             others,
             on_key_mismatch,
             forming=self._is_forming,
@@ -153,17 +153,16 @@ class Membership:
             log=log,
         )
         self._partition = PartitionMonitor(read_own_node, dirty, log)
-        self._peers = Peers(me)
-        self._outsiders = Outsiders(self.view, ready_pods)
+        self._infos = SpeakerInfos(self.peers)
         self._local_info = LocalInfo(me, time.time_ns())
         self._left = False
         self.listeners: list[Callable[[MemberEvent], None]] = []
-        """Called with every memberlist event, once `view` has seen it."""
+        """Called with every memberlist event, once `peers` has seen it."""
         self.prerequisites: list[asyncio.Event] = []
         """Further events to wait for before joining."""
         self.joined = asyncio.Event()
         """Set once this speaker has joined the others, or has given up waiting for them."""
-        self._speakers = Speakers(self.view.names)
+        self._speakers = Speakers(self.peers.names)
 
     @property
     def speakers(self) -> Speakers:
@@ -177,8 +176,8 @@ class Membership:
             unreached = deferral.unreached | previous.unreached
             lost_address = deferral.address_problem or previous.lost_address
         else:
-            members = self.view.names
-            all_ours = bool(self._config.profile) and self.view.all_ours
+            members = self.peers.names
+            all_ours = bool(self._config.profile) and self.peers.all_ours
             unreached = deferral.unreached
             lost_address = deferral.address_problem
         current = Speakers(
@@ -186,10 +185,10 @@ class Membership:
             all_ours,
             self._join_wait,
             self._partition.guard.isolation,
-            self._peers.macs,
-            self.view.died,
-            self._may_advertise(),
-            self._peers.healed_partitions + self._outsiders.stopped,
+            self._infos.macs,
+            self.peers.deaths(),
+            self.peers.may_advertise(isolated=bool(self._partition.guard.isolation)),
+            self._infos.healed_partitions + self.peers.confirmed_deaths,
             unreached,
             self._partition.guard.carrier,
             lost_address=lost_address,
@@ -197,11 +196,6 @@ class Membership:
         if current != previous:
             self._speakers = current
         return self._speakers
-
-    def _may_advertise(self) -> frozenset[NodeName]:
-        """While this node may be the one that is cut off, the loss of the others proves nothing."""
-        unproven = self._peers.missing if self._partition.guard.isolation else ()
-        return self._outsiders.may_advertise.union(unproven)
 
     @property
     def _profile(self) -> str:
@@ -234,7 +228,7 @@ class Membership:
             self._agent.be_patient(reason, ask_others=bool(self._patience_reason))
 
     def _is_forming(self) -> bool:
-        return self.view.all_ours and not self._peers.announcing
+        return self.peers.all_ours and not self._infos.announcing
 
     def heard_at(self) -> float:
         """Return when a packet last came from another speaker. With a profile that does not record it, contact is presumed."""
@@ -245,7 +239,7 @@ class Membership:
         """Return whether this speaker seems to have no contact with the others."""
         if self._partition.guard.isolation:
             return True
-        if not self.view.others:
+        if not self.peers.members:
             return False
         silent_for_s = now - self.heard_at()
         return silent_for_s >= self.patience_s - IN_FLIGHT_S
@@ -277,7 +271,7 @@ class Membership:
         """Return whether to move to another address now. Peers accept that only after a leave or a death at the old one."""
         if self._address.address == self._config.bind_address or self._address.lost or self._left:
             return False
-        return not self.view.others or self._address.address == self.configured_address
+        return not self.peers.members or self._address.address == self.configured_address
 
     @property
     def _join_wait(self) -> str:
@@ -296,7 +290,7 @@ class Membership:
     def report(self) -> Mapping[str, object]:
         """Return the state of memberlist for /status."""
         members = () if self._agent is None else self._agent.members()
-        nodes_with_other_key = self._joiner.key_mismatches.minority(self.view.names)
+        nodes_with_other_key = self._joiner.key_mismatches.minority(self.peers.names)
         return {
             "hold": self._join_wait,
             "address": str(self._config.bind_address),
@@ -330,7 +324,7 @@ class Membership:
         self._speakers = self.speakers
         self._joiner.reset()
         self._local_info.repeat()
-        self.view.reset()
+        self.peers.reset(asyncio.get_running_loop().time())
         agent = await self._start()
         self._settled = False
         self._publish_patience()
@@ -348,16 +342,16 @@ class Membership:
                 if self._joiner.join_state.settled and not self._settled:
                     self._settled = True
                     self._publish_patience()
-                self._follow_outsiders()
-                deadlines = (self._joiner.join_state.wake_at(), self._outsiders.wake_at)
+                self._tick_peers()
+                deadlines = (self._joiner.join_state.wake_at(), self.peers.wake_at)
                 await wait_until(self._wake, min(filter(None, deadlines), default=None))
                 self._wake.clear()
             await self.leave(timeout_s=MOVE_LEAVE_S)
             await agent.stop()
             raise _AddressChangedError
 
-    def _follow_outsiders(self) -> None:
-        if self._outsiders.update(asyncio.get_running_loop().time()):
+    def _tick_peers(self) -> None:
+        if self.peers.tick(asyncio.get_running_loop().time()):
             self._dirty.set()
 
     async def leave(self, *, timeout_s: float) -> None:
@@ -403,12 +397,11 @@ class Membership:
         line = log_line(event)
         now = asyncio.get_running_loop().time()
         if isinstance(event, effects.Left) and event.cause is effects.Cause.FAILED:
-            suspected_at = self.view.suspected_at.get(NodeName(event.member.name), now)
+            suspected_at = min(now, self.peers[NodeName(event.member.name)].suspected_at)
             self._detected(now - suspected_at)
-            self._outsiders.lost(NodeName(event.member.name), suspected_at)
-        if self.view.handle(event, now):
+        if member_events.record(event, self.peers, now):
             self._defer_if_lost()
-            self._follow_outsiders()
+            self._tick_peers()
             self._dirty.set()
             self._wake.set()
         for listener in self.listeners:
@@ -418,16 +411,15 @@ class Membership:
             emit(line.event, **line.fields)
         match event:
             case effects.Joined(member=member):
-                if member.name in self._peers.missing:
+                if member.name in self.peers.out_of_touch():
                     self._local_info.repeat()
                     self.send_info(NodeName(member.name))
-                if self._partition.guard.active and not self.view.died:
+                if self._partition.guard.active and not self.peers.deaths():
                     self._partition.handle(IsolationEnded(all_back=True))
-            case effects.Left(member=member, cause=effects.Cause.FAILED):
-                self._peers.lost(NodeName(member.name))
-                self._partition.handle(MemberLost(alone=not self.view.others))
+            case effects.Left(cause=effects.Cause.FAILED):
+                self._partition.handle(MemberLost(alone=not self.peers.members))
             case effects.Left(member=member):
-                self._peers.left(NodeName(member.name))
+                self._infos.left(NodeName(member.name))
             case effects.Isolated(lost=lost, of=of):
                 self._partition.handle(IsolationBegan(lost, of))
             case effects.IsolationEnded():
@@ -452,7 +444,7 @@ class Membership:
 
     def send_to_node(self, node: NodeName, payload: bytes, *, reliably: bool = False) -> None:
         """Send a message to a node, if it is a member."""
-        if member := self.view.others.get(node):
+        if member := self.peers.members.get(node):
             self.send(effects.Endpoint(member.address, member.port), payload, reliably=reliably)
 
     def send_info(self, node: NodeName) -> None:
@@ -474,7 +466,7 @@ class Membership:
         if self._joiner.join_state.join_wait:
             self._wake.set()
         for line in data.splitlines():
-            if self._peers.learn(line, self.view):
+            if self._infos.learn(line):
                 self._local_info.repeat()
             elif not self._sticky_table.learn(line):
                 continue
@@ -487,8 +479,8 @@ class Membership:
         Every push/pull also carries the whole sticky table, whose changes are broadcast separately.
         """
         if not self._joiner.released:
-            self._peers.present_at_start = self.view.names
-        changed = self._local_info.update(self._macs(), self._peers.missing, announcing=self._joiner.released)
+            self._infos.present_at_start = self.peers.names
+        changed = self._local_info.update(self._macs(), self.peers.out_of_touch(), announcing=self._joiner.released)
         if changed or self._sticky_table.holders is not self._published_holders:
             self._published_holders = self._sticky_table.holders
             agent.set_user_state(b"\n".join((self._local_info.encoded, self._sticky_table.table())))

@@ -56,7 +56,7 @@ async def watch(
 
 def _missing(membership: Membership, ready: Mapping[NodeName, IPAddress]) -> Mapping[NodeName, IPAddress]:
     """Return the ready speakers that are no members; none if they are a minority, or if another cause is known."""
-    members = membership.view.names
+    members = membership.peers.names
     missing = {node: address for node, address in ready.items() if node not in members}
     are_minority = len(missing) < len(members)
     if are_minority or membership.has_known_obstacle:

@@ -28,7 +28,7 @@ BGP_START_S: Final = 30.0
 class HealthMonitor:
     """The reconcile loop calls sync(). `exchange` and `checks` are None without memberlist or node health.
 
-    `follow_address` gets every snapshot before the checks do.
+    `on_snapshot` gets every snapshot before the checks do.
     """
 
     def __init__(
@@ -40,8 +40,8 @@ class HealthMonitor:
         metrics: Metrics,
         *,
         dirty: asyncio.Event,
-        follow_address: Callable[[World], None],
         pod_revision: Callable[[], str],
+        on_snapshot: Callable[[World], None],
     ) -> None:
         self.sessions = SessionHistory(self._predecessor, pod_revision)
         self._observer = observer
@@ -49,7 +49,7 @@ class HealthMonitor:
         self._checks = checks
         self._recorder = recorder
         self._metrics = metrics
-        self._follow_address = follow_address
+        self._on_snapshot = on_snapshot
         self._log = get_logger("health")
         self._reported: tuple[Fault, ...] = ()
         self._impairments: Mapping[Kind, Impairment] = {}
@@ -65,7 +65,7 @@ class HealthMonitor:
     def sync(self, *, bgp_sessions: Mapping[str, bool]) -> None:
         """Update the checks and reports from the observer's current world. `bgp_sessions` says which are established."""
         world = self._observer.world
-        self._follow_address(world)
+        self._on_snapshot(world)
         if self._checks is not None and self._exchange is not None:
             self._checks.sync()
             self._report_impairments(self._checks.reliability.impairments)

@@ -16,6 +16,7 @@ from memberlist.effects import Member, MemberEvent
 from metallb_kernel.packets.sockets import OpenSocket
 from speaker.decide import interfaces
 from speaker.decide.health import Check, Fault, Rules, Stopping, agreed_rules
+from speaker.decide.peer_table import Phase, phase
 from speaker.decide.penalties import has_pool
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.promises import ANSWER_S, PATIENCE_S, REPLACEMENT_S
@@ -70,6 +71,7 @@ class StandIns:
     ) -> None:
         self._exchange = exchange
         self._hosts = hosts
+        self._peers = exchange.membership.peers
         self._plan = plan
         self._observer = observer
         self._counters = counters
@@ -124,7 +126,8 @@ class StandIns:
             return len(missing), len(health[node].faults), node < world.me, node
 
         busy = {node_health.stand_in for node_health in health.values()}
-        free = [node for node in self._hosts.members if node in health and not health[node].is_away and node not in busy]
+        members = [node for node in self._peers.members if node in health]
+        free = [node for node in members if phase(health[node]) is not Phase.AWAY and node not in busy]
         return sorted(free, key=preference)[:PEERS_ASKED]
 
     async def _ask(self, peer: NodeName) -> bool:
@@ -146,7 +149,7 @@ class StandIns:
 
     def _awaits_verdict(self) -> bool:
         """Return whether fast failure detection suspects a member. If that is only paused, taking its IPs needs a speaker here."""
-        has_suspect = not self._hosts.missing.keys().isdisjoint(self._hosts.members)
+        has_suspect = not self._peers.watched().isdisjoint(self._peers.members)
         return has_suspect and not self._exchange.membership.patient
 
     def _stands_in(self, stand_in: NodeName, node: NodeName) -> bool:
@@ -169,7 +172,7 @@ class StandIns:
             or self._stopping
             or world.join_wait
             or last is None
-            or node not in self._hosts.members
+            or node not in self._peers.members
             or (self._proxy is not None and not self._returned)
         ):
             return
@@ -177,7 +180,7 @@ class StandIns:
         self._proxy = ProxyArp(
             node, request, _steady_links(world), self._counters, self._log, self._open_socket, self._on_announced
         )
-        self._host = self._hosts.members[node]
+        self._host = self._peers.members[node]
         self._returned = False
         self._ends_at = asyncio.get_running_loop().time() + REPLACEMENT_S
         self._began.set()

@@ -35,7 +35,6 @@ from speaker.steering.forwarding import census
 from speaker.steering.forwarding.forwarder import Forwarder
 from speaker.steering.loading.kernel import Kernel
 from speaker.steering.loading.loader import TICK_S
-from speaker.steering.presence import Presence
 from speaker.steering.probe.runner import Probes
 from speaker.steering.probe.sockets import OpenPort
 from speaker.steering.reporter import Reporter
@@ -69,6 +68,7 @@ class Steering:
         self._plan = plan
         self._membership = membership
         self._hosts = hosts
+        self._peers = membership.peers
         self._reporter = reporter
         self._publish = publish
         self._now = asyncio.get_running_loop().time
@@ -107,7 +107,7 @@ class Steering:
         if any(decision is not None and decision.announce is not None for _, *both in changed for decision in both):
             self._gap_inputs = ()
         self._forwarder.enabled = self._can_forward()  # The proxy's start may enable it, and let this node win at once.
-        self._forwarder.decided(world, changed, shares, self._presence(), self._now(), complete=complete)
+        self._forwarder.decided(world, changed, shares, self._peers, self._now(), complete=complete)
         self._avoider_timer.no_later_than(self._now())
         if needs_step:
             self._batches_since_step += 1
@@ -119,7 +119,7 @@ class Steering:
     def announcing(self, addresses: Collection[IPAddress]) -> None:
         """Prepare for another announcement of these IPs."""
         with self._observer.failures.isolate("traffic steering", "preparing for an announcement"):
-            self._forwarder.announcing(addresses, self._presence(), self._now())
+            self._forwarder.announcing(addresses, self._peers, self._now())
         self._step_soon()
 
     def claimed(self, address: IPAddress, node: NodeName) -> None:
@@ -154,7 +154,7 @@ class Steering:
             self._step_soon()
 
     def _received(self, message: census.Query | census.Answer) -> None:
-        self._forwarder.received(message, self._presence(), self._now())
+        self._forwarder.received(message, self._peers, self._now())
         self._step_soon()
 
     def _probed(self) -> None:
@@ -187,12 +187,10 @@ class Steering:
     def _can_forward(self) -> bool:
         return not (self.kernel.proxy_problem or self.kernel.forwarding_problem)
 
-    def _presence(self) -> Presence:
-        hosts = self._hosts
-        cut_off = hosts.alone and (self.kernel.loader.hears_clients is False or not self._forwarder.enabled)
-        return Presence(
-            hosts.members.keys(), hosts.missing.keys(), hosts.answering, dict(hosts.silent_since), hosts.alone, cut_off
-        )
+    def _is_cut_off(self) -> bool:
+        """Return whether this node hears neither another host nor a client. Then the others' silence proves nothing."""
+        hears_no_client = self.kernel.loader.hears_clients is False or not self._forwarder.enabled
+        return hears_no_client and self._peers.is_alone()
 
     def _step(self) -> None:
         self._timer.set(self._now() + TICK_S)  # In case it fails.
@@ -208,28 +206,28 @@ class Steering:
         avoider = self._avoider
         before = (avoider.redirects, avoider.avoided, avoider.in_use)
         with self._observer.failures.isolate("traffic steering", "avoiding endpoints"):
-            self._avoid(self._presence())
+            self._avoid(cut_off=self._is_cut_off())
         if (avoider.redirects, avoider.avoided, avoider.in_use) != before:
             self._step_unless_deferred()
 
-    def _avoid(self, hosts: Presence) -> None:
+    def _avoid(self, *, cut_off: bool) -> None:
         kernel = self.kernel
         if kernel.proxy_problem or kernel.avoidance_problem:
             self._avoider.reset()
             doomed = set()
         else:
-            doomed = self._avoider.step(self._observer.world, hosts, self._now())
+            doomed = self._avoider.step(self._observer.world, self._peers, self._now(), cut_off=cut_off)
         kernel.want(self._avoider.redirects, doomed)
         self._avoider_timer.set(self._now() if self._avoider.is_busy else None)
 
     def _decide(self) -> None:
         forwarder, avoider, kernel = self._forwarder, self._avoider, self.kernel
-        hosts = self._presence()
-        forwarder.step(hosts, self._now(), enabled=self._can_forward())
+        cut_off = self._is_cut_off()
+        forwarder.step(self._peers, self._now(), enabled=self._can_forward(), cut_off=cut_off)
         self._send()
-        self._avoid(hosts)
+        self._avoid(cut_off=cut_off)
         steered = chain(forwarder.placement.holders, (frontend.address for frontend in avoider.redirects.backends))
-        watched = steered if hosts.alone and forwarder.enabled else ()
+        watched = steered if self._peers.is_alone() and forwarder.enabled else ()
         kernel.loader.want({(device, ip) for ip in watched for device in forwarder.neighbors.devices(ip)})
         self._hosts.keep(avoider.in_use.union(*(holders.draining for holders in forwarder.placement.holders.values())))
         self._report()
@@ -293,6 +291,6 @@ class Steering:
             )
         self._reporter.untested = probed.untested
         self._reporter.presumed = kernel.presumption
-        reports = bool(self._avoider.avoided) and world.me in heapq.nsmallest(REPORTERS, (world.me, *self._hosts.members))
+        reports = bool(self._avoider.avoided) and world.me in heapq.nsmallest(REPORTERS, (world.me, *self._peers.members))
         self._reporter.avoided_nodes(self._avoider.avoided, kernel.redirects_loaded, with_event=reports)
         self._reporter.forwarded_connections(forwarder.placement.forwarded())

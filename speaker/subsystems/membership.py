@@ -17,7 +17,7 @@ from kube.store import Store
 from speaker.decide.world import World
 from speaker.failover.hosts import Hosts
 from speaker.failover.runner import FastFailover
-from speaker.gossip import peers
+from speaker.gossip import speaker_info
 from speaker.gossip.key_rotation import KeyRotation
 from speaker.gossip.membership import Membership, NoMembership
 from speaker.gossip.own_address import own_address
@@ -74,8 +74,8 @@ class MembershipSubsystem:
             api.recorder,
             context.metrics,
             dirty=context.dirty,
-            follow_address=self._follow_address,
             pod_revision=self._pod_revision,
+            on_snapshot=self._follow_snapshot,
         )
 
     def _new_memberlist(self) -> Membership | None:
@@ -90,7 +90,7 @@ class MembershipSubsystem:
             is_only_node=self._is_only_node,
             read_own_node=self._api.read_own_node,
             detected=context.metrics.death_detected,
-            macs=lambda: peers.macs_of(context.links.links),
+            macs=lambda: speaker_info.macs_of(context.links.links),
             sticky_table=self.sticky_table,
             wake=self._pods_changed,
             dirty=context.dirty,
@@ -147,18 +147,21 @@ class MembershipSubsystem:
             return None
         return ApiMembership(self._own_pod, self._pods, self._api.stores.nodes, self._context.dirty)
 
-    def _follow_address(self, world: World) -> None:
+    def _follow_snapshot(self, world: World) -> None:
+        if self.memberlist is not None:
+            self.memberlist.peers.follow_cluster(world.cluster)
+            self._follow_address(self.memberlist, world)
+
+    def _follow_address(self, memberlist: Membership, world: World) -> None:
         """Update memberlist's own address if the Nodes or this node's interfaces have changed."""
-        if self.memberlist is None:
-            return
         links = self._context.links
         address_inputs = (world.cluster.nodes, world.links, links.generation)
         if address_inputs == self._address_inputs:
             return
         self._address_inputs = address_inputs
         self._pods_changed.set()  # Wake memberlist, because another node's address may have changed too.
-        address = own_address(self.memberlist.configured_address, world, links.links, links.addresses)
-        self.memberlist.set_address(address)
+        address = own_address(memberlist.configured_address, world, links.links, links.addresses)
+        memberlist.set_address(address)
 
     def reflectors(self) -> dict[str, Reflector[Any]]:
         """Return the watch on speaker Pods by task name, if memberlist or node health needs it."""

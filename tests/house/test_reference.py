@@ -16,7 +16,7 @@ from controller.webhooks.admission import LARGEST_REVIEW
 from kube.event_reasons import EVENT_REASONS
 from release.manual import REFERENCE, files
 from release.product import ROOT
-from speaker.gossip.peers import MACS_MAX
+from speaker.gossip.speaker_info import MACS_MAX
 from speaker.layer2.responder.engine import MAX_INTERFACES
 from telemetry.http_listener import MAX_BUFFERED_BYTES, MAX_CONNECTIONS
 

@@ -8,6 +8,7 @@ from itertools import combinations
 import pytest
 
 from memberlist.effects import Left
+from speaker.decide.peer_table import Host
 from speaker.failover.host_watch import LINGER_S
 from speaker.failover.quorum import DEAD_NODES_MAX
 from tests.marks import LONG, system
@@ -63,13 +64,13 @@ def test_every_speaker_learns_that_a_host_is_silent_and_that_it_answers_again(ol
     ring.kill("n5")
     ring.run(5)
     others = [one for name, one in ring.hosts.items() if name != "n5"]
-    assert all(one.silent_since.keys() == {"n5"} for one in others)
+    assert all(one.peers.with_host(Host.SILENT) == ["n5"] for one in others)
     ring.probers.clear()
     ring.run(10)
     assert 1 <= len(ring.probers) <= 3
     ring["n5"].power = Power.PROCESS_KILLED
     ring.run(1.5)
-    assert not any(one.silent_since for one in others)
+    assert not any(one.peers.with_host(Host.SILENT) for one in others)
 
 
 @pytest.mark.parametrize("fault", ["killed", "stalled", "left", "port blocked"])

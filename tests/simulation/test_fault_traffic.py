@@ -16,6 +16,7 @@ import pytest
 from memberlist.effects import CheckLiveness, Effect, Endpoint, Joined, Left, MemberEvent, OpenStream, SendPacket
 from memberlist.effects import Join as Dial
 from memberlist.safeguards import CHECKERS, RESTART_LIMIT_S
+from speaker.decide.peer_table import Host
 from speaker.failover.host_probe import ROUNDS
 from speaker.failover.host_watch import Probe
 from speaker.gossip.joining import Join, JoinEnded, JoinState, MembersChanged, PodsListed
@@ -50,14 +51,14 @@ class Switch(Voters):
             for one in statements:
                 node.core.members.alive(one, 0)
             node.core.members._queue.prune(0)
-            self.hosts[name].view.others.update((other, one) for other, one in members.items() if other != name)
+            self.hosts[name].peers.members.update((other, one) for other, one in members.items() if other != name)
             self._joins[name] = JoinState(random.Random(name))  # noqa: S311
             self._members_changed(node)
             self._joins[name].handle(PodsListed({ip: other for ip, other in pods.items() if other != name}), 0)
             self._set_timer(node)
 
     def _members_changed(self, node: Node) -> None:
-        names = self.hosts[node.name].view.names
+        names = self.hosts[node.name].peers.names
         event = MembersChanged(names, search=node.name in heapq.nsmallest(CHECKERS, names))
         self._dial(node, self._joins[node.name].handle(event, self.now))
 
@@ -102,7 +103,7 @@ def after_a_power_cut(size: int, profile: str) -> tuple[float, float]:
     slowest_s = max(one.heard(Left, "n3")[0] for one in survivors) - cut_at
     assert slowest_s < {"subsecond": 1, "patient": 3.6}[profile] * (1 if size <= 100 else 2)
     assert (ring.marked(), ring.wrong_deaths) == (["n3"], [])
-    assert all(ring.hosts[one.name].silent_since for one in survivors)
+    assert all(ring.hosts[one.name].peers.with_host(Host.SILENT) for one in survivors)
     flooded = ring.packets.pop("n3")
     return (flooded + ring.packets.total() / len(survivors)) / 15, (flooded + max(ring.packets.values())) / 15
 

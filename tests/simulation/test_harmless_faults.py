@@ -355,7 +355,7 @@ def test_owner_reannounces_when_its_path_heals_last(seed):
         controls.block_memberlist(n1, [n2])
         memberlist = speaker_on(n1).membership.memberlist
         async with asyncio.timeout(120):
-            while memberlist.view.others.keys() != {"n2", "n3"}:  # noqa: ASYNC110
+            while memberlist.peers.members.keys() != {"n2", "n3"}:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
         await asyncio.sleep(0.9)
         controls.block_memberlist(n1, [])

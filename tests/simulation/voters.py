@@ -6,10 +6,11 @@ from collections.abc import Collection, Iterable
 
 from memberlist import profiles
 from memberlist.effects import Joined, MemberEvent, MessageReceived, Refuted, SendMessage
+from speaker.decide.peer_table import PeerTable
 from speaker.failover.host_probe import ROUND_S, ROUNDS
 from speaker.failover.host_watch import FRESH_S, TURN_S, HostState, HostWatch, Probe, Send
 from speaker.failover.quorum import Mark, Quorum
-from speaker.gossip.member_view import MemberView
+from speaker.gossip import member_events
 from tests.simulation.network import Power
 from tests.simulation.ring import Node, Ring
 
@@ -29,7 +30,7 @@ class Voters(Ring):
         self.probers: set[str] = set()
         self.firewalled: set[str] = set()
         self.marking_s, self.udp = 0.05, False
-        self.hosts = {name: HostWatch(MemberView(name)) for name in self.nodes if name not in old}
+        self.hosts = {name: HostWatch(PeerTable(name)) for name in self.nodes if name not in old}
         self._quorums = {name: Quorum(hosts, lambda: self.nodes) for name, hosts in self.hosts.items()}
         self._timers: set[tuple[str, float]] = set()
         self._cut_at: dict[tuple[str, str], float] = {}
@@ -44,7 +45,7 @@ class Voters(Ring):
     def _note(self, node: Node, event: MemberEvent) -> None:
         super()._note(node, event)
         if (hosts := self.hosts.get(node.name)) is not None:
-            hosts.view.handle(event, self.now)
+            member_events.record(event, hosts.peers, self.now)
             hosts.handle(event, self.now)
             quorum = self._quorums[node.name]
             if isinstance(event, Joined | Refuted):

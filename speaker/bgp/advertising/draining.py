@@ -16,8 +16,8 @@ from config.model import NodeName, PeerName
 from speaker.bgp.advertising.replacements import replacements
 from speaker.decide.election import Ineligible
 from speaker.decide.health import NodeHealth, Penalty, Rules
+from speaker.decide.peer_table import Routes, routes
 from speaker.decide.reason import Reason
-from speaker.decide.serving import routers_have_routes
 from speaker.decide.world import Cluster, Service
 
 Withdrawals = Mapping[PeerName, Ineligible]
@@ -80,7 +80,7 @@ def _while_terminating(service: Service, cluster: Cluster, me: NodeName) -> With
         if health is None or health.rules == Rules.FIRST:  # Without memberlist, no sessions are reported.
             return health is None or not health.faults
         # A node that probably still forwards is better than a Pod that is certain to stop.
-        return not _is_broken(health, service) and routers_have_routes(node, cluster)
+        return not _is_broken(health, service) and routes(node, cluster) is not Routes.NONE
 
     cause = f"all endpoints of {service.key} on {me} are terminating"
     withdrawn = {}

@@ -10,8 +10,7 @@ from config.model import NodeName, Peer, PeerName
 from speaker.bgp.advertising.eligibility import applicable_advertisements, includes_peer, listed_peers, peers_of_node
 from speaker.decide import election
 from speaker.decide.election import Ineligible
-from speaker.decide.health import peer_id
-from speaker.decide.serving import routes_are_retained
+from speaker.decide.peer_table import Routes, routes_at
 from speaker.decide.world import Cluster, Service, TrafficPolicy
 
 _HOSTNAME_LABEL: Final = "kubernetes.io/hostname"
@@ -44,10 +43,8 @@ def _sessions_by_router(cluster: Cluster) -> Mapping[object, list[tuple[NodeName
     index = election.cluster_index(cluster)
     # A node in maintenance may still advertise an IP that no other node can serve.
     for node in (*index.candidates, *sorted(index.in_maintenance)):
-        health = cluster.health.get(node)
         for peer in peers_of_node(cluster, node):
-            reported_down = health is not None and peer_id(peer.name) in health.peers_down
-            if not reported_down or routes_are_retained(node, peer, cluster):
+            if routes_at(peer, node, cluster) is not Routes.NONE:
                 sessions.setdefault(router_of(peer), []).append((node, peer.name))
     return sessions
 

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from config.model import NodeName
 from speaker.bgp.advertising.eligibility import listed_peers
 from speaker.decide import maintenance, serving, sharing
-from speaker.decide.health import peer_id
+from speaker.decide.peer_table import Routes, routes_at
 from speaker.decide.sharing import Group
 from speaker.decide.transfer import with_transfer_endpoints
 from speaker.decide.world import NO_NODES, Cluster, Service, World
@@ -113,7 +113,5 @@ def _has_lost_routers(cluster: Cluster, group: Group, node: NodeName) -> bool:
     if health is None or not health.peers_down:
         return False
     peers = [peer for service in group.services for peer in listed_peers(service, cluster, node)]
-    for peer in peers:
-        if peer_id(peer.name) not in health.peers_down or serving.routes_are_retained(node, peer, cluster):
-            return False
-    return bool(peers)
+    states = {routes_at(peer, node, cluster) for peer in peers}
+    return states == {Routes.NONE}

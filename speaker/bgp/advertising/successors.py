@@ -18,8 +18,9 @@ from config.model import NodeName, Peer, PeerName
 from speaker.bgp.advertising.eligibility import listed_peers, peers_of_node
 from speaker.bgp.advertising.replacements import router_of
 from speaker.bgp.advertising.routes import BgpDecision
-from speaker.decide.health import NodeHealth, Rules, peer_id
-from speaker.decide.serving import nodes_with_endpoints, routes_are_retained, serves
+from speaker.decide.health import Rules
+from speaker.decide.peer_table import Routes, routes_at
+from speaker.decide.serving import nodes_with_endpoints, serves
 from speaker.decide.sharing import services_at
 from speaker.decide.world import Cluster, Service, World
 
@@ -69,7 +70,7 @@ def awaited(
     dropped_peers = []
     for peer in peers_of_node(world.cluster, world.me):
         loses_route = before.reaches(peer.name) and not after.reaches(peer.name)
-        if loses_route and _has_routes(world.me, peer, world.cluster):
+        if loses_route and routes_at(peer, world.me, world.cluster) is not Routes.NONE:
             dropped_peers.append(peer)
     if not dropped_peers:
         return None
@@ -87,12 +88,6 @@ def awaited(
     return None
 
 
-def _has_routes(node: NodeName, peer: Peer, cluster: Cluster) -> bool:
-    """Return whether a router has routes from a node. Otherwise there is nothing to hand over."""
-    is_down = node in cluster.health and peer_id(peer.name) in cluster.health[node].peers_down
-    return not is_down or routes_are_retained(node, peer, cluster)
-
-
 def _other_sessions(service: Service, world: World) -> Iterator[_Session]:
     """Yield the sessions over which other nodes may advertise the Service, unless their endpoints terminate."""
     other_nodes = service.ready_nodes.keys() - service.leaving_nodes - {world.me}
@@ -107,5 +102,4 @@ def _has_started(session: _Session, cluster: Cluster, advertisers: Advertisers) 
     if (session.node, session.peer.name) not in advertisers:
         return False
     # A ServiceBGPStatus also lists the peers whose session is down.
-    health = cluster.health.get(session.node, NodeHealth())
-    return peer_id(session.peer.name) not in health.peers_down
+    return routes_at(session.peer, session.node, cluster) in {Routes.LIVE, Routes.PRESUMED}

@@ -9,12 +9,12 @@ from config.model import IPAddress, NodeName, ServiceKey
 from kube.objects import Node
 from metallb_kernel.netfilter.flows import Frontend
 from speaker.decide.health import Check, Fault
+from speaker.decide.peer_table import Host, PeerTable
 from speaker.decide.promises import FORWARD_TO_LOST_S, KEEP_UDP_FLOWS_S
 from speaker.decide.world import World
 from speaker.steering.avoidance import endpoints
 from speaker.steering.avoidance.endpoints import Redirects
 from speaker.steering.avoidance.redirect_table import Caches, RedirectTable
-from speaker.steering.presence import Presence
 
 SILENT: Final = "does not respond"
 NOT_FORWARDING: Final = "does not forward"
@@ -46,22 +46,22 @@ class Avoider:
         if self._table is not None:
             self._changed.update(services)
 
-    def step(self, world: World, hosts: Presence, now: float) -> set[tuple[Frontend, IPAddress]]:
+    def step(self, world: World, peers: PeerTable, now: float, *, cut_off: bool = False) -> set[tuple[Frontend, IPAddress]]:
         """Update the redirects; return the endpoints whose flows must go."""
         reasons = dict.fromkeys(not_forwarding(world), NOT_FORWARDING)
-        reasons |= dict.fromkeys(hosts.silent, SILENT)
-        if reasons or hosts.missing:
-            self._follow(world, hosts, reasons)
+        reasons |= dict.fromkeys(peers.with_host(Host.SILENT), SILENT)
+        if reasons or peers.watched():
+            self._follow(world, peers, reasons)
         elif self._table is not None:
             self.reset()
 
         # While this node is cut off, the others' silence does not count.
-        counted_since = {} if hosts.cut_off else self._since
+        counted_since = {} if cut_off else self._since
         self._since = {node: counted_since.get(node, now) for node in self.avoided}
         delete_at: dict[tuple[NodeName, str], float] = {}
         for node, reason in self.avoided.items():
             delete_at[node, "udp"] = self._since[node] + UDP_AFTER_S[reason]
-            is_dead = reason == SILENT and node not in hosts.members
+            is_dead = reason == SILENT and node not in peers.members
             if is_dead:  # The client's next packet then gets a reset.
                 delete_at[node, "tcp"] = self._since[node] + FORWARD_TO_LOST_S
         future_times = [at for at in delete_at.values() if at > now]
@@ -74,12 +74,12 @@ class Avoider:
         """Whether `redirects` is out of date, because the last step could not do all the work."""
         return self._table is not None and bool(self._table.pending)
 
-    def _follow(self, world: World, hosts: Presence, reasons: Mapping[NodeName, str]) -> None:
+    def _follow(self, world: World, peers: PeerTable, reasons: Mapping[NodeName, str]) -> None:
         if self._table is None:
             self._table = RedirectTable(self._caches)
-        self.in_use = self._table.observe(world, self._changed, {*reasons, *hosts.missing})
+        self.in_use = self._table.observe(world, self._changed, {*reasons, *peers.watched()})
         self._changed = set()
-        working_count = 1 + len(hosts.members - reasons.keys())
+        working_count = 1 + len(peers.members.keys() - reasons.keys())
         broken_count = len(reasons.keys() & self.in_use)
         fault_seems_here = broken_count > working_count or world.me in reasons
         self.avoided = {} if fault_seems_here else reasons

@@ -20,8 +20,8 @@ from msgspec.structs import replace
 
 from config.model import IPAddress, NodeName, ServiceKey
 from speaker.decide.buckets import ALL, Assignment
-from speaker.decide.election import cluster_index
 from speaker.decide.health import Check, NodeHealth, Steers
+from speaker.decide.peer_table import Host, PeerTable, Phase, loads_rules, phase
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.promises import FORWARD_TO_LOST_S, PATIENCE_S
 from speaker.decide.reason import Reason
@@ -39,7 +39,6 @@ from speaker.steering.forwarding.inheritance import Inheritance
 from speaker.steering.forwarding.moves import Draining, Holders, Placement
 from speaker.steering.forwarding.neighbors import Neighbors
 from speaker.steering.forwarding.routes import Policy, UdpBypass
-from speaker.steering.presence import Presence
 from speaker.steering.probe.results import Results
 
 ROUTER_GRACE_S: Final = 9.0
@@ -68,11 +67,9 @@ class Forwarder:
         self._me = world.me
         self._world = world
         self._plan = plan
-        self._hosts = Presence()
+        self._peers = PeerTable(world.me)
         self._comebacks = Comebacks()
         self._orphaned: set[IPAddress] = set()
-        self._shut_down: set[NodeName] = set()
-        """The nodes whose speaker has left during maintenance."""
         self._waiting: set[IPAddress] = set()
         """The IPs that this node has won, but does not announce yet."""
         self.neighbors = Neighbors(world)
@@ -91,7 +88,7 @@ class Forwarder:
         world: World,
         changed: Iterable[tuple[ServiceKey, Decision | None, Decision | None]],
         shares: Mapping[IPAddress, Shares],
-        hosts: Presence,
+        peers: PeerTable,
         now: float,
         *,
         complete: bool,
@@ -99,12 +96,11 @@ class Forwarder:
         """Follow a batch of decisions. `complete` says that no Service waits for its decision."""
         if self._planned and shares:
             self._comebacks.follow(self._world.cluster.health, world.cluster.health, now)
-        self._follow_shutdowns(self._world.cluster, world.cluster)
         if not self._was_enabled:  # Before a late proxy has started, this node does not follow the holders of shares.
             self._unsurveyed.update(self.placement.shares)
         self._was_enabled = self.enabled
         self._world = world
-        self._hosts = hosts
+        self._peers = peers
         self.neighbors.update(world)
         taken: list[IPAddress] = []
         taken_after_isolation: list[IPAddress] = []
@@ -128,15 +124,6 @@ class Forwarder:
         elif complete:
             self._planned = True
             self._start(now)
-
-    def _follow_shutdowns(self, before: Cluster, after: Cluster) -> None:
-        """A speaker that leaves during maintenance was most likely stopped by a shutdown that Kubernetes does not report."""
-        members = after.members
-        if members is None or before.members is None or members is before.members:
-            return
-        left = before.members - members - after.may_advertise  # Those may only be paused.
-        self._shut_down |= left & cluster_index(before).in_maintenance
-        self._shut_down -= members
 
     def _follow_winner(
         self, before: Decision | None, after: Decision | None, shares: Mapping[IPAddress, Shares], now: float
@@ -170,9 +157,9 @@ class Forwarder:
         addresses = (ip for key in services if key in world.services for ip in world.services[key].addresses)
         return any(address in self.placement.holders for address in addresses)
 
-    def announcing(self, addresses: Collection[IPAddress], hosts: Presence, now: float) -> None:
+    def announcing(self, addresses: Collection[IPAddress], peers: PeerTable, now: float) -> None:
         """Prepare for another announcement of these IPs. Another node may have had them without this one noticing."""
-        self._hosts = hosts
+        self._peers = peers
         self._expect_takeover(addresses, now)
         self.holds.hold(filter(self.placement.needs_rules, addresses), now)
 
@@ -186,12 +173,12 @@ class Forwarder:
         for node in self.neighbors.probed(results):
             self.placement.reached(node, now)
 
-    def received(self, message: Query | Answer, hosts: Presence, now: float) -> None:
+    def received(self, message: Query | Answer, peers: PeerTable, now: float) -> None:
         """Handle a message of another speaker."""
-        self._hosts = hosts
+        self._peers = peers
         if isinstance(message, Query):
             self._on_query(message, now)
-        elif self.enabled and self._planned and message.node in hosts.members:
+        elif self.enabled and self._planned and message.node in peers.members:
             self._on_answer(message, now)
 
     def _on_query(self, message: Query, now: float) -> None:
@@ -238,7 +225,7 @@ class Forwarder:
 
     def _can_answer(self, message: Query) -> bool:
         """A starting speaker must neither deny its node's connections, nor join rings that its inherited rules do not follow."""
-        if message.node not in self._hosts.members or not self._planned:
+        if message.node not in self._peers.members or not self._planned:
             return False
         if self.inherited.connections is None and not message.survey:
             return False
@@ -271,7 +258,7 @@ class Forwarder:
     def _add_absent(self, node: NodeName, masks: Mapping[IPAddress, int], now: float) -> None:
         """Take another speaker's word for a node that drains, but has no speaker to say so."""
         for address in masks.keys() & self.placement.holders.keys():
-            if node in self._hosts.members or self._fault(node, address):
+            if node in self._peers.members or self._fault(node, address):
                 continue
             holders = self.placement.holders[address]
             holders.add(node, masks[address], now)
@@ -300,24 +287,24 @@ class Forwarder:
 
     # Outputs
 
-    def step(self, hosts: Presence, now: float, *, enabled: bool = True) -> None:
-        """Do what is due, and update `policies` and `holds`."""
+    def step(self, peers: PeerTable, now: float, *, enabled: bool = True, cut_off: bool = False) -> None:
+        """Do what is due, and update `policies` and `holds`. While this node is `cut_off`, no other counts as lost."""
         was_alone = self._alone
-        self._hosts = hosts
-        self._alone = hosts.alone
+        self._peers = peers
+        self._alone = peers.is_alone()
         self.enabled = enabled
         for _ in range(len(self.early)):
             self._on_query(self.early.popleft(), now)
-        if hosts.alone and not was_alone:  # On its return this node may answer ARP before it knows who stood in.
+        if self._alone and not was_alone:  # On its return this node may answer ARP before it knows who stood in.
             self._expect_takeover([*self._plan.layer2(), *self.placement.shares], now)
         self._tell_returned_nodes(now)
         for address, holders in self.placement.holders.items() if enabled else ():
             for node, drain in list(holders.draining.items()):
-                if not self._lasts(node, drain, address, now):
+                if not self._lasts(node, drain, address, now, cut_off=cut_off):
                     holders.remove(node, now)
         self.placement.prune(everything=not enabled)
-        self.census.flush(hosts.members, now, give_up_at=self.holds.load_by(self.inherited.rules))
-        self.census.stay_for_absent_speakers(hosts.members - hosts.missing, now)
+        self.census.flush(peers.members, now, give_up_at=self.holds.load_by(self.inherited.rules))
+        self.census.stay_for_absent_speakers(peers.members.keys() - peers.watched(), now)
         if self.inherited.connections:
             self.inherited.connections -= self.placement.holders.keys()
         waiting = self.census.asking or not self._planned
@@ -365,9 +352,9 @@ class Forwarder:
     def _share(self, shares: Mapping[IPAddress, Shares], now: float) -> None:
         # Outdated rules would reset the connections of the share's last holders.
         cluster = self._world.cluster
-        outdated = _with_outdated_rules(cluster) - {self._me}
-        away = frozenset(node for node in outdated if cluster.health[node].is_away)
-        delayed = outdated.union(self._comebacks.until)
+        restarting = _not_running(cluster) - {self._me}
+        away = frozenset(node for node in restarting if phase(cluster.health[node]) is Phase.AWAY)
+        delayed = restarting.union(self._comebacks.until)
         self.placement.share(shares, delayed, now, follow=self.enabled, starting=not self._planned, away=away)
 
     def _tell_returned_nodes(self, now: float) -> None:
@@ -390,7 +377,7 @@ class Forwarder:
             self.placement.won(address, self._me, now, follow=False)
         with_rules = [*inherited, *self.placement.shares]
         self._drain_own_connections(filter(self.inherited.may_have_connections, with_rules), now)
-        for node in sorted(self._hosts.members):
+        for node in sorted(self._peers.members):
             gets_packets = any(hop in self.inherited.rules for hop in self.neighbors.hops(node))
             if gets_packets and self.enabled and self._answers_queries(node):
                 self.census.ask(node, inherited, now + RELOAD_S)  # The inherited rules serve it meanwhile.
@@ -408,10 +395,10 @@ class Forwarder:
         self._unsurveyed.difference_update(addresses)
         if not addresses or not self.enabled:
             return
-        answering = {node for node in self._hosts.members if self._answers_queries(node)}
+        answering = {node for node in self._peers.members if self._answers_queries(node)}
         for node in sorted(answering):
             self.census.ask(node, addresses, now + PATIENCE_S, survey=True)
-        if len(answering) < len(self._hosts.members):  # As in the rollout that turns steering on.
+        if len(answering) < len(self._peers.members):  # As in the rollout that turns steering on.
             self._expect_takeover(addresses, now, except_by=answering)
 
     def _answers_queries(self, node: NodeName) -> bool:
@@ -425,7 +412,7 @@ class Forwarder:
         """
         ours = {ip: holders for ip in addresses if self.enabled and (holders := self.placement.track(ip))}
         served_by_others = {ip for ip in ours.keys() & self.placement.shares.keys() if ours[ip].nodes() != {self._me}}
-        runners_up = routes.runners_up(self._world, ours.keys() - served_by_others, self._hosts.missing)
+        runners_up = routes.runners_up(self._world, ours.keys() - served_by_others, self._peers.watched())
         asked: dict[NodeName, list[IPAddress]] = defaultdict(list)
         for address, holders in ours.items():
             if address in runners_up:
@@ -450,13 +437,13 @@ class Forwarder:
     def _is_loaded(self, address: IPAddress) -> bool:
         return self.policies is not None and self.policies.get(address) == self.loaded.get(address)
 
-    def _lasts(self, node: NodeName, drain: Draining, address: IPAddress, now: float) -> bool:
-        fault = "" if node == self._me or self._hosts.cut_off else self._fault(node, address)
+    def _lasts(self, node: NodeName, drain: Draining, address: IPAddress, now: float, *, cut_off: bool) -> bool:
+        fault = "" if node == self._me or cut_off else self._fault(node, address)
         if fault != drain.fault:
             drain.fault = fault
             drain.fault_at = now
             # However long memberlist took to give the node up, UDP waits only until its silence exceeds a pause.
-            drain.overdue_at = self._hosts.silent.get(node, now) + FORWARD_TO_LOST_S
+            drain.overdue_at = min(now, self._peers[node].silent_at) + FORWARD_TO_LOST_S
             if fault:
                 self._orphaned.add(address)
         drain.overdue = bool(fault) and now >= drain.overdue_at
@@ -469,14 +456,14 @@ class Forwarder:
 
     def _grace_s(self, node: NodeName, address: IPAddress, fault: str) -> float:
         shares = self.placement.shares.get(address)
-        may_be_paused = fault == "lost" and not self._has_stopped(node)
+        may_be_paused = fault == "lost" and not self._peers.is_shutting_down(node)
         if may_be_paused and shares is not None and shares.router_waits:
             return ROUTER_GRACE_S
         return FORWARD_TO_LOST_S
 
     def _fault(self, node: NodeName, address: IPAddress) -> str:
         """Return why a node cannot serve its connections to an IP; empty if it may."""
-        if node not in self._hosts.members and node not in self._hosts.answering:
+        if node not in self._peers.members and self._peers[node].host is not Host.ANSWERS:
             return "lost"
         if self._has_lost_router(node, address):
             return "broken"
@@ -498,12 +485,12 @@ class Forwarder:
 
     def _ask(self, about: Mapping[NodeName, Collection[IPAddress]], now: float) -> None:
         for node, addresses in about.items():
-            has_crashed = node in self._hosts.answering  # Its host replies, but its speaker does not.
+            has_crashed = self._peers[node].host is Host.ANSWERS  # Its host replies, but its speaker does not.
             if self._can_ask(node) and not has_crashed:
                 self.census.ask(node, addresses, now + CENSUS_S / 2)
 
     def _can_ask(self, node: NodeName) -> bool:
-        return node in self._hosts.members and not self._hosts.alone
+        return node in self._peers.members and not self._peers.is_alone()
 
     def _policy(self, address: IPAddress, holders: Holders) -> Policy | None:
         others = frozenset(holders.draining) - {self._me}
@@ -530,8 +517,8 @@ class Forwarder:
     def _has_outdated_rules(self, node: NodeName) -> bool:
         """Return whether a node has no working speaker, or one that has yet to replace the rules that it inherited."""
         health = self._world.cluster.health.get(node, NodeHealth())
-        has_speaker = node in self._hosts.members and node not in self._hosts.answering
-        return not has_speaker or health.reloads or health.steers is Steers.LOADING
+        has_speaker = node in self._peers.members and self._peers[node].host is not Host.ANSWERS
+        return not has_speaker or loads_rules(health)
 
     def _udp_bypass(self, address: IPAddress, holders: Holders, without_rules: frozenset[NodeName]) -> UdpBypass:
         """UDP has no SYN, so new flows go round the ring too, and a node `without_rules` would keep them."""
@@ -541,7 +528,7 @@ class Forwarder:
         if self.placement.is_unshared(address):  # The last holders would keep every new flow.
             return UdpBypass(others)
         confirmed = {node for node in others if holders.draining[node].confirmed}
-        stopped = {node for node in others if holders.draining[node].overdue or self._has_stopped(node)}
+        stopped = {node for node in others if holders.draining[node].overdue or self._peers.is_shutting_down(node)}
 
         def bypassed(unfit: frozenset[NodeName]) -> frozenset[NodeName]:
             nodes = unfit | without_rules | stopped
@@ -562,27 +549,22 @@ class Forwarder:
             needs_endpoint = service.policy is TrafficPolicy.LOCAL and service.ready
             without_endpoint = nodes.difference(service.ready_nodes) if needs_endpoint else NO_NODES
             # A node without a speaker keeps the new flows that reach it, and those would fail when its Pod stops.
-            without_endpoint |= (nodes & service.leaving_nodes & self._hosts.answering) - self._hosts.members
+            without_speaker = (nodes & service.leaving_nodes).difference(self._peers.members)
+            without_endpoint |= {node for node in without_speaker if self._peers[node].host is Host.ANSWERS}
             for port in service.udp_ports:
                 if port == DNS_PORT:
                     yield port, without_endpoint | {node for node in nodes if self._may_be_down(node, address)}
                 else:
                     yield port, without_endpoint
 
-    def _has_stopped(self, node: NodeName) -> bool:
-        """Return whether a node's speaker has gone during a shutdown. That is no pause: its power goes next."""
-        known = self._world.cluster.nodes.get(node)
-        is_draining = known is not None and known.draining
-        return node not in self._hosts.members and (is_draining or node in self._shut_down)
-
     def _may_be_down(self, node: NodeName, address: IPAddress) -> bool:
         """A node whose speaker has left counts too, because it may be shutting down."""
-        return node not in self._hosts.members or node in self._hosts.silent or bool(self._fault(node, address))
+        return node not in self._peers.members or self._peers[node].host is Host.SILENT or bool(self._fault(node, address))
 
 
 @lru_cache(maxsize=2)  # A Cluster is compared by identity.
-def _with_outdated_rules(cluster: Cluster) -> frozenset[NodeName]:
-    return frozenset(node for node, health in cluster.health.items() if health.has_outdated_rules)
+def _not_running(cluster: Cluster) -> frozenset[NodeName]:
+    return frozenset(node for node, health in cluster.health.items() if phase(health) is not Phase.RUNNING)
 
 
 def _may_still_announce(node: NodeName, holders: Holders, now: float) -> bool:

@@ -11,12 +11,13 @@ from msgspec.structs import replace
 from kube.objects import SERVICE_NAME_LABEL
 from metallb_kernel.netfilter.flows import Frontend
 from speaker.decide.health import Check, Fault, NodeHealth
+from speaker.decide.peer_table import PeerTable
 from speaker.inputs import cache_transform
 from speaker.steering.avoidance import endpoints
 from speaker.steering.avoidance.avoider import NOT_FORWARDING, SILENT, UDP_AFTER_S, Avoider
 from speaker.steering.avoidance.endpoints import Redirects
-from speaker.steering.presence import Presence
 from tests.builders_speaker import VIP, a_service, a_world
+from tests.unit.speaker.peers import a_table
 
 KEY = "shop/web"
 
@@ -98,27 +99,29 @@ class Caches:
         return self.slices.keys()
 
 
-def steps(times: list[float], hosts: Presence, health: dict[str, NodeHealth] | None = None) -> tuple[Avoider, list[set[str]]]:
+def steps(
+    times: list[float], hosts: PeerTable, health: dict[str, NodeHealth] | None = None, *, cut_off: bool = False
+) -> tuple[Avoider, list[set[str]]]:
     """Node 5 decides. Return the protocols whose flows are deleted at each time."""
     world, avoider = a_world("1 2 3 4 5", replace(a_service(), key=KEY), me="5"), Avoider(Caches("1 2 3 4"))
     world = replace(world, cluster=replace(world.cluster, health=health or {}))
-    return avoider, [{frontend.protocol for frontend, _ in avoider.step(world, hosts, now)} for now in times]
+    return avoider, [{frontend.protocol for frontend, _ in avoider.step(world, hosts, now, cut_off=cut_off)} for now in times]
 
 
 def test_flows_to_a_dead_node_are_deleted_but_not_in_a_pause_or_while_this_node_is_cut_off() -> None:
-    hosts, times = Presence(members={"2", "3", "4"}, missing={"1"}, silent={"1": 0.0}), [0, 1.7, 1.9, UDP_AFTER_S[SILENT], 9]
+    hosts, times = a_table(members={"2", "3", "4"}, silent={"1"}), [0, 1.7, 1.9, UDP_AFTER_S[SILENT], 9]
     avoider, deleted = steps(times, hosts)
     assert (avoider.avoided, avoider.in_use, deleted) == (
         {"1": SILENT},
         {"1"},
         [set(), set(), {"tcp"}, {"tcp", "udp"}, {"tcp", "udp"}],
     )
-    assert steps(times, replace(hosts, members={"1", "2", "3", "4"}))[1][-1] == {"udp"}
-    assert not any(steps(times, replace(hosts, cut_off=True))[1])
+    assert steps(times, a_table(members="1234", silent="1"))[1][-1] == {"udp"}
+    assert not any(steps(times, hosts, cut_off=True)[1])
 
 
 def test_a_node_that_does_not_forward_is_avoided_but_not_most_nodes() -> None:
-    broken, everyone = NodeHealth((Fault(Check.NOT_FORWARDING),)), Presence(members={"1", "2", "3", "4"})
+    broken, everyone = NodeHealth((Fault(Check.NOT_FORWARDING),)), a_table(members={"1", "2", "3", "4"})
     assert steps([0], everyone, {"1": broken})[0].avoided == {"1": NOT_FORWARDING}
     assert not steps([0], everyone, dict.fromkeys("123", broken))[0].avoided
     assert not steps([0], everyone, dict.fromkeys("15", broken))[0].avoided
@@ -127,16 +130,16 @@ def test_a_node_that_does_not_forward_is_avoided_but_not_most_nodes() -> None:
 def test_an_endpoint_that_is_gone_is_avoided_and_its_flows_are_deleted_as_long_as_its_node_is_dead() -> None:
     caches = Caches("")
     world, avoider = a_world("1 2 3", replace(a_service(), key=KEY), me="3"), Avoider(caches)
-    dead = Presence(members={"2"}, missing={"1"}, silent={"1": 0.0})
+    dead = a_table(members={"2"}, silent={"1"})
 
-    def step(nodes: str, hosts: Presence, now: int) -> set[str]:
+    def step(nodes: str, hosts: PeerTable, now: int) -> set[str]:
         caches.services, caches.slices = cached(nodes)
         avoider.changed([KEY])
         return {str(ip) for _, ip in avoider.step(world, hosts, now)}
 
     assert [step("1 2", dead, 0), step("2", dead, 1), step("3", dead, 2)] == [set(), set(), {"198.18.0.1"}]
     assert avoider.redirects.backends[Frontend(VIP, "tcp", 80)] == ((ip_address("198.18.0.3"), 8080),)
-    step("3", Presence(members={"1", "2"}), 3)
+    step("3", a_table(members={"1", "2"}), 3)
     assert avoider.redirects == Redirects()
 
 
@@ -188,7 +191,7 @@ def test_the_redirects_of_many_services_take_several_steps_and_appear_together()
         caches.services[key] = replace(view, metadata=replace(view.metadata, name=key.partition("/")[2]))
         caches.slices[key] = caches.slices[KEY]
     world = a_world("1 2 3", *(replace(a_service(), key=key) for key in keys), me="3")
-    avoider, dead = Avoider(caches), Presence(members={"2"}, missing={"1"}, silent={"1": 0.0})
+    avoider, dead = Avoider(caches), a_table(members={"2"}, silent={"1"})
     avoider.step(world, dead, 0)
     assert (avoider.is_busy, avoider.redirects) == (True, Redirects())
     avoider.step(world, dead, 0)

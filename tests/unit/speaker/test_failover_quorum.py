@@ -9,9 +9,10 @@ import pytest
 
 from memberlist.effects import Cause, Endpoint, Joined, Left, Member, Refuted, Suspected, Updated
 from memberlist.messages import State
+from speaker.decide.peer_table import Host, PeerTable
 from speaker.failover.host_watch import FRESH_S, LINGER_S, PROBES_MAX, TURN_S, HostState, HostWatch, Probe, Send
 from speaker.failover.quorum import Mark, Quorum, Vote
-from speaker.gossip.member_view import MemberView
+from speaker.gossip import member_events
 
 
 def member(name: str) -> Member:
@@ -21,14 +22,14 @@ def member(name: str) -> Member:
 class Speaker:
     def __init__(self, me: str = "n1", size: int = 3, *, listed: bool = True, patient: bool = False) -> None:
         names = [f"n{number}" for number in range(1, size + 1)]
-        self.hosts = HostWatch(MemberView(me))
+        self.hosts = HostWatch(PeerTable(me))
         self.quorum = Quorum(self.hosts, lambda: names if listed else None, lambda: patient)
         self.probes: dict[str, Probe] = {}
         for name in set(names) - {me}:
             self.handle(Joined(member(name)))
 
     def handle(self, event, now: float = 0) -> None:
-        self.hosts.view.handle(event, now)
+        member_events.record(event, self.hosts.peers, now)
         self.hosts.handle(event, now)
 
     def probe(self, now: float) -> dict[str, Probe]:
@@ -85,14 +86,14 @@ def test_with_patience_a_host_without_a_speaker_may_pause() -> None:
 def test_the_survivor_of_two_nodes_finds_the_other_silent_and_watches_it_while_it_is_needed() -> None:
     one = Speaker(size=2)
     lose(one, "n2", HostState.UNCONFIRMED)
-    assert (one.hosts.silent_since, one.hosts.alone) == ({"n2": 0}, True)
+    assert (one.hosts.peers["n2"].silent_at, one.hosts.peers.is_alone()) == (0, True)
     one.hosts.keep({"n2"}, 1)
     one.probe(5 * LINGER_S)
     one.hosts.keep((), 5.5 * LINGER_S)
     one.probe(6 * LINGER_S)
-    assert one.hosts.silent_since
+    assert one.hosts.peers.with_host(Host.SILENT)
     one.probe(6.5 * LINGER_S)
-    assert not one.hosts.silent_since
+    assert not one.hosts.peers.with_host(Host.SILENT)
 
 
 @pytest.mark.parametrize(

@@ -13,6 +13,7 @@ from metallb_kernel.netfilter import flows, ruleset
 from metallb_kernel.netfilter.flows import Flow, Frontend
 from speaker.decide.buckets import ALL
 from speaker.decide.health import Check, Fault, NodeHealth, Steers
+from speaker.decide.peer_table import Event
 from speaker.decide.plan import Plan, decide
 from speaker.decide.promises import FORWARD_TO_LOST_S, PATIENCE_S
 from speaker.decide.shares import Shares
@@ -26,8 +27,8 @@ from speaker.steering.forwarding.forwarder import Forwarder
 from speaker.steering.forwarding.holds import HOLD_S
 from speaker.steering.forwarding.moves import Holders
 from speaker.steering.forwarding.routes import Lap, Route
-from speaker.steering.presence import Presence
 from tests.builders_speaker import ETH0, ETH1, MAC, VIP, a_service, a_world
+from tests.unit.speaker.peers import a_table
 
 SERVICE = a_service(ready_on="a b c")
 FIRST, SECOND, THIRD = decide(SERVICE, a_world("a b c", SERVICE)).ranking
@@ -42,7 +43,7 @@ class Node:
     def __init__(self, me: str, *, inherited=(), connections=(), service=SERVICE) -> None:
         self.me, self.service, self.now, self.plan = me, service, 0.0, Plan()
         self.health = {node: NodeHealth(addresses=(ip_interface(f"{ip}/24"),), steers=Steers.READY) for node, ip in IPS.items()}
-        self.hosts = Presence(members=IPS.keys() - {me})
+        self.hosts = a_table(members=IPS.keys() - {me})
         self.forwarder = Forwarder(a_world(me=me), self.plan)
         self.forwarder.enabled = True
         self.forwarder.inherited.rules = inherited
@@ -53,12 +54,13 @@ class Node:
         world = replace(world, cluster=replace(world.cluster, health=dict(self.health)))
         before, after = self.plan.decisions.get(self.service.key), decide(self.service, world)
         self.plan.adopt(after)
+        self.hosts.follow_cluster(world.cluster)
         self.forwarder.decided(world, [(after.service, before, after)], shares or {}, self.hosts, self.now, complete=True)
 
     def step(self, seconds: float = 0) -> list[Route]:
         self.now += seconds
         for _ in range(2):
-            self.forwarder.step(self.hosts, self.now)
+            self.forwarder.step(self.hosts, self.now, cut_off=self.hosts.is_alone())
             self.forwarder.loaded = self.forwarder.policies or {}
         return [route for policy in self.forwarder.loaded.values() for _, some in policy.routes for route in some]
 
@@ -104,7 +106,7 @@ def test_an_ip_is_held_until_its_rules_are_loaded_but_not_for_ever() -> None:
 def test_a_failover_does_not_wait_for_a_policy_that_changed_while_its_rules_were_loading(*, failed: bool) -> None:
     node = Node(SECOND)
     node.elect(*IPS)
-    node.hosts = Presence(members={THIRD} if failed else {FIRST, THIRD})
+    node.hosts = a_table(members={THIRD} if failed else {FIRST, THIRD})
     node.elect(SECOND, THIRD)
     node.hears(Answer(FIRST, {}, {str(VIP): f"{ALL:x}"}))
     node.forwarder.step(node.hosts, node.now)
@@ -211,11 +213,11 @@ def test_a_node_reports_connections_from_before_its_start_only_once_its_rules_le
 
 def test_the_next_owner_learns_of_a_draining_node_that_has_no_speaker() -> None:
     last_owner = after_a_move()
-    last_owner.hosts = Presence(members={THIRD}, missing={FIRST}, answering={FIRST})
+    last_owner.hosts = a_table(members={THIRD}, answering={FIRST})
     last_owner.step()
     ((_, answer),) = last_owner.hears(Query(THIRD, (str(VIP),), joining=True))
     next_owner = after_a_move(THIRD)
-    next_owner.hosts = Presence(members={SECOND}, missing={FIRST}, answering={FIRST})
+    next_owner.hosts = a_table(members={SECOND}, answering={FIRST})
     next_owner.elect(THIRD)
     next_owner.hears(answer)
     next_owner.step()
@@ -224,13 +226,13 @@ def test_the_next_owner_learns_of_a_draining_node_that_has_no_speaker() -> None:
 
 def test_a_query_that_overtakes_the_join_of_its_sender_is_answered_once_after_it() -> None:
     node = Node(SECOND)
-    node.hosts = Presence(members={THIRD})
+    node.hosts = a_table(members={THIRD})
     node.elect(SECOND, THIRD)
     node.step(HOLD_S)
     answers = node.hears(Query(FIRST, (str(VIP),), joining=True))
     node.step()
     assert answers == []
-    node.hosts = Presence(members={FIRST, THIRD})
+    node.hosts = a_table(members={FIRST, THIRD})
     node.step()
     assert [(to, one.masks) for to, one in answers] == [(FIRST, {VIP: ALL})]
 
@@ -271,9 +273,9 @@ def test_a_speaker_takes_over_the_rules_of_its_predecessor() -> None:
 @pytest.mark.parametrize(
     ("hosts", "fault", "lasts_s"),
     [
-        (Presence(members={THIRD}), None, FORWARD_TO_LOST_S),
-        (Presence(members={THIRD}, answering={FIRST}), None, IDLE_S),
-        (Presence(alone=True, cut_off=True), None, IDLE_S),
+        (a_table(members={THIRD}), None, FORWARD_TO_LOST_S),
+        (a_table(members={THIRD}, answering={FIRST}), None, IDLE_S),
+        (a_table(silent={FIRST, THIRD}), None, IDLE_S),
         (None, Fault(Check.NOT_FORWARDING), FORWARD_TO_LOST_S),
         (None, Fault(Check.NO_CARRIER, "192.0.2.0/24"), FORWARD_TO_LOST_S),
         (None, Fault(Check.NO_CARRIER, "198.51.100.0/24"), IDLE_S),
@@ -351,10 +353,10 @@ def test_udp_flows_stay_when_a_sharer_loses_its_pod(other_ports) -> None:
 @pytest.mark.parametrize(
     ("hosts", "dns_next"),
     [
-        pytest.param(Presence(members={FIRST, THIRD}), IPS[FIRST], id="planned move"),
-        pytest.param(Presence(members={FIRST, THIRD}, silent={FIRST: 0.0}), None, id="suspected"),
-        pytest.param(Presence(members={THIRD}), None, id="lost"),
-        pytest.param(Presence(members={THIRD}, answering={FIRST}), None, id="shutting down"),
+        pytest.param(a_table(members={FIRST, THIRD}), IPS[FIRST], id="planned move"),
+        pytest.param(a_table(members={FIRST, THIRD}, silent={FIRST}), None, id="suspected"),
+        pytest.param(a_table(members={THIRD}), None, id="lost"),
+        pytest.param(a_table(members={THIRD}, answering={FIRST}), None, id="shutting down"),
     ],
 )
 def test_only_dns_skips_a_node_that_may_be_down(hosts, dns_next) -> None:
@@ -369,7 +371,8 @@ def test_udp_skips_a_node_whose_speaker_stops_in_planned_work(state: str) -> Non
     nodes = {FIRST: replace(a_world().cluster.nodes[FIRST], excluded=True, **{state: True})}
     node.elect(*IPS, nodes=nodes)
     assert udp_next(node, 51820) == IPS[FIRST]
-    node.hosts = Presence(members={THIRD}, answering={FIRST})
+    for event in (Event.LEFT, Event.WATCH_BEGAN, Event.PROBE_ANSWERED):
+        node.hosts.handle(FIRST, event, node.now)
     node.elect(SECOND, THIRD, nodes=nodes)
     assert udp_next(node, 51820) is None
 
@@ -385,8 +388,8 @@ def test_a_runner_up_that_does_not_answer_gets_no_packets_while_another_node_dra
 @pytest.mark.parametrize(
     "hosts",
     [
-        pytest.param(Presence(missing={FIRST, THIRD}, alone=True, cut_off=True), id="switch reboot"),
-        pytest.param(Presence(members={FIRST}, missing={THIRD}, answering={THIRD}), id="not rejoined yet"),
+        pytest.param(a_table(unclear={FIRST, THIRD}), id="switch reboot"),
+        pytest.param(a_table(members={FIRST}, answering={THIRD}), id="not rejoined yet"),
     ],
 )
 def test_a_runner_up_that_cannot_be_asked_gets_no_packets_while_another_node_drains(hosts) -> None:
@@ -400,7 +403,7 @@ def test_a_runner_up_that_cannot_be_asked_gets_no_packets_while_another_node_dra
 def test_a_node_that_is_cut_off_passes_packets_to_the_runner_up_if_no_node_drains() -> None:
     node = after_a_move()
     node.hears(Answer(FIRST, {}, {str(VIP): "0"}))
-    node.hosts = Presence(missing={THIRD}, alone=True, cut_off=True)
+    node.hosts = a_table(unclear={THIRD})
     assert [route.tcp.next for route in node.step()] == [IPS[THIRD]]
 
 
@@ -521,7 +524,7 @@ def test_the_ips_of_a_lost_node_are_purged_of_closed_connections_once() -> None:
     node = after_a_move()
     node.step()
     assert not node.forwarder.take_orphaned()
-    node.hosts = Presence(members={THIRD})
+    node.hosts = a_table(members={THIRD})
     for expected in ({VIP}, set()):
         node.step()
         assert node.forwarder.take_orphaned() == expected

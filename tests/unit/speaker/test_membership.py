@@ -21,7 +21,7 @@ from memberlist.keyring import Keyring, metallb_key
 from memberlist.messages import State
 from speaker.gossip.membership import Membership, agent_config
 from speaker.gossip.own_address import OwnAddress
-from speaker.gossip.peers import encode
+from speaker.gossip.speaker_info import encode
 from speaker.gossip.sticky import StickyTable
 from speaker.settings import MemberlistSettings
 from tests.builders_speaker import nodes

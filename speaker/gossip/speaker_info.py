@@ -16,6 +16,7 @@ import msgspec
 
 from config.model import NodeName
 from speaker.decide import interfaces
+from speaker.decide.peer_table import PeerTable
 from speaker.decide.world import Link
 
 MACS_MAX = 64
@@ -87,13 +88,12 @@ def decode(data: bytes) -> SpeakerInfo | None:
     return SpeakerInfo(NodeName(info.node), valid_macs, info.announcing, lost, info.number)
 
 
-class Peers:
+class SpeakerInfos:
     """The SpeakerInfo of every speaker that has ever been a member, so that a partitioned one is not taken for a foreign host."""
 
-    def __init__(self, me: NodeName) -> None:
-        self._me = me
+    def __init__(self, peers: PeerTable) -> None:
+        self._peers = peers
         self._infos: dict[NodeName, SpeakerInfo] = {}
-        self._lost: dict[NodeName, None] = {}
         self.present_at_start: Container[NodeName] = ()
         """The members when this speaker began to announce. A broadcast reaches only some, so their first message may come any time."""
         self.healed_partitions = 0
@@ -103,27 +103,18 @@ class Peers:
         self.macs: Mapping[NodeName, Collection[bytes]] = MappingProxyType({})
         """The MAC addresses that each speaker announces with. Replaced, never mutated."""
 
-    @property
-    def missing(self) -> tuple[NodeName, ...]:
-        """The members that were declared dead and have not returned, oldest loss first."""
-        return tuple(self._lost)
-
-    def lost(self, node: NodeName) -> None:
-        """Record that a member was declared dead."""
-        self._lost[node] = None
-
     def left(self, node: NodeName) -> None:
         """Record that a member has left. Its next process may start with a lower number, if the clock was set back."""
         if node in self._infos:
             self._infos[node] = msgspec.structs.replace(self._infos[node], number=0)
 
-    def learn(self, data: bytes, members: Container[NodeName]) -> bool:
+    def learn(self, data: bytes) -> bool:
         """Store a member's SpeakerInfo; return whether the member announces, and may lack this speaker's latest."""
         info = decode(data)
-        if info is None or info.node not in members:
+        if info is None or info.node not in self._peers.names:
             return False
         before = self._infos.get(info.node)
-        returns = info.node in self._lost
+        returns = info.node in self._peers.out_of_touch()
         appears = before is None or returns
         is_outdated = before is not None and info.number < before.number
         if is_outdated and not appears:
@@ -132,9 +123,9 @@ class Peers:
         self.announcing |= info.announcing
         if before is None or info.macs != before.macs:
             self.macs = MappingProxyType({**self.macs, info.node: info.macs})
-        self._lost.pop(info.node, None)
-        had_lost_us = before is not None and self._me in before.lost
-        lost_us = self._me in info.lost and not had_lost_us
+        self._peers.back_in_touch(info.node)
+        had_lost_us = before is not None and self._peers.me in before.lost
+        lost_us = self._peers.me in info.lost and not had_lost_us
         newcomer = before is None and info.node not in self.present_at_start
         if info.announcing and (returns or lost_us or newcomer):
             self.healed_partitions += 1

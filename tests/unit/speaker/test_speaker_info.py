@@ -13,9 +13,11 @@ from memberlist.keyring import metallb_keyring
 from memberlist.messages import UserMessage
 from memberlist.outbox import room_for_gossip
 from memberlist.packet import PART_OVERHEAD, Envelope
+from speaker.decide.peer_table import Event
 from speaker.decide.world import Link, Speakers
-from speaker.gossip.peers import LENGTH_MAX, LOST_MAX, MACS_MAX, Peers, SpeakerInfo, decode, encode, macs_of
-from tests.builders_speaker import MAC, OTHER_MAC, nodes
+from speaker.gossip.speaker_info import LENGTH_MAX, LOST_MAX, MACS_MAX, SpeakerInfo, SpeakerInfos, decode, encode, macs_of
+from tests.builders_speaker import MAC, OTHER_MAC
+from tests.unit.speaker.peers import a_table, join
 
 ME, A, B = NodeName("me"), NodeName("a"), NodeName("b")
 
@@ -41,7 +43,7 @@ def test_message_round_trip() -> None:
 )
 def test_invalid_message_is_ignored(said: bytes) -> None:
     assert decode(said) is None
-    assert not Peers(ME).learn(said, nodes("a"))
+    assert not SpeakerInfos(a_table("a")).learn(said)
 
 
 @given(st.binary(max_size=200))
@@ -50,81 +52,83 @@ def test_arbitrary_bytes_never_raise(said: bytes) -> None:
 
 
 def test_only_members_messages_are_accepted() -> None:
-    peers = Peers(ME)
-    peers.learn(encode(A, [MAC], announcing=False), nodes("a b"))
-    peers.learn(encode(NodeName("c"), [OTHER_MAC], announcing=False), nodes("a b"))
-    assert Speakers(macs=peers.macs).node_of == {MAC: A}
-    peers.learn(encode(A, [OTHER_MAC], announcing=False), nodes("a b"))
-    assert Speakers(macs=peers.macs).node_of == {OTHER_MAC: A}
+    infos = SpeakerInfos(a_table("ab"))
+    infos.learn(encode(A, [MAC], announcing=False))
+    infos.learn(encode(NodeName("c"), [OTHER_MAC], announcing=False))
+    assert Speakers(macs=infos.macs).node_of == {MAC: A}
+    infos.learn(encode(A, [OTHER_MAC], announcing=False))
+    assert Speakers(macs=infos.macs).node_of == {OTHER_MAC: A}
 
 
 def test_duplicate_mac_goes_to_first_node_by_name() -> None:
-    peers = Peers(ME)
+    infos = SpeakerInfos(a_table("ab"))
     for node in (B, A):
-        peers.learn(encode(node, [MAC], announcing=False), nodes("a b"))
-    assert Speakers(macs=peers.macs).node_of == {MAC: A}
+        infos.learn(encode(node, [MAC], announcing=False))
+    assert Speakers(macs=infos.macs).node_of == {MAC: A}
 
 
 def test_new_announcing_member_signals_partition() -> None:
-    peers, everybody = Peers(ME), nodes("a b")
+    table = a_table("ab")
+    infos = SpeakerInfos(table)
     fresh, old = (encode(B, [MAC], announcing=announcing) for announcing in (False, True))
-    assert not peers.learn(fresh, everybody), "it is new"
-    assert not peers.learn(old, everybody), "it has been there"
-    peers.lost(B)
-    assert not peers.learn(old, nodes("a")), "it is not back yet"
-    assert peers.learn(old, everybody)
-    assert not peers.learn(old, everybody), "once"
-    peers.lost(B)
-    assert not peers.learn(fresh, everybody), "it was started anew"
+    assert not infos.learn(fresh), "it is new"
+    assert not infos.learn(old), "it has been there"
+    table.handle(B, Event.DECLARED_DEAD, 0)
+    assert not infos.learn(old), "it is not back yet"
+    join(table, B)
+    assert infos.learn(old)
+    assert not infos.learn(old), "once"
+    table.handle(B, Event.DECLARED_DEAD, 0)
+    join(table, B)
+    assert not infos.learn(fresh), "it was started anew"
 
 
 def test_member_absent_at_startup_signals_partition() -> None:
-    peers = Peers(ME)
-    assert peers.learn(encode(B, [MAC], announcing=True), nodes("a b"))
-    assert peers.healed_partitions == 1
+    infos = SpeakerInfos(a_table("ab"))
+    assert infos.learn(encode(B, [MAC], announcing=True))
+    assert infos.healed_partitions == 1
 
 
 def test_late_first_message_is_no_partition() -> None:
-    peers, everybody = Peers(ME), nodes("a b")
-    peers.present_at_start = everybody
+    table = a_table("ab")
+    infos = SpeakerInfos(table)
+    infos.present_at_start = table.names
     message = encode(B, [MAC], announcing=True, lost=[A])
-    assert peers.learn(message, everybody)
-    assert peers.healed_partitions == 0
-    peers.lost(B)
-    assert peers.learn(message, everybody)
-    assert peers.healed_partitions == 1
+    assert infos.learn(message)
+    assert infos.healed_partitions == 0
+    table.handle(B, Event.DECLARED_DEAD, 0)
+    join(table, B)
+    assert infos.learn(message)
+    assert infos.healed_partitions == 1
 
 
 def test_one_sided_loss_signals_partition() -> None:
-    peers, everybody = Peers(ME), nodes("a b")
-    peers.learn(encode(B, [MAC], announcing=True), everybody)
+    table = a_table("ab")
+    infos = SpeakerInfos(table)
+    infos.learn(encode(B, [MAC], announcing=True))
     missed = encode(B, [MAC], announcing=True, lost=[A, ME])
-    assert peers.learn(missed, everybody)
-    assert not peers.learn(missed, everybody), "once"
-    assert not peers.learn(encode(B, [MAC], announcing=True, lost=[A]), everybody)
-    assert peers.learn(missed, everybody), "it happened again"
+    assert infos.learn(missed)
+    assert not infos.learn(missed), "once"
+    assert not infos.learn(encode(B, [MAC], announcing=True, lost=[A]))
+    assert infos.learn(missed), "it happened again"
 
 
 def test_message_lists_latest_missing_members() -> None:
-    peers = Peers(ME)
-    for node in (A, B):
-        peers.lost(node)
-    assert list(peers.missing) == [A, B]
-    peers.learn(encode(A, [MAC], announcing=False), nodes("a b"))
-    assert list(peers.missing) == [B]
     many = decode(encode(ME, [], announcing=True, lost=[NodeName(str(number)) for number in range(100)]))
     assert many is not None
     assert many.lost == {NodeName(str(number)) for number in range(100 - LOST_MAX, 100)}
 
 
 def test_outdated_message_is_ignored() -> None:
-    peers, everybody = Peers(ME), nodes("a b")
-    peers.learn(encode(B, [MAC], announcing=True, number=7), everybody)
-    assert not peers.learn(encode(B, [OTHER_MAC], announcing=True, lost=[ME], number=6), everybody)
-    assert Speakers(macs=peers.macs).node_of == {MAC: B}
-    peers.lost(B)
-    peers.learn(encode(B, [OTHER_MAC], announcing=False, number=1), everybody)
-    assert Speakers(macs=peers.macs).node_of == {OTHER_MAC: B}, "another run, whose clock is behind"
+    table = a_table("ab")
+    infos = SpeakerInfos(table)
+    infos.learn(encode(B, [MAC], announcing=True, number=7))
+    assert not infos.learn(encode(B, [OTHER_MAC], announcing=True, lost=[ME], number=6))
+    assert Speakers(macs=infos.macs).node_of == {MAC: B}
+    table.handle(B, Event.DECLARED_DEAD, 0)
+    join(table, B)
+    infos.learn(encode(B, [OTHER_MAC], announcing=False, number=1))
+    assert Speakers(macs=infos.macs).node_of == {OTHER_MAC: B}, "another run, whose clock is behind"
 
 
 def test_nic_mac_is_published_despite_many_pods() -> None:
@@ -154,8 +158,8 @@ def test_message_fits_one_datagram(length: int) -> None:
 
 
 def test_restart_with_earlier_clock_is_accepted() -> None:
-    table, node, mac = Peers(NodeName("a")), NodeName("b"), bytes.fromhex("020000000002")
-    table.learn(encode(node, (), announcing=True, number=1000), {node})
-    table.left(node)
-    table.learn(encode(node, (mac,), announcing=False, number=5), {node})
-    assert table.macs[node] == {mac}
+    infos = SpeakerInfos(a_table("ab"))
+    infos.learn(encode(B, (), announcing=True, number=1000))
+    infos.left(B)
+    infos.learn(encode(B, (MAC,), announcing=False, number=5))
+    assert infos.macs[B] == {MAC}

@@ -1,0 +1,444 @@
+"""What this speaker knows of each other node. Pure.
+
+A node is not simply up or down. Its speaker may be gone while its host forwards, and a router may
+keep its routes after both have gone. So each node has three states:
+
+    Speaker   Is its speaker in the memberlist cluster?   from memberlist
+    Host      Does its kernel answer?                     from probes (failover/host_watch.py)
+    Routes    Does a BGP router send it traffic?          from its health report, or else presumed
+
+For example:
+
+                                Speaker   Host        Routes
+    all is well                 ALIVE     UNWATCHED   LIVE
+    a power cut                 DEAD      SILENT      PRESUMED for the length of a pause, then NONE
+    its speaker crashes         DEAD      ANSWERS     likewise
+    its speaker is replaced     LEFT      ANSWERS     RETAINED with graceful restart
+
+Speaker and Host are stored in the PeerTable, and change only as SPEAKER_TRANSITIONS and
+HOST_TRANSITIONS say. Routes is derived, by routes() and routes_at().
+
+The table holds this speaker's own observations, and another speaker may observe something else.
+An election that used them could have two winners. So elections get only the set of members, and
+what each speaker publishes about itself, such as its Phase.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import TYPE_CHECKING, Final
+
+from config.model import NodeName
+from config.model import Peer as BgpPeer
+from config.selectors import selects
+from speaker.decide.election import cluster_index
+from speaker.decide.health import Check, NodeHealth, Steers, Stopping, peer_id
+from speaker.decide.promises import KUBERNETES_NOTICES_S, PATIENCE_S
+from speaker.decide.world import NO_NODES, Cluster
+
+if TYPE_CHECKING:  # lbctl uses this module, and should not load memberlist.
+    from memberlist.effects import Member
+
+# The states
+
+
+class Speaker(Enum):
+    """A node's speaker, as memberlist sees it from here. ALIVE and SUSPECTED ones are the "members"."""
+
+    UNKNOWN = auto()
+    ALIVE = auto()
+    SUSPECTED = auto()
+    """It has missed a probe, and may still refute that."""
+    LEFT = auto()
+    """It has said that it stops."""
+    DEAD = auto()
+    """It was declared dead. It may also be paused, or behind a partition or a firewall."""
+    ABSENT = auto()
+    """It should run, but was not there when this speaker joined."""
+
+
+class Host(Enum):
+    """A node's host. With fast failover or traffic steering, it is watched once its speaker is suspected or gone."""
+
+    UNWATCHED = auto()
+    PROBING = auto()
+    """There is no result yet."""
+    ANSWERS = auto()
+    SILENT = auto()
+    UNCLEAR = auto()
+    """It does not answer, but the fault may be on this node."""
+
+
+class Routes(Enum):
+    """A node's routes in a BGP router."""
+
+    LIVE = auto()
+    """The node reports an established session."""
+    RETAINED = auto()
+    """Its speaker restarts, and the router keeps the routes meanwhile (graceful restart)."""
+    PRESUMED = auto()
+    """There is no report, but the session probably works."""
+    NONE = auto()
+
+
+class Phase(Enum):
+    """How far a speaker is in its life, by its own report or that of its stand-in. All speakers agree on this."""
+
+    LOADING = auto()
+    """It has yet to load its traffic steering rules."""
+    RUNNING = auto()
+    AWAY = auto()
+    """It is stopping or has stopped, but its node keeps IPs until the next speaker runs."""
+
+
+# The transitions
+
+
+class Event(Enum):
+    """What this speaker can observe about a node."""
+
+    JOINED = auto()
+    SUSPECTED = auto()
+    REFUTED = auto()
+    LEFT = auto()
+    DECLARED_DEAD = auto()
+    NOT_FOUND = auto()
+    """This speaker has joined the others, and the node is not among them."""
+    RESET = auto()
+    """This speaker's memberlist starts again, as after a change of its address."""
+
+    WATCH_BEGAN = auto()
+    PROBE_ANSWERED = auto()
+    PROBE_UNANSWERED = auto()
+    PROBE_INCONCLUSIVE = auto()
+    """The hosts of live members did not answer either."""
+    CONTACT_REGAINED = auto()
+    """All hosts were silent, and now another one is heard. So this node may have been the one that was cut off."""
+    WATCH_ENDED = auto()
+
+
+# Each event has the states in which it applies, and the next state. In any other state, it changes nothing.
+
+SPEAKER_TRANSITIONS: Final[Mapping[Event, tuple[set[Speaker], Speaker]]] = {
+    Event.JOINED: (set(Speaker), Speaker.ALIVE),
+    Event.SUSPECTED: ({Speaker.ALIVE}, Speaker.SUSPECTED),
+    Event.REFUTED: ({Speaker.SUSPECTED}, Speaker.ALIVE),
+    Event.LEFT: ({Speaker.ALIVE, Speaker.SUSPECTED}, Speaker.LEFT),
+    Event.DECLARED_DEAD: ({Speaker.ALIVE, Speaker.SUSPECTED}, Speaker.DEAD),
+    Event.NOT_FOUND: ({Speaker.UNKNOWN}, Speaker.ABSENT),
+    Event.RESET: ({Speaker.ALIVE, Speaker.SUSPECTED}, Speaker.UNKNOWN),
+}
+
+HOST_TRANSITIONS: Final[Mapping[Event, tuple[set[Host], Host]]] = {
+    Event.WATCH_BEGAN: ({Host.UNWATCHED}, Host.PROBING),
+    Event.PROBE_ANSWERED: ({Host.PROBING, Host.SILENT, Host.UNCLEAR}, Host.ANSWERS),
+    Event.PROBE_UNANSWERED: ({Host.PROBING, Host.ANSWERS, Host.UNCLEAR}, Host.SILENT),
+    Event.PROBE_INCONCLUSIVE: ({Host.PROBING, Host.ANSWERS}, Host.UNCLEAR),
+    Event.CONTACT_REGAINED: ({Host.SILENT}, Host.UNCLEAR),
+    Event.WATCH_ENDED: (set(Host), Host.UNWATCHED),
+    Event.JOINED: (set(Host), Host.UNWATCHED),
+    Event.REFUTED: (set(Host), Host.UNWATCHED),
+}
+
+_SIGNS_OF_LIFE: Final = frozenset({Event.JOINED, Event.REFUTED, Event.PROBE_ANSWERED})
+
+# What this speaker observes
+
+
+@dataclass(slots=True)
+class Row:
+    """One node. Only the PeerTable changes it. A time is infinite while it does not apply."""
+
+    speaker: Speaker
+    host: Host = Host.UNWATCHED
+    suspected_at: float = math.inf
+    """When a SUSPECTED or DEAD speaker was first missed."""
+    gone_at: float = math.inf
+    """When the speaker became LEFT, DEAD or ABSENT."""
+    silent_at: float = math.inf
+    """When the host became SILENT."""
+    pod_still_ready: bool = False
+    """Whether Kubernetes has yet to notice that the speaker is gone."""
+    went_in_maintenance: bool = False
+    """Whether the node dropped out of the elections during maintenance."""
+    out_of_touch_at: float = math.inf
+    """When it was declared dead. This outlasts its return, until it has said whether it was announcing meanwhile."""
+
+    @property
+    def is_gone(self) -> bool:
+        """Whether the speaker is known to be no member."""
+        return self.speaker in {Speaker.LEFT, Speaker.DEAD, Speaker.ABSENT}
+
+
+class PeerTable:
+    """Has a Row for each node, as `table[node]`. Call tick() after a change of the members or their Pods, and at `wake_at`.
+
+    `ready_pods` returns the other nodes whose speaker Pod is ready.
+    """
+
+    def __init__(self, me: NodeName, ready_pods: Callable[[], Collection[NodeName]] = tuple) -> None:
+        self.me = me
+        self.members: dict[NodeName, Member] = {}
+        """The other members, with their addresses."""
+        self.confirmed_deaths = 0
+        """Counts the DEAD speakers whose Pod stopped being ready. Behind a partition, they may have announced this node's IPs."""
+        self.wake_at: float | None = None
+        self._ready_pods = ready_pods
+        self._rows: dict[NodeName, Row] = {}
+        """Only the rows that say more than `members` does, so that the cost follows the faults and not the cluster's size."""
+        self._foreign: set[NodeName] = set()
+        self._names: frozenset[NodeName] | None = None
+        self._presumed = NO_NODES
+        self._cluster = Cluster()
+
+    def __getitem__(self, node: NodeName) -> Row:
+        if node in self._rows:
+            return self._rows[node]
+        return Row(Speaker.ALIVE if node in self.members else Speaker.UNKNOWN)
+
+    # Inputs
+
+    def put_member(self, member: Member, now: float) -> None:
+        """Record a member that has joined, or whose metadata has changed."""
+        node = NodeName(member.name)
+        is_new = node not in self.members
+        self.members[node] = member
+        if member.profile:
+            self._foreign.discard(node)
+        else:
+            self._foreign.add(node)
+        if is_new:
+            self._names = None
+            self.handle(node, Event.JOINED, now)
+
+    def handle(self, node: NodeName, event: Event, now: float) -> None:
+        """Apply the transitions of an event."""
+        row = self[node]
+        if event in _SIGNS_OF_LIFE and row.host is Host.SILENT and self._all_are_silent():
+            for other in self.with_host(Host.SILENT):
+                self.handle(other, Event.CONTACT_REGAINED, now)
+        if event in SPEAKER_TRANSITIONS:
+            speaker_states, next_speaker = SPEAKER_TRANSITIONS[event]
+            if row.speaker in speaker_states:
+                self._set_speaker(node, row, next_speaker, now)
+        if event in HOST_TRANSITIONS:
+            host_states, next_host = HOST_TRANSITIONS[event]
+            if row.host in host_states:
+                row.host = next_host
+                row.silent_at = now if next_host is Host.SILENT else math.inf
+        self._store(node, row)
+
+    def back_in_touch(self, node: NodeName) -> None:
+        """Record that a member has said whether it announces (gossip/speaker_info.py)."""
+        row = self[node]
+        row.out_of_touch_at = math.inf
+        self._store(node, row)
+
+    def follow_cluster(self, cluster: Cluster) -> None:
+        """Take each snapshot that elections use. Its members include the nodes that have a stand-in."""
+        before = self._cluster
+        self._cluster = cluster
+        if cluster.members is None or before.members is None or cluster.members is before.members:
+            return
+        gone = before.members - cluster.members - cluster.may_advertise  # Those may only be paused.
+        gone_in_maintenance = gone & cluster_index(before).in_maintenance
+        back = cluster.members - before.members
+        for node in sorted(gone_in_maintenance | back):
+            row = self[node]
+            row.went_in_maintenance = node in gone_in_maintenance
+            self._store(node, row)
+
+    def reset(self, now: float) -> None:
+        """Forget all members, because memberlist starts again."""
+        for node in list(self.members):
+            self.handle(node, Event.RESET, now)
+
+    def tick(self, now: float) -> bool:
+        """Follow the time and the Pods; return whether may_advertise() or `confirmed_deaths` has changed."""
+        before = (self._presumed, self.confirmed_deaths)
+        self._follow_pods(now)
+        self._presume_routes(now)
+        self._forget_departed(now)
+        return before != (self._presumed, self.confirmed_deaths)
+
+    # Questions
+
+    @property
+    def names(self) -> frozenset[NodeName]:
+        """The names of all members, including this one; a new object after each change."""
+        if self._names is None:
+            self._names = frozenset((self.me, *self.members))
+        return self._names
+
+    @property
+    def all_ours(self) -> bool:
+        """Whether every member runs metallb-py."""
+        return not self._foreign
+
+    def deaths(self) -> Mapping[NodeName, float]:
+        """Return when each DEAD speaker was declared so."""
+        return {node: row.gone_at for node, row in self._rows.items() if row.speaker is Speaker.DEAD}
+
+    def out_of_touch(self) -> list[NodeName]:
+        """Return the speakers that were declared dead and have not reported back, the oldest loss first."""
+        nodes = [node for node, row in self._rows.items() if row.out_of_touch_at < math.inf]
+        return sorted(nodes, key=lambda node: self._rows[node].out_of_touch_at)
+
+    def with_host(self, *states: Host) -> list[NodeName]:
+        """Return the watched nodes whose host is in one of these states."""
+        return [node for node, row in self._rows.items() if row.host in states]
+
+    def watched(self) -> set[NodeName]:
+        """Return the nodes whose host is watched: their speaker is suspected, or went lately."""
+        return {node for node, row in self._rows.items() if row.host is not Host.UNWATCHED}
+
+    def is_alone(self) -> bool:
+        """Return whether the probes show that this node hears no other."""
+        if self._all_are_silent():
+            return True
+        if self.with_host(Host.ANSWERS) or not self.with_host(Host.SILENT, Host.UNCLEAR):
+            return False
+        return self.members.keys() <= self.watched()
+
+    def is_shutting_down(self, node: NodeName) -> bool:
+        """Return whether a speaker has gone during a shutdown, so that the power goes next.
+
+        One that goes during maintenance was most likely stopped by a shutdown that Kubernetes does not report.
+        """
+        if node in self.members:
+            return False
+        known = self._cluster.nodes.get(node)
+        is_draining = known is not None and known.draining
+        return is_draining or self[node].went_in_maintenance
+
+    def may_advertise(self, *, isolated: bool) -> frozenset[NodeName]:
+        """Return the nodes whose routes are PRESUMED although they are no members."""
+        if isolated:  # This node may be the one that is cut off, so the loss of the others proves nothing.
+            return self._presumed.union(self.out_of_touch())
+        return self._presumed
+
+    # Bookkeeping
+
+    def _set_speaker(self, node: NodeName, row: Row, state: Speaker, now: float) -> None:
+        row.speaker = state
+        is_missed = state in {Speaker.SUSPECTED, Speaker.DEAD}
+        row.suspected_at = min(row.suspected_at, now) if is_missed else math.inf
+        row.gone_at = now if row.is_gone else math.inf
+        row.pod_still_ready = state is Speaker.DEAD and node in self._ready_pods()
+        if state is Speaker.DEAD:
+            row.out_of_touch_at = min(row.out_of_touch_at, now)
+        is_member = state in {Speaker.ALIVE, Speaker.SUSPECTED}
+        if not is_member and node in self.members:
+            del self.members[node]
+            self._foreign.discard(node)
+            self._names = None
+
+    def _store(self, node: NodeName, row: Row) -> None:
+        if row in (Row(Speaker.ALIVE), Row(Speaker.UNKNOWN)):
+            self._rows.pop(node, None)
+        else:
+            self._rows[node] = row
+
+    def _all_are_silent(self) -> bool:
+        silent = set(self.with_host(Host.SILENT))
+        return bool(silent) and self.members.keys() <= silent
+
+    def _follow_pods(self, now: float) -> None:
+        unnoticed = {node: row for node, row in self._rows.items() if row.pod_still_ready}
+        if not unnoticed:
+            return
+        ready = self._ready_pods()
+        for node, row in unnoticed.items():
+            if node in ready:
+                continue
+            if now >= row.suspected_at + PATIENCE_S:  # Before that, fast failover may have marked the Pod in a pause.
+                row.pod_still_ready = False
+                self.confirmed_deaths += 1
+
+    def _presume_routes(self, now: float) -> None:
+        """BGP does not depend on memberlist. A DEAD speaker whose Pod stays ready is taken for three things in turn.
+
+        1. Paused, for PATIENCE_S.
+        2. Dead, until Kubernetes should have noticed that too.
+        3. Behind a firewall, if this speaker reaches no other either. So is one that it has never reached.
+        """
+        presumed = set() if self.members else set(self._ready_pods())
+        deadlines = []
+        for node, row in self._rows.items():
+            if not row.pod_still_ready:
+                continue
+            if now < row.suspected_at + PATIENCE_S:
+                presumed.add(node)
+                deadlines.append(row.suspected_at + PATIENCE_S)
+            elif now < row.suspected_at + KUBERNETES_NOTICES_S:
+                presumed.discard(node)
+                deadlines.append(row.suspected_at + KUBERNETES_NOTICES_S)
+        self._presumed = frozenset(presumed)
+        self.wake_at = min(deadlines, default=None)
+
+    def _forget_departed(self, now: float) -> None:
+        """Drop the rows that only say that a speaker went long ago. A DEAD one stays, because a partition may last."""
+        for node, row in list(self._rows.items()):
+            says_no_more = row == Row(row.speaker, gone_at=row.gone_at)
+            if says_no_more and now >= row.gone_at + KUBERNETES_NOTICES_S:
+                del self._rows[node]
+
+
+# What follows from the health reports
+
+
+def phase(health: NodeHealth) -> Phase:
+    """Return the phase of a node's speaker. Only a RUNNING one is sure to follow a change."""
+    if health.stand_in is not None or health.stopping is not Stopping.NO:
+        return Phase.AWAY
+    return Phase.LOADING if loads_rules(health) else Phase.RUNNING
+
+
+def loads_rules(health: NodeHealth) -> bool:
+    """Return whether a speaker has yet to load its steering rules. Until then, those of the previous one may be in effect."""
+    return health.reloads or health.steers is Steers.LOADING
+
+
+def routes(node: NodeName, cluster: Cluster) -> Routes:
+    """Return the state of a node's routes in the router where it is best."""
+    health = cluster.health.get(node)
+    if health is None:
+        is_member = cluster.members is None or node in cluster.members
+        return Routes.PRESUMED if is_member or node in cluster.may_advertise else Routes.NONE
+    if health.bgp:
+        return Routes.LIVE
+    is_retained = any(_retains(router, node, cluster) for router in cluster.config.all_peers)
+    return Routes.RETAINED if is_retained else Routes.NONE
+
+
+def routes_at(router: BgpPeer, node: NodeName, cluster: Cluster) -> Routes:
+    """Return the state of a node's routes in one of its routers, by its last report. The caller checks that the node is alive."""
+    health = cluster.health.get(node)
+    if health is None:
+        return Routes.PRESUMED
+    if peer_id(router.name) not in health.peers_down:
+        return Routes.LIVE
+    return Routes.RETAINED if _retains(router, node, cluster) else Routes.NONE
+
+
+def session_facts(health: NodeHealth) -> tuple[object, ...]:
+    """Return all that routes() and routes_at() read of a node's health, to detect a change."""
+    return health.bgp, health.peers_down, _is_restarting(health)
+
+
+def _retains(router: BgpPeer, node: NodeName, cluster: Cluster) -> bool:
+    health = cluster.health[node]
+    if not router.graceful_restart or not _is_restarting(health):
+        return False
+    return selects(router.node_selectors, cluster.nodes[node].labels)
+
+
+def _is_restarting(health: NodeHealth) -> bool:
+    """Return whether a node is between two speakers' sessions. If it may be shutting down, it has withdrawn its routes."""
+    is_draining = any(fault.check is Check.NODE_DRAINING for fault in health.faults)
+    if is_draining or health.stopping is Stopping.MAY_SHUT_DOWN:
+        return False
+    return health.bgp_restarting or phase(health) is Phase.AWAY or health.bgp_starting

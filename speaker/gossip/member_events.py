@@ -1,0 +1,24 @@
+"""Translates memberlist's events for the table of peers. Pure."""
+
+from __future__ import annotations
+
+from config.model import NodeName
+from memberlist import effects
+from speaker.decide.peer_table import Event, PeerTable
+
+
+def record(event: effects.MemberEvent, peers: PeerTable, now: float) -> bool:
+    """Enter an event into the table; return whether its `names` or `all_ours` has changed."""
+    before = (len(peers.members), peers.all_ours)
+    match event:
+        case effects.Joined(member=member) | effects.Updated(member=member):
+            peers.put_member(member, now)
+        case effects.Suspected(member=member):
+            peers.handle(NodeName(member.name), Event.SUSPECTED, now)
+        case effects.Refuted(member=member):
+            peers.handle(NodeName(member.name), Event.REFUTED, now)
+        case effects.Left(member=member, cause=effects.Cause.FAILED):
+            peers.handle(NodeName(member.name), Event.DECLARED_DEAD, now)
+        case effects.Left(member=member):
+            peers.handle(NodeName(member.name), Event.LEFT, now)
+    return before != (len(peers.members), peers.all_ours)

@@ -1,0 +1,101 @@
+"""What a speaker knows of the other nodes."""
+
+import math
+
+import pytest
+
+from speaker.decide.peer_table import Event, Host, Row, Speaker
+from speaker.decide.promises import KUBERNETES_NOTICES_S, PATIENCE_S
+from tests.unit.speaker.peers import a_table, join
+
+
+def presumed_at(table, now):
+    table.tick(now)
+    return table.may_advertise(isolated=False)
+
+
+def test_a_refuted_suspicion_leaves_no_trace():
+    table = a_table("bc", silent="b")
+    assert (table["b"].speaker, table.watched()) == (Speaker.SUSPECTED, {"b"})
+    table.handle("b", Event.REFUTED, 1)
+    assert table["b"] == Row(Speaker.ALIVE)
+
+
+def test_a_dead_speaker_is_out_of_touch_until_it_reports_back():
+    table = a_table("bc")
+    table.handle("b", Event.SUSPECTED, 0)
+    table.handle("c", Event.DECLARED_DEAD, 1)
+    table.handle("b", Event.DECLARED_DEAD, 2)
+    join(table, "c")
+    assert (table.names, table.deaths(), table.out_of_touch()) == ({"me", "c"}, {"b": 2}, ["c", "b"])
+    table.back_in_touch("c")
+    assert table.out_of_touch() == ["b"]
+
+
+def test_a_reset_forgets_the_members_but_not_the_dead():
+    table = a_table("b", silent="c")
+    table.reset(1)
+    assert (table.names, table["b"].speaker, table["c"].speaker) == ({"me"}, Speaker.UNKNOWN, Speaker.DEAD)
+
+
+def test_a_leave_is_forgotten_once_the_host_is_no_longer_watched():
+    table = a_table("b", answering="b")
+    table.handle("b", Event.LEFT, 0)
+    table.tick(KUBERNETES_NOTICES_S)
+    assert table["b"].speaker is Speaker.LEFT
+    table.handle("b", Event.WATCH_ENDED, KUBERNETES_NOTICES_S)
+    table.tick(KUBERNETES_NOTICES_S)
+    assert table["b"].speaker is Speaker.UNKNOWN
+
+
+def test_silence_counts_from_the_first_probe_until_an_answer():
+    table = a_table("c", silent="b")
+    table.handle("b", Event.PROBE_INCONCLUSIVE, 1)
+    table.handle("b", Event.PROBE_UNANSWERED, 2)
+    assert table["b"].silent_at == 0
+    table.handle("b", Event.PROBE_ANSWERED, 3)
+    assert table["b"].silent_at == math.inf
+
+
+@pytest.mark.parametrize(("members", "expected"), [("", Host.UNCLEAR), ("d", Host.SILENT)])
+def test_silence_must_be_shown_again_if_this_node_heard_nobody(members, expected):
+    table = a_table(members, silent="bc")
+    join(table, "b")
+    assert table["c"].host is expected
+
+
+def test_a_node_is_alone_only_if_probes_show_it():
+    assert a_table("b", silent="b").is_alone()
+    assert a_table("b", unclear="bc").is_alone()
+    assert not a_table().is_alone()
+    assert not a_table("b", silent="c").is_alone()
+    assert not a_table(answering="b", unclear="c").is_alone()
+
+
+def test_a_dead_speaker_may_advertise_for_the_length_of_a_pause():
+    table = a_table("bc", ready="bc")
+    table.handle("b", Event.SUSPECTED, 10)
+    table.handle("b", Event.DECLARED_DEAD, 10.5)
+    assert (presumed_at(table, 10.5), table.wake_at) == ({"b"}, 10 + PATIENCE_S)
+    assert not presumed_at(table, table.wake_at)
+    assert table.may_advertise(isolated=True) == {"b"}
+
+
+def test_the_last_peer_counts_as_firewalled_once_kubernetes_could_have_noticed_its_death():
+    table = a_table(silent="b", ready="b")
+    assert (presumed_at(table, 10), table.wake_at) == (set(), KUBERNETES_NOTICES_S)
+    assert presumed_at(table, table.wake_at) == {"b"}
+
+
+def test_ready_speakers_that_were_never_joined_count_as_firewalled():
+    assert presumed_at(a_table(ready="bc"), 0) == {"b", "c"}
+
+
+def test_a_death_is_confirmed_only_if_the_pod_was_ready_at_the_time():
+    ready = {"b"}
+    table = a_table(silent="bc", ready=ready)
+    table.tick(5)
+    assert table.confirmed_deaths == 0
+    ready.clear()
+    assert table.tick(6)
+    assert table.confirmed_deaths == 1
