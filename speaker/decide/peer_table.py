@@ -12,7 +12,8 @@ For example:
                                 Speaker   Host        Routes
     all is well                 ALIVE     UNWATCHED   LIVE
     a power cut                 DEAD      SILENT      PRESUMED for the length of a pause, then NONE
-    its speaker crashes         DEAD      ANSWERS     likewise
+    a shutdown                  LEFT      SILENT      NONE
+    its speaker crashes         DEAD      ANSWERS     as in a power cut
     its speaker is replaced     LEFT      ANSWERS     RETAINED with graceful restart
 
 Speaker and Host are stored in the PeerTable, and change only as SPEAKER_TRANSITIONS and
@@ -327,7 +328,7 @@ class PeerTable:
         is_missed = state in {Speaker.SUSPECTED, Speaker.DEAD}
         row.suspected_at = min(row.suspected_at, now) if is_missed else math.inf
         row.gone_at = now if row.is_gone else math.inf
-        row.pod_still_ready = state is Speaker.DEAD and node in self._ready_pods()
+        row.pod_still_ready = state in {Speaker.LEFT, Speaker.DEAD} and node in self._ready_pods()
         if state is Speaker.DEAD:
             row.out_of_touch_at = min(row.out_of_touch_at, now)
         is_member = state in {Speaker.ALIVE, Speaker.SUSPECTED}
@@ -354,7 +355,9 @@ class PeerTable:
         for node, row in unnoticed.items():
             if node in ready:
                 continue
-            if now >= row.suspected_at + PATIENCE_S:  # Before that, fast failover may have marked the Pod in a pause.
+            if row.speaker is Speaker.LEFT:
+                row.pod_still_ready = False
+            elif now >= row.suspected_at + PATIENCE_S:  # Before that, fast failover may have marked the Pod in a pause.
                 row.pod_still_ready = False
                 self.confirmed_deaths += 1
 
@@ -370,7 +373,9 @@ class PeerTable:
         for node, row in self._rows.items():
             if not row.pod_still_ready:
                 continue
-            if now < row.suspected_at + PATIENCE_S:
+            if row.speaker is Speaker.LEFT:  # Its Pod only seems ready, because the kubelet has stopped too.
+                presumed.discard(node)
+            elif now < row.suspected_at + PATIENCE_S:
                 presumed.add(node)
                 deadlines.append(row.suspected_at + PATIENCE_S)
             elif now < row.suspected_at + KUBERNETES_NOTICES_S:

@@ -99,3 +99,16 @@ def test_a_death_is_confirmed_only_if_the_pod_was_ready_at_the_time():
     ready.clear()
     assert table.tick(6)
     assert table.confirmed_deaths == 1
+
+
+def test_a_speaker_that_has_left_is_not_firewalled_but_its_successor_may_be():
+    ready = {"b"}
+    table = a_table("b", ready=ready)
+    table.handle("b", Event.LEFT, 0)
+    assert not presumed_at(table, 0)
+    assert not presumed_at(table, 1000)
+    ready.clear()
+    table.tick(1001)
+    ready.add("b")
+    assert presumed_at(table, 1002) == {"b"}
+    assert table.confirmed_deaths == 0

@@ -1,0 +1,52 @@
+"""Only the best node advertises a shared Local IP, so the others must know whether the router has its routes."""
+
+import asyncio
+
+import pytest
+
+from speaker.decide.promises import KUBERNETES_NOTICES_S
+from tests.simulation.cluster.story import Ip, Layout
+from tests.simulation.scripts.controls import run
+
+SAMPLE_S = 0.1
+
+
+def layout(nodes, mode):
+    """`dns` runs on all nodes and `mail` on n1, which is therefore the best."""
+    shared = Ip(host=70, mode=mode, policy="Local", workloads=("dns", "mail"))
+    return Layout(nodes=nodes, recommended=False, ips=(shared,), web_on=())
+
+
+def next_hops(controls):
+    service = controls.cluster.services[0]
+    return tuple(node.name for node in service.pool.router.next_hops.get(service.addresses[0], ()))
+
+
+async def next_hops_during(controls, work):
+    """Return each set of next hops that the router has until some work is done."""
+    task = asyncio.ensure_future(work)
+    seen = set()
+    while not task.done():
+        seen.add(next_hops(controls))
+        await asyncio.sleep(SAMPLE_S)
+    await task
+    return seen
+
+
+@pytest.mark.parametrize("hosts_api_server", [False, True])
+def test_the_other_of_two_nodes_advertises_within_a_second_of_a_shutdown(hosts_api_server):
+    async def script(controls):
+        await controls.wait_for_pods()
+        await controls.wait_for(lambda: next_hops(controls) == ("n1",))
+        await asyncio.sleep(5)  # n2 sees that the speaker Pod on n1 is ready.
+        node = controls.node("n1")
+        node.kubelet.process.kill()
+        node.speaker.terminate()
+        await controls.wait_for(lambda: "n1" not in next_hops(controls))
+        assert await controls.world.until(lambda: next_hops(controls) == ("n2",), 1)
+        controls.cluster.power_off(node)
+        if hosts_api_server:
+            controls.cluster.api.crash()
+        assert await next_hops_during(controls, asyncio.sleep(KUBERNETES_NOTICES_S + 15)) == {("n2",)}
+
+    run(layout(2, "bgp"), script)
