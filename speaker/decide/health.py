@@ -193,6 +193,8 @@ class NodeHealth(msgspec.Struct, frozen=True):
     """It stays in effect while a peer stands in."""
     reloads: bool = False
     """Whether `steers` is that of the previous speaker, whose rules the new one has yet to replace."""
+    peers_down_before: tuple[int, ...] = ()
+    """During a restart: its earlier `peers_down`, if this speaker saw them. Speakers differ in this, so only BGP uses it."""
 
     def faults_for(self, address: IPAddress, advertisements: Collection[str] = ()) -> list[Fault]:
         """Return the faults that affect an IP. One working L2Advertisement of those given is enough."""

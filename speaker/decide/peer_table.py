@@ -32,11 +32,13 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from config.model import NodeName
 from config.model import Peer as BgpPeer
 from config.selectors import selects
 from speaker.decide.election import cluster_index
-from speaker.decide.health import Check, NodeHealth, Steers, Stopping, peer_id
+from speaker.decide.health import Check, Health, NodeHealth, Steers, Stopping, peer_id
 from speaker.decide.promises import KUBERNETES_NOTICES_S, PATIENCE_S
 from speaker.decide.world import NO_NODES, Cluster
 
@@ -79,7 +81,7 @@ class Routes(Enum):
     LIVE = auto()
     """The node reports an established session."""
     RETAINED = auto()
-    """Its speaker restarts, and the router keeps the routes meanwhile (graceful restart)."""
+    """Its speaker restarts, and the router keeps the routes meanwhile (graceful restart). They were LIVE before."""
     PRESUMED = auto()
     """There is no report, but the session probably works."""
     NONE = auto()
@@ -190,6 +192,8 @@ class PeerTable:
         self._ready_pods = ready_pods
         self._rows: dict[NodeName, Row] = {}
         """Only the rows that say more than `members` does, so that the cost follows the faults and not the cluster's size."""
+        self._lacking_sessions: dict[NodeName, NodeHealth] = {}
+        """The last report of each node that had a BGP session down for another reason than a restart."""
         self._foreign: set[NodeName] = set()
         self._names: frozenset[NodeName] | None = None
         self._presumed = NO_NODES
@@ -257,6 +261,21 @@ class PeerTable:
         for node in list(self.members):
             self.handle(node, Event.RESET, now)
 
+    def follow_sessions(self, health: Health) -> Health:
+        """Take the nodes' health, and return it with `peers_down_before` for those that restart.
+
+        A restarting speaker reports all sessions as down, and after a crash it cannot know which ones it had.
+        """
+        completed = dict(health)
+        for node, reported in health.items():
+            is_restarting = _is_restarting(reported)
+            predates_restart = reported.stand_in is not None and not reported.bgp_starting
+            if predates_restart or not is_restarting:
+                self._remember_sessions(node, reported)
+            if is_restarting and node in self._lacking_sessions:
+                completed[node] = replace(reported, peers_down_before=self._lacking_sessions[node].peers_down)
+        return completed
+
     def tick(self, now: float) -> bool:
         """Follow the time and the Pods; return whether may_advertise() or `confirmed_deaths` has changed."""
         before = (self._presumed, self.confirmed_deaths)
@@ -317,9 +336,10 @@ class PeerTable:
 
     def may_advertise(self, *, isolated: bool) -> frozenset[NodeName]:
         """Return the nodes whose routes are PRESUMED although they are no members."""
+        nodes = self._presumed
         if isolated:  # This node may be the one that is cut off, so the loss of the others proves nothing.
-            return self._presumed.union(self.out_of_touch())
-        return self._presumed
+            nodes = nodes.union(self.out_of_touch())
+        return frozenset(filter(self._may_have_had_session, nodes))
 
     # Bookkeeping
 
@@ -342,6 +362,15 @@ class PeerTable:
             self._rows.pop(node, None)
         else:
             self._rows[node] = row
+
+    def _remember_sessions(self, node: NodeName, health: NodeHealth) -> None:
+        if health.peers_down:
+            self._lacking_sessions[node] = health
+        elif health.bgp:  # A new speaker reports neither, until it has read its configuration.
+            self._lacking_sessions.pop(node, None)
+
+    def _may_have_had_session(self, node: NodeName) -> bool:
+        return node not in self._lacking_sessions or self._lacking_sessions[node].bgp
 
     def _all_are_silent(self) -> bool:
         silent = set(self.with_host(Host.SILENT))
@@ -431,12 +460,14 @@ def routes_at(router: BgpPeer, node: NodeName, cluster: Cluster) -> Routes:
 
 def session_facts(health: NodeHealth) -> tuple[object, ...]:
     """Return all that routes() and routes_at() read of a node's health, to detect a change."""
-    return health.bgp, health.peers_down, _is_restarting(health)
+    return health.bgp, health.peers_down, health.peers_down_before, _is_restarting(health)
 
 
 def _retains(router: BgpPeer, node: NodeName, cluster: Cluster) -> bool:
     health = cluster.health[node]
     if not router.graceful_restart or not _is_restarting(health):
+        return False
+    if peer_id(router.name) in health.peers_down_before:
         return False
     return selects(router.node_selectors, cluster.nodes[node].labels)
 

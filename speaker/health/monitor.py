@@ -72,7 +72,7 @@ class HealthMonitor:
             peers = peers_of_node(world.cluster, world.me)
             down = sorted(peer_id(peer.name) for peer in peers if not bgp_sessions.get(peer.name))
             usable = any(bgp_sessions.values()) and len(down) <= PEERS_DOWN_MAX
-            if usable:
+            if usable or self._inherits_no_routes():
                 self._bgp_starting = False
             starting = self._bgp_starting and any(peer.graceful_restart for peer in peers)
             established: dict[str, bool] = {peer.name: False for peer in peers}
@@ -81,6 +81,11 @@ class HealthMonitor:
             self._exchange.update(bgp=usable, peers_down=tuple(down[:PEERS_DOWN_MAX]), bgp_starting=starting, sessions=record)
         own = world.cluster.health.get(world.me)
         self._report(() if own is None else own.faults)
+
+    def _inherits_no_routes(self) -> bool:
+        """Return whether the previous speaker is known to have left no routes in any router."""
+        last = self._predecessor()
+        return last is not None and not (last.bgp or last.bgp_restarting or last.bgp_starting)
 
     def _predecessor(self) -> Report | None:
         """Return the last report of this node's previous speaker, if a stand-in has passed it on."""

@@ -5,8 +5,9 @@ import asyncio
 import pytest
 
 from speaker.decide.promises import KUBERNETES_NOTICES_S
+from speaker.health.monitor import BGP_START_S
 from tests.simulation.cluster.story import Ip, Layout
-from tests.simulation.scripts.controls import run
+from tests.simulation.scripts.controls import Controls, run
 
 SAMPLE_S = 0.1
 
@@ -50,3 +51,42 @@ def test_the_other_of_two_nodes_advertises_within_a_second_of_a_shutdown(hosts_a
         assert await next_hops_during(controls, asyncio.sleep(KUBERNETES_NOTICES_S + 15)) == {("n2",)}
 
     run(layout(2, "bgp"), script)
+
+
+async def restart(controls, stop, absent_s):
+    node = controls.node("n1")
+    await stop(controls, node)
+    await asyncio.sleep(absent_s)
+    await controls.start_speaker(node)
+    await asyncio.sleep(BGP_START_S + 5)
+
+
+@pytest.mark.parametrize(
+    ("stop", "absent_s", "flags"),
+    [
+        pytest.param(Controls.delete_speaker, 15, (), id="replaced"),
+        pytest.param(Controls.delete_speaker, 2, ("--disable-stand-in",), id="replaced without a stand-in"),
+        pytest.param(Controls.kill_speaker, 0, (), id="crashed"),
+        pytest.param(Controls.kill_speaker, 15, (), id="crashed and declared dead"),
+    ],
+)
+def test_restart_of_a_speaker_without_a_session_changes_no_route(stop, absent_s, flags):
+    async def script(controls):
+        controls.cluster.pools["bgp-graceful"].router.refuses.append(controls.node("n1"))
+        await controls.wait_for_pods()
+        await controls.wait_for(lambda: next_hops(controls) == ("n2",))
+        assert await next_hops_during(controls, restart(controls, stop, absent_s)) == {("n2",)}
+
+    run(layout(2, "bgp-graceful"), script, flags=flags)
+
+
+def test_routes_count_as_retained_again_once_the_session_has_come_up():
+    async def script(controls):
+        refused = controls.cluster.pools["bgp-graceful"].router.refuses
+        refused.append(controls.node("n1"))
+        await controls.wait_for_pods()
+        refused.clear()
+        await controls.wait_for(lambda: next_hops(controls) == ("n1",))
+        assert await next_hops_during(controls, restart(controls, Controls.delete_speaker, 15)) == {("n1",)}
+
+    run(layout(2, "bgp-graceful"), script)

@@ -4,8 +4,11 @@ import math
 
 import pytest
 
-from speaker.decide.peer_table import Event, Host, Row, Speaker
+from speaker.decide.health import NodeHealth, peer_id
+from speaker.decide.peer_table import Event, Host, Routes, Row, Speaker, routes_at
 from speaker.decide.promises import KUBERNETES_NOTICES_S, PATIENCE_S
+from speaker.decide.world import Cluster, Node
+from tests.unit.speaker.bgp.builders import router
 from tests.unit.speaker.peers import a_table, join
 
 
@@ -112,3 +115,25 @@ def test_a_speaker_that_has_left_is_not_firewalled_but_its_successor_may_be():
     ready.add("b")
     assert presumed_at(table, 1002) == {"b"}
     assert table.confirmed_deaths == 0
+
+
+def test_only_a_router_that_had_a_session_retains_routes():
+    working = router("working", 1, graceful_restart=True)
+    refusing = router("refusing", 2, graceful_restart=True)
+    running = NodeHealth(bgp=True, peers_down=(peer_id("refusing"),))
+    unconfigured = NodeHealth()
+    starting = NodeHealth(bgp_starting=True, peers_down=(peer_id("working"), peer_id("refusing")))
+    table = a_table("b")
+    for report in (running, unconfigured, starting):
+        health = table.follow_sessions({"b": report})
+    cluster = Cluster(nodes={"b": Node("b")}, health=health)
+    assert routes_at(working, "b", cluster) is Routes.RETAINED
+    assert routes_at(refusing, "b", cluster) is Routes.NONE
+
+
+@pytest.mark.parametrize(("has_session", "expected"), [(True, {"b"}), (False, set())])
+def test_routes_are_presumed_only_for_a_speaker_that_had_a_session(has_session, expected):
+    table = a_table("bc", ready="bc")
+    table.follow_sessions({"b": NodeHealth(bgp=has_session, peers_down=(peer_id("refusing"),))})
+    table.handle("b", Event.DECLARED_DEAD, 0)
+    assert presumed_at(table, 0) == expected
