@@ -22,6 +22,7 @@ round can run side by side. SWIM has only the first; the others come with extens
 Two more extensions change the regular rounds:
 
 * `successor_turns`: every second one probes our first successor, so no member goes unprobed for long.
+  While this process is short of CPU, all do.
 * `rest_interval_s`: while the membership is stable, they are rarer, and probe only that successor ("resting").
 
 This module also answers pings, and relays the indirect pings of other members.
@@ -410,7 +411,8 @@ class Prober:
     def _next_target(self, now: float) -> Record | None:
         """Return the target of the next regular round: the successor, or the next in the rotation."""
         self._turns += 1
-        is_successors_turn = self._turns % 2 == 1 or self._is_resting(now)
+        rounds_are_rare = self._is_resting(now) or self._lag.usual_s > self._config.probe_timeout_s
+        is_successors_turn = self._turns % 2 == 1 or rounds_are_rare
         if self._config.extensions.successor_turns and is_successors_turn:
             successor = self._unsuspected_successor()
             if successor is not None:

@@ -77,19 +77,29 @@ def announced(node):
 # Lack of CPU.
 
 
-@both_installs
-@pytest.mark.parametrize("size", SIZES)
-@pytest.mark.parametrize("stall_s", [0.1, 0.5])
-def test_starved_speakers_take_over_from_a_dead_node(stall_s, size, recommended):
+def longest_starved_failover_s(stall_s, size, *, recommended):
+    durations_s = []
+
     async def script(controls, owners):
         dead, *survivors = controls.nodes
         starve(controls, survivors, stall_s, 10)
         await asyncio.sleep(3)
+        cut_at = controls.world.now
         controls.cluster.power_off(dead)
-        await asyncio.sleep(3 if recommended else 5)
+        await asyncio.sleep(6)
         assert owners.homes_left() == {"n1"}
+        durations_s.append(owners.moves[-1].at - cut_at)
 
     simulate(script, size, recommended=recommended)
+    return max(durations_s)
+
+
+@pytest.mark.parametrize("size", SIZES)
+@pytest.mark.parametrize("stall_s", [0.1, 0.5])
+def test_starved_speakers_fail_over_in_time_and_no_later_with_the_recommended_install(stall_s, size):
+    default_s = longest_starved_failover_s(stall_s, size, recommended=False)
+    recommended_s = longest_starved_failover_s(stall_s, size, recommended=True)
+    assert recommended_s <= default_s <= 5
 
 
 @both_installs
