@@ -143,15 +143,16 @@ def test_all_wait_for_a_crashed_speaker_even_if_its_checkers_die(seed: int) -> N
         assert all(one.heard(Left, name) for name in checkers)
 
 
-def test_cpu_starved_speaker_declares_no_deaths() -> None:
+def test_cpu_starved_speaker_declares_only_a_real_death() -> None:
     ring = Switch(2, "patient")
-    ring["n1"].core._prober._lag.stalled = lambda *_: False  # No single stall is long enough to discard a probe.
-    for _ in range(2):
-        ring.stall("n1", 1)
-        ring.run(1.001)
-    ring.kill("n2")
-    for _ in range(40):
-        ring.stall("n1", 0.6)
-        ring.run(0.601)
+
+    def starve(stalls: int) -> None:
+        for _ in range(stalls):
+            ring.stall("n1", 0.5)
+            ring.run(0.501)
+
+    starve(40)
     assert not ring["n1"].heard(Left, "n2")
-    assert ring.run_until(lambda: bool(ring["n1"].heard(Left, "n2")), within_s=20)
+    ring.kill("n2")
+    starve(10)
+    assert ring["n1"].heard(Left, "n2")
