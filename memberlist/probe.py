@@ -8,8 +8,8 @@ One probe of one member is a "round". An ack by UDP ends it at any point:
     probe_interval_s      suspect the target; this comes later while we seem slow ourselves (awareness.py)
 
 The members that we ask for indirect pings are "helpers". A helper that gets no ack either replies
-with a "nack". If this process stalls during a round, a missing ack proves nothing, so the round is
-"voided": it ends without a suspicion, and is repeated.
+with a "nack". After a sudden stall of this process (lag.py), a missing ack proves nothing, so the
+round is "voided": it ends without a suspicion, and is repeated.
 
 Members form a hash ring (watch.py), on which those after us are our "successors". Three kinds of
 round can run side by side. SWIM has only the first; the others come with extensions (extensions.py).
@@ -22,6 +22,7 @@ round can run side by side. SWIM has only the first; the others come with extens
 Two more extensions change the regular rounds:
 
 * `successor_turns`: every second one probes our first successor, so no member goes unprobed for long.
+  While this process is short of CPU, all do.
 * `rest_interval_s`: while the membership is stable, they are rarer, and probe only that successor ("resting").
 
 This module also answers pings, and relays the indirect pings of other members.
@@ -40,6 +41,7 @@ from memberlist.config import WATCH_VERDICT_S, Config
 from memberlist.effects import Effect, Endpoint, Failure, Notify, PingCompleted
 from memberlist.lag import LagGuard
 from memberlist.loss import LossMeter
+from memberlist.loss_survey import LossSurvey
 from memberlist.members import GONE, Members, Record
 from memberlist.messages import Ack, IndirectPing, Message, Nack, Ping, State, Suspect
 from memberlist.rng import Rng
@@ -61,7 +63,9 @@ _WATCH_USUAL_WAIT_S: Final = _WATCH_TIMEOUT_S / 2
 _TIMEOUT_SHARE_MAX: Final = 0.45
 """The most of a probe interval that a direct ping may take: indirect pings need as long again."""
 _VOIDED_MAX: Final = 3
-"""How many times in a row a voided round is repeated."""
+"""How many times in a row a round may be voided. The next one counts."""
+_STARVED_ROUND_S: Final = 0.68
+"""Up to this length, that of the `patient` profile, a round grows while this process is short of CPU."""
 _RUMOUR_PROBERS: Final = 5
 """How many members probe a new suspect on average, at any cluster size."""
 REST_AFTER_S: Final = 5.0
@@ -281,6 +285,7 @@ class Prober:
         self._round_trips: dict[str, RoundTrip] = {}
         self._known_nack_senders: set[str] = set()  # Helpers whose nack has once arrived in time.
         self.loss = LossMeter()
+        self._survey = LossSurvey(members, rng, self._new_ping)
         self.answered = 0
         self.voided = 0
 
@@ -325,6 +330,18 @@ class Prober:
             effects += self._tick_round(probe, now)
         effects += self._tick_schedule(now)
         effects += self._tick_watches(now)
+        effects += self._tick_survey(now)
+        return effects
+
+    def _tick_survey(self, now: float) -> list[ProbeEffect]:
+        due = self._survey.wake_at()
+        if due is None or now < due:
+            return []
+        effects: list[ProbeEffect] = []
+        if loss := self._survey.judge(now):
+            effects.append(Notify(loss))
+        for helper, request in self._survey.next_batch(now):
+            effects.append(Transmit(helper, (request,), piggyback=False))
         return effects
 
     def _tick_round(self, probe: Round, now: float) -> list[ProbeEffect]:
@@ -370,9 +387,10 @@ class Prober:
 
     def wake_at(self) -> float | None:
         """Return when tick is next due."""
-        if not (self.rounds or self._relays or self._watch_at):
+        survey_at = self._survey.wake_at()
+        if not (self.rounds or self._relays or self._watch_at or survey_at):
             return self._next_probe_at
-        times: list[float | None] = []
+        times = [survey_at]
         if self.round is None:  # The next regular round cannot start while one is running.
             times.append(self._next_probe_at)
         for probe in self.rounds:
@@ -393,7 +411,8 @@ class Prober:
     def _next_target(self, now: float) -> Record | None:
         """Return the target of the next regular round: the successor, or the next in the rotation."""
         self._turns += 1
-        is_successors_turn = self._turns % 2 == 1 or self._is_resting(now)
+        rounds_are_rare = self._is_resting(now) or self._lag.usual_s > self._config.probe_timeout_s
+        is_successors_turn = self._turns % 2 == 1 or rounds_are_rare
         if self._config.extensions.successor_turns and is_successors_turn:
             successor = self._unsuspected_successor()
             if successor is not None:
@@ -467,7 +486,18 @@ class Prober:
 
     def round_s(self) -> float:
         """Return the maximum duration of an extra round that starts now."""
-        return self._awareness.scaled(self._duration_s(Reason.RUMOUR))
+        return self._length_s(Reason.RUMOUR)
+
+    def _length_s(self, reason: Reason) -> float:
+        """Return how long a round that starts now waits for an ack."""
+        normal_s = self._duration_s(reason)
+        scaled_s = self._awareness.scaled(normal_s)
+        if not (self._lag.usual_s and self._config.safeguards):
+            return scaled_s
+        # The target may be as short of CPU as we are. But the stalls delay every step anyway, and
+        # with safeguards a wrong suspicion is harmless, because the target's kernel answers for it.
+        limit_s = max(normal_s, _STARVED_ROUND_S)
+        return min(scaled_s + self._lag.usual_s, limit_s)
 
     def _uses_watch_timings(self, reason: Reason) -> bool:
         """With watches enabled, extra rounds use the short timings of watches too."""
@@ -509,7 +539,7 @@ class Prober:
             started=now,
             retry_at=now + timeout_s / 2 if self._config.extensions.retry else None,
             escalate_at=now + timeout_s,
-            deadline=now + self._awareness.scaled(self._duration_s(reason)),
+            deadline=now + self._length_s(reason),
             lag_allowed_s=self._lag_allowed_s(reason),
             voided=voided,
         )
@@ -593,6 +623,8 @@ class Prober:
         self.answered += 1
         self._awareness.adjust(-1)  # A lower score is healthier.
         self.loss.note(now, answered=first_ping_answered)
+        if self._config.report_impairments:
+            self._survey.probed(now, first_ping_answered=first_ping_answered)
 
     def _expire(self, probe: Round, now: float) -> list[ProbeEffect]:
         """Finish a round that got no ack by UDP."""
@@ -603,7 +635,8 @@ class Prober:
         target = self._members.get(probe.target)
         # After a long stall or a clock jump, LagGuard allows no verdicts until `judging_from`.
         recovering_from_stall = now < self._lag.judging_from
-        if recovering_from_stall or self._lag.stalled(probe.started, probe.lag_allowed_s):
+        is_doubtful = recovering_from_stall or self._lag.stalled(probe.started, probe.lag_allowed_s)
+        if is_doubtful and probe.voided < _VOIDED_MAX:
             return self._void(probe, target, now)
         if target is not None and target.incarnation != probe.incarnation:
             return []  # It has refuted or rejoined since the round began.
@@ -614,7 +647,10 @@ class Prober:
 
     def _accuse(self, target: Record, probe: Round, now: float) -> list[ProbeEffect]:
         """Suspect the target of a failed round, and note if its host refused the TCP ping."""
-        effects = self._members.accuse(target, now)
+        suspected_since = now
+        if self._lag.usual_s:  # The round may have ended late, and the target has had that time to answer.
+            suspected_since = max(probe.deadline, now - self._duration_s(probe.reason))
+        effects = self._members.accuse(target, suspected_since)
         port_is_closed = probe.stream is StreamOutcome.REFUSED
         if port_is_closed and target.suspicion is not None and self._config.extensions.kernel_check:
             target.suspicion.process_gone = True
@@ -627,7 +663,7 @@ class Prober:
         if target is None or target.state in GONE:
             return []
         is_probed_anyway = probe.reason is Reason.WATCHED or probe.target in self.probing
-        if is_probed_anyway or probe.voided >= _VOIDED_MAX:
+        if is_probed_anyway:
             return []
         return list(self._begin(target, Reason.RUMOUR, now, voided=probe.voided + 1))
 
@@ -678,6 +714,7 @@ class Prober:
         """Handle an ack: finish its round, or forward it to the member that requested the ping."""
         probe = self._rounds_by_sequence.get(sequence)
         if probe is None:
+            self._survey.replied(sequence, is_ack=True)
             return self._forward_ack(sequence)
         has_escalated = probe.escalate_at is None
         was_relayed = has_escalated and source != probe.endpoint
@@ -723,6 +760,7 @@ class Prober:
         """Count a nack. It proves that our own network works, and does not end the round."""
         probe = self._rounds_by_sequence.get(sequence)
         if probe is None:
+            self._survey.replied(sequence, is_ack=False)
             return
         probe.nacks += 1
         if source is not None and source in probe.asked:

@@ -130,7 +130,19 @@ class Fault(msgspec.Struct, frozen=True, order=True, array_like=True):
         network = parse_network(self.network)
         return network.network_address if network.num_addresses == 1 else None
 
+    @property
+    def reason(self) -> str:
+        """Its name in metrics, Events and lbctl."""
+        return "UnreliableLink" if self == UNRELIABLE_LINK else self.check.value
+
+    @property
+    def is_over(self) -> bool:
+        """Whether only the hold-down is left, so that nothing needs repair."""
+        return self.recovering and self != UNRELIABLE_LINK
+
     def __str__(self) -> str:
+        if self == UNRELIABLE_LINK:
+            return f"{self.reason}: its link has been flapping or losing packets"
         scope = self.network
         if scope in OFF_LINK.values():
             kind = f"L2Advertisement {self.advertisement}" if self.advertisement else "routed IPs"
@@ -144,6 +156,10 @@ class Fault(msgspec.Struct, frozen=True, order=True, array_like=True):
         return f"{subject}: {message}"
 
 
+UNRELIABLE_LINK: Final = Fault(Check.UNREACHABLE, recovering=True)
+"""The node forwards, but its link flaps or loses packets. Older speakers could not decode a new Check, and rank this alike."""
+
+
 def peer_id(name: PeerName) -> int:
     """Return a 16-bit hash of a BGPPeer's name, which would not fit into memberlist metadata. A collision only keeps a route."""
     return crc_hqx(name.encode(), 0)
@@ -154,6 +170,8 @@ class NodeHealth(msgspec.Struct, frozen=True):
 
     `stand_in` is the node that answers ARP and NDP for it while its speaker restarts. `peers_down` has the peer_id() of each
     BGPPeer that selects the node and has no established session. `rules` are the newest election rules that its speaker knows.
+
+    For what the fields about a restart mean together, ask phase() and routes() in peer_table.py.
     """
 
     faults: tuple[Fault, ...] = ()
@@ -175,24 +193,8 @@ class NodeHealth(msgspec.Struct, frozen=True):
     """It stays in effect while a peer stands in."""
     reloads: bool = False
     """Whether `steers` is that of the previous speaker, whose rules the new one has yet to replace."""
-
-    @property
-    def has_outdated_rules(self) -> bool:
-        """Whether its forwarding rules may not follow a change: its speaker is leaving, away or still loading them."""
-        return self.is_away or self.reloads or self.steers is Steers.LOADING
-
-    @property
-    def is_away(self) -> bool:
-        """Whether the node has no speaker, or soon will have none, but keeps IPs."""
-        return self.stand_in is not None or self.stopping is not Stopping.NO
-
-    @property
-    def is_restarting(self) -> bool:
-        """Whether its speaker is stopping, away or starting, while the node is expected to go on forwarding."""
-        is_draining = any(fault.check is Check.NODE_DRAINING for fault in self.faults)
-        if is_draining or self.stopping is Stopping.MAY_SHUT_DOWN:
-            return False
-        return self.bgp_restarting or self.is_away or self.bgp_starting
+    peers_down_before: tuple[int, ...] = ()
+    """During a restart: its earlier `peers_down`, if this speaker saw them. Speakers differ in this, so only BGP uses it."""
 
     def faults_for(self, address: IPAddress, advertisements: Collection[str] = ()) -> list[Fault]:
         """Return the faults that affect an IP. One working L2Advertisement of those given is enough."""

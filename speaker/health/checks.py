@@ -11,7 +11,7 @@ from config.model import InterfaceAddress, NodeName
 from config.networks import Network
 from kube.objects import ObjectKey
 from metallb_kernel.timer import Timer, wait_until
-from speaker.decide.health import Check, Fault, parse_network
+from speaker.decide.health import UNRELIABLE_LINK, Check, Fault, parse_network
 from speaker.decide.world import Link
 from speaker.health import gateways, local, report, status, targets
 from speaker.health.boot import BootWait
@@ -20,9 +20,10 @@ from speaker.health.exchange import HealthExchange
 from speaker.health.kube_proxy import ProxyCheck, Result
 from speaker.health.messages import Message, ProbeFailed, ProbePassed, ProbeRequest
 from speaker.health.probe_sockets import DataPathSockets
-from speaker.health.prober import PERIOD_S, ROUND_S, Prober
+from speaker.health.prober import PERIOD_S, ROUND_S, Pace, Prober
 from speaker.health.probes import Notify
 from speaker.health.proxy_client import ProxyClient
+from speaker.health.reliability import Reliability
 from speaker.health.report import KubeProxyState
 from speaker.health.traces import Reach, TraceResults
 from speaker.health.verdicts import Verdicts
@@ -82,12 +83,17 @@ class HealthChecker:
         self._groups: Mapping[str, targets.ProbeGroup] | None = {}
         """None when they must be built again."""
         self._timer = Timer(self._publish)
+        self.reliability = Reliability(exchange, self._on_impairments_changed)
         exchange.on_message.append(self._received)
         observer.stores.nodes.follow(is_not_ready, self._on_readiness_changed)
 
     def _on_readiness_changed(self, node: ObjectKey) -> None:
         if node == ObjectKey(self._exchange.me):
             self._dirty.set()
+
+    def _on_impairments_changed(self) -> None:
+        self._publish()
+        self._dirty.set()
 
     def sync(self) -> None:
         """Repeat the local checks if their inputs have changed."""
@@ -136,22 +142,29 @@ class HealthChecker:
             began = self._loop.time()
             was_failing = self._proxy.failing
             result = await self._proxy_client.get_healthz()
+            await self._check_first_sync(result)
             elsewhere = any(other.proxy is KubeProxyState.SYNCED for other in self._exchange.others())
             self._proxy.polled(result, self._loop.time(), endpoints=self._observer.endpoint_changes, works_elsewhere=elsewhere)
             for listener in self.proxy_listeners:
                 listener(result, self._proxy.state is KubeProxyState.STARTING)
             self._exchange.update(proxy=self._proxy.state)
-            ends_boot = self._proxy.state is KubeProxyState.SYNCED and self._boot.wake_at() is not None
-            if ends_boot:
-                self._boot.end()
-            if ends_boot or self._proxy.failing != was_failing:
+            if self._proxy.failing != was_failing:
                 self._publish()
             self.proxy_known.set()
             await asyncio.sleep(began + self._proxy.interval_s - self._loop.time())
             for _ in range(QUIET_INTERVALS):
-                if not self._proxy.is_current(self._observer.endpoint_changes) or self._other_proxy_fails():
+                is_current = self._proxy.is_current(self._observer.endpoint_changes)
+                if not is_current or self._other_proxy_fails() or not self._boot.is_over(self._loop.time()):
                     break
                 await asyncio.sleep(self._proxy.interval_s)
+
+    async def _check_first_sync(self, health: Result) -> None:
+        if self._boot.is_over(self._loop.time()):
+            return
+        first_sync = await self._proxy_client.get_first_sync(health)
+        if first_sync is not None:
+            self._boot.proxy_polled(first_sync, self._loop.time())
+            self._publish()
 
     def _other_proxy_fails(self) -> bool:
         return any(other.proxy is not KubeProxyState.SYNCED for other in self._exchange.others())
@@ -165,10 +178,10 @@ class HealthChecker:
                 with closing(self._open_sockets()) as sockets:
                     while True:
                         self._round(sockets)
-                        if self._prober.resting:
+                        if self._prober.pace is Pace.RESTING:
                             self._suspected.clear()
                             await wait_until(self._suspected, sent_at + PERIOD_S)
-                        elif self._prober.calm:
+                        elif self._prober.pace is Pace.ROUTINE:
                             sent_at = self._loop.time()
                             await wait_until(sockets.all_answered, sent_at + ROUND_S)
                         else:
@@ -230,9 +243,11 @@ class HealthChecker:
     def _publish(self) -> None:
         now = self._loop.time()
         proxy_faults = [Fault(Check.KUBE_PROXY_FAILING)] if self._proxy.failing else []
+        link_faults = [UNRELIABLE_LINK] if self.reliability.ranks_last else []
         failing = self._local_faults.union(
             self._verdicts.failing(now),
             proxy_faults,
+            link_faults,
             self._gateways.failing,
             self._boot.failing(now),
         )

@@ -16,6 +16,7 @@ from memberlist.effects import Member, MemberEvent
 from metallb_kernel.packets.sockets import OpenSocket
 from speaker.decide import interfaces
 from speaker.decide.health import Check, Fault, Rules, Stopping, agreed_rules
+from speaker.decide.peer_table import Phase, phase
 from speaker.decide.penalties import has_pool
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.promises import ANSWER_S, PATIENCE_S, REPLACEMENT_S
@@ -23,10 +24,10 @@ from speaker.decide.world import Link, World
 from speaker.failover.hosts import Hosts
 from speaker.health.exchange import HealthExchange
 from speaker.health.messages import Interface, Message, StandInRejected, StandInRequest
-from speaker.health.proxy_arp import CannotAnswerError, ProxyArp
 from speaker.inputs.conditions import never_announced
 from speaker.inputs.observe import Observer
 from speaker.layer2.responder.engine import Counters
+from speaker.restart.proxy_arp import CannotAnswerError, ProxyArp
 from telemetry.log import get_logger
 
 OVERLAP_S: Final = 5.0
@@ -51,7 +52,10 @@ def _describe(link: Link) -> Interface:
 
 
 class StandIns:
-    """Finds a stand-in for this node, and stands in for one other node at a time."""
+    """Finds a stand-in for this node, and stands in for one other node at a time. Unless `enabled`, it does neither.
+
+    `on_announced` is called when this host has announced an IP for the other node. No socket hears the frames of its own host.
+    """
 
     def __init__(
         self,
@@ -61,18 +65,20 @@ class StandIns:
         observer: Observer,
         counters: Counters,
         open_socket: OpenSocket,
+        *,
+        enabled: bool,
+        on_announced: Callable[[IPAddress], None],
     ) -> None:
         self._exchange = exchange
         self._hosts = hosts
+        self._peers = exchange.membership.peers
         self._plan = plan
         self._observer = observer
         self._counters = counters
         self._open_socket = open_socket
         self._log = get_logger("health")
-        self.enabled = True
-        """If not, this speaker neither asks for a stand-in nor is one."""
-        self.on_announced: Callable[[IPAddress], None] = lambda _: None
-        """Called when this host has announced an IP for the other node. No socket hears the frames of its own host."""
+        self._enabled = enabled
+        self._on_announced = on_announced
         self._stopping = False
         self._rejected_by: set[NodeName] = set()
         self._proxy: ProxyArp | None = None
@@ -87,7 +93,7 @@ class StandIns:
         """Return whether a peer now answers for this node, so that this speaker may stop without handing its IPs over."""
         self._stopping = True
         world = self._observer.world
-        if not self.enabled or not world.cluster.health or world.join_wait:
+        if not self._enabled or not world.cluster.health or world.join_wait:
             return False
         if stopping is Stopping.MAY_SHUT_DOWN and agreed_rules(world.cluster.health) < Rules.STOPPING:
             return False  # Older speakers would leave all IPs here.
@@ -120,7 +126,8 @@ class StandIns:
             return len(missing), len(health[node].faults), node < world.me, node
 
         busy = {node_health.stand_in for node_health in health.values()}
-        free = [node for node in self._hosts.members if node in health and not health[node].is_away and node not in busy]
+        members = [node for node in self._peers.members if node in health]
+        free = [node for node in members if phase(health[node]) is not Phase.AWAY and node not in busy]
         return sorted(free, key=preference)[:PEERS_ASKED]
 
     async def _ask(self, peer: NodeName) -> bool:
@@ -142,7 +149,7 @@ class StandIns:
 
     def _awaits_verdict(self) -> bool:
         """Return whether fast failure detection suspects a member. If that is only paused, taking its IPs needs a speaker here."""
-        has_suspect = not self._hosts.missing.keys().isdisjoint(self._hosts.members)
+        has_suspect = not self._peers.watched().isdisjoint(self._peers.members)
         return has_suspect and not self._exchange.membership.patient
 
     def _stands_in(self, stand_in: NodeName, node: NodeName) -> bool:
@@ -161,18 +168,19 @@ class StandIns:
     def _begin(self, node: NodeName, request: StandInRequest) -> None:
         world, last = self._observer.world, self._exchange.reports.get(node)
         if (
-            not self.enabled
+            not self._enabled
             or self._stopping
             or world.join_wait
             or last is None
-            or node not in self._hosts.members
+            or node not in self._peers.members
             or (self._proxy is not None and not self._returned)
         ):
             return
         self._end("the speaker is back")
-        self._proxy = ProxyArp(node, request, _steady_links(world), self._counters, self._log, self._open_socket)
-        self._proxy.engine.on_announced = self.on_announced
-        self._host = self._hosts.members[node]
+        self._proxy = ProxyArp(
+            node, request, _steady_links(world), self._counters, self._log, self._open_socket, self._on_announced
+        )
+        self._host = self._peers.members[node]
         self._returned = False
         self._ends_at = asyncio.get_running_loop().time() + REPLACEMENT_S
         self._began.set()
