@@ -5,15 +5,22 @@ A story with `fails_with` is expected to fail, with just those symptoms. `make l
 
 import pytest
 
+from tests.marks import system
 from tests.simulation.cluster import budget, report
 from tests.simulation.cluster.run import run_story
 
 STORIES = budget.stories()
 BASELINE = budget.read_baseline()
 STORED = [name for name in STORIES if "/" not in name]
+GENERATED = [name for name in STORIES if "/" in name]
 
 
-@pytest.mark.parametrize("name", STORED)
+def in_its_tier(name):
+    """Generated stories are long, so `make test` has only those of the first seeds."""
+    return name if STORIES[name].seed < 2 else pytest.param(name, marks=system)
+
+
+@pytest.mark.parametrize("name", [*STORED, *map(in_its_tier, GENERATED)])
 def test_a_story_keeps_the_promise_and_its_budget(name):
     told = STORIES[name]
     outcome = run_story(told)

@@ -1,5 +1,4 @@
 about: A node that has booted must take no traffic until its kube-proxy's first sync.
-fails_with: 'boot: BGP requests fail; boot: layer 2 requests fail'
 sequential: true
 seed: 0
 layout:

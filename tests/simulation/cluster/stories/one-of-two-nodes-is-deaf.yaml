@@ -1,5 +1,4 @@
 about: A node that receives nothing announces all IPs. The other one must win the clients back.
-fails_with: 'one-way link: layer 2 requests fail'
 sequential: true
 seed: 0
 layout:

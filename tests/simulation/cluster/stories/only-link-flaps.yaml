@@ -1,5 +1,4 @@
 about: A node whose link keeps failing must not take its IP back each time.
-fails_with: 'flapping link: layer 2 requests fail'
 sequential: true
 seed: 0
 layout:

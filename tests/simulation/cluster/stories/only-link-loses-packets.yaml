@@ -1,5 +1,4 @@
 about: A node that alone loses 30 % of its packets must give up its IP.
-fails_with: 'lossy link: layer 2 requests fail'
 sequential: true
 seed: 0
 layout:

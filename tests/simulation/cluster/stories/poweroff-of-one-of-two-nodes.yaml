@@ -1,5 +1,4 @@
 about: The only node that advertises a shared IP is shut down without telling Kubernetes. The other must advertise at once.
-fails_with: 'ordinary poweroff: BGP requests fail'
 sequential: true
 seed: 0
 layout:

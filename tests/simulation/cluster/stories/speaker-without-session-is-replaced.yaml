@@ -1,5 +1,4 @@
 about: The router retains no routes of a node without a session, so the other nodes must keep theirs while its speaker restarts.
-fails_with: 'replaced speaker: BGP requests fail'
 sequential: true
 seed: 0
 layout:

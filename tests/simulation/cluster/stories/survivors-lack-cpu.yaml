@@ -1,5 +1,4 @@
 about: The announcing node loses power while the other speakers stall for up to half a second.
-fails_with: 'power cut among starved speakers: layer 2 connections break; power cut among starved speakers: layer 2 requests fail'
 sequential: true
 seed: 0
 layout:
