@@ -181,7 +181,7 @@ LIMITS: Final = (
     # Links.
     Limit("Dead second link", [Disruption.DEAD_SECOND_LINK], 11, 11, lambda cell: cell.layer2),
     Limit("One-way link", [Disruption.ONE_WAY_LINK], 12, 12, lambda cell: cell.layer2 and cell.nodes <= 2),
-    Limit("Flapping link", [Disruption.FLAPPING_LINK], 8, 5, _can_leave_bad_link),
+    Limit("Flapping link", [Disruption.FLAPPING_LINK], 8, 8, _can_leave_bad_link),
     Limit("Lossy link", [Disruption.LOSSY_LINK], 30, 30, _can_leave_bad_link),
     Limit("Bad link", _BAD_LINK, 2, 2, lambda cell: not _can_leave_bad_link(cell), plus_length=True),
 )

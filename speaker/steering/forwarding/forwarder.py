@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from config.model import IPAddress, NodeName, ServiceKey
 from speaker.decide.buckets import ALL, Assignment
-from speaker.decide.health import Check, NodeHealth, Steers
+from speaker.decide.health import UNRELIABLE_LINK, Check, NodeHealth, Steers
 from speaker.decide.peer_table import Host, PeerTable, Phase, loads_rules, phase
 from speaker.decide.plan import Decision, Plan
 from speaker.decide.promises import FORWARD_TO_LOST_S, PATIENCE_S
@@ -529,9 +529,11 @@ class Forwarder:
             return UdpBypass(others)
         confirmed = {node for node in others if holders.draining[node].confirmed}
         stopped = {node for node in others if holders.draining[node].overdue or self._peers.is_shutting_down(node)}
+        # Sparing the flows that are still on a bad link is not worth sending all new ones over it.
+        unreliable = {node for node in others if self._has_unreliable_link(node, address)}
 
         def bypassed(unfit: frozenset[NodeName]) -> frozenset[NodeName]:
-            nodes = unfit | without_rules | stopped
+            nodes = unfit | without_rules | stopped | unreliable
             only_guesses_remain = self._me not in holders.draining and confirmed <= nodes
             return others if only_guesses_remain else nodes
 
@@ -542,6 +544,9 @@ class Forwarder:
         default = bypassed(frozenset[NodeName]().union(*ports_by_nodes))
         exceptions = tuple((tuple(ports), nodes) for nodes, ports in ports_by_nodes.items() if nodes != default)
         return UdpBypass(default, exceptions)
+
+    def _has_unreliable_link(self, node: NodeName, address: IPAddress) -> bool:
+        return UNRELIABLE_LINK in self._world.cluster.health.get(node, NodeHealth()).faults_for(address)
 
     def _unfit_by_port(self, address: IPAddress, nodes: frozenset[NodeName]) -> Iterator[tuple[int, frozenset[NodeName]]]:
         """Yield each UDP port of an IP with those of these nodes that must not get its datagrams."""
