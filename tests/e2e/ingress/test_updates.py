@@ -39,6 +39,7 @@ def install_released_bundle(shop: Shop) -> None:
     shop.publish()
     released = unpack_released(shop.home, WITHOUT_SURGE)
     shop.lab.user.run("apply", "--kustomize", released / "manifests" / "ingress-nginx")
+    shop.wait_for_controller()
 
 
 def announce_in_both_modes(lab: Lab) -> None:
@@ -75,7 +76,6 @@ def announce_in_both_modes(lab: Lab) -> None:
 
 def assert_update_loses_nothing(shop: Shop) -> None:
     install_released_bundle(shop)
-    shop.wait_for_controller()
     old_pods = shop.controller_pods()
     try:
         announce_in_both_modes(shop.lab)
