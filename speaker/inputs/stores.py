@@ -243,6 +243,13 @@ def pod_key(namespace: str, name: str) -> objects.ObjectKey:
     return objects.ObjectKey(f"{namespace}/{name}")
 
 
+def revision_of(pod: objects.Pod | None) -> str:
+    """Return the revision of the DaemonSet that a Pod was made from; empty if it is unknown."""
+    if pod is None or pod.metadata.labels is None:
+        return ""
+    return pod.metadata.labels.get("controller-revision-hash", "")
+
+
 def ready_speakers(pods: Store[objects.Pod], me: NodeName) -> Mapping[NodeName, IPAddress]:
     """Return the other nodes whose speaker Pod is ready and not being deleted, with its address."""
     addresses = {}

@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from config.model import IPAddress, NodeName
-from kube import objects, resources
+from kube import resources
 from kube.informer import Reflector
 from kube.store import Store
 from speaker.decide.world import World
@@ -27,7 +27,15 @@ from speaker.health.checks import HealthChecker
 from speaker.health.exchange import HealthExchange
 from speaker.health.from_api import ApiMembership
 from speaker.health.monitor import HealthMonitor
-from speaker.inputs.stores import internal_ips, other_speakers, pod_fingerprint, pod_key, ready_nodes, ready_speakers
+from speaker.inputs.stores import (
+    internal_ips,
+    other_speakers,
+    pod_fingerprint,
+    pod_key,
+    ready_nodes,
+    ready_speakers,
+    revision_of,
+)
 from speaker.layer2.ownership import SpeakerSource
 from speaker.reporting import node_events
 from speaker.subsystems.api import ApiSubsystem
@@ -219,10 +227,7 @@ class MembershipSubsystem:
         return pod is not None and bool(pod.metadata.deletion_timestamp)
 
     def _pod_revision(self) -> str:
-        pod: objects.Pod | None = self._pods.get(self._own_pod)
-        if pod is None or pod.metadata.labels is None:
-            return ""
-        return pod.metadata.labels.get("controller-revision-hash", "")
+        return revision_of(self._pods.get(self._own_pod))
 
     def has_other_pods(self) -> bool:
         """Return whether other speakers go on running. In an uninstall none does."""
