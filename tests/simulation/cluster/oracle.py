@@ -4,7 +4,7 @@
 2. One fault costs at most the seconds in tests/allowed_losses.py.
 
 An *outage* is a series of failed requests to one Service. It lasts from the first to the last, even if others succeed in
-between, and belongs to the step in which it begins. The outages of a step are added up.
+between. The outages of a step are added up.
 """
 
 from __future__ import annotations
@@ -54,18 +54,14 @@ def judge_steps(outcome: Outcome) -> Iterator[Finding]:
 
 
 def costs(outcome: Outcome) -> Iterator[Cost]:
-    series: dict[tuple[str, Traffic], list[Failure]] = defaultdict(list)
+    series: dict[tuple[Step, str, Traffic], list[Failure]] = defaultdict(list)
     for failure in outcome.failures:
-        cell = outcome.steps[0].cells[failure.service]
-        if failure.servable_for_s > NO_POD.seconds(cell, 0):
-            series[failure.service, failure.traffic].append(failure)
-    for (service, traffic), failures in series.items():
-        outages = _outages(failures)
-        for step in outcome.steps:
-            own = [outage for outage in outages if _step_at(outage[0].at, outcome.steps) is step]
-            if own:
-                seconds = sum(outage[-1].at - outage[0].at + INTERVAL_S for outage in own)
-                yield Cost(step, replace(step.cells[service], traffic=traffic), round(seconds, 1), own[0][0])
+        step = _step_at(failure.at, outcome.steps)
+        if failure.servable_for_s > NO_POD.seconds(step.cells[failure.service], 0):
+            series[step, failure.service, failure.traffic].append(failure)
+    for (step, service, traffic), failures in series.items():
+        seconds = sum(outage[-1].at - outage[0].at + INTERVAL_S for outage in _outages(failures))
+        yield Cost(step, replace(step.cells[service], traffic=traffic), round(seconds, 1), failures[0])
 
 
 def _outages(failures: Sequence[Failure]) -> list[list[Failure]]:

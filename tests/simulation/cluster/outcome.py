@@ -36,7 +36,7 @@ class Break:
     pod_node: str
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, slots=True)
 class Step:
     """An event of a sequential story, or a part of one that has limits of its own, such as the boot after a power cut."""
 

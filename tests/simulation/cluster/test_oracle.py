@@ -72,7 +72,7 @@ def test_an_outage_beyond_its_limit_is_a_finding_with_its_length():
         await stage.play_in_sequence([story.Reboot(node=owner_of(stage, LOCAL).name, seconds=12)])
 
     outcome = run_script(layout_with(LOCAL), script, flags=["--ml-wan-config"])
-    assert outcome.findings["power cut: layer 2 requests fail"].size >= 12
+    assert outcome.findings["power cut: layer 2 requests fail"].size == pytest.approx(12, abs=0.2)
 
 
 @pytest.mark.parametrize(("recommended", "expected"), [(False, []), (True, ["planned work: layer 2 connections break"])])
