@@ -180,7 +180,8 @@ LIMITS: Final = (
     Limit("Dead node, Cluster", _NODE_LOST, 56, 1.5, lambda cell: cell.cluster),
     # Links.
     Limit("Dead second link", [Disruption.DEAD_SECOND_LINK], 11, 11, lambda cell: cell.layer2),
-    Limit("One-way link", [Disruption.ONE_WAY_LINK], 12, 12, lambda cell: cell.layer2 and cell.nodes <= 2),
+    Limit("One-way link", [Disruption.ONE_WAY_LINK], 4, 4),
+    Limit("One-way link, two nodes", [Disruption.ONE_WAY_LINK], 12, 12, lambda cell: cell.layer2 and cell.nodes <= 2),
     Limit("Flapping link", [Disruption.FLAPPING_LINK], 8, 8, _can_leave_bad_link),
     Limit("Lossy link", [Disruption.LOSSY_LINK], 30, 30, _can_leave_bad_link),
     Limit("Bad link", _BAD_LINK, 2, 2, lambda cell: not _can_leave_bad_link(cell), plus_length=True),
