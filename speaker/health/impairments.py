@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from memberlist.effects import LossMeasured, Starved
+if TYPE_CHECKING:  # lbctl uses this module, and is packaged without memberlist.
+    from memberlist.effects import LossMeasured, Starved
 
 
 class Kind(StrEnum):
