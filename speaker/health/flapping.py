@@ -86,8 +86,8 @@ class Flaps:
     def update(self, now: float, *, heard_at: float = math.inf, silence_is_own: bool = False) -> None:
         """Follow the time.
 
-        `heard_at` is when a packet last came from another speaker. `silence_is_own` says that the failure of one other
-        speaker would not explain a silence.
+        `heard_at` is when a packet last came from another speaker. `silence_is_own` says that this node may take a silence
+        for its own outage.
         """
         steady_at = self._returned_at + WINDOW_S
         cut_off_at = heard_at + ANSWER_S

@@ -50,6 +50,7 @@ class Reliability:
         match event:
             case effects.Left(member=member, cause=effects.Cause.FAILED):
                 self._lost(NodeName(member.name), now)
+                self._timer.set(now)
             case effects.Isolated():
                 self._witness.forget()
             case effects.Joined(member=member):
@@ -84,9 +85,10 @@ class Reliability:
         self._update()
 
     def _is_silence_own(self) -> bool:
+        """With carrier, the others may have died. This node then must not rank last while it could yield an IP to one of them."""
         speakers = self._membership.speakers
-        has_two_others = len(speakers.members or ()) > 2
-        return has_two_others or bool(speakers.isolation) or not speakers.carrier
+        has_lost_all = bool(speakers.isolation) and not self._membership.peers.members
+        return has_lost_all or not speakers.carrier
 
     def _update(self) -> None:
         now = self._loop.time()

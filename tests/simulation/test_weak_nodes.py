@@ -165,6 +165,22 @@ def test_after_an_outage_the_crash_of_the_only_other_speaker_is_no_flap():
     simulate(script, 2)
 
 
+@both_installs
+def test_after_an_outage_the_last_survivor_keeps_its_ips_without_an_api_server(recommended):
+    async def script(controls, _):
+        n1, *others = controls.nodes
+        own = announced(n1)
+        await flap(controls, n1, times=1, carrier=True)
+        controls.cluster.api.crash()
+        for node in others:
+            controls.cluster.power_off(node)
+        for _ in range(100):
+            await asyncio.sleep(0.1)
+            assert announced(n1) == own
+
+    simulate(script, recommended=recommended)
+
+
 def test_two_nodes_only_report_flapping_while_both_have_carrier():
     async def script(controls, _):
         await flap(controls, controls.node("n1"), times=3, up_s=5, carrier=True)
