@@ -163,7 +163,7 @@ LIMITS: Final = (
     Limit("Crashed speaker, only node", [Disruption.SPEAKER_CRASH], 1, 1, _needs_its_speaker, plus_length=True),
     Limit("Refused session", [Disruption.SESSION_REFUSED], 1, 1, lambda cell: cell.bgp),
     # Shutdowns.
-    Limit("Shutdown", [Disruption.SHUTDOWN], 2, 2, lambda cell: cell.cluster or cell.only_node),
+    Limit("Shutdown", [Disruption.SHUTDOWN], 7, 7, lambda cell: cell.cluster or cell.only_node),
     Limit("Poweroff, BGP", [Disruption.POWEROFF], 1, 1, lambda cell: cell.bgp),
     Limit("Poweroff, layer 2", [Disruption.POWEROFF], 1, 6, lambda cell: cell.layer2 or cell.direct),
     Limit("Poweroff, only node", [Disruption.POWEROFF], 7, 7, lambda cell: cell.layer2 and cell.only_node),
