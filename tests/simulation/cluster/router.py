@@ -77,10 +77,6 @@ class Router:
     def has_session(self, node: Node) -> bool:
         return node in self._sessions
 
-    def retains_routes(self, node: Node) -> bool:
-        """Return whether it has routes from a node, but no session that would tell it of the node's death."""
-        return node in self._routes and self._routes[node].stale_until is not None
-
     def end_session(self, node: Node) -> None:
         if node in self._sessions:
             self._drop(node, "because its configuration has changed")
