@@ -186,7 +186,7 @@ class NodeHealth(msgspec.Struct, frozen=True):
     macs: Mapping[bytes, bytes] = {}
     """The MAC address of each probed IPv4 address, if the node has further interfaces. Linux answers ARP on all of them."""
     bgp_starting: bool = False
-    """Whether its speaker has just started, and has yet to open a session with graceful restart."""
+    """Whether its speaker has just started, and has yet to open one of its sessions with graceful restart."""
     bgp_restarting: bool = False
     """Whether its speaker is stopping or being replaced, and had all its BGP sessions until then."""
     stopping: Stopping = Stopping.NO

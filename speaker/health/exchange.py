@@ -31,7 +31,7 @@ class HealthExchange:
         self.on_message: list[Callable[[NodeName, messages.Message], None]] = []
         self.membership = membership
         self._dirty = dirty
-        self._own = Report(rules=max(Rules))
+        self._own = Report(rules=max(Rules), bgp_starting=True)  # The others may see it before the BGPPeers are read.
         self._derived_from: Speakers | None = None
         self._speakers = Speakers()
         self._common = CommonFaults()

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
+from config.model import Peer
 from kube.events import EventRecorder
 from speaker.bgp.advertising.eligibility import peers_of_node
 from speaker.decide.evidence import Evidence
@@ -54,6 +55,7 @@ class HealthMonitor:
         self._reported: tuple[Fault, ...] = ()
         self._impairments: Mapping[Kind, Impairment] = {}
         self._bgp_starting = True
+        self._established: set[str] = set()
         self._set_metric()
         if exchange is not None:
             asyncio.get_running_loop().call_later(BGP_START_S, self._end_bgp_start, dirty)
@@ -72,15 +74,28 @@ class HealthMonitor:
             peers = peers_of_node(world.cluster, world.me)
             down = sorted(peer_id(peer.name) for peer in peers if not bgp_sessions.get(peer.name))
             usable = any(bgp_sessions.values()) and len(down) <= PEERS_DOWN_MAX
-            if usable or self._inherits_no_routes():
-                self._bgp_starting = False
-            starting = self._bgp_starting and any(peer.graceful_restart for peer in peers)
+            self._follow_bgp_start(peers, bgp_sessions)
+            may_be_graceful = not self._observer.stores.bgp_known or any(peer.graceful_restart for peer in peers)
+            starting = self._bgp_starting and may_be_graceful
             established: dict[str, bool] = {peer.name: False for peer in peers}
             established.update(bgp_sessions)
             record = self.sessions.record(established)
             self._exchange.update(bgp=usable, peers_down=tuple(down[:PEERS_DOWN_MAX]), bgp_starting=starting, sessions=record)
         own = world.cluster.health.get(world.me)
         self._report(() if own is None else own.faults)
+
+    def _follow_bgp_start(self, peers: Iterable[Peer], bgp_sessions: Mapping[str, bool]) -> None:
+        """End the start once a session that is down no longer means that its router retains the predecessor's routes.
+
+        Sessions open one by one, those with BFD seconds after the others. A session that ends takes its routes with it.
+        """
+        established = {name for name, is_up in bgp_sessions.items() if is_up}
+        graceful = {peer.name for peer in peers if peer.graceful_restart}
+        all_have_opened = bool(established) and graceful <= established
+        one_has_ended = not self._established <= established
+        self._established = established
+        if all_have_opened or one_has_ended or self._inherits_no_routes():
+            self._bgp_starting = False
 
     def _inherits_no_routes(self) -> bool:
         """Return whether the previous speaker is known to have left no routes in any router."""

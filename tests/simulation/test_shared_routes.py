@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
 from speaker.decide.promises import KUBERNETES_NOTICES_S
 from speaker.health.monitor import BGP_START_S
@@ -90,3 +91,39 @@ def test_routes_count_as_retained_again_once_the_session_has_come_up():
         assert await next_hops_during(controls, restart(controls, Controls.delete_speaker, 15)) == {("n1",)}
 
     run(layout(2, "bgp-graceful"), script)
+
+
+def two_routers():
+    """The second router has nothing to do with the shared IP."""
+    with_shared_ip = layout(2, "bgp-graceful-bfd")
+    other = Ip(host=71, mode="bgp-graceful", policy="Local", workloads=("dns",))
+    return replace(with_shared_ip, ips=(*with_shared_ip.ips, other))
+
+
+def test_routes_count_as_retained_until_their_own_session_is_back():
+    async def script(controls):
+        await controls.wait_for_pods()
+        await controls.wait_for(lambda: next_hops(controls) == ("n1",))
+        refused = controls.cluster.pools["bgp-graceful-bfd"].router.refuses
+        refused.append(controls.node("n1"))
+        controls.world.after(10, refused.clear)
+        assert await next_hops_during(controls, restart(controls, Controls.kill_speaker, 0)) == {("n1",)}
+
+    run(two_routers(), script)
+
+
+def test_a_new_session_that_ends_retains_nothing_while_another_is_still_awaited():
+    async def script(controls):
+        await controls.wait_for_pods()
+        node = controls.node("n1")
+        router = controls.cluster.pools["bgp-graceful-bfd"].router
+        controls.cluster.pools["bgp-graceful"].router.refuses.append(node)
+        await controls.kill_speaker(node)
+        await controls.start_speaker(node)
+        await asyncio.sleep(10)
+        assert router.has_session(node)
+        router.refuses.append(node)
+        router.end_session(node)
+        assert await controls.world.until(lambda: next_hops(controls) == ("n2",), 1)
+
+    run(two_routers(), script)
