@@ -103,21 +103,23 @@ def advertisement(mode: str, layout: Layout, without: Collection[str] = ()) -> D
     if without:
         spec["nodeSelectors"] = _by_name("NotIn", without)
     if MODES[mode].peer is not None:
-        return custom_resource("BGPAdvertisement", mode, peers=_peers_of(mode, layout), **spec)
+        peers = [MODES[name].peer.name for name in advertised_in(mode, layout)]
+        return custom_resource("BGPAdvertisement", mode, peers=peers, **spec)
     if mode == "layer2-second":
         spec["interfaces"] = [SECOND.interface]
     return custom_resource("L2Advertisement", mode, **spec)
 
 
-def _peers_of(mode: str, layout: Layout) -> list[str]:
-    """If all nodes reach both routers, a pool is advertised to both. Its clients use only that of its mode.
+def advertised_in(mode: str, layout: Layout) -> list[str]:
+    """Return the modes whose routers get a pool's routes, its own first.
 
+    If all nodes reach both routers, a pool is advertised to both. Its clients use only that of its mode.
     Otherwise only `peers` can tell a speaker that the clients need a router which some nodes lack.
     """
     modes = [mode]
-    if len(layout.second_network) == layout.nodes and OTHER_ROUTER[mode] in modes_of(layout):
+    if len(layout.second_network) == layout.nodes and OTHER_ROUTER.get(mode) in modes_of(layout):
         modes.append(OTHER_ROUTER[mode])
-    return [MODES[name].peer.name for name in modes]
+    return modes
 
 
 def _by_name(operator: str, nodes: Collection[str]) -> list[Document]:
